@@ -32,7 +32,6 @@ from nsync.store import peer_log
 from nsync.store.logs.progress import status
 from nsync.store.transaction import Transaction
 from tests.conformance.make import sealed
-from tests.support import messages
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.fixed_keys import AUTHOR, CHARTER, Writer
 
@@ -131,52 +130,52 @@ SECOND = after(FIRST, a_dataset("d2"))
 STRANGER = SigningKey(b"\x66" * 32)
 
 REFUSED: dict[str, tuple[list[bytes], str]] = {
-    "nothing": ([b""], messages.SEGMENT_NOT_MSGPACK),
-    "noise": ([random.Random(1).randbytes(500)], messages.SEGMENT_NOT_MSGPACK),
-    "truncated": ([FIRST.frame[:-1]], messages.SEGMENT_NOT_MSGPACK),
-    "half": ([FIRST.frame[: len(FIRST.frame) // 2]], messages.SEGMENT_NOT_MSGPACK),
-    "with more at the end": ([FIRST.frame + b"\x00"], messages.SEGMENT_NOT_MSGPACK),
+    "nothing": ([b""], "segment is not canonical msgpack"),
+    "noise": ([random.Random(1).randbytes(500)], "segment is not canonical msgpack"),
+    "truncated": ([FIRST.frame[:-1]], "segment is not canonical msgpack"),
+    "half": ([FIRST.frame[: len(FIRST.frame) // 2]], "segment is not canonical msgpack"),
+    "with more at the end": ([FIRST.frame + b"\x00"], "segment is not canonical msgpack"),
     "oversized": (
         [bytes(FRAME_BYTES_MAX + 1)],
-        messages.SEGMENT_TOO_LARGE.format(FRAME_BYTES_MAX + 1, FRAME_BYTES_MAX),
+        f"a segment has {FRAME_BYTES_MAX + 1} bytes; at most {FRAME_BYTES_MAX} are allowed",
     ),
-    "not canonical": ([b"\xdc\x00\x03" + FIRST.frame[1:]], messages.SEGMENT_NOT_CANONICAL),
-    "a map": ([b"\x80"], messages.SEGMENT_WITH_DICT),
+    "not canonical": ([b"\xdc\x00\x03" + FIRST.frame[1:]], "segment is msgpack, but not in its canonical form"),
+    "a map": ([b"\x80"], "segment is not canonical msgpack: TypeError: dict has no place"),
     "wrongly signed": (
         [sealed("cms", FIRST.ops, key=STRANGER).frame],
-        messages.SEGMENT_WRONGLY_SIGNED.format(CMS, "1-1"),
+        f"segment {CMS} 1-1: the signature is not its author's",
     ),
     "unknown author": (
         [from_cms(a_dataset(), author=b"x" * 16).frame],
-        messages.SEGMENT_OF_UNKNOWN_AUTHOR.format((b"x" * 6).hex(), "1-1"),
+        f"segment {(b'x' * 6).hex()} 1-1: no manifest that is known here names its author",
     ),
     "another's name": (
         [from_cms(a_dataset(), author=AUTHOR["atlas"]).frame],
-        messages.SEGMENT_SIGNATURE_IS_NOT.format(AUTHOR["atlas"].hex()[:12], "1-1"),
+        f"segment {AUTHOR['atlas'].hex()[:12]} 1-1: the signature is not",
     ),
     "other federation": (
         [from_cms(a_dataset(), federation=b"f" * 16).frame],
-        messages.SEGMENT_OF_OTHER_FEDERATION.format(CMS, "1-1", (b"f" * 16).hex()),
+        f"segment {CMS} 1-1: it belongs to federation {(b'f' * 16).hex()}",
     ),
     "a gap": (
         [SECOND.frame],
-        messages.SEGMENT_AFTER_GAP.format("cms", CMS, "2-2", 0),
+        f"cms: segment {CMS} 2-2: a gap: it continues a segment that is not here; the log here ends at 0",
     ),
     "a gap on another branch": (
         [FIRST.frame, after(from_cms(a_dataset("other")), a_dataset("d2")).frame],
-        messages.SEGMENT_AFTER_GAP.format("cms", CMS, "2-2", 1),
+        f"cms: segment {CMS} 2-2: a gap: it continues a segment that is not here; the log here ends at 1",
     ),
     "a stamp not after": (
         [FIRST.frame, after(FIRST, a_dataset("d2"), stamp=FIRST.header.stamp).frame],
-        messages.SEGMENT_WITH_BAD_STAMP.format(CMS),
+        f"cms: segment {CMS} 2-2: its stamp ",
     ),
     "65 statements": (
         [sealed("cms", [raw_op(*(a_dataset(str(i)) for i in range(65)))]).frame],
-        messages.SEGMENT_WITH_LARGE_OP.format(CMS),
+        f"segment {CMS} 1-1 of cms: op 1: an op has 65",
     ),
     "a line break in a name": (
         [sealed("cms", [raw_op(a_dataset("a\nb"))]).frame],
-        messages.SEGMENT_WITH_CONTROL_CHARACTER.format(CMS),
+        f"segment {CMS} 1-1 of cms: op 1: name 'a\\nb' has a control",
     ),
     "a name of 1025 characters": (
         [sealed("cms", [raw_op(a_dataset("n" * 1025))]).frame],
@@ -184,7 +183,7 @@ REFUSED: dict[str, tuple[list[bytes], str]] = {
     ),
     "a DOI that is none": (
         [sealed("cms", [raw_op(Assert(Attribute(Did("cms", "d1"), keys.DOI), "javascript:alert(1)"))]).frame],
-        messages.SEGMENT_WITH_BAD_DOI.format(CMS),
+        f"segment {CMS} 1-1 of cms: op 1: 'javascript:alert(1)' is not a DOI",
     ),
 }
 
@@ -195,7 +194,7 @@ def test_what_no_honest_author_could_send_is_refused(
 ) -> None:
     refusals = deliver(atlas, *frames)
     assert len(refusals) == 1 and refusals[0].text.startswith(text), refusals
-    assert messages.REFUSED_SEGMENT_BECAUSE.format("cms", text) in caplog.text
+    assert f"refused a segment that cms sent: {text}" in caplog.text
     assert {name for scope, name in names(atlas) if scope == "cms"} <= {"d1"}
 
 
@@ -218,7 +217,7 @@ def test_who_comes_again_with_what_is_refused_fills_no_log(
         assert atlas.bridge.peer_log.receive([frame], "cms").refusals
     atlas.bridge.peer_log.receive([frame], "lhcb")
     assert [record.getMessage().split(" sent")[0] for record in caplog.records] == [
-        messages.REFUSED_SEGMENT_OF.format(n) for n in ("cms", "lhcb")
+        f"refused a segment that {n}" for n in ("cms", "lhcb")
     ]
     monkeypatch.setattr(peer_log, "REFUSED_TOLD_S", 0)
     atlas.bridge.peer_log.receive([frame], "cms")
@@ -250,7 +249,7 @@ def test_a_stamp_a_year_ahead_waits_for_its_time(atlas: Instance) -> None:
     assert ("cms", "d1") not in names(atlas)
     with atlas.engine.connect() as connection:
         waits = Transaction(connection, CHARTER).waiting_reasons(NOW_MS)
-    assert waits[AUTHOR["cms"]].startswith(messages.CHANGESET_STAMPED_AHEAD.format("cms 1-1", YEAR_MS))
+    assert waits[AUTHOR["cms"]].startswith(f"changeset cms 1-1 is stamped {YEAR_MS} ms ahead of the clock here")
     assert ahead.frame in atlas.frames(), "atlas passes the segment on"
     atlas.add_scope("atlas")
     atlas.add_did("atlas", "mine")
@@ -291,7 +290,7 @@ def test_a_dep_that_never_comes_is_waited_for(dep: Dep, atlas: Instance) -> None
         waits = Transaction(connection, CHARTER).waiting_reasons(atlas.now_ms)
     assert (log.stored, log.applied, log.refused) == (1, 0, None)
     name = next((name for name, author in AUTHOR.items() if author == dep.author), dep.author.hex()[:12])
-    assert waits == {AUTHOR["cms"]: messages.CHANGESET_WAITS_FOR_DEP.format("cms 1-1", name, dep.seq)}
+    assert waits == {AUTHOR["cms"]: f"changeset cms 1-1 waits for {name} {dep.seq}, which is not applied here yet"}
 
 
 def honest_hash() -> bytes:
@@ -315,7 +314,7 @@ def test_deps_that_no_honest_author_names_stop_their_log_with_a_reason(
     with atlas.engine.connect() as connection:
         log = next(log for log in status(connection).logs if log.author == AUTHOR["cms"])
     assert log.applied == 0 and log.refused is not None
-    assert log.refused.startswith(messages.SEGMENT_WITH_BAD_DEP.format(CMS, dep.author.hex()[:12], dep.seq, text))
+    assert log.refused.startswith(f"segment {CMS} 1-1: its dep {dep.author.hex()[:12]} {dep.seq} {text}")
     assert not any(scope == "cms" for scope, _ in names(atlas))
 
 
@@ -355,7 +354,10 @@ def test_what_cms_may_not_say_changes_nothing(statements: Sequence[Statement], a
     atlas.work()
     assert whole_database(atlas) == before
     assert reasons(atlas) == []
-    assert messages.VOID_STATEMENTS.format(f"cms 1-{len(statements)}", len(statements)) in caplog.text
+    assert (
+        f"cms 1-{len(statements)}: {len(statements)} statements are void:"
+        " the charter does not let their author make them" in caplog.text
+    )
 
 
 def an_rse(**changes: Any) -> list[Statement]:
@@ -372,36 +374,36 @@ PARKED: dict[str, tuple[Sequence[Statement], str]] = {
     "a path upwards for a name": ([a_dataset("..")], "name '..' "),
     "markup for a name": (
         [a_dataset("<script>alert(1)</script>")],
-        messages.NAME_NOT_ALLOWED.format("<script>alert(1)</script>"),
+        "name '<script>alert(1)</script>' is not allowed",
     ),
     "SQL for a name": (
         [a_dataset("x'; DROP TABLE dids; --")],
-        messages.QUOTED_NAME_NOT_ALLOWED.format('"x\'; DROP TABLE dids; --"'),
+        'name "x\'; DROP TABLE dids; --" is not allowed',
     ),
     "a name of 251 characters": ([a_dataset("n" * 251)], "name 'nnn"),
-    "a name that reads from right to left": ([a_dataset("a\u202eb")], messages.ESCAPED_NAME_NOT_ALLOWED),
+    "a name that reads from right to left": ([a_dataset("a\u202eb")], r"name 'a\u202eb' is not allowed"),
     "a scope upwards": ([Assert(Scope("cms/.."), True)], "scope 'cms/..' "),
     "a scope of 26 characters": ([Assert(Scope("cms" + "s" * 23), True)], "scope 'cmssss"),
-    "an RSE in lower case": ([Assert(Rse("cms", "disk"), True)], messages.RSE_NAME_NOT_ALLOWED.format("CMS_disk")),
+    "an RSE in lower case": ([Assert(Rse("cms", "disk"), True)], "RSE name 'CMS_disk' is not allowed"),
     "an RSE named like a path": (
         [Assert(Rse("cms", "../DISK"), True)],
-        messages.RSE_NAME_NOT_ALLOWED.format("CMS_../DISK"),
+        "RSE name 'CMS_../DISK' is not allowed",
     ),
     "a protocol that is os.system": (
         an_rse(impl="os.system"),
-        messages.WANTS_IMPLEMENTATION_NAMED.format("DISK", "cms", "os.system"),
+        "RSE DISK of cms wants the protocol implementation 'os.system'",
     ),
     "a protocol below a module of Rucio's": (
         an_rse(impl="rucio.rse.protocols.posix.os.system"),
-        messages.WANTS_IMPLEMENTATION_NAMED.format("DISK", "cms", "rucio.rse.protocols.posix.os.system"),
+        "RSE DISK of cms wants the protocol implementation 'rucio.rse.protocols.posix.os.system'",
     ),
     "a protocol that is a function": (
         an_rse(impl="rucio.rse.protocols.gfal.run"),
-        messages.WANTS_IMPLEMENTATION.format("DISK", "cms"),
+        "RSE DISK of cms wants the protocol implementation",
     ),
-    "a path upwards": (a_file("../../etc/passwd"), messages.PATH_OUTSIDE_PREFIX.format("../../etc/passwd")),
-    "an absolute path": (a_file("/etc/passwd"), messages.PATH_OUTSIDE_PREFIX.format("/etc/passwd")),
-    "a path upwards in its middle": (a_file("a/../../b"), messages.PATH_OUTSIDE_PREFIX.format("a/../../b")),
+    "a path upwards": (a_file("../../etc/passwd"), "path '../../etc/passwd' does not lie below"),
+    "an absolute path": (a_file("/etc/passwd"), "path '/etc/passwd' does not lie below"),
+    "a path upwards in its middle": (a_file("a/../../b"), "path 'a/../../b' does not lie below"),
 }
 
 
@@ -463,7 +465,7 @@ def test_sizes_whose_sum_overflows_do_not_stop_the_bridge(what: str, atlas: Inst
     atlas.bridge.peer_log.receive([too_much.frame, after(too_much, a_dataset("later")).frame], "cms")
     atlas.work()
     assert ("cms", "later") in names(atlas) and ("cms", "with-it") not in names(atlas)
-    assert any(reason.startswith(messages.RUCIO_REFUSED_ROWS) for reason in reasons(atlas))
+    assert any(reason.startswith("Rucio refused the rows: ") for reason in reasons(atlas))
 
 
 @pytest.mark.parametrize(
@@ -526,7 +528,7 @@ def test_a_row_whose_name_no_peer_would_take_is_told_and_the_rest_is_published(
     atlas.attach("atlas", name, [("atlas", "f1"), ("atlas", "f2")])
     with caplog.at_level(logging.WARNING):
         atlas.work()
-    assert messages.WITHHELD_LOG_PREFIX in caplog.text
+    assert "withheld, so others do not get it: " in caplog.text
     assert atlas.query("SELECT code FROM nsync_withheld") == [("name",)] * 3
     told = [record.getMessage() for record in caplog.records]
     assert all(len(line) < 1000 and line.isprintable() for line in told), told

@@ -13,7 +13,6 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.keys import Attachment, Did, Replica, Rse
-from tests.support import messages
 from tests.support.databases.instances import ROOT, Instance, settle
 from tests.support.merge_rules import DOI_RULE
 
@@ -101,7 +100,7 @@ def test_a_doi_that_its_bearer_gives_up_goes_to_the_next(federation: list[Instan
     assert [[c.rule for c in instance.conflicts()[Did("belle2", "d2")]] for instance in federation] == [[DOI_RULE]] * 3
     assert dois(atlas) == dois(cms) == {"d1": doi}
     assert dois(belle2) == {"d2": doi}  # a local row is not overwritten
-    assert messages.GIVE_ANOTHER_DOI.format(Did("belle2", "d2")) in belle2.parked()[Did("cms", "d1")]
+    assert f"give {Did('belle2', 'd2')} another DOI" in belle2.parked()[Did("cms", "d1")]
     cms.set_open_data("cms", "d1", doi="10.5072/CMS.2")
     settle(federation)
     for instance in federation:
@@ -138,7 +137,7 @@ def test_a_private_scope_of_the_same_name_parks_the_whole_changeset_and_nothing_
     assert names_in(belle2, "cms") == {"before-it", "after-it"}
     waiting = belle2.parked()
     assert Did("cms.new", "d1") in waiting
-    assert messages.SCOPE_EXISTS_HERE.format("cms.new", "cms") in waiting[Did("cms.new", "d1")]
+    assert "scope 'cms.new' of cms exists here too" in waiting[Did("cms.new", "d1")]
     assert {Did("cms.new", "f1"), Did("cms.new", "d1"), Did("cms", "with-it")} <= waiting.keys()
     assert Did("cms", "after-it") not in waiting
     assert all(waiting.values())
@@ -188,7 +187,7 @@ def test_an_rse_of_the_same_name_parks_what_stands_at_it(federation: list[Instan
         add_rse("CMS_DISK", session=session)
     cms.add_files("cms", ["f1"])
     settle(federation)
-    assert messages.RSE_EXISTS_HERE.format("CMS_DISK") in belle2.parked()[Rse("cms", "DISK")]
+    assert "an RSE called 'CMS_DISK' exists here" in belle2.parked()[Rse("cms", "DISK")]
     assert len(belle2.parked()) == 2, "the RSE and the replica"
     assert names_in(atlas, "cms") == names_in(belle2, "cms") == {"f1"}
     with belle2.session() as session:
@@ -205,7 +204,7 @@ def test_a_did_of_the_same_name_parks_the_changeset_until_it_is_renamed(federati
     atlas.add_did("atlas", "d1")
     atlas.attach("atlas", "d1", [("atlas", "f1")])
     settle(federation)
-    assert messages.EXISTS_HERE_AS_FILE.format(7) in cms.parked()[Did("atlas", "f1")]
+    assert "exists here as file of 7 bytes" in cms.parked()[Did("atlas", "f1")]
     assert Did("atlas", "d1") in cms.parked() and names_in(cms, "atlas") == {"f1"}
     assert sizes(federation, "f1", "atlas") == [[1], [7], [1]]
     cms.delete_replicas("atlas", ["f1"])
@@ -300,7 +299,7 @@ def test_what_a_local_user_follows_stays_for_them(federation: list[Instance]) ->
     cms.delete_did("cms", "d1")
     settle(federation)
     assert "d1" not in names_in(atlas, "cms") and "d1" in names_in(belle2, "cms")
-    assert messages.KEPT_FOR_LOCAL_FOLLOWERS in belle2.parked()[Did("cms", "d1")]
+    assert "local followers hold it" in belle2.parked()[Did("cms", "d1")]
     assert belle2.query("SELECT state FROM dids_opendata WHERE name = 'd1'") == [("S",)]
 
 

@@ -19,7 +19,6 @@ from nsync.importing.writer.items import OpenDataValues
 from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.store.sql import lock_waits, transactions
 from nsync.store.sql.transactions import StillLocked, retry_conflicts, writing
-from tests.support import messages
 from tests.support.bridge.curating import set_meta
 from tests.support.bridge.drift import diff
 from tests.support.bridge.importing import EOS, ImportSite
@@ -161,9 +160,9 @@ def test_a_changeset_whose_rows_are_never_free_together_arrives(members, caplog,
 
     with never_free_together(cms, take), watched(look):
         cms.work()
-        assert cms.parked() and messages.RUCIO_WRITES_WAIT not in caplog.text
+        assert cms.parked() and "Rucio's writes to dids wait" not in caplog.text
         wait_until(lambda: cms.bridge.retry_parked(cms.now_ms).released, "a retry")
-    assert len(corrected(cms)) == len(FILES) and messages.RUCIO_WRITES_WAIT in caplog.text
+    assert len(corrected(cms)) == len(FILES) and "Rucio's writes to dids wait" in caplog.text
     assert bool(while_writing) == keeps_table
 
 
@@ -176,7 +175,7 @@ def test_one_long_transaction_is_no_reason_to_lock_a_table(members, monkeypatch,
             user.execute(text(TOUCH.format("d.f0")))
             attempt()
         assert cms.parked().keys() == {FILES[0]}
-    assert messages.TABLES_NEVER_FREE not in caplog.text
+    assert "never free together" not in caplog.text
 
 
 # ---- the other writers
@@ -223,7 +222,7 @@ def test_a_writer_that_gives_up_says_why(members, begin):
     with cms.engine.connect() as user, pytest.raises(StillLocked) as raised:
         user.execute(text(TOUCH.format("d")))
         retry_conflicts(write, patience_s=0.05)
-    assert re.search(messages.STILL_LOCKED, user_text(raised.value))
+    assert re.search("dids.*changed nothing.*pg_stat_activity", user_text(raised.value))
 
 
 @pytest.mark.parametrize(("held", "waits_longer"), [("LOCK TABLE dids", True), (TOUCH.format("d"), False)])

@@ -21,7 +21,6 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Did, Identity, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
-from tests.support import messages
 from tests.support.bridge.restoring import adopt, amended
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.fixed_keys import charter_document
@@ -83,7 +82,7 @@ def test_invariant_01_a_name_has_one_type(either: list[Instance]) -> None:
         assert rules(instance, x) == [IDENTITY_RULE] and rules(instance, Attachment(x, y)) == [TYPES_RULE]
         assert Attachment(x, y) not in instance.catalogue()
     assert belle2.query("SELECT did_type FROM dids WHERE name = 'x'") == [("C",)]
-    assert messages.EXISTS_HERE_AS_CONTAINER in belle2.parked()[x]
+    assert "exists here as container" in belle2.parked()[x]
     assert atlas.children(SHARED, "x") == cms.children(SHARED, "x") == set()
 
 
@@ -479,7 +478,7 @@ def test_invariant_14_a_retry_of_what_rucio_refused_writes_nothing(either: list[
         connection.exec_driver_sql(_REFUSE_PG if is_postgresql else _REFUSE_SQLITE)
     belle2.publish_dataset("belle2", "refused")
     settle(either)
-    assert any(messages.RUCIO_REFUSED in reason for reason in cms.parked().values())
+    assert any("Rucio refused" in reason for reason in cms.parked().values())
     before = everything(cms)
     cms.bridge.retry_parked(cms.now_ms + 60_000)
     assert everything(cms) == before
@@ -503,5 +502,5 @@ def test_invariant_15_what_does_not_fit_the_local_schema_is_parked_with_its_reas
     for instance in (atlas, belle2):
         assert instance.names("cms") == {"fine"}
         parked = instance.parked()
-        assert messages.NAME_TOO_LONG.format(300, 250) in parked[wide]
-        assert messages.NOT_ALLOWED_BY_SCHEMA in parked[odd]
+        assert "has 300 characters; this Rucio's schema holds 250" in parked[wide]
+        assert "not allowed by this Rucio's schema" in parked[odd]

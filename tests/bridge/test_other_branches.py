@@ -9,7 +9,6 @@ from nsync.core.namespace.keys import Did
 from nsync.federation.branch_ends import applied_ends
 from nsync.federation.other_branches import other_branches
 from nsync.rucio_bridge.capture import audit
-from tests.support import messages
 from tests.support.bridge.restoring import Machines, adopt, amended, machines
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import Instance, settle
@@ -47,7 +46,7 @@ def test_peers_lose_an_address_that_only_a_copy_has(federation: list[Instance], 
     settle([atlas, cms])
     assert not is_staged(atlas) and not is_staged(cms)
     (branch,) = described(cms)
-    assert messages.BRANCH_SETS_PROTOCOLS.format("DISK", "cms") in branch and "/staging" in branch
+    assert "set protocols of RSE DISK of cms to" in branch and "/staging" in branch
 
     settle([atlas, cms, clone])  # it ends, although both correct each other
     cms.now_ms += audit.OWN_BRANCH_PAUSE_MS
@@ -73,8 +72,8 @@ def test_a_copy_that_only_continues_the_log_is_shown_and_can_be_voided(
     settle(federation)
     assert public(atlas) == public(cms) == {"trial"}
     (branch,) = described(cms)
-    assert messages.BRANCH_SETS_STATE.format("cms:x1") in branch and messages.BRANCH_ADDS.format("cms:trial") in branch
-    assert branch.endswith(messages.AND_MORE)
+    assert "set opendata of cms:x1 to SUSPENDED" in branch and "added cms:trial;" in branch
+    assert branch.endswith("and more")
 
     with cms.engine.connect() as connection:
         (end,) = applied_ends(connection, cms.bridge.charter, signed_here=True)[CMS]

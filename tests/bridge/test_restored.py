@@ -20,7 +20,6 @@ from nsync.rucio_bridge.drift.compare import LEFTOVER
 from nsync.store import migrations
 from nsync.store.logs.progress import branched_logs
 from nsync.store.sql.transactions import writing
-from tests.support import messages
 from tests.support.bridge.drift import diff
 from tests.support.bridge.restoring import Machines, adopt, amended, machines
 from tests.support.databases.instances import Instance, common_rows, everything, settle
@@ -148,7 +147,7 @@ def test_what_arrives_deletes_nothing_that_was_made_here(either: list[Instance],
     assert cms.children("cms", "d2") == {"f1", "f2"}
     archived = "SELECT name, child_name FROM archive_contents"
     assert (atlas.query(archived), cms.query(archived)) == ([], [("a.zip", "f1")])
-    assert any(messages.KEPT_AS_MADE_HERE in reason for reason in cms.parked().values())
+    assert any("stays here, unshared, since it was made here" in reason for reason in cms.parked().values())
     kept = [one for one in diff(cms).differences if one.standing == LEFTOVER]
     assert {str(one.fact) for one in kept} == {
         "cms:d2",
@@ -157,7 +156,7 @@ def test_what_arrives_deletes_nothing_that_was_made_here(either: list[Instance],
         "cms:f2 in cms:d2",
         "cms:f1 in archive cms:a.zip",
     }
-    assert all(messages.STAYS_HERE in one.resolve for one in kept)
+    assert all("stays here" in one.resolve for one in kept)
     cms.add_did("cms", "d3")
     with writing(cms.engine) as connection:
         audit.request(connection, "the test wants it")
@@ -249,7 +248,7 @@ def test_documents_only_grow(federation: list[Instance]) -> None:
     cms.bridge.adopt(amended(closes=False), cms.now_ms)
     cms.bridge.adopt(charter_document(), cms.now_ms)
     assert len(cms.bridge.charter.by_name("cms").keys) == 2
-    with pytest.raises(ConfigError, match=messages.OF_ANOTHER_FEDERATION):
+    with pytest.raises(ConfigError, match="is of another federation"):
         cms.bridge.adopt(known(documents_of("another", ROOTS, KEYS)).text(), cms.now_ms)
 
 

@@ -29,7 +29,6 @@ from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.materialise import sheet_rows
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.sql.transactions import writing
-from tests.support import messages
 from tests.support.databases.instances import ROOT, Instance, cycle, settle
 from tests.support.databases.prepared import Prepared
 from tests.support.plugins.repetitions import times
@@ -396,7 +395,7 @@ def test_a_name_that_this_rucio_does_not_allow_is_parked_with_its_changeset(
     settle(federation)
     assert {Did("atlas", "good"), Did("atlas", "b?d")} <= cms.parked().keys()
     assert cms.query("SELECT name FROM dids WHERE scope = 'atlas'") == []
-    assert sum(messages.NAME_NOT_ALLOWED_BY_SCHEMA.format("b?d") in reason for reason in cms.parked().values()) == 1
+    assert sum("'b?d' is not allowed by this Rucio's schema" in reason for reason in cms.parked().values()) == 1
 
 
 def test_if_one_file_does_not_fit_all_wait_with_its_reason(
@@ -408,7 +407,7 @@ def test_if_one_file_does_not_fit_all_wait_with_its_reason(
     release(atlas)
     settle(federation)
     parked = cms.parked()
-    causes = [str(fact) for fact, reason in parked.items() if messages.EXISTS_HERE_AS_FILE.format(1) in reason]
+    causes = [str(fact) for fact, reason in parked.items() if "exists here as file of 1 bytes" in reason]
     assert causes == ["atlas:f07"]
     assert cms.query("SELECT name FROM dids WHERE scope = 'atlas'") == [("f07",)]
     cms.delete_replicas("atlas", ["f07"])

@@ -16,7 +16,6 @@ from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drain import new_files
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.store.sql.transactions import writing
-from tests.support import messages
 from tests.support.bridge.small_datasets import add_all_cases, add_small_datasets, files_of, make_public
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.prepared import Prepared
@@ -106,7 +105,7 @@ def test_one_misfit_among_many_small_datasets_is_named(federation: list[Instance
     cms.add_files(SHARED, ["d004.f1"], size=1)
     add_small_datasets(atlas, SHARED, 8)
     settle([atlas, cms])
-    causes = [str(fact) for fact, reason in cms.parked().items() if messages.EXISTS_HERE_AS_FILE.format(1) in reason]
+    causes = [str(fact) for fact, reason in cms.parked().items() if "exists here as file of 1 bytes" in reason]
     assert causes == ["atlas:d004.f1"] and cms.names(SHARED) == {"d004.f1"}
     cms.delete_replicas(SHARED, ["d004.f1"])
     cms.bridge.retry_parked(cms.now_ms + 60_000)

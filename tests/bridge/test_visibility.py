@@ -18,7 +18,6 @@ from nsync.rucio_bridge.grants import upkeep
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.store.catalogue.withdrawals import was_shared
 from nsync.store.records import index
-from tests.support import messages
 from tests.support.databases.filled import insert_constituent, insert_open_data
 from tests.support.databases.instances import REFUSALS, settle
 
@@ -225,7 +224,7 @@ def test_a_private_dataset_is_not_taken_for_the_parked_record_of_its_name(federa
     settle([atlas, cms])
     with atlas.bridge.database.reading() as tx:
         assert upkeep.scopes_with_content(tx, ["atlas"]) == set()
-        with pytest.raises(ConfigError, match=messages.PARKED_OR_MISSING):
+        with pytest.raises(ConfigError, match="parked or missing"):
             selection.resolve(tx, ["cms.private:twin"])
-        with pytest.raises(ConfigError, match=messages.IN_NOTHING_PUBLIC):
+        with pytest.raises(ConfigError, match="is in nothing that is PUBLIC"):
             selection.resolve(tx, ["atlas:only-shared"])

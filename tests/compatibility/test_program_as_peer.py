@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import nsync
-from tests.support import messages, nodes, released
+from tests.support import nodes, released
 
 pytestmark = [
     pytest.mark.postgres,
@@ -27,5 +27,5 @@ def test_a_released_node_finds_the_data_of_a_program_complete(commit, postgres_s
             ]
             disk = nsync.rse("DISK", "https://127.0.0.1:1/data")
             cms.publish(disk, nsync.dataset("cms:d"), files, nsync.opendata("cms:d", "PUBLIC"), strict=True)
-            settled = messages.COMPLETE_HERE_NOT_COMPARED_AT.format("cms")
+            settled = "complete here, not compared at cms"
             released.wait_for(lambda: settled in nodes.nsync(atlas, "status").stdout, atlas)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Callable
 
 from nsync.core.charter.documents import Document
-from tests.support import messages, released
+from tests.support import released
 from tests.support.charters import after, false_line, founded, key, listed, naming
 from tests.support.federation_commands import charter, member  # noqa: F401 - a fixture
 from tests.support.fixed_keys import known
@@ -63,7 +63,7 @@ def shown(cms: NewMember) -> bool:
 def run_node(cms: NewMember) -> None:
     node = cms.start()
     wait_until(lambda: cms.query("SELECT 1 FROM nsync_kept WHERE name = 'charter anchor'"), node.said)
-    wait_until(lambda: messages.LISTENS_ON in node.said(), node.said)
+    wait_until(lambda: "listens on" in node.said(), node.said)
     node.stop()
 
 
@@ -73,7 +73,7 @@ def test_an_upgrade_stops_at_a_forged_line_until_it_is_dropped(member: Callable[
     way = f"bridge install --drop {false[-2].hash.hex()} --drop {STRAY.public.hex()}"
     for command in ("bridge install", "serve --run-once", way.rpartition(" --drop")[0]):
         assert way in cms.says(*command.split(), code=1)
-    assert messages.VOIDS_NO_SUCH_KEY in cms.says("bridge", "install", "--drop", "abc", code=1)
+    assert "voids no such key" in cms.says("bridge", "install", "--drop", "abc", code=1)
     assert shown(cms)
     cms.says(*way.split())
     run_node(cms)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from nsync.store import migrations
-from tests.support import messages, released
+from tests.support import released
 from tests.support.databases.instances import everything
 from tests.support.new_members import NewMember
 from tests.support.nodes import LOOPBACK
@@ -112,13 +112,13 @@ def test_the_steps_of_the_message_keep_the_rows_and_publish_them_anew(members: l
     assert cms.query(f"SELECT version_num FROM {migrations.VERSION_TABLE}") == [("0001",)], "as those of 0.2.0 do"
     before = everything(cms)
     for command in (("serve",), ("bridge", "install", "--dry-run"), ("init", *described(cms)), ("status",)):
-        assert messages.UNRELEASED_TABLES_NO_UPGRADE in cms.says(*command, code=1)
-    assert messages.UNRELEASED_TABLES in cms.says("doctor", code=4)
+        assert "from before nsync 0.2.0, and cannot be upgraded" in cms.says(*command, code=1)
+    assert "from before nsync 0.2.0" in cms.says("doctor", code=4)
     message = cms.says("bridge", "install", code=1)
     assert everything(cms) == before
 
     remove, init, join = (shlex.split(command) for command in re.findall(r"'nsync ([^']*)'", message))
-    assert messages.DELETE_CHARTER_OPTION in message
+    assert "delete the option charter from [nsync]" in message
     for one in members:
         rows = rucios_rows(one)
         one.says(*remove, "--yes")
@@ -127,9 +127,9 @@ def test_the_steps_of_the_message_keep_the_rows_and_publish_them_anew(members: l
     kept = [data(one) for one in members]
     atlas.says(*init, *described(atlas))
     atlas.start()
-    wait_until(lambda: messages.LISTENS_ON in atlas.said(), atlas.said)
+    wait_until(lambda: "listens on" in atlas.said(), atlas.said)
     joining = cms.start(*join, atlas.invitation(), *described(cms))
-    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said(), joining.said)
+    wait_until(lambda: "has asked to join" in joining.said(), joining.said)
     atlas.says("approve", "cms", "--yes")
     assert joining.ended() == 0, joining.said()
     cms.start()

@@ -14,7 +14,6 @@ from tests.containers import images, sites
 from tests.containers.engine import docker
 from tests.containers.sites import WAIT_S_MAX, Site
 from tests.deploy.programs import CHART
-from tests.support import messages
 from tests.support.waiting import wait_until
 
 NETWORK = "cluster"
@@ -70,7 +69,7 @@ def test_a_founder_admits_a_sidecar(site_of: dict[str, Site]) -> None:
     dune.pin_the_ingress()
     dune.follow("A sidecar")
     dune.follow("Joining", slice(1, 2))
-    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in dune.log("job=join"), "the request", WAIT_S_MAX, 3)
+    wait_until(lambda: "has asked to join" in dune.log("job=join"), "the request", WAIT_S_MAX, 3)
 
     (ska.words["PROPOSAL"],) = re.findall(r"--proposal (\w+)", ska.follow("Listing requests"))
     ska.edit({"verify": {"enabled": True}})

@@ -18,7 +18,6 @@ from tests.containers.compose import Federation
 from tests.containers.engine import docker
 from tests.containers.sites import PUBLIC_DIDS, WAIT_S_MAX, Site
 from tests.deploy.programs import released_chart
-from tests.support import messages
 from tests.support.waiting import wait_until
 
 
@@ -36,7 +35,7 @@ def approve(federation: Federation, name: str) -> None:
     """Lets the members vote, one after the other, until `name` is admitted."""
     for member in compose.MEMBERS:
         wait_until(lambda member=member: name in federation.nsync(member, "approve"), "the request", WAIT_S_MAX, 5)
-        if messages.STILL_NEEDS_APPROVAL not in federation.nsync(member, "approve", name, "--yes"):
+        if "still needs" not in federation.nsync(member, "approve", name, "--yes"):
             return
 
 
@@ -114,7 +113,7 @@ def test_a_member_joins_rotates_and_is_restored(site_of: dict[str, Site], federa
     ska.pin_the_ingress()
     ska.words["INVITATION"] = invitation(federation)
     ska.follow("Joining")
-    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in ska.log("job=join"), "the request", WAIT_S_MAX, 3)
+    wait_until(lambda: "has asked to join" in ska.log("job=join"), "the request", WAIT_S_MAX, 3)
     ska.namespace.kubectl("delete", "pod", "--selector=job=join")  # as a machine is drained within some days
     approve(federation, "ska")
     ska.follow("After the approval")
@@ -122,7 +121,7 @@ def test_a_member_joins_rotates_and_is_restored(site_of: dict[str, Site], federa
 
     assert "replica" in ska.in_pod("nsync", "grant", "list").stdout, "mirrors: all has reached the node"
     assert ska.in_pod("find", "/opt", "-name", "root.key").stdout == ""
-    assert messages.GUESTS_CANNOT_WORK not in ska.in_pod("nsync", "doctor").stdout
+    assert "cannot work here" not in ska.in_pod("nsync", "doctor").stdout
     backup = docker("exec", ska.database, "pg_dump", "--username=rucio", "--clean", "--create")
 
     rotates(ska, federation)

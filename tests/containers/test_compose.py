@@ -16,7 +16,6 @@ import rucio
 from tests.containers import images
 from tests.containers.compose import MEMBERS, Federation
 from tests.containers.engine import docker
-from tests.support import messages
 from tests.support.waiting import COMMAND_PAUSE_S, wait_until
 
 PORTS = {"atlas": 8081, "cms": 8082, "belle2": 8083}
@@ -47,7 +46,7 @@ def test_all_is_ready_when_the_command_returns(federation: Federation) -> None:
     running = federation.compose("ps", "--services", "--status", "running").split()
     assert sorted(running) == sorted(["testbed", *(member + role for member in MEMBERS for role in ROLES)])
     assert tuple(status(federation)) == MEMBERS
-    assert messages.PEERS_ANSWER.format(2, 2) in federation.nsync("cms", "status")
+    assert "2 of 2 peers answer" in federation.nsync("cms", "status")
 
 
 def test_ports_are_published_on_loopback_only(federation: Federation) -> None:
@@ -95,6 +94,6 @@ def test_a_change_in_a_checkout_of_rucio_shows_after_a_restart(federation: Feder
     assert public_records() == records, "the data have stayed"
 
     def has_peers() -> bool:
-        return messages.PEERS_ANSWER.format(2, 2) in developer.execute("cms-nsync", "sh", "-c", "nsync status || true")
+        return "2 of 2 peers answer" in developer.execute("cms-nsync", "sh", "-c", "nsync status || true")
 
     wait_until(has_peers, "the nodes to find each other again", 300, COMMAND_PAUSE_S)

@@ -15,7 +15,6 @@ import yaml
 from nsync.cli.main import cli
 from tests.deploy import chart_manual
 from tests.deploy.programs import CHART, EVERYTHING, output, released_chart, released_values, rendered
-from tests.support import messages
 from tests.support.released import RELEASES
 
 DEFAULTS = yaml.safe_load((CHART / "values.yaml").read_text())
@@ -144,8 +143,8 @@ def test_arguments_for_the_node_reach_only_the_node() -> None:
         ({"persistentVolumes": {"cas": {"name": "cas"}}}, "persistentVolumes"),
         ({"image": {"digest": "sha256:0"}}, "digest"),
         ({"ingress": {"hosts": ["nsync.example.org"]}}, "hosts"),
-        ({"ingress": {"enabled": True}}, messages.CHART_INGRESS_HOST),
-        ({"ingress": {"readersHost": "data.example.org"}}, messages.CHART_NEEDS_SIDECAR),
+        ({"ingress": {"enabled": True}}, "ingress.host must be"),
+        ({"ingress": {"readersHost": "data.example.org"}}, "needs a sidecar"),
         ({"service": {"port": 443}}, "port"),
         ({"verify": {"resources": {}}}, "resources"),
         ({"secretMounts": [{"secretFullName": "a", "mountPath": "/a", "subPaths": ["b"]}]}, "subPaths"),
@@ -158,7 +157,7 @@ def test_arguments_for_the_node_reach_only_the_node() -> None:
         (job("join", "X", "--public"), "set config.nsync.public"),
         (job("init", "--readers", "https://data.example.org"), "config.nsync.readers_listen"),
         (job("init", "--serve"), "the chart starts the node"),
-        (job("init", rootSecret="nsync-keys"), messages.CHART_ROOT_KEY_IN_POD),
+        (job("init", rootSecret="nsync-keys"), "must not have the root key"),
         (job("approve", "dune", rootSecret="nsync-root"), "add --proposal ID"),
     ],
 )

@@ -20,7 +20,6 @@ import yaml
 from nsync.testbed.layout import free_ports
 from tests.deploy.programs import ROOT, rendered, run
 from tests.sites.servers import listens
-from tests.support import messages
 from tests.support.nodes import Federation, Process
 from tests.support.sidecars import Sidecar
 from tests.support.stores.database import set_back_to_0012
@@ -120,7 +119,7 @@ def test_the_node_has_the_servers_policy_and_stays_reachable(template_database: 
 
 
 def test_the_chart_refuses_a_node_without_the_servers_policy() -> None:
-    with pytest.raises(AssertionError, match=messages.CHART_NEEDS_SERVER_CONFIG):
+    with pytest.raises(AssertionError, match="set serverConfigSecret, or copy it"):
         rendered({"serverConfigSecret": ""})
     manifests = rendered({"serverConfigSecret": "", "config": {"policy": {"schema": "generic"}}})
     assert "server-config" not in json.dumps(manifests)
@@ -157,7 +156,7 @@ def test_a_sidecar_answers_readers_at_the_port_of_its_service(postgres_server: A
 
 
 def test_the_chart_refuses_a_sidecar_that_is_half_configured() -> None:
-    with pytest.raises(AssertionError, match=messages.CHART_NEEDS_SIDECAR_VALUES):
+    with pytest.raises(AssertionError, match="fill them in as values-sidecar"):
         rendered(sidecar_values())
-    with pytest.raises(AssertionError, match=messages.CHART_SIDECAR_TEMPLATE):
+    with pytest.raises(AssertionError, match="begin with values-sidecar"):
         rendered({"config": {"nsync": {"sidecar": "0a1b"}}})

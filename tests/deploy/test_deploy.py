@@ -31,7 +31,6 @@ from nsync.rucio_access.host import database_metrics
 from nsync.testbed import containers
 from nsync.testbed.layout import CONTAINERS, LOOPBACK
 from tests.deploy.programs import ROOT, output, rendered, run
-from tests.support import messages
 from tests.support.plugins import left_out
 
 FILES = [path for path in (ROOT / "deploy").rglob("*") if path.is_file()]
@@ -144,7 +143,7 @@ def test_the_service_is_a_file_of_its_own_also_where_a_link_was(
     linked.write_text("of 0.2.0")
     (units / systemd.NAME).symlink_to(linked)
     monkeypatch.setenv("PATH", str(tmp_path))  # so that no systemd is asked
-    with pytest.raises(ConfigError, match=messages.SERVICE_NOT_STARTED):
+    with pytest.raises(ConfigError, match="the service is not started"):
         systemd.install("new", units)
     systemctl.write_text(f'#!/bin/sh\necho "$@" >> {tmp_path}/asked\n')
     systemctl.chmod(0o700)

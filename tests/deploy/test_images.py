@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.programs import ROOT, rendered, run
-from tests.support import messages
 
 DEFAULTS = (
     "[database]\ndefault = sqlite+nsync:///{}/rucio.db\n[policy]\npermission = generic\nschema = generic\n[api]\n"
@@ -90,7 +89,5 @@ def test_the_images_keep_their_rucio_and_have_nsync(release: str, tmp_path: Path
     image.variables.update(RUCIO_CONFIG=f"{tmp_path}/tmp/rucio.config.default.cfg", PYTHONPATH=str(packages))
     served = image.run("python3", "-c", SERVER)
     assert "/nsync/instances" in served and "NsyncDidMeta" in served and "('cms', '/store/a')" in served
-    assert messages.HELP_OF_THE_DAEMON in image.run(
-        "python3", f"/usr/local/bin/rucio-{image.variables['RUCIO_DAEMON']}", "--help"
-    )
+    assert "Run the node" in image.run("python3", f"/usr/local/bin/rucio-{image.variables['RUCIO_DAEMON']}", "--help")
     assert release in image.run("rucio", "--version")

@@ -32,7 +32,6 @@ from nsync.transport.http.request_checks import RequestChecks
 from nsync.transport.peer_state import Meter, PeerState
 from nsync.transport.protocol.request_signature import RequestVerifier
 from tests.planted.faults import Fault, _nothing_waits, function, method, wrapped
-from tests.support import messages
 
 PACKED = "property.test_packed::test_new_files_of_a_sheet_are_shown_by_the_rules"
 PEERS, DAMAGED = "unit.transport.test_peer_state", "integration.transport.test_damaged_segments"
@@ -81,7 +80,7 @@ def _known_by_place(original: Original) -> Original:
 def _refusing_what_is_ahead(original: Original) -> Original:
     def waits_for(self: WaitingChangesets, changeset: Any, now_ms: int) -> Any:
         reason = original(self, changeset, now_ms)
-        if reason is not None and messages.AHEAD_OF_THE_CLOCK in reason:
+        if reason is not None and "ahead of the clock" in reason:
             self.refuse(changeset.branch, reason)
         return reason
 
@@ -91,7 +90,7 @@ def _refusing_what_is_ahead(original: Original) -> Original:
 def _waiting_for_no_dep(original: Original) -> Original:
     def waits_for(self: WaitingChangesets, changeset: Any, now_ms: int) -> Any:
         reason = original(self, changeset, now_ms)
-        return reason if reason is not None and messages.AHEAD_OF_THE_CLOCK in reason else None
+        return reason if reason is not None and "ahead of the clock" in reason else None
 
     return waits_for
 

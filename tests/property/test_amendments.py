@@ -15,7 +15,6 @@ from nsync.core.charter import amendments, requests
 from nsync.core.charter.documents import new_charter
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
-from tests.support import messages
 from tests.support.charters import after, key, listed, signed
 from tests.support.plugins.repetitions import times
 
@@ -85,7 +84,7 @@ def test_the_words_have_every_member_key_and_prefix_that_changes(proposal):
                 wanted = [name or "", *texts_in(json.loads(value))]
                 assert any(all(text in line for text in wanted) for line in request.description), (name, field, value)
         for proposer in request.proposers:
-            assert any(re.match(messages.WOULD_HAVE_ANY_VOTES.format(proposer), line) for line in request.description)
+            assert any(re.match(f"{proposer} would hold \\d+ of \\d+ votes", line) for line in request.description)
 
 
 @settings(max_examples=times(200, 3000), deadline=None)

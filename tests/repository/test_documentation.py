@@ -17,7 +17,6 @@ from tests.support.documentation import DOCUMENTS, ROOT
 from tests.support.released import RELEASES
 
 RULES = ROOT / "docs/developer/rules.md"
-PROSE_COLUMNS_MAX = 100
 
 RULE = re.compile(r"\bR\d+\.\d+\b|\b(?:DESIGN|STYLE) \d+")
 """Also finds chapters of texts that are not in this repository, so that the test reports them."""

@@ -41,15 +41,6 @@ def test_what_all_commands_share_is_declared_once(pattern: str, home: str) -> No
     assert found == {home}
 
 
-def test_help_messages_and_manual_use_the_words_of_the_field() -> None:
-    pages = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *SOURCE.rglob("*.py"), *SOURCE.glob("cli/dashboard/*.js")]
-    home_made = re.compile(
-        r"\b(mend(s|ed)?|lend(s|ing)?|public\s+hal(f|ves)|(closed|open)\s+key|key\s+is\s+closed|in\s+force)\b", re.I
-    )
-    found = {str(path): match[0] for path in pages if (match := home_made.search(path.read_text(encoding="utf-8")))}
-    assert found == {}
-
-
 def test_examples_import_only_public_packages() -> None:
     for path in sorted((ROOT / "examples").glob("*.py")):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):

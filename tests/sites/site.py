@@ -25,7 +25,6 @@ from nsync.testbed import instance, layout, stock
 from nsync.testbed.site import ACCOUNTS, PASSWORD, disk_protocol, rse
 from tests.sites import servers
 from tests.sites.servers import Certificates
-from tests.support import messages
 from tests.support.databases import rucio_postgres
 from tests.support.databases.instances import Instance
 from tests.support.nodes import LOOPBACK
@@ -208,7 +207,7 @@ class ProductionSite(Instance):
         self.install()
         joining = self.start("join", "join", member.json("invite")["invitation"], *self.description())
         try:
-            wait_for(lambda: messages.HAS_ASKED_TO_JOIN in self.planned.log("join").read_text(), self, member)
+            wait_for(lambda: "has asked to join" in self.planned.log("join").read_text(), self, member)
             member.says("approve", self.name, "--yes")
             wait_for(lambda: joining.poll() == 0, self, member)
         finally:

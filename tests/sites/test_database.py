@@ -15,7 +15,6 @@ from sqlalchemy.pool import NullPool
 from nsync.store.sql.stand_alone import open_store
 from nsync.testbed.site import disk_protocol
 from tests.sites.site import ANY_STATE, OWNER, ROLE, add_roles, client_program, configure, url, wait_for
-from tests.support import messages
 from tests.support.databases.instances import ROOT
 from tests.support.programs import postgres
 
@@ -53,7 +52,7 @@ def test_each_missing_right_is_named_and_the_printed_sql_grants_it(new_site):
         site.as_owner(f"REVOKE {right} FROM {ROLE}")
         for command in (["doctor"], ["serve", "--run-once"]):
             said = " ".join(site.says(*command, codes=(1, 4)).split())
-            assert messages.ROLE_LACKS_RIGHTS.format(ROLE) in said and named in said
+            assert f"role {ROLE} lacks rights on" in said and named in said
         site.install()
     site.publish_dataset(site.scope, "d1")
     site.says("serve", "--run-once")
@@ -61,7 +60,7 @@ def test_each_missing_right_is_named_and_the_printed_sql_grants_it(new_site):
     configure(site.config, nsync={"shared_scopes": "ska.opne", "guest_requests_per_s": "5"})
     said = " ".join(site.says("doctor", codes=(1, *ANY_STATE)).split())
     assert "[pooler]" in said and "[absent-scope]" in said and "ska.opne" in said
-    assert messages.UNKNOWN_OPTIONS not in said
+    assert "unknown options" not in said
     assert "remove --dry-run" in site.says("bridge", "remove", "--yes", codes=(1,))
 
 
@@ -104,11 +103,11 @@ def test_an_audit_waits_only_for_this_database_and_status_names_the_session(new_
             site.as_owner("BEGIN; SELECT pg_current_xact_id(); PREPARE TRANSACTION 'nightly'")
             here.callback(site.as_owner, "ROLLBACK PREPARED 'nightly'")
             site.found()
-            named = messages.OPEN_TRANSACTIONS.format(session)
+            named = f"database: session {session} of role postgres (report); the prepared transaction 'nightly'"
 
             def names_both() -> bool:  # for a moment, it can name autovacuum too
                 first, *_ = site.json("status")["audits"]
-                return messages.WAITS_FOR_TRANSACTION in first and first.endswith(named)
+                return "waits for a transaction" in first and first.endswith(named)
 
             wait_for(names_both, site)
         site.publish_dataset(site.scope, "d1")
@@ -141,7 +140,7 @@ def test_a_dump_with_a_waiting_audit_works_in_a_new_cluster(new_site, tmp_path):
     site.serve()
     lend_another_rse(site, "d1.f0")
     wait_for(lambda: "DISK2" in site.says("log", f"{site.scope}:d1.f0"), site)
-    wait_for(lambda: messages.NOTHING_TO_DO in site.json("status")["summary"], site)
+    wait_for(lambda: "nothing to do" in site.json("status")["summary"], site)
 
 
 PARTITIONED = """
@@ -179,7 +178,7 @@ def test_what_leaves_a_partition_directly_leaves_the_namespace(new_site):
         site.as_owner(f"{sql}; DELETE FROM nsync_kept WHERE name = 'audited'")  # as if the last audit were long ago
         site.says("serve", "--run-once")
         assert site.says("log", f"{site.scope}:{name}.f0").count("DISK") == 2, sql
-    assert messages.NO_DIFFERENCE in site.says("diff")
+    assert "no difference" in site.says("diff")
 
 
 @pytest.mark.parametrize(
@@ -207,7 +206,7 @@ def test_columns_of_names_may_have_any_width(new_site, columns):
     dune.says("did", "release", f"{ska.scope}:d1", "--last-copies")
     for site in (ska, dune):
         site.says("doctor", codes=(1, *ANY_STATE))
-        assert messages.ROLLED_BACK not in site.planned.log("node").read_text()
+        assert "rolled back" not in site.planned.log("node").read_text()
 
 
 @pytest.mark.long
@@ -247,13 +246,13 @@ def test_an_outage_of_the_database_takes_a_few_lines_of_the_log(new_site):
         site.server.execute(f"ALTER DATABASE {site.database} ALLOW_CONNECTIONS false")
     ska.server.crash()
     time.sleep(7)  # the length of the outage, in which each job fails several times
-    wait_for(lambda: all(messages.DOES_NOT_ANSWER in logged(site) for site in before), ska, dune)
+    wait_for(lambda: all("does not answer" in logged(site) for site in before), ska, dune)
     for site in (ska, dune):
         site.server.execute(f"ALTER DATABASE {site.database} ALLOW_CONNECTIONS true")
         site.engine.dispose()
     ska.publish_dataset(ska.scope, "d1")
     wait_for(lambda: "d1" in dune.names(ska.scope), ska, dune)
-    wait_for(lambda: all(messages.ANSWERS_AGAIN in logged(site) for site in before), ska, dune)
+    wait_for(lambda: all("answers again" in logged(site) for site in before), ska, dune)
     for said in map(logged, before):
         warned = [line for line in said.splitlines() if "\tINFO\t" not in line]
         assert len(warned) <= 8, said

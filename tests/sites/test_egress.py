@@ -9,7 +9,6 @@ from nsync.net import read_proxy
 from nsync.testbed.layout import free_ports
 from tests.sites import servers
 from tests.sites.site import configure, wait_for
-from tests.support import messages
 
 
 def options(proxy: str = "http://proxy.example.org:3128", direct: str = ""):
@@ -33,7 +32,7 @@ def test_hosts_and_domains_can_be_called_directly(url, is_direct):
 
 @pytest.mark.parametrize("proxy", ["proxy:3128", "http://proxy", "socks5://proxy:1080", "http://me:secret@proxy:99999"])
 def test_a_wrong_proxy_is_refused_without_its_password(proxy):
-    with pytest.raises(ConfigError, match=messages.SHOULD_BE_HTTP_URL) as refused:
+    with pytest.raises(ConfigError, match="it should be http://HOST:PORT") as refused:
         options(proxy)
     assert "secret" not in str(refused.value)
 
@@ -53,7 +52,7 @@ def test_joining_and_gossip_go_through_the_proxy(new_site):
         configure(dune.config, nsync={"egress_proxy": f"http://site:mistyped@127.0.0.1:{port}"})
         said = dune.says("peer", "ping", "ska", codes=(5,))
         assert "egress_proxy answers 40" in said and "mistyped" not in said
-    assert messages.PROXY_UNREACHABLE in dune.says("peer", "ping", "ska", codes=(5,))
+    assert "egress_proxy cannot be reached" in dune.says("peer", "ping", "ska", codes=(5,))
 
 
 @pytest.mark.long

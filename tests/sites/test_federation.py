@@ -14,7 +14,6 @@ from nsync.testbed.instance import reader_environment
 from nsync.testbed.site import disk_protocol
 from tests.sites.servers import PROCESSES
 from tests.sites.site import NSYNC, OWNER, configure, url, wait_for
-from tests.support import messages
 from tests.support.databases.instances import ROOT
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.testbeds import succeed
@@ -34,7 +33,7 @@ def test_data_go_both_ways_and_the_stock_client_downloads_them(sites, tmp_path):
         assert (tmp_path / "got" / "both-ways" / f"{home.name}.txt").read_text() == f"of {home.name}"
         assert did in other.user("alice", "nsync", "query", did, "--instance", home.name)
     for site in sites:
-        assert messages.ROLLED_BACK not in site.planned.log("node").read_text()
+        assert "rolled back" not in site.planned.log("node").read_text()
         assert "prepared statement" not in site.planned.log("apache").read_text()
     # Not from a warm process: aiohttp reads SSL_CERT_FILE when it is imported.
     doctor = subprocess.run([*NSYNC, "doctor"], env=sites[0].environment(), capture_output=True, text=True)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import signal
 
 from tests.sites.site import ROLE, configure, wait_for
-from tests.support import messages
 
 
 def doctor(site) -> str:
@@ -18,7 +17,7 @@ def test_after_sighup_the_options_take_effect_unless_one_is_wrong(new_site):
     site.found()
     configure(site.config, nsync={"shared_scopes": site.scope, "bulk": "many"})
     site.node.send_signal(signal.SIGHUP)
-    wait_for(lambda: messages.KEEPS_OLD_SETTINGS_BECAUSE.format("[nsync] bulk = many") in site.logs(), site)
+    wait_for(lambda: "continues with the old ones: [nsync] bulk = many" in site.logs(), site)
     configure(site.config, nsync={"bulk": "100", "private_metadata": "note_*"})
     site.node.send_signal(signal.SIGHUP)
     wait_for(lambda: site.shares("not-public"), site)
@@ -33,7 +32,7 @@ def test_replicas_leave_with_their_rse_although_a_full_audit_begins_at_that_mome
     site.says("serve", "--run-once")
     configure(site.config, nsync={"rse_expression": "OpenData=True&tier=1", "private_metadata": "note_*"})
     site.says("serve", "--run-once")
-    assert messages.NO_DIFFERENCE in site.says("diff")
+    assert "no difference" in site.says("diff")
 
 
 def test_the_commands_say_what_is_to_be_done(new_site):
@@ -41,16 +40,16 @@ def test_the_commands_say_what_is_to_be_done(new_site):
     ska.found()
     dune.join(ska)
     wait_for(lambda: not ska.json("status")["audits"], ska)
-    assert messages.GRANTEE_LACKS_SCOPE in ska.says("grant", "add", "dune", ska.scope, "write")
+    assert "does not have this scope" in ska.says("grant", "add", "dune", ska.scope, "write")
 
     ska.as_owner("DROP FUNCTION nsync_capture_dids_insert CASCADE")
     ska.install()
-    wait_for(lambda: ska.logs().count(messages.AUDIT_ENDED) == 2, ska)
+    wait_for(lambda: ska.logs().count("the full audit has ended") == 2, ska)
 
     configure(ska.config, nsync={"rse_expression": "OpenData=True&"})
     said = doctor(ska)
-    assert messages.INVALID_RSE_EXPRESSION_OPTION in said
-    assert messages.GUESTS_CANNOT_WORK_AT.format(ska.rucio_url) in said, "Apache does not run"
+    assert "[nsync] rse_expression = OpenData=True& is not a valid RSE expression" in said
+    assert f"cannot work at {ska.rucio_url}" in said, "Apache does not run"
 
     ska.as_owner(f"REVOKE ALL ON dids_opendata_record FROM {ROLE}")
-    assert messages.LACKS_RIGHT_ON_RUCIO in ska.problems()["unknown-schema"]
+    assert "lacks a right on Rucio's own tables" in ska.problems()["unknown-schema"]

@@ -25,7 +25,6 @@ from nsync.preservation.verify.probe import DAMAGED, MISSING, RIGHT, UNREADABLE,
 from nsync.preservation.verify.probe_pool import ProbePool
 from nsync.preservation.verify.request import VerifyRequest
 from nsync.rucio_access.tables.rse_rows import LocalRse
-from tests.support import messages
 from tests.support.programs import storage_servers
 from tests.support.programs.storage_mocks import mock_storage
 from tests.support.programs.storage_servers import PAGE_CHECKSUMS, PUBLIC_FOLDER, SIGNED_FOLDER, S3Server
@@ -184,7 +183,7 @@ def test_streaming_gives_right_ranges_and_no_bad_file(stored: StoredFiles, publi
     publish(has_mirror=False)
     files = fsspec.filesystem("nsync")
     for name in stored.bad:
-        with pytest.raises(OSError, match=messages.CANNOT_BE_READ):
+        with pytest.raises(OSError, match="cannot be read"):
             files.cat_file(f"s:{name}")
     assert {name: files.cat_file(f"s:{name}") for name in SOUND} == SOUND
     for start, end in [(0, 1), (4000, 200_000), (299_999, 400_000)]:

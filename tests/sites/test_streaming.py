@@ -11,7 +11,6 @@ from nsync.client.filesystem import NsyncFileSystem
 from nsync.client.storage import https, xrootd
 from nsync.testbed.layout import free_ports
 from tests.sites import servers
-from tests.support import messages
 from tests.support.plugins import left_out
 from tests.support.programs import storage_servers
 from tests.support.testbeds import open_directory
@@ -67,7 +66,7 @@ def test_xrootd_opens_a_file_once_for_many_parts(server, read, way):
 def test_xrootd_gives_any_ranges_but_none_of_a_file_of_another_size(server, read, way, caplog):
     pfns = [server.url(name, "http" if way == "http" else "root") for name in ("longer", "right")]
     read(pfns, MANY_AND_LARGE)
-    assert messages.MORE_BYTES_THAN_LISTED.format(9000000) in caplog.text
+    assert "it has more than 9000000 bytes" in caplog.text
     read(pfns, [(0, len(DATA))])
 
 

@@ -18,7 +18,6 @@ import pytest
 from nsync.crdt import Delta, LWWMap, MissingChanges, ORSet
 from nsync.crdt.clock import STAMP_MAX
 from nsync.errors import ProtocolError
-from tests.support import messages
 
 CONTENT = [1, "map", [["a", 0, 1, []], ["b", 0, 2, [[1, 5, 0, "k", b"\x07", [[0, 1]]], [2, 5, 1, "gone", None, []]]]]]
 
@@ -55,15 +54,15 @@ def test_the_map_behaves_like_a_dict_that_copies_its_values():
 )
 def test_what_cannot_be_sent_is_refused_at_once(key, value):
     metadata = LWWMap()
-    with pytest.raises(TypeError, match=messages.WRONG_TYPE_IN_CRDT):
+    with pytest.raises(TypeError, match="cannot be a"):
         metadata[key] = value
     assert metadata.version == {}
 
 
 def test_wrong_arguments_are_named():
-    with pytest.raises(TypeError, match=messages.MAP_INTO_SET):
+    with pytest.raises(TypeError, match="a map cannot be merged into a set"):
         ORSet().merge(LWWMap())
-    with pytest.raises(TypeError, match=messages.NOT_SET):
+    with pytest.raises(TypeError, match="not set"):
         ORSet().merge({1})
     with pytest.raises(TypeError, match="since"):
         LWWMap().delta(LWWMap())
@@ -104,7 +103,7 @@ def test_a_delta_holds_only_the_change_and_needs_what_came_before():
         files.add(5)
     delta = files.delta(version)
     assert len(delta) == 1 and len(bytes(delta)) < 64
-    with pytest.raises(MissingChanges, match=messages.DELTA_AFTER_GAP.format(1000)):
+    with pytest.raises(MissingChanges, match="follows change 1000"):
         ORSet().merge(delta)
 
 
@@ -118,7 +117,7 @@ def test_cut_and_damaged_bytes_are_refused():
     data = sealed(CONTENT)
     for index, byte in enumerate(data):
         for damaged in (data[:index], data[:index] + bytes([byte ^ 1]) + data[index + 1 :]):
-            with pytest.raises(ProtocolError, match=messages.INVALID_DELTA):
+            with pytest.raises(ProtocolError, match="not a valid delta"):
                 Delta.from_bytes(damaged)
 
 
@@ -147,7 +146,7 @@ def test_odd_content_is_refused_or_leaves_a_working_copy():
 def test_changes_that_this_copy_never_made_are_refused():
     files = ORSet([0])
     (author,) = files.version
-    with pytest.raises(ProtocolError, match=messages.MORE_CHANGES_THAN_MADE.format(1)):
+    with pytest.raises(ProtocolError, match="has made only 1"):
         files.merge(sealed([1, "set", [[author, 0, 9, []]]]))
 
 

@@ -12,10 +12,8 @@ from unittest.mock import Mock
 import pytest
 
 from nsync import ConfigError, SigningKey, files
-from nsync.errors import ConfigError
 from nsync.federation.instance_files import add_options
 from nsync.transport.http import tls
-from tests.support import messages
 
 CONFIG = """\
 # of the operators of ska
@@ -47,7 +45,7 @@ def test_a_replaced_file_keeps_its_links_owner_and_mode(link: Callable[[Path, Pa
 
 def test_only_a_plain_file_is_replaced(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
-    with pytest.raises(ConfigError, match=messages.NOT_A_REGULAR_FILE):
+    with pytest.raises(ConfigError, match="not a regular file"):
         files.replace(tmp_path / "pipe", b"")
 
 
@@ -57,9 +55,9 @@ WRITERS = {
     "nsync.key": lambda folder: SigningKey.generate().save(folder / "nsync.key"),
     "tls.key": lambda folder: tls.make_certificate(folder, datetime.now(timezone.utc)),
 }
-pytestmark = pytest.mark.parametrize("name", WRITERS)
 
 
+@pytest.mark.parametrize("name", WRITERS)
 def test_the_file_is_flushed_before_it_has_its_name_and_then_its_folder(name, tmp_path, monkeypatch):
     key, flushed = tmp_path / name, []
     monkeypatch.setattr(os, "fsync", lambda descriptor: flushed.append((os.fstat(descriptor).st_ino, key.exists())))
@@ -68,6 +66,7 @@ def test_the_file_is_flushed_before_it_has_its_name_and_then_its_folder(name, tm
     assert (key.stat().st_mode & 0o777, key.stat().st_nlink) == (0o600, 1)
 
 
+@pytest.mark.parametrize("name", WRITERS)
 def test_a_full_disk_leaves_nothing(name, tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", Mock(side_effect=OSError(errno.ENOSPC, "No space left")))
     with pytest.raises(ConfigError, match="No space left"):
@@ -76,6 +75,7 @@ def test_a_full_disk_leaves_nothing(name, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("accident", ["no hard links", "another process is faster"])
+@pytest.mark.parametrize("name", WRITERS)
 def test_a_key_is_never_overwritten(name, accident, tmp_path, monkeypatch):
     if accident == "no hard links":
         monkeypatch.setattr(os, "link", Mock(side_effect=OSError(errno.EPERM, "not permitted")))

@@ -9,7 +9,6 @@ import pytest
 from nsync import net
 from nsync.monitoring.checks.anonymous_read import ask_server
 from nsync.net import HttpPolicy
-from tests.support import messages
 from tests.support.web.made_up_members import Said, members, refusal  # noqa: F401 - a fixture
 
 URL = "https://a.invalid/x"
@@ -46,7 +45,7 @@ def test_retry_after_is_seconds_or_a_date():
 
 def test_an_endless_body_is_refused():
     assert net.read_body([b"a", b"b"], 2) == b"ab"
-    with pytest.raises(net.AnswerRefused, match=messages.MORE_THAN_MIB.format(1)):
+    with pytest.raises(net.AnswerRefused, match="more than 1 MiB"):
         net.read_body(repeat(bytes(1000)), 2**20)
 
 
@@ -58,4 +57,4 @@ def test_doctor_ignores_the_proxy_of_the_shell_and_tells_who_refuses(members, mo
     members.atlas.fault = lambda route, asked: refusal(403, "AccessDenied", "off")
     assert ask_server(members.atlas.url, net.DIRECT).is_off
     members.atlas.fault = lambda route, asked: Said(403)
-    assert ask_server(members.atlas.url, net.DIRECT) == (None, messages.REFUSES_WITH.format("403: Forbidden"), False)
+    assert ask_server(members.atlas.url, net.DIRECT) == (None, "it refuses with 403: Forbidden", False)

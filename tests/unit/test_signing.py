@@ -11,7 +11,6 @@ import pytest
 
 from nsync.errors import ConfigError
 from nsync.signing import SigningKey, is_private, verify
-from tests.support import messages
 
 SEED = bytes(range(32))
 
@@ -32,17 +31,17 @@ def test_a_key_is_never_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "key"
     SigningKey(SEED).save(path)
     for taken in (path, tmp_path):
-        with pytest.raises(ConfigError, match=messages.KEY_EXISTS):
+        with pytest.raises(ConfigError, match="exists already; a key is never overwritten"):
             SigningKey.generate().save(taken)
     (tmp_path / "link").symlink_to(tmp_path / "nowhere")
-    with pytest.raises(ConfigError, match=messages.NEVER_OVERWRITTEN):
+    with pytest.raises(ConfigError, match="never overwritten"):
         SigningKey.generate().save(tmp_path / "link")
     assert SigningKey.load(path).public == SigningKey(SEED).public
     assert not (tmp_path / "nowhere").exists()
 
 
 def test_a_key_that_cannot_be_saved_says_so(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match=messages.CANNOT_BE_WRITTEN):
+    with pytest.raises(ConfigError, match="cannot be written"):
         SigningKey.generate().save(tmp_path / "no" / "directory" / "key")
 
 
@@ -68,8 +67,8 @@ def test_a_group_may_read_a_key_only_as_kubernetes_mounts_it(mode: int, owner: i
         (b"", "holds 0 bytes"),
         (b"00" * 31, "holds 31 bytes"),
         (b"00" * 33, "holds 33 bytes"),
-        (b"zz" * 32, messages.NOT_A_KEY_FILE.format(64)),
-        (b"\xff" * 64, messages.NOT_A_KEY_FILE.format(64)),
+        (b"zz" * 32, "does not hold 64"),
+        (b"\xff" * 64, "does not hold 64"),
     ],
 )
 def test_a_file_that_is_no_key_is_refused(tmp_path: Path, content: bytes, text: str) -> None:
@@ -84,7 +83,7 @@ def test_a_file_that_is_no_key_is_refused(tmp_path: Path, content: bytes, text: 
 def test_a_missing_key_says_how_to_make_one(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="nsync charter keygen"):
         SigningKey.load(tmp_path / "key")
-    with pytest.raises(ConfigError, match=messages.CANNOT_BE_READ):
+    with pytest.raises(ConfigError, match="cannot be read"):
         SigningKey.load(tmp_path)
 
 

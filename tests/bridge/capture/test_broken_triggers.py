@@ -22,7 +22,6 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Replica, Rse
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.capture.audit import PAUSE_MS
-from tests.support import messages
 from tests.support.bridge.drift import diff
 from tests.support.bridge.outbox import atlas, outbox
 from tests.support.databases.rucio_postgres import PostgresInstance
@@ -108,7 +107,7 @@ def test_a_broken_nsync_fails_no_write_and_misses_none_for_ever(atlas: PostgresI
     atlas.attach("atlas", "d1", [("atlas", "f1")])
     atlas.publish_dataset("atlas", "d2", doi="10.5072/D2")
     said = run_as_client(atlas, "UPDATE dev.dids SET project = 'x' WHERE name = 'd1'")
-    assert len(said) == 1 and said[0].startswith(messages.CHANGE_NOT_CAPTURED), said
+    assert len(said) == 1 and said[0].startswith("WARNING: nsync: a change of dev.dids was not captured"), said
     assert dict(atlas.query("SELECT name, project FROM dids WHERE name = 'd1'")) == {"d1": "x"}
     marks = {reason.split(":")[0] for (reason,) in atlas.query("SELECT reason FROM nsync_audit")}
     assert marks >= {f"{triggers.PREFIX}{table}_insert" for table in ("dids", "contents", "replicas")}
@@ -132,8 +131,8 @@ def test_without_any_table_of_nsync_rucio_goes_on(atlas: PostgresInstance) -> No
     atlas.publish_dataset("atlas", "d1", doi="10.5072/D1")
     said = run_as_client(atlas, "UPDATE dev.dids SET project = 'x' WHERE name = 'd1'")
     assert [line[:37] for line in said] == [
-        messages.TRIGGER_WARNING_CHANGE,
-        messages.TRIGGER_WARNING_NO_MARK,
+        "WARNING: nsync: a change of dev.dids ",
+        "WARNING: nsync: there is no mark for ",
     ]
     assert len(atlas.query("SELECT name FROM dids")) == 4
 

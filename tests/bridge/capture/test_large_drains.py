@@ -17,7 +17,6 @@ from nsync.store.catalogue import changes
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import fact_set
 from nsync.store.update import affected, deriver
-from tests.support import messages
 from tests.support.databases.instances import Instance, cycle, settle
 from tests.support.databases.prepared import Prepared
 
@@ -84,5 +83,5 @@ def test_what_is_too_much_for_one_changeset_makes_several(
 def test_a_full_temporary_directory_is_named() -> None:
     facts = fact_set.FactSet(Did("atlas", f"few{i}") for i in range(fact_set.FEW_FACTS + 1))
     facts._database.execute("PRAGMA max_page_count = 3")
-    with pytest.raises(ConfigError, match=messages.TEMPORARY_DISK_FULL):
+    with pytest.raises(ConfigError, match=r"disk is full.*TMPDIR"):
         facts.update(Did("atlas", str(number)) for number in range(1000))

@@ -13,7 +13,6 @@ from sqlalchemy import Engine, text
 
 from nsync.clocks import wait_for_event
 from nsync.rucio_bridge.capture.outbox_watch import ALERT_LOOK_S, ALERT_S, LOOK_S, look_s
-from tests.support import messages
 from tests.support.bridge.outbox import LONG_S, in_thread, watched
 from tests.support.databases.instances import Instance
 from tests.support.waiting import until
@@ -58,12 +57,12 @@ async def _broken(atlas: Instance, caplog: pytest.LogCaptureFixture) -> None:
     async with watched(atlas.engine) as news:
         assert not await wait_for_event(news, LONG_S)
         await in_thread(lambda: rename(atlas.engine, "nsync_outbox", "away"))
-        await until(lambda: messages.FINDS_CHANGES_LATER in caplog.text, "the watch has failed")
+        await until(lambda: "finds changes later" in caplog.text, "the watch has failed")
         assert not await news.comes()
         await in_thread(lambda: rename(atlas.engine, "away", "nsync_outbox"))
         await in_thread(lambda: atlas.add_did("atlas", "d1"))
         assert await news.comes(), "the watch works again"
-        assert messages.NOTICES_CHANGES_AGAIN in caplog.text and caplog.text.count(messages.FINDS_CHANGES_LATER) == 1
+        assert "watches Rucio's tables again" in caplog.text and caplog.text.count("finds changes later") == 1
 
 
 def test_it_looks_more_often_only_for_a_while_after_a_change() -> None:

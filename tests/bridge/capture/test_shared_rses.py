@@ -24,7 +24,6 @@ from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture.shared_rses import misnamed, selected
 from nsync.signing import verify
-from tests.support import messages
 from tests.support.databases.instances import EXPRESSION, ROOT, Instance, settle
 from tests.support.databases.killed_processes import DatabaseCopier, KillableInstance, failpoint, run, run_and_kill
 from tests.support.databases.polled import poll
@@ -88,9 +87,9 @@ def test_an_rse_whose_name_is_not_allowed_is_not_shared_until_it_is_renamed(
     atlas.edit("UPDATE rses SET rse = 'my tape' WHERE rse = 'TAPE'")
     settle([atlas, cms])
     assert {fact.rse for fact in atlas.catalogue() if isinstance(fact, Replica)} == {Rse("atlas", "DISK")}
-    assert messages.RSE_NAME_NOT_ALLOWED_HERE.format("my tape") in caplog.text and cms.parked() == {}
+    assert "selects 'my tape'; Rucio's schema does not allow this name" in caplog.text and cms.parked() == {}
     with atlas.session() as session:
-        assert messages.RENAME_THE_RSE in str(misnamed(selected(session, EXPRESSION)))
+        assert "rename it: 'rucio rse update" in str(misnamed(selected(session, EXPRESSION)))
     atlas.edit("UPDATE rses SET rse = 'TAPE' WHERE rse = 'my tape'")
     settle([atlas, cms])
     with atlas.session() as session:

@@ -27,7 +27,6 @@ from nsync.rucio_bridge.dry_run import dry_run
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.transactions import writing
-from tests.support import messages
 from tests.support.bridge.outbox import LONG_S, atlas, in_thread, outbox, watched
 from tests.support.bridge.parking import accept
 from tests.support.bridge.scope_map import check_mapped_scope
@@ -137,7 +136,7 @@ def test_changesets_are_applied_while_an_audit_waits(atlas: PostgresInstance, cm
         assert not dry_run(atlas.bridge, ["atlas"], {}, atlas.now_ms).is_all
         with atlas.engine.connect() as connection:
             (waits,) = audit.pending(connection)
-        assert waits.startswith(messages.AUDIT_WAITS_FOR_TRANSACTION)
+        assert waits.startswith("asked for by a test: it waits for a transaction that is open in this database")
     atlas.work()
     assert atlas.query("SELECT * FROM nsync_audit") == []
 
@@ -311,7 +310,7 @@ def test_a_watch_whose_connection_was_ended_looks_again(
 ) -> None:
     caplog.set_level("INFO", "nsync.rucio_bridge.capture.outbox_watch")
     asyncio.run(_killed(atlas))
-    assert caplog.text.count(messages.FINDS_CHANGES_LATER) == 1 and messages.NOTICES_CHANGES_AGAIN in caplog.text
+    assert caplog.text.count("finds changes later") == 1 and "watches Rucio's tables again" in caplog.text
 
 
 async def _killed(atlas: PostgresInstance) -> None:

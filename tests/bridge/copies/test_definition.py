@@ -24,7 +24,6 @@ from nsync.rucio_bridge.operations import withdrawing
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.store.peers.peer_table import PeerTable
-from tests.support import messages
 from tests.support.bridge import mirrors, storage
 from tests.support.bridge.counts import FILES, D, agreed, counted, grant, sign, state
 from tests.support.bridge.curating import causes, compare, settle_and_compare
@@ -129,7 +128,7 @@ def test_one_folder_is_one_copy_and_no_removal_deletes_the_original(federation):
     cms.edit(f"UPDATE rse_protocols SET hostname = :host, prefix = :prefix WHERE {AT_DISK}", host=host, prefix=prefix)
     found = agreed(federation)
     assert (found.copies, reasons(found)) == (2, {"cms DISK": "same-address"})
-    with pytest.raises(ConfigError, match=messages.SAME_FILE_AS_AT.format("ATLAS_DISK")):
+    with pytest.raises(ConfigError, match="the same file as at ATLAS_DISK"):
         mirrors.remove(cms, second_too=True)
 
 
@@ -169,7 +168,7 @@ def test_a_holder_watches_the_data_of_a_home_that_is_gone(federation):
         PeerTable(at.engine).save([silent])
         compare(at)
     (note,) = said(cms, checks.orphaned)
-    assert messages.ORPHANED_BY_SILENCE.format("atlas:d", 1, "cms", 2, "atlas") in note
+    assert "atlas:d has 1 copy, at cms, and should have 2; its home atlas has been silent" in note
     assert said(cms, checks.too_few, copies_min=2) == [note]
     assert said(cms, checks.too_few) == said(cms, checks.orphaned, copies_min=1) == said(belle2, checks.orphaned) == []
 
@@ -234,7 +233,7 @@ def test_rows_from_a_backup_are_no_copy_until_their_bytes_are_found(either, mach
 
     database = again.bridge.database
     assert unconfirmed.confirm(database, Dialogue(), outside=InProcess(again, down=["cms"])) == (0, 3)
-    with pytest.raises(ConfigError, match=messages.NOT_A_TAPE):
+    with pytest.raises(ConfigError, match="not a tape"):
         unconfirmed.confirm(database, Dialogue(), ["DISK"])
     assert unconfirmed.confirm(database, Dialogue(), outside=InProcess(again)) == (3, 0)
     assert agreed([atlas, again]).copies == 2 and not mirrors.problems(again)
@@ -259,7 +258,7 @@ def test_a_copy_that_does_not_answer_rightly_is_none(federation):
     atlas, cms, _ = federation
     mirrored([atlas, cms], cms)
     for fault, why in (("down", "ATLAS_DISK fails"), ("rotten", "ATLAS_DISK fails"), ("unheard", "no exchange")):
-        with pytest.raises(ConfigError, match=messages.LAST_COPY_BECAUSE.format(why)):
+        with pytest.raises(ConfigError, match=f"last copy of 3 files.*{why}"):
             mirrors.remove(cms, second_too=True, outside=InProcess(cms, [atlas], **{fault: ["atlas"]}))
     assert reap(cms) == 0 and agreed([atlas, cms]).copies == 2
 
@@ -277,7 +276,7 @@ def test_of_two_that_let_go_at_once_one_keeps_its_copy(federation, is_suspended)
         if point == "release-announced" and others:
             mirrors.remove(others.pop(), second_too=True, outside=InProcess(belle2, down=["atlas"]))
 
-    with watched(let_belle2_go), pytest.raises(ConfigError, match=messages.HOLDER_IS_ENDING.format("BELLE2_DISK")):
+    with watched(let_belle2_go), pytest.raises(ConfigError, match="BELLE2_DISK do not count: their holder is ending"):
         mirrors.remove(cms, second_too=True, outside=InProcess(cms, [belle2], down=["atlas"]))
     assert (reap(cms), reap(belle2)) == (0, 3)
 
@@ -312,7 +311,7 @@ def test_a_copy_counts_again_after_a_killed_command_and_under_a_new_rule(either)
     assert reasons(agreed([atlas, cms])) == {"cms DISK": "ending"}
     marks.tidy(cms.bridge.database, wall_ms() + marks.LEASE_MS + 1)
     assert agreed([atlas, cms]).copies == 2
-    with pytest.raises(ConfigError, match=messages.RELEASE_STALLED):
+    with pytest.raises(ConfigError, match="was stalled"):
         killed.renew()
 
     mirrors.remove(cms, second_too=True)
@@ -329,7 +328,7 @@ def test_a_kept_file_is_released_only_if_the_home_sends_it(federation):
     atlas.set_open("atlas", "d", True)
     atlas.detach("atlas", "d", [("atlas", "d.f0")])
     settle_and_compare(federation)
-    with pytest.raises(ConfigError, match=messages.LAST_COPY_OF_UNSHARED):
+    with pytest.raises(ConfigError, match=r"last copy of 1 file.*in no shared dataset"):
         release(cms, "atlas:d.f0", outside=InProcess(cms, down=["atlas"]))
     assert release(cms, "atlas:d.f0") == (1, 0)
 

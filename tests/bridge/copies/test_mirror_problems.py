@@ -12,7 +12,6 @@ from rucio.db.sqla.constants import AccountType, RequestState
 
 from nsync.errors import ConfigError
 from nsync.preservation.mirrors import rules, tables
-from tests.support import messages
 from tests.support.bridge import storage
 from tests.support.bridge.curating import settle_and_compare, status
 from tests.support.bridge.mirrors import Heard, add, copy_all, problems, remove, report, ruled, run_node
@@ -96,12 +95,12 @@ def test_a_rule_without_quota_is_made_when_there_is_some(
         atlas.publish_dataset("atlas", name, files=files)
     settle_and_compare(either)
     set_quota(cms, 0)
-    with pytest.raises(ConfigError, match=messages.NO_QUOTA_LEFT.format("keeper")):
+    with pytest.raises(ConfigError, match="keeper has no quota left"):
         add(cms, organisation="atlas", account="keeper")
     set_quota(cms, 15)
     add(cms, organisation="atlas", account="keeper", heard=(heard := Heard()))
-    assert messages.LITTLE_QUOTA.format(15) in heard.text and ruled(cms) == ["b"]
-    assert only_problem(cms)[0] == "quota" and messages.NO_RULE_FOR.format("atlas:a", 1) in only_problem(cms)[1]
+    assert "has only 15 B of quota" in heard.text and ruled(cms) == ["b"]
+    assert only_problem(cms)[0] == "quota" and "no rule for atlas:a and 1 more" in only_problem(cms)[1]
     set_quota(cms, 1000)
     monkeypatch.setattr(rules, "RETRIED_MAX", 1)
     run_node(cms)
@@ -137,7 +136,7 @@ def test_no_rule_is_made_while_a_foreign_rse_could_get_the_copy(federation: list
     storage.update(cms, "ATLAS_DISK", availability_write=True)
     atlas.publish_dataset("atlas", "b", files=1)
     run_node(cms, federation)
-    assert ruled(cms) == ["a"] and messages.RSE_OF_OTHER_INSTANCE.format("ATLAS_DISK") in only_problem(cms)[1]
+    assert ruled(cms) == ["a"] and "ATLAS_DISK of another instance" in only_problem(cms)[1]
 
 
 @pytest.mark.long
@@ -164,15 +163,15 @@ def mirroring(prepared_sqlite: Prepared, tmp_path_factory: pytest.TempPathFactor
 @pytest.mark.parametrize(
     ("typed", "said"),
     [
-        ({}, messages.NO_SUCH_MIRROR.format("m", "taken")),
-        ({"name": None}, messages.MIRROR_WHAT),
-        ({"name": None, "scope": "atlas", "rse_expression": None}, messages.MIRROR_WHERE),
-        ({"name": "taken", "scope": "atlas"}, messages.MIRROR_SELECTION_IS_FIXED.format("taken", "atlas:a")),
-        ({"scope": "atlas", "organisation": "belle2"}, messages.BELONGS_TO_OTHER.format("atlas", "belle2")),
-        ({"scope": "atlas", "rse_expression": "ATLAS_DISK"}, messages.ONLY_FOREIGN_RSES),
-        ({"scope": "atlas", "rse_expression": "DISK &"}, messages.NOT_AN_RSE_EXPRESSION),
-        ({"scope": "atlas", "budget": 19}, messages.BUDGET_TOO_SMALL.format(19, 20)),
-        ({"filter": "bytes=many"}, messages.INVALID_VALUE_FOR.format("bytes")),
+        ({}, "there is no mirror 'm' to change; this instance has taken"),
+        ({"name": None}, "say what to mirror"),
+        ({"name": None, "scope": "atlas", "rse_expression": None}, "say where to store the copies"),
+        ({"name": "taken", "scope": "atlas"}, "mirror taken is for atlas:a, which cannot be changed"),
+        ({"scope": "atlas", "organisation": "belle2"}, "belongs to atlas, not to belle2"),
+        ({"scope": "atlas", "rse_expression": "ATLAS_DISK"}, "selects only RSEs of other instances"),
+        ({"scope": "atlas", "rse_expression": "DISK &"}, "is not an RSE expression"),
+        ({"scope": "atlas", "budget": 19}, "no dataset fits into 19 B: the smallest has 20 B"),
+        ({"filter": "bytes=many"}, "is not a valid value for bytes"),
     ],
 )
 def test_what_cannot_work_is_refused_and_changes_nothing(mirroring: Instance, typed: dict, said: str) -> None:

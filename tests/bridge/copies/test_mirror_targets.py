@@ -12,7 +12,6 @@ from rucio.core.permission import PermissionResult
 from nsync.errors import ConfigError
 from nsync.preservation.mirrors import manage, rules
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from tests.support import messages
 from tests.support.bridge import storage
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.mirrors import Heard, add, add_only, copy_all, host, problems, remove, report, ruled, run_node
@@ -48,11 +47,8 @@ def test_a_target_in_the_folder_of_a_source_gets_no_rule_now_or_later(either: li
     add_disk(cms, "TWIN", folder_of(atlas))
     add(cms, organisation="atlas", rse_expression="TWIN")
     run_node(cms, published(either))
-    assert (
-        ruled(cms) == []
-        and messages.TARGET_OVERLAPS_SOURCE.format("TWIN", "ATLAS_DISK") in problems(cms)["refused"].text
-    )
-    with pytest.raises(ConfigError, match=messages.TARGET_OVERLAPS_SOURCE.format("TWIN", "ATLAS_DISK")):
+    assert ruled(cms) == [] and "TWIN overlaps the source ATLAS_DISK" in problems(cms)["refused"].text
+    with pytest.raises(ConfigError, match="TWIN overlaps the source ATLAS_DISK"):
         add(cms, "atlas:a", rse_expression="DISK|TWIN", name="other")
     add(cms, rse_expression="DISK")
     assert ruled(cms) == ["a"] and len(manage.reports(host(cms))) == 1
@@ -60,25 +56,25 @@ def test_a_target_in_the_folder_of_a_source_gets_no_rule_now_or_later(either: li
 
 def test_a_target_is_refused_until_the_conveyor_has_a_way_there(federation: list[Instance]) -> None:
     def check_refused(said: str) -> None:
-        with pytest.raises(ConfigError, match=messages.TARGET_UNREACHABLE_BECAUSE.format(said)):
+        with pytest.raises(ConfigError, match=f"no transfer can reach SE: .*{said}"):
             add_only(cms, "atlas:a", rse_expression="SE")
         assert manage.reports(host(cms)) == []
 
     _, cms, _ = published(federation)
     storage.add_rse(cms, storage.protocol("davs", impl="rucio.rse.protocols.webdav.Default"))
-    check_refused(messages.RSE_WITHOUT_FTS.format("SE"))
+    check_refused("SE has no attribute fts")
     storage.set_attribute(cms, "fts", daemons.FTS)
     check_refused(r"set '\[nsync\] fts'")
     storage.set_attribute(cms, "oidc_support", True)
     storage.restart(cms, StorageSettings(daemons.FTS))
     check_refused("SE has oidc_support.*X.509")
     storage.set_attribute(cms, "oidc_support", None)
-    check_refused(messages.SCHEME_NOT_ACCEPTED.format("file", "SE"))
+    check_refused("by file, which SE does not accept")
 
     both = [storage.protocol(scheme, tpc=1, prefix="/hop/") for scheme in ("file", "https")]
     storage.add_rse(cms, *both, name="HOP")
     daemons.allow_transfers(cms)
-    check_refused(messages.SCHEME_NOT_ACCEPTED.format("file", "SE"))
+    check_refused("by file, which SE does not accept")
     storage.set_attribute(cms, "available_for_multihop", True, "HOP")
     add_only(cms, "atlas:a", rse_expression="SE")
     assert any(transfer.destination.startswith("davs://") for transfer in daemons.submitter(cms))
@@ -91,7 +87,7 @@ def test_data_without_a_way_wait_for_one_and_hold_up_no_others(federation: list[
     belle2.publish_dataset("belle2", "b", files=1)
     settle_and_compare(federation)
     add_only(cms, is_rare_first=True, heard=(heard := Heard()))
-    assert ruled(cms) == ["a"] and messages.NO_RULE_TARGET_UNREACHABLE.format(1, "DISK") in heard.text
+    assert ruled(cms) == ["a"] and "no rule for 1 dataset: no transfer can reach DISK" in heard.text
     daemons.allow_transfers(cms)
     run_node(cms)
     assert ruled(cms) == ["a", "b"] and problems(cms) == {}
@@ -109,10 +105,10 @@ def test_a_mirror_obeys_the_permissions_of_the_site(
     published(federation)
     with monkeypatch.context() as strict:
         strict.setitem(permission.permission_modules, "def", SimpleNamespace(has_permission=has_permission))
-        with pytest.raises(ConfigError, match=messages.TARGET_NEEDS_APPROVAL):
+        with pytest.raises(ConfigError, match=r"do not let root .*DISK requires approval.*--account"):
             add(cms, "atlas:a", name="other")
         run_node(cms)
-        assert ruled(cms) == [] and messages.REQUIRES_APPROVAL in problems(cms)["refused"].text
+        assert ruled(cms) == [] and "requires approval" in problems(cms)["refused"].text
     run_node(cms)
     assert ruled(cms) == ["a"]
 
@@ -125,11 +121,8 @@ def test_a_mirror_moves_and_its_old_copies_stay_until_they_are_removed(either: l
     add_disk(cms, "NEW")
     add(cms, organisation="atlas", budget=20)
     copy_all(cms, either)
-    assert (
-        add(cms, rse_expression="NEW", heard=(heard := Heard())).added == 1
-        and messages.OLD_RULES_AS_MIRROR.format("m@old1") in heard.text
-    )
-    assert messages.NEW_TARGET_LACKS_FILES_OF.format("atlas:a") in problems(cms, "m@old1")["left-behind"].text
+    assert add(cms, rse_expression="NEW", heard=(heard := Heard())).added == 1 and "as mirror m@old1" in heard.text
+    assert "does not have all files of atlas:a" in problems(cms, "m@old1")["left-behind"].text
     with pytest.raises(ConfigError, match="--second-copies"):
         remove(cms, "m@old1")
 
@@ -155,7 +148,7 @@ def test_a_move_costs_no_copy_of_a_file_that_its_home_has_lost(federation: list[
     daemons.judge_evaluator(cms)
     copy_all(cms, federation)
     run_node(cms)
-    assert reap(cms) == [] and messages.NEW_TARGET_LACKS_FILES in problems(cms, "m@old1")["left-behind"].text
+    assert reap(cms) == [] and "does not have all files" in problems(cms, "m@old1")["left-behind"].text
     with pytest.raises(ConfigError, match="--last-copies"):
         remove(cms, "m@old1", second_too=True)
 

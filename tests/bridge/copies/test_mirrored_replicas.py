@@ -12,7 +12,6 @@ from nsync.core.catalogue.entries import ReplicaEntry
 from nsync.core.namespace.keys import Attribute, Replica, Rse, fact_of
 from nsync.core.namespace.ops import Grant, decode_op, encode_grant
 from nsync.store import withheld
-from tests.support import messages
 from tests.support.bridge.drift import diff
 from tests.support.bridge.mirroring import revoke_by_hand, run_nodes, shared_scopes, update_grants
 from tests.support.databases import polled
@@ -117,8 +116,8 @@ def test_replicas_travel_and_nothing_else(either: list[Instance], is_polled: boo
     assert seen(atlas) == AVAILABLE
     reasons = listed(cms)
     assert sorted(reasons) == [f"atlas:{name}" for name in FILES[:3]]
-    assert messages.REPLICA_GONE_AFTER_REVOCATION.format("atlas") in reasons["atlas:d.f0"]
-    assert messages.REPLICA_IS_BAD_HERE in reasons["atlas:d.f2"]
+    assert "is gone here, and others still see it as AVAILABLE, since atlas has revoked" in reasons["atlas:d.f0"]
+    assert "is BAD here" in reasons["atlas:d.f2"]
 
     atlas.bridge.grants.option = ("all",)
     run_nodes(nodes)

@@ -12,7 +12,6 @@ from nsync import failpoints
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.preservation.mirrors import manage, plan, rules, tables
-from tests.support import messages
 from tests.support.bridge import storage
 from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare
 from tests.support.bridge.mirroring import revoke_by_hand, run_nodes
@@ -51,7 +50,7 @@ def test_a_mirror_copies_present_and_later_data_and_its_removal_needs_a_word(eit
     allow_mirrors(either)
     assert [one.code for one in report(cms, "atlas").problems] == ["node-down"]
 
-    with pytest.raises(ConfigError, match=messages.SECOND_COPY_NEEDS_OPTION):
+    with pytest.raises(ConfigError, match=r"only one organisation would be left with 3 files.*--second-copies"):
         remove(cms, "atlas")
     assert reap(cms) == []
     assert remove(cms, "atlas", second_too=True).rules.ended == 2
@@ -102,7 +101,7 @@ def test_the_rarest_data_come_first_and_a_third_copy_goes_without_a_word(federat
     add(belle2, "atlas:a")
     revoke_by_hand(atlas, "cms", "atlas")  # cms can no longer say that its copy is gone
     settle_and_compare(federation)
-    with pytest.raises(ConfigError, match=messages.ONLY_ONE_ORGANISATION):
+    with pytest.raises(ConfigError, match="only one organisation"):
         remove(belle2)
 
 
@@ -151,7 +150,7 @@ def test_nothing_that_the_home_says_costs_a_copy(either: list[Instance]) -> None
     run_node(cms)
     assert reap(cms) == [] and len(ruled(cms)) == 2 and report(cms).amounts[:2] == ((2, 3, 30), (2, 3, 30))
     assert "atlas:suspended" in problems(cms).pop("not-public").text and len(problems(cms)) == 1
-    with pytest.raises(ConfigError, match=messages.LAST_COPY_NEEDS_OPTION):
+    with pytest.raises(ConfigError, match=r"last copy of 1 file, such as atlas:lost\.f0.*--last-copies"):
         remove(cms, second_too=True)
 
     atlas.bridge.withdraw(atlas.now_ms + 1000)
@@ -221,7 +220,7 @@ def test_an_interrupted_command_is_finished_and_makes_no_rule_twice(
     reap(cms)
     run_node(cms)
     assert ruled(cms) == ["b"] and problems(cms).keys() == {"ending"}
-    with pytest.raises(ConfigError, match=messages.MIRROR_BEING_REMOVED):
+    with pytest.raises(ConfigError, match="is being removed"):
         add(cms)
     assert remove(cms).rules.ended == 1 and cms.query("SELECT count(*) FROM nsync_mirrored") == [(0,)]
 

@@ -13,7 +13,6 @@ from nsync.core.charter.charter import Place
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.namespace.keys import Did
 from nsync.signing import verify
-from tests.support import messages
 from tests.support.bridge import storage
 from tests.support.bridge.curating import settle_and_compare, status
 from tests.support.bridge.kept_copies import deleted, kept, mirror
@@ -77,7 +76,7 @@ def test_a_withdrawal_is_one_line_its_advice_deletes_all_and_an_undo_copies_agai
 
     release(cms, *re.findall(r"'nsync did release --last-copies (\S+)'", text), last_too=True)
     codes, notes, text = lines(cms, pair)
-    assert (codes, notes) == ([], ["kept-row"]) and messages.KEPT_ROWS_IN_ALL.format(4) in text
+    assert (codes, notes) == ([], ["kept-row"]) and "4 rows in all" in text
     assert deleted(cms) == FILES and ruled(cms) == []
     cms.bridge.retry_parked(cms.now_ms)
     assert cms.names(SCOPE) == set()
@@ -211,4 +210,4 @@ def test_what_a_member_that_has_left_took_with_it_is_a_note(either: list[Instanc
     settle_and_compare(rest)
     for at in rest:
         codes, notes, text = lines(at, rest)
-        assert (codes, notes) == ([], ["orphaned"]) and messages.ORPHANED_WITH_ENOUGH_COPIES.format("atlas") in text
+        assert (codes, notes) == ([], ["orphaned"]) and "nothing is left to do, since atlas has left" in text

@@ -9,7 +9,6 @@ from rucio.core import oidc
 
 from nsync.errors import ConfigError
 from nsync.preservation.verify.credentials import operator_access
-from tests.support import messages
 from tests.support.bridge import storage
 from tests.support.databases.instances import Instance
 from tests.support.scenarios.daemons import as_rucio
@@ -33,10 +32,10 @@ def test_only_an_rse_with_oidc_support_gets_a_token_for_reading(
 
     assert tokens() == ["se.example.org|storage.read:/TOKENS/", None]
     monkeypatch.setenv("BEARER_TOKEN_FILE", str(path := tmp_path / "token"))
-    with pytest.raises(ConfigError, match=messages.CANNOT_BE_READ):
+    with pytest.raises(ConfigError, match="cannot be read"):
         tokens()
     path.write_text("a.b.c\n")
     assert tokens() == ["a.b.c", None]
     path.write_text("a.b.c\nd.e.f\n")
-    with pytest.raises(ConfigError, match=messages.ONE_TOKEN):
+    with pytest.raises(ConfigError, match="one token"):
         tokens()

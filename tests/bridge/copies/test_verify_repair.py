@@ -19,7 +19,6 @@ from nsync.preservation.releasing.outside import AddressedCopy, Outside
 from nsync.preservation.verify import local_copies, repair
 from nsync.preservation.verify.request import VerifyWatcher
 from nsync.rucio_bridge.operations import withdrawing
-from tests.support import messages
 from tests.support.bridge import counts, mirrors, storage
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
@@ -55,11 +54,11 @@ def test_after_a_failed_transfer_all_copies_are_read_again(pair):
     assert atlas.fetch() == [] and atlas.query("SELECT state FROM rules") == [("S",)]
     storage.update(atlas.instance, "CMS_SE", availability_read=True)
     assert (
-        messages.REPAIR_COULD_NOT_FETCH.format("CMS_SE") in (why := atlas.verify().bad[0].why) and "--boost-rule" in why
+        "could not fetch it: CMS_SE has an intact copy" in (why := atlas.verify().bad[0].why) and "--boost-rule" in why
     )
 
     del cms.shelf.files["SE", file]
-    assert messages.OTHER_COPY_MISSING_TOO.format("CMS_SE") in atlas.verify().bad[0].why
+    assert "no other intact copy was found (at CMS_SE it is missing too)" in atlas.verify().bad[0].why
     atlas.shelf.files["SE", file] = content(file)  # from a backup
     report = atlas.verify()
     assert (report.right, report.bad, atlas.status()) == (4, (), {})
@@ -75,7 +74,7 @@ def test_a_mirror_whose_grant_is_revoked_is_no_reason_to_declare(pair):
     bridge.publish_ops(revocations, atlas.instance.now_ms)
     before = atlas.rucio_rows()
     (bad,) = atlas.verify().bad
-    assert messages.GRANT_IS_REVOKED in bad.why and messages.BY_HAND not in bad.why and atlas.rucio_rows() == before
+    assert "its grant is revoked" in bad.why and "by hand" not in bad.why and atlas.rucio_rows() == before
 
 
 def test_a_mirror_with_a_bad_file_is_not_called_done(pair):
@@ -116,7 +115,7 @@ def test_a_sidecar_declares_nothing_although_rucio_could_repair(pair, monkeypatc
     before = atlas.rucio_rows()
     monkeypatch.setitem(get_config()["nsync"], "sidecar", "0a1b")
     (bad,) = atlas.verify().bad
-    assert messages.SIDECAR_CANNOT_DECLARE in bad.why and not bad.declared and atlas.rucio_rows() == before
+    assert "a sidecar cannot declare" in bad.why and not bad.declared and atlas.rucio_rows() == before
 
 
 def test_no_row_changes_unless_rucio_can_repair(pair):
@@ -136,13 +135,13 @@ def test_no_row_changes_unless_rucio_can_repair(pair):
         assert atlas.signed("d").bad[0].also_bad == ()
     cms.shelf.status = None
     for name, column, words in (
-        ("CMS_SE", "read", messages.CLOSED_FOR_READING),
-        ("SE", "write", messages.CLOSED_FOR_WRITING),
+        ("CMS_SE", "read", "closed for reading"),
+        ("SE", "write", "closed for writing"),
     ):
         storage.update(at, name, **{f"availability_{column}": False})
         assert_refused(words)
         storage.update(at, name, **{f"availability_{column}": True})
-    for name, words in (("CMS_SE", "set [nsync] fts"), ("SE", messages.NO_FTS_SERVER.format("SE"))):
+    for name, words in (("CMS_SE", "set [nsync] fts"), ("SE", "SE has no FTS server")):
         storage.set_attribute(at, "fts", None, name)
         assert_refused(words)
         daemons.allow_transfers(at)
@@ -151,9 +150,9 @@ def test_no_row_changes_unless_rucio_can_repair(pair):
     assert_refused("distance set CMS_SE SE")
     daemons.allow_transfers(at)
     at.edit("UPDATE rse_protocols SET third_party_copy_write = NULL WHERE prefix = '/SE/'")
-    assert_refused(messages.NO_PROTOCOL_FOR_COPIES)
+    assert_refused("no protocol for third-party copies")
     at.edit("UPDATE rules SET expires_at = '2020-01-01 00:00:00.000000'")
-    assert_refused(messages.NO_RULE_LOCKS_IT)
+    assert_refused("no rule locks it")
     daemons.judge_cleaner(at)
     assert_refused("rucio rule add atlas:d.f00 --copies 1 --rses SE")
 
@@ -170,7 +169,7 @@ def test_both_holders_are_told_if_both_copies_are_bad(pair):
     atlas.lose(files[1])
     cms.damage(files[1])
     before = [one.rucio_rows() for one in pair]
-    assert messages.OTHER_COPY_DAMAGED_TOO.format("CMS_SE") in atlas.verify().bad[0].why
+    assert "at CMS_SE it is damaged too" in atlas.verify().bad[0].why
     exchange(atlas, cms)
     assert cms.signed("d").bad == (BadFile("atlas", files[1], "missing", False, (("cms", "SE"),)),)
     assert {"atlas", "atlas:d.f01", "atlas:d"} <= set(cms.status()["reported-file"].split())
@@ -219,7 +218,7 @@ def test_two_holders_that_declare_at_the_same_time_lose_nothing(pair):
         assert len(one.query("SELECT * FROM replicas WHERE name = 'd.f00'")) == 1
         assert one.fetch() == []
         assert_nothing_is_lost(one, files)
-        assert messages.STUCK_RULE in one.status()["bad-file"]
+        assert "STUCK rule" in one.status()["bad-file"]
 
 
 ALONE = {what: (what,) for what in ("rule", "source", "replica")}
@@ -295,7 +294,7 @@ def test_too_many_bad_files_stop_it_before_any_is_declared(pair):
     mounted, before = dict(atlas.shelf.files), atlas.rucio_rows()
     atlas.shelf.files.clear()
     for _ in range(2):
-        assert messages.TOO_MANY_BAD_AT.format(6, 6, "SE") in str(atlas.verify().stopped)
+        assert "6 of the last 6 files at SE" in str(atlas.verify().stopped)
     assert [bad.is_postponed for bad in atlas.verify().bad] == [True] * 6
     assert atlas.rucio_rows() == before and cms.shelf.asked == []
     assert list(atlas.status()) == ["verify-stopped"] and atlas.signed("d").undeclared == 6
@@ -304,7 +303,7 @@ def test_too_many_bad_files_stop_it_before_any_is_declared(pair):
 
     class Agreeing(VerifyWatcher):
         def offer(self, question):
-            return messages.TOO_MANY_BAD.format(6, 6) in question and atlas.rucio_rows() == before
+            return "6 of the last 6" in question and atlas.rucio_rows() == before
 
     atlas.shelf.files.clear()
     report = atlas.verify(watcher=Agreeing())
@@ -336,7 +335,7 @@ def test_a_declaration_waits_for_a_daemon_that_holds_the_rule(prepared_postgresq
             before = atlas.rucio_rows()
             with monkeypatch.context() as patch:
                 patch.setattr(repair, "BUSY_S_MAX", 0)
-                assert messages.DECLARING_POSTPONED in atlas.verify().bad[0].why and atlas.rucio_rows() == before
+                assert "could not declare it just now" in atlas.verify().bad[0].why and atlas.rucio_rows() == before
             ending = threading.Timer(0.7, daemon.rollback)
             with at_point("verify-found-right", ending.start):
                 assert atlas.verify().bad[0].declared

@@ -12,7 +12,6 @@ from nsync import failpoints
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.preservation.verify import local_copies, pages, plan, scan, signed_results, verification
-from tests.support import messages
 from tests.support.bridge import storage
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
 from tests.support.databases.instances import settle
@@ -143,8 +142,8 @@ def test_it_checks_what_is_named_and_all_of_a_plan_that_is_cut(pair, monkeypatch
     assert atlas.verify("atlas:b").files == 1 and read_files(atlas) == [files[1]]
     assert atlas.verify(threads=1).files == 5 and read_files(atlas) == [files[0], *files[2:], files[1]]
     for names, wanted, words in (
-        (["atlas:a"], {}, messages.NO_SELECTED_RSE_HAS_COPY),
-        ([], {"rses": ("ATLAS_SE",)}, messages.NOT_AN_OWN_RSE),
+        (["atlas:a"], {}, "no selected RSE has a copy"),
+        ([], {"rses": ("ATLAS_SE",)}, "is not an RSE of this instance"),
     ):
         with pytest.raises(ConfigError, match=words):
             cms.verify(*names, **wanted)

@@ -14,7 +14,6 @@ from nsync.core.namespace.keys import Did, Rse
 from nsync.preservation.copies import count
 from nsync.preservation.verify import pages, repair, scan
 from nsync.preservation.verify.request import VerifyWatcher
-from tests.support import messages
 from tests.support.bridge import storage
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
 
@@ -65,7 +64,7 @@ def test_no_file_is_declared_while_one_that_was_right_is_missing_too(pair):
     (other,), (file,) = atlas.publish("other", 1), mirrored(atlas, cms, count=1)
     atlas.verify()
     atlas.lose(file, other)
-    assert messages.STORAGE_MAY_BE_DOWN in atlas.verify("atlas:d").bad[0].why
+    assert "the storage may be down" in atlas.verify("atlas:d").bad[0].why
     atlas.shelf.files["SE", other] = content(other)
     assert found(atlas.verify("atlas:d")) == [(file, "missing", True)]
 
@@ -179,7 +178,7 @@ def test_nobody_is_advised_to_overwrite_the_file_that_corrects_another(pair):
     )
     (bad,) = atlas.verify().bad
     assert bad.did.name == old and not bad.declared
-    assert messages.SAME_ADDRESS.format(new) in bad.why and messages.BY_HAND not in bad.why
+    assert f"{new} has the same address" in bad.why and "by hand" not in bad.why
 
 
 def test_no_rule_is_advised_at_an_rse_that_cannot_be_written(pair):
@@ -191,4 +190,4 @@ def test_no_rule_is_advised_at_an_rse_that_cannot_be_written(pair):
     storage.update(atlas.instance, "SE", availability_write=False)
     atlas.lose(files[0])
     (bad,) = atlas.verify().bad
-    assert messages.COPY_BY_HAND in bad.why and "'rucio " not in bad.why
+    assert "by hand, copy http" in bad.why and "'rucio " not in bad.why

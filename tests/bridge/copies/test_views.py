@@ -10,7 +10,6 @@ from nsync.errors import ConfigError
 from nsync.preservation.copies import holders, selection
 from nsync.preservation.copies.report import CopyFilter, CopyList
 from nsync.preservation.copies.selection import NamedData
-from tests.support import messages
 from tests.support.bridge.held_copies import play_node, settings_of
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
@@ -50,7 +49,7 @@ def test_each_did_names_its_public_data_or_is_refused(world, tx):
     datasets = of_type(world, "DATASET", world.public)
     for did, one in world.dids.items():
         if did not in world.public:
-            with pytest.raises(ConfigError, match=messages.NOT_COUNTABLE):
+            with pytest.raises(ConfigError, match=r"not shared|no DID|SUSPENDED|not PUBLIC"):
                 selection.resolve(tx, [str(did)])
         elif one.did_type == "FILE":
             holders = [NamedData(holder, "D", did) for holder in datasets if did in world.content(holder)]

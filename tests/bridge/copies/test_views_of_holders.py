@@ -23,7 +23,6 @@ from nsync.preservation.copies.report import CopyFilter, CopyList
 from nsync.rucio_bridge.capture import audit
 from nsync.store.comparisons import Tally
 from nsync.store.sql.transactions import writing
-from tests.support import messages
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.held_copies import CHECKED, DOI, SCOPE, hold, play_node, settings_of, spread
 from tests.support.bridge.mirroring import revoke_by_hand, run_nodes
@@ -85,24 +84,24 @@ def faults(at, **options):
 def test_each_holder_is_listed_with_what_it_lacks(three):
     assert listed(three[1]) == (
         [
-            messages.LISTING_NO_COPY,
-            messages.LISTING_SOME_FILES_VERIFIED.format("atlas", "2 of 3", "DISK"),
-            messages.LISTING_BAD_FILE.format("DISK", 1, "atlas.open:damaged.f1"),
-            messages.LISTING_NOT_REPAIRED.format("DISK", 1),
-            messages.LISTING_NO_FILES.format("atlas.open:empty"),
+            "atlas.open:damaged no copy 3 files, 30 B",
+            "atlas 2 of 3 files disk verified 3 days ago, all bytes read DISK",
+            "DISK: 1 bad file; its last verification found atlas.open:damaged.f1 (damaged)",
+            "DISK: 1 not being repaired; 'nsync verify' at the holder says why",
+            "atlas.open:empty no files",
             "atlas.open:part 1 copy 3 files, 30 B",
-            messages.LISTING_ALL_FILES_UNVERIFIED.format("atlas", "DISK"),
-            messages.LISTING_SOME_FILES_VERIFIED.format("cms", "2 of 3", "DISK"),
+            "atlas all files disk never verified DISK",
+            "cms 2 of 3 files disk verified 3 days ago, all bytes read DISK",
             "atlas.open:whole 2 copies 3 files, 30 B",
-            messages.LISTING_ALL_FILES_VERIFIED.format("atlas", "DISK"),
-            messages.LISTING_ALL_FILES_ON_TAPE.format("cms", "TAPE"),
-            messages.PUBLIC_DATASETS.format(4),
-            *(f"{name} 1 ###### 30 B" for name in (messages.NO_COPY, "1 copy", "2 copies")),
-            messages.LISTING_BAR_NO_FILES.format(1),
+            "atlas all files disk verified 3 days ago, all bytes read DISK",
+            "cms all files tape never verified TAPE",
+            "4 public datasets",
+            *(f"{name} 1 ###### 30 B" for name in ("no copy", "1 copy", "2 copies")),
+            "no files 1 ######",
         ],
         True,
     )
-    assert any(line.startswith(messages.OTHERS_DO_NOT_SEE_FILES.format("DISK", 3)) for line in listed(three[2], DOI)[0])
+    assert any(line.startswith("DISK: others do not see 3 files") for line in listed(three[2], DOI)[0])
 
 
 def test_the_columns_of_a_large_dataset_are_aligned(three):
@@ -119,22 +118,22 @@ def test_the_columns_of_a_large_dataset_are_aligned(three):
 
 def test_a_container_is_held_by_who_holds_each_dataset_whatever_is_listed(three):
     assert listed(three[0], f"{SCOPE}:release", fewer_than=1)[0] == [
-        messages.LISTING_WHOLE_CONTAINER,
-        messages.LISTING_ALL_DATASETS.format("atlas"),
-        messages.LISTING_SOME_DATASETS.format("cms", 1, 2),
-        messages.NO_DATASET_LISTED,
+        "all of the container atlas.open:release 1 copy 2 datasets, 60 B",
+        "atlas all datasets disk never verified",
+        "cms 1 of 2 datasets disk+tape never verified",
+        "no public dataset is listed",
     ]
 
 
 @pytest.mark.parametrize(
     ("typed", "said"),
     [
-        (f"{SCOPE}:none*", messages.NO_COLLECTION_MATCHES),
-        ("atlas.opne:*", messages.DID_YOU_MEAN_FIRST.format("atlas.open")),
-        ("10.5072/none", messages.HAS_THE_DOI_HERE.format("10.5072/none")),
-        ("4711", messages.HAS_THE_RECORD_ID_HERE.format(4711)),
-        ("run1", messages.HAS_NO_SCOPE),
-        ("*:run1", messages.HAS_CHARACTER_IN_SCOPE),
+        (f"{SCOPE}:none*", "no public dataset or container matches"),
+        ("atlas.opne:*", "Did you mean 'atlas.open'"),
+        ("10.5072/none", "has the DOI 10.5072/none here"),
+        ("4711", "has the record id 4711 here"),
+        ("run1", "has no scope"),
+        ("*:run1", "has . in its scope"),
     ],
 )
 def test_what_names_nothing_is_refused_with_the_cause(three, typed, said):
@@ -164,23 +163,23 @@ def test_a_departure_names_the_succession_and_what_has_no_other_copy(three, leav
     said = [call.args[0] for call in dialogue.method_calls]
     assert f"nsync charter roots {leaving} --root KEY" in said[0]
     assert re.findall(rf"  {SCOPE}:(\w+)", "".join(said)) == expected
-    assert said[-1].startswith(messages.CANNOT_TELL) and messages.NODE_DOWN in said[-1]
+    assert said[-1].startswith("cannot tell") and "the node is not running" in said[-1]
 
     dialogue.reset_mock()
     with atlas.bridge.database.reading() as tx:
         counts = CopyList(tx, settings_of(atlas), CopyFilter(), wall_ms())
         stranded.warn_of(counts, tx.charter.organisation(leaving), [leaving], dialogue, storage_gone=True)
     said = str(dialogue.method_calls)
-    assert messages.STILL_ANSWERS not in said and ("tombstone" in said) == (messages.NO_OTHER_COPY in said)
+    assert "still answers" not in said and ("tombstone" in said) == ("NO OTHER COPY" in said)
 
 
 def test_status_and_the_metrics_name_own_datasets_with_too_few_copies(three, monkeypatch):
     atlas, cms, _ = three
     assert faults(atlas) == faults(cms, copies_min=2) == []
     damaged, part, whole = (one.text for one in faults(atlas, copies_min=3))
-    assert messages.TOO_FEW_COPIES_AFTER_DAMAGE.format("damaged", 3, "atlas", "1 of 3") in damaged
-    assert messages.HAS_COPY_AT.format("part", 1, "atlas") in part and messages.LACKS_FILES.format("cms", 1, 3) in part
-    assert messages.MIRRORS_NOT_SET in whole and "nsync mirror add atlas.open:whole" in whole
+    assert "damaged has no copy, and should have 3. To do: atlas lacks 1 of 3 files, since its verification" in damaged
+    assert "part has 1 copy, at atlas," in part and "cms lacks 1 of 3 files" in part
+    assert "[nsync] mirrors is not set" in whole and "nsync mirror add atlas.open:whole" in whole
     assert "[nsync] mirrors" not in faults(atlas, copies_min=3, mirrors=("all",))[2].text
     monkeypatch.setattr(check, "NAMED_MAX", 1)
     assert [(one.things, one.is_rest) for one in faults(atlas, copies_min=3)] == [(1, False), (2, True)]
@@ -210,7 +209,7 @@ def test_readers_see_no_damaged_copy_as_whole(three):
         assert at_atlas("damaged.f1") == (False, 1, None, 0)
         page = client.get("/nsync/public/page", query_string={"scope": SCOPE, "name": "damaged"}).text
     said = " ".join(re.sub("<.*?>", " ", page).split())
-    assert messages.NO_COMPLETE_HOLDER in said
+    assert "No organisation holds all files. atlas 2 of 3 files, on disk 1 replica found bad" in said
 
 
 def test_no_count_is_settled_that_may_be_wrong(three):
@@ -225,14 +224,14 @@ def test_no_count_is_settled_that_may_be_wrong(three):
     assert doubts(cms) == {"part": "changed"}, "due"
 
     atlas.publish_dataset(SCOPE, "new")
-    assert listed(atlas)[0][-1] == messages.COUNT_NOT_STARTED
+    assert listed(atlas)[0][-1] == "not settled: the node has yet to look for new public datasets"
     atlas.work()
     assert doubts(atlas) == {"new": "new"}
     with atlas.engine.connect() as connection:
         here = checked_report(Subject(connection, wall_ms(), settings_of(atlas, copies_min=1))).summary._replace(
             problems=()
         )
-    assert sentence(here._replace(tally=Tally())).endswith(messages.STILL_COUNTING.format(1))
+    assert sentence(here._replace(tally=Tally())).endswith("still counting the copies of 1")
     settle_and_compare(three)
     assert doubts(atlas) == doubts(cms) == {}
 
@@ -255,6 +254,6 @@ def test_no_count_is_settled_that_may_be_wrong(three):
     assert doubts(atlas) == {}
     lines = listed(atlas, DOI)[0]
     assert lines[0].startswith("atlas.open:whole 1 copy") and lines[3].startswith(
-        messages.LIST_DOES_NOT_COUNT.format("TAPE", 3)
+        "TAPE: this list does not count 3 files"
     )
-    assert any(messages.REPLICAS_WITHOUT_GRANT.format("cms") in one.text for one in faults(atlas, copies_min=2))
+    assert any("cms has replicas that do not count without a grant" in one.text for one in faults(atlas, copies_min=2))

@@ -15,7 +15,6 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import OUTRULED, PARKED, UNHEARD, UNPUBLISHED, Comparison, compare_fields
 from nsync.store.parked_codes import Reason, ReasonCode
-from tests.support import messages
 from tests.support.bridge.drift import diff, repair_all
 from tests.support.databases.filled import (
     AT_CMS,
@@ -407,7 +406,7 @@ def test_a_local_dataset_stays_attached_while_rules_above_lock_what_is_in_it(fed
     cms.add_rule("atlas", "c")
     assert cms.query("SELECT name FROM locks") == [("secret",)] and cms.query("SELECT 1 FROM dataset_locks") == []
     ((fact, reason),) = repair_all(cms).left.items()
-    assert str(fact) == "cms.private:mine in atlas:c" and messages.KEPT_FOR_LOCAL_LOCKS in reason
+    assert str(fact) == "cms.private:mine in atlas:c" and "local locks hold" in reason
     assert cms.query("SELECT child_name FROM contents WHERE name = 'c'") == [("mine",)]
 
 

@@ -22,7 +22,6 @@ from sqlalchemy.exc import DBAPIError, OperationalError
 from nsync.rucio_bridge import worker
 from nsync.store.sql import lock_waits, transactions
 from nsync.store.sql.transactions import LOCK_KEY
-from tests.support import messages
 from tests.support.bridge.crash_jobs import receive_and_work, transactions_done
 from tests.support.databases.crossing import crossed
 from tests.support.databases.instances import cycle
@@ -377,7 +376,7 @@ def test_a_snapshot_whose_rows_always_change(both: PairWithUsers, changing: list
             tries.append(both.survivor.edit(TOUCH, name=f"torn{both.count}"))
             tx.connection.execute(text(TOUCH), {"name": f"torn{both.count}"})
 
-    with pytest.raises(OperationalError, match=messages.TOO_MANY_CONFLICTS):
+    with pytest.raises(OperationalError, match=r"(?s)9 times.*will be retried later.*pg_stat_activity"):
         transactions.retry_conflicts(write)
     assert len(tries) == transactions.CONFLICTS_MAX + 1
     receive_and_work_all(both, changing)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support import messages
 from tests.support.databases.instances import common_rows, settle
 
 pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either", ["postgresql"], indirect=True)]
@@ -49,7 +48,4 @@ def test_a_trigger_steps_over_the_audits_that_wait(either):
     for _ in range(2):
         restart_sequences(atlas)
         atlas.edit("TRUNCATE dids_opendata_meta")
-    assert (
-        atlas.query("SELECT reason FROM nsync_audit")
-        == [(messages.AUDIT_AFTER_TRUNCATE.format("dids_opendata_meta"),)] * 2
-    )
+    assert atlas.query("SELECT reason FROM nsync_audit") == [("dids_opendata_meta was emptied by TRUNCATE",)] * 2

@@ -8,7 +8,6 @@ from nsync.core.namespace import fields
 from nsync.importing.writer.items import DRAFT, ImportedDid, ImportedReplica, OpenDataValues
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.drain import publish_limit
-from tests.support import messages
 from tests.support.bridge.importing import EOS, PUBLIC, ImportSite
 from tests.support.databases.instances import everything, settle
 
@@ -49,10 +48,10 @@ def test_a_change_of_a_public_dataset_is_one_changeset_and_no_loss(site: ImportS
         [site.dataset("d", "stays", "comes", "too", site.file("moves", "new/place"), is_open=is_open)]
     )
     assert sorted(outcome.changes) == [
-        messages.FILE_REMOVED.format(1),
-        messages.REPLICA_MOVED.format(1),
-        messages.REPLICA_REMOVED.format(1),
-        messages.FILES_ADDED.format(2),
+        "1 file removed",
+        "1 replica moved",
+        "1 replica removed",
+        "2 files added",
     ]
     site.home.now_ms += 1000
     assert len(site.home.bridge.work(site.home.now_ms).applied) == 1
@@ -75,7 +74,7 @@ def test_states_follow_the_source_and_a_removal_arrives(site: ImportSite) -> Non
         site.settle()
         assert site.column(site.peer, "dids_opendata", "state").get("d") == shown
     assert [one.changes for one in site.importer().suspend([site.did("d"), site.did("f")])] == [
-        (messages.SET_TO_SUSPENDED,),
+        ("set to SUSPENDED",),
         (),
     ]
     assert site.write(site.dataset("d", "f")) == ["changed"]

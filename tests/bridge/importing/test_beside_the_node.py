@@ -22,7 +22,6 @@ from nsync.rucio_bridge.dry_run import dry_run
 from nsync.rucio_bridge.materialise.materialise import IN_USE
 from nsync.store.sql import giving_way, lock_waits, transactions
 from nsync.store.sql.transactions import writing
-from tests.support import messages
 from tests.support.bridge.importing import HTTPS, ImportSite
 from tests.support.bridge.parking import batches
 from tests.support.databases.instances import Instance, settle
@@ -102,7 +101,7 @@ def changed(site: ImportSite, **options: bool) -> None:
 
 def corrected(site: ImportSite, **options: bool) -> None:
     (outcome,) = site.importer(**options).write([site.dataset("draft", site.file("x", bytes=11), opendata=DRAFT)])
-    assert outcome.changes == (messages.FILE_CORRECTED.format(1),)
+    assert outcome.changes == ("1 file corrected",)
 
 
 def removed(site: ImportSite, **options: bool) -> None:

@@ -10,7 +10,6 @@ from nsync.core.namespace.keys import Did
 from nsync.importing.writer.items import ImportedDid, ImportedFile
 from nsync.rucio_bridge.drain import new_files
 from nsync.store.catalogue import withdrawals
-from tests.support import messages
 from tests.support.bridge.importing import ImportSite
 from tests.support.bridge.kept_copies import found, kept, mirror
 from tests.support.bridge.taking_back import withdraw
@@ -52,13 +51,13 @@ def correct_beside_a_holder(site: ImportSite) -> None:
     site.write(corrected(site, "old", new, stays))
     site.home.now_ms += 1000
     assert len(site.home.bridge.work(site.home.now_ms).applied) == 1
-    assert reasons(site) == {"old": messages.REPLACED_BY_CORRECTION_IN.format(site.did("d"))}
+    assert reasons(site) == {"old": f"replaced by a corrected file in {site.did('d')}"}
     assert {did: file.withdrawn for did, file in kept(site.peer).items()} == {
         str(site.did("old")): True,
         str(site.did("dropped")): False,
     }
     said = found(site.peer, [site.home, site.peer])
-    assert messages.REPLACED_BY_CORRECTION in said["withdrawn-copy"] and "kept-row" not in said
+    assert "replaced by a corrected file" in said["withdrawn-copy"] and "kept-row" not in said
 
 
 @pytest.mark.parametrize("is_published_between", [True, False])

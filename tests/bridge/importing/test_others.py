@@ -8,7 +8,6 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace import fields
 from nsync.importing.writer.items import ImportedDid, ImportedReplica, OpenDataValues
-from tests.support import messages
 from tests.support.bridge.curating import set_meta, set_open_data
 from tests.support.bridge.importing import PUBLIC, ImportSite
 from tests.support.bridge.kept_copies import deleted, kept, mirror
@@ -78,7 +77,7 @@ def test_a_file_stays_until_the_last_dataset_lets_it_go(site: ImportSite) -> Non
     site.remove("a")
     site.write(site.dataset("b"))
     (outcome,) = site.importer("other").remove([site.did("c")])
-    assert outcome.changes == (messages.RETAINED_FOR_ATTACHMENTS.format(1),)
+    assert outcome.changes == ("1 file retained for local attachments",)
     assert site.column(at, "replicas", "path") == {"f": "moved"}
     at.detach(site.scope, "own", [(site.scope, "f")])
     site.remove("c", source="other")
@@ -132,7 +131,7 @@ def test_copies_of_rules_stay_here_and_at_a_peer(site: ImportSite) -> None:
         mirror(at, site.did("d"))
     site.settle()
     (outcome,) = site.importer().write([site.dataset("d", site.at_disk("stays"))])
-    assert outcome.changes == (messages.FILE_REMOVED.format(1), messages.RETAINED_FOR_RULES.format(1))
+    assert outcome.changes == ("1 file removed", "1 file retained for local rules")
     site.settle()
     for at in (site.home, site.peer):
         assert at.children(site.scope, "d") == {"stays"}
@@ -157,8 +156,8 @@ def test_a_checksum_is_corrected_only_before_the_file_was_shared(site: ImportSit
     site.settle()
     right = site.file("f", bytes=11, adler32="0000000b")
     assert site.importer().write([site.dataset("d", right)])[0].changes == (
-        messages.FILE_CORRECTED.format(1),
-        messages.SET_TO_PUBLIC,
+        "1 file corrected",
+        "set to PUBLIC",
     )
     site.settle()
     assert site.column(site.peer, "dids", "bytes") == site.column(site.home, "dids", "bytes") == {"d": 11, "f": 11}

@@ -12,7 +12,6 @@ from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import ImportedReplica, ImportedRse, OpenDataValues
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host import release
-from tests.support import messages
 from tests.support.bridge.importing import HTTPS, ImportSite, brief
 from tests.support.databases.instances import everything
 
@@ -51,7 +50,7 @@ def test_each_item_that_does_not_fit_is_refused_and_the_others_are_written(site:
     ]
     outcomes = site.importer().write([item for _, item in cases])
     assert brief(outcomes) == [expected for expected, _ in cases]
-    assert messages.SCOPES_BEGIN_WITH.format("atlas", "atlas") in outcomes[7].notes[0][1]
+    assert "the scopes of atlas begin with atlas" in outcomes[7].notes[0][1]
     assert site.home.names(site.scope) == {"base", "inner", "outer", "good", "f", "c2"}
     assert site.column(site.home, "nsync_imported", "id").keys() == {"base", "inner", "outer", "good", "c2"}
 
@@ -106,7 +105,7 @@ def test_a_dry_run_has_the_same_outcomes_and_leaves_no_row(site: ImportSite) -> 
 
 def test_sqlite_and_an_unknown_account_are_refused_in_one_sentence(site: ImportSite) -> None:
     bridge = site.home.bridge
-    with pytest.raises(ConfigError, match=messages.NO_DOCUMENTS_IN_SQLITE):
+    with pytest.raises(ConfigError, match="SQLite, where it cannot store documents"):
         Importer(RucioDatabase(create_engine("sqlite://"), bridge.charter, bridge.me), "portal")
-    with pytest.raises(ConfigError, match=messages.NO_ACTIVE_ACCOUNT.format("nobody")):
+    with pytest.raises(ConfigError, match="no active account 'nobody'"):
         site.importer(account="nobody").write([site.dataset("d")])

@@ -14,7 +14,6 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.store.sql.transactions import writing
-from tests.support import messages
 from tests.support.bridge.curating import causes, key
 from tests.support.bridge.kept_copies import C, D, deleted, found, kept, mirror, rule_of
 from tests.support.bridge.releasing import release
@@ -95,10 +94,7 @@ def test_a_protected_copy_stays_whatever_its_home_does(way, either):
     assert set(kept(cms)) == {f"atlas:{name}" for name in WAYS[way]}
     said, is_offered = found(cms, either), way in (detaches, erases)
     text = said["kept-copy" if is_offered else "last-copy"]
-    assert all(
-        part in text
-        for part in (rule, "atlas:d.f0", "at DISK", messages.LEFT_COLLECTION.format("atlas:d"), "changeset atlas ")
-    )
+    assert all(part in text for part in (rule, "atlas:d.f0", "at DISK", "out of atlas:d", "changeset atlas "))
     assert ("last-copy" in said) != is_offered
     settle(either)
     assert "nsync.kept" not in repr(atlas.catalogue())
@@ -142,9 +138,9 @@ def test_the_operator_releases_a_last_copy_only_on_purpose(mirrored):
     with cms.session() as session:  # a rule that ends soon is no reason to let go
         brief = [key(Did("atlas", "d.f0"))]
         (other,) = core_rule.add_rule(brief, ROOT, 1, "DISK", "NONE", None, 60, False, None, session=session)
-    with pytest.raises(ConfigError, match=messages.MAYBE_LAST_COPY):
+    with pytest.raises(ConfigError, match=r"may be the last copy of 1 file.*--last-copies"):
         release(cms, "atlas:d.f0")
-    with pytest.raises(ConfigError, match=messages.NOTHING_KEPT_FOR):
+    with pytest.raises(ConfigError, match=r"nothing is kept for atlas:d\.f1"):
         release(cms, "atlas:d.f0", "atlas:d.f1", last_too=True)
     assert deleted(cms) == set() and set(kept(cms)) == {"atlas:d.f0"}
     assert release(cms, "atlas:d.f0", last_too=True) == (1, 1)
@@ -160,7 +156,7 @@ def test_kept_files_can_be_given_a_rule_of_their_own(mirrored):
     settle([atlas, cms])
     dataset = Did(*kept(cms)["atlas:d.f0"].dataset.split(":"))
     own = mirror(cms, dataset)
-    with pytest.raises(ConfigError, match=messages.WOULD_LOSE_THE_FILE):
+    with pytest.raises(ConfigError, match="a rule or a parent of its own that would lose the file"):
         release(cms, "atlas:d.f0")
     assert release(cms, "atlas:d") == (1, 0)
     assert deleted(cms) == set() and kept(cms) == {} and "last-copy" not in found(cms, [atlas, cms])
@@ -279,7 +275,7 @@ def test_a_replica_that_a_transfer_reads_holds_back_only_its_row(either):
     atlas.publish_dataset(*D[1:])
     settle(either)
     assert len(cms.children(*D[1:])) == 3 and "parked" not in found(cms, either)
-    assert any(messages.KEPT_FOR_TRANSFER in reason for reason in cms.parked().values())
+    assert any("since a transfer reads it" in reason for reason in cms.parked().values())
     at_atlas = "SELECT state FROM replicas r JOIN rses s ON s.id = r.rse_id WHERE name = 'f' AND rse = 'ATLAS_DISK'"
     assert cms.query(at_atlas) == [("U",)], "no new reader gets it"
     daemons.finisher(cms)

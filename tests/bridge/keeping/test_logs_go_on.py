@@ -9,7 +9,6 @@ from nsync.core.namespace.keys import Did, Replica, Rse
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
-from tests.support import messages
 from tests.support.bridge.curating import causes, says
 from tests.support.bridge.kept_copies import found
 from tests.support.databases.instances import settle
@@ -49,9 +48,9 @@ def test_an_unexpected_error_parks_the_changeset_and_later_ones_go_on(place, eit
     assert len(cms.children(*GOOD[1:])) == 3 and not any(name.startswith("bad") for name in cms.names("atlas"))
     reason = "TypeError: nobody has thought of this"
     assert reason in found(cms, pair)["parked"] and reason in found(atlas, pair)["parked-at-peer"]
-    assert messages.COMPLETE_EVERYWHERE not in says(atlas, pair)
+    assert "complete everywhere" not in says(atlas, pair)
     assert cms.bridge.retry_parked(cms.now_ms).released == 1
-    assert causes(pair, BAD) == ["", ""] and says(atlas, pair).endswith(messages.ALL_WELL)
+    assert causes(pair, BAD) == ["", ""] and says(atlas, pair).endswith("all complete everywhere · nothing to do")
 
 
 @pytest.mark.postgres
@@ -67,7 +66,7 @@ def test_an_error_of_a_trigger_of_the_site_parks(prepared_postgresql, tmp_path):
             atlas.publish_dataset(*did[1:])
             settle([atlas, cms])
         assert causes([atlas, cms], GOOD) == ["", ""] and causes([atlas, cms], BAD) == ["", "parked"]
-        assert messages.RUCIO_REFUSED_ROWS_BECAUSE.format("not here") in found(atlas, [atlas, cms])["parked-at-peer"]
+        assert "Rucio refused the rows: not here" in found(atlas, [atlas, cms])["parked-at-peer"]
 
 
 def test_a_database_that_is_not_available_parks_nothing(either):

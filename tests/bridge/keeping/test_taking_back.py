@@ -12,7 +12,6 @@ from nsync.errors import ConfigError
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drift.compare import Comparison
-from tests.support import messages
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed, withheld_at
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
 from tests.support.bridge.storage import restart
@@ -186,11 +185,11 @@ def test_a_grantee_cannot_bring_a_withdrawn_did_back(either):
 
 def test_only_the_home_withdraws_and_only_what_is_shared(published):
     atlas, cms = published
-    with pytest.raises(ConfigError, match=messages.WITHDRAW_ONLY_OWN):
+    with pytest.raises(ConfigError, match=r"belongs to atlas; .* 'nsync did hide'"):
         withdraw(cms, D)
-    with pytest.raises(ConfigError, match=messages.NOTHING_TO_WITHDRAW):
+    with pytest.raises(ConfigError, match="nothing to withdraw"):
         withdraw(atlas, Did(SCOPE, "mistyped"))
-    with pytest.raises(ConfigError, match=messages.NOT_WITHDRAWN):
+    with pytest.raises(ConfigError, match="is not withdrawn here"):
         withdraw(atlas, D, undo=True)
     assert withdraw(atlas, D) == withdraw(atlas, D)
 
@@ -234,8 +233,8 @@ def test_a_suspension_passes_the_parts_of_a_withdrawal_and_no_part_is_offered(pu
     rows = own_rows(atlas)
     only_begin(atlas, D)
     assert waiting(atlas) == [
-        messages.WITHDRAWAL_PARTS_LEFT.format(3),
-        messages.WITHDRAWAL_COLLECTION_LEFT.format(1),
+        "withdrawn content leaves (parts to do: 3)",
+        "a collection leaves after its content (parts to do: 1)",
     ]
     atlas.set_open_data("atlas", "urgent", state=OpenDataDIDState.SUSPENDED)
     step(atlas, cms)

@@ -25,7 +25,6 @@ from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.peers import peer_table, running_nodes
 from nsync.transport.protocol import headers
-from tests.support import messages
 from tests.support.bridge.curating import causes, compare, signed, verdict
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
 from tests.support.bridge.releasing import InProcess
@@ -171,7 +170,7 @@ def test_what_was_never_shared_is_not_named_and_no_grantee_changes_the_list(fede
 def test_a_reason_is_safe_to_print_and_other_values_have_no_effect(federation):
     atlas, cms, _ = federation
     for reason in ("two\nlines", "x" * 256):
-        with pytest.raises(ConfigError, match=messages.REASON_IN_ONE_LINE):
+        with pytest.raises(ConfigError, match="one line"):
             withdraw(atlas, D, reason=reason)
     values = {D: ("\x1b[2J", True, "a later part"), E: "text", C: (), F0: (1, 2)}
     atlas.publish(*(Assert(withdrawals.key(did), value) for did, value in values.items()))

@@ -11,7 +11,6 @@ import pytest
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.signing import verify
 from nsync.store.catalogue import changes
-from tests.support import messages
 from tests.support.databases.instances import EXPRESSION, Instance, everything, settle
 from tests.support.fixed_keys import CHARTER, KEYS
 
@@ -96,6 +95,6 @@ def test_what_does_not_fit_is_parked_whole_in_whatever_part_it_comes(
     before = everything(cms)
     atlas.publish_dataset("atlas", "d1", files=5)
     settle(either)
-    assert any(messages.EXISTS_HERE_AS in reason for reason in cms.parked().values()) and len(cms.parked()) == 17
+    assert any("exists here as" in reason for reason in cms.parked().values()) and len(cms.parked()) == 17
     after = everything(cms)
     assert {table for table, rows in before.items() if rows != after[table] and not table.startswith("nsync_")} == set()

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import messages
 from tests.support.bridge.parking import SHARED, park_a_dataset
 from tests.support.cli_process import run
 from tests.support.databases.instances import Instance, everything
@@ -42,18 +41,21 @@ def test_show_tells_all_about_a_did_a_scope_an_rse_and_a_batch(cms: Instance, co
     listed = json.loads(output(run("conflict", "list", "--json", config=config), 4))["parked"]
     (batch,) = {one["batch"] for one in listed}
     shown = output(run("conflict", "show", f"{SHARED}:f1", config=config), 4)
-    assert messages.PARKED_WITH_BATCH.format(SHARED, batch) in shown and messages.ROW_OF_OTHER_FILE.format(7) in shown
-    assert messages.PARTIAL_WOULD_WRITE.format(batch) in shown
+    assert (
+        f"{SHARED}:f1: parked with {batch} since 2023-" in shown
+        and "in Rucio: another DID of this name: file of 7 bytes" in shown
+    )
+    assert f"'nsync conflict accept \"{batch}\" --partial' would write about" in shown
     machine = {
         what: json.loads(output(run("conflict", "show", what, "--json", config=config), 4)) for what in (SHARED, batch)
     }
     assert len(machine[batch]["parked"]) == len(listed) == sum(machine[batch]["batches"][batch]["waits"].values())
     assert {one["here"] for one in machine[SHARED]["parked"]} == {
-        messages.NO_ROW,
-        messages.OTHER_FILE_OF_THIS_NAME,
+        "no row",
+        "another DID of this name: file of 7 bytes, adler32 00000007",
     }
     assert "at RSE DISK of atlas" in output(run("conflict", "show", "atlas/DISK", config=config), 4)
-    assert messages.NOTHING_OF_IT_PARKED in output(run("conflict", "show", "atlas.shared:none", config=config), 0)
+    assert "nothing of it is parked here" in output(run("conflict", "show", "atlas.shared:none", config=config), 0)
 
 
 def test_accept_says_what_it_will_do_and_lets_the_node_do_it(cms: Instance, config: Path) -> None:
@@ -62,12 +64,12 @@ def test_accept_says_what_it_will_do_and_lets_the_node_do_it(cms: Instance, conf
     }
     before = everything(cms)
     failed = run("conflict", "accept", batch, config=config)
-    assert failed.returncode == 1 and messages.PARTIAL_WRITES_WHAT_FITS in failed.stderr
+    assert failed.returncode == 1 and "--partial' writes the part that fits" in failed.stderr
     dry = output(run("conflict", "accept", batch, "--partial", "--dry-run", config=config), 0)
     assert (
-        messages.STAY_PARKED.format(3, f"{batch} rest") in dry
-        and messages.EXISTS_HERE_AS_FILE.format(7) in dry
-        and messages.FACTS_WAIT.format(2) in dry
+        f"3 stay parked as '{batch} rest':" in dry
+        and "exists here as file of 7 bytes" in dry
+        and "2 facts wait for these" in dry
     )
     assert run("conflict", "accept", batch, "--partial", config=config).returncode == 1  # nobody answers its question
     assert everything(cms) == before
@@ -76,4 +78,4 @@ def test_accept_says_what_it_will_do_and_lets_the_node_do_it(cms: Instance, conf
     cms.bridge.retry_parked(cms.now_ms)
     assert cms.names(SHARED) == {"f1", "f2", "f3", "d1"}
     again = run("conflict", "accept", batch, "--partial", config=config)
-    assert again.returncode == 1 and messages.NOTHING_PARKED_AS.format(f"{batch}") in again.stderr
+    assert again.returncode == 1 and f"nothing is parked as '{batch}'" in again.stderr

@@ -8,7 +8,6 @@ import pytest
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import audit
-from tests.support import messages
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.fixed_keys import AUTHOR
 
@@ -53,12 +52,12 @@ def test_what_is_needed_here_or_is_ones_own_is_not_hidden(pair: list[Instance]) 
     atlas, cms = pair
     cms.add_rule("atlas", "d1")
     before = everything(cms)
-    with pytest.raises(ConfigError, match=messages.HIDING_BLOCKED.format("atlas:d1")):
+    with pytest.raises(ConfigError, match="atlas:d1 stays in this Rucio, since local"):
         cms.bridge.hide(D1, cms.now_ms)
-    with pytest.raises(ConfigError, match=messages.CANNOT_HIDE_OWN.format("atlas")):
+    with pytest.raises(ConfigError, match="belongs to atlas itself"):
         atlas.bridge.hide(D1, atlas.now_ms)
-    with pytest.raises(ConfigError, match=messages.SHOWS_NO.format("atlas:none")):
+    with pytest.raises(ConfigError, match="shows no atlas:none"):
         cms.bridge.hide(Did("atlas", "none"), cms.now_ms)
-    with pytest.raises(ConfigError, match=messages.NOT_HIDDEN):
+    with pytest.raises(ConfigError, match="is not hidden here"):
         cms.bridge.unhide(D1)
     assert everything(cms) == before

@@ -10,7 +10,6 @@ from typing import Any
 
 from nsync.rucio_bridge import parked
 from nsync.store.parked_codes import Reason, ReasonCode
-from tests.support import messages
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_process import ask
 from tests.support.fixed_keys import charter_document
@@ -73,7 +72,7 @@ def test_rucios_core_tells_where_a_did_comes_from_and_nothing_can_be_set(cms: In
     assert found["private"] == found["none"] == {}
     assert found["all"]["nsync_home"] == "atlas" and found["all"]["did_type"] and found["all"]["name"] == "d1"
     for how in ("set", "bulk", "delete", "list"):
-        assert messages.PLUGIN_IS_READ_ONLY in found[how]
+        assert "plugin NSYNC only shows values of the shared namespace" in found[how]
     assert "No plugin manages" in found["core_set"] and found["manages"] is False
 
 

@@ -16,7 +16,6 @@ from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.transport.protocol.headers import decode_status_report, encode_status_report
-from tests.support import messages
 from tests.support.bridge.storage import restart
 from tests.support.databases.instances import Instance, settle
 
@@ -48,7 +47,7 @@ def test_a_row_that_the_namespace_no_longer_has_is_never_captured_again(instance
     atlas, cms, _ = instances
     remove_what_cms_holds(instances)
     assert cms.query("SELECT name FROM dids WHERE name = 'd1'") == [("d1",)]
-    assert messages.KEPT_FOR_LOCAL_RULES in cms.parked()[Did(SHARED, "d1")]
+    assert "local rules hold it" in cms.parked()[Did(SHARED, "d1")]
     cms.set_open(SHARED, "d1", False)  # the triggers report this change
     settle(instances)
     assert atlas.query("SELECT name FROM dids WHERE name = 'd1'") == []
@@ -111,7 +110,7 @@ def test_who_makes_room_for_what_is_parked_removes_nothing(instances: list[Insta
     cms.add_files(SHARED, ["clash"], 7, "00000007")
     atlas.add_files(SHARED, ["clash"], 1, "00000001")
     settle(instances)
-    assert messages.EXISTS_HERE_AS in cms.parked()[Did(SHARED, "clash")]
+    assert "exists here as" in cms.parked()[Did(SHARED, "clash")]
     assert Did(SHARED, "clash") in atlas.conflicts()
     cms.delete_replicas(SHARED, ["clash"])
     settle(instances)
@@ -135,7 +134,7 @@ def park_at_atlas(instances: list[Instance], maker: Instance) -> None:
     cms.set_open(SHARED, "d1", False)
     cms.set_open_data(SHARED, "d1", state=OpenDataDIDState.PUBLIC)
     settle(instances)
-    assert messages.BELONGS_TO_LOCAL_DID.format("atlas.private:bearer") in atlas.parked()[Did(SHARED, "d1")]
+    assert "belongs to atlas.private:bearer here" in atlas.parked()[Did(SHARED, "d1")]
 
 
 def delete_at_atlas(instances: list[Instance]) -> None:
@@ -169,7 +168,7 @@ def test_who_retracts_what_never_fitted_here_removes_nothing(instances: list[Ins
     cms.add_did(SHARED, "d2")
     atlas.add_did(SHARED, "d1", DIDType.CONTAINER)
     settle(instances)
-    assert messages.EXISTS_HERE_AS_DATASET in cms.parked()[Did(SHARED, "d1")]
+    assert "exists here as dataset" in cms.parked()[Did(SHARED, "d1")]
     atlas.delete_did(SHARED, "d1")
     settle(instances)
     cms.bridge.retry_parked(cms.now_ms)
@@ -223,7 +222,7 @@ def test_a_changeset_that_fails_here_stops_nobody_elses(
     ("code", "told", "who"),
     [
         (ReasonCode.BAD_VALUE, "in any words", ""),
-        (ReasonCode.LOCAL, messages.DOES_NOT_FIT_PEER.format("atlas:d1"), "cms"),
+        (ReasonCode.LOCAL, "atlas:d1 does not fit into that Rucio", "cms"),
     ],
 )
 def test_the_author_learns_by_the_code_who_must_act(cms, code, told, who):
@@ -234,4 +233,4 @@ def test_the_author_learns_by_the_code_who_must_act(cms, code, told, who):
     report, sent_code = word.parked_of("atlas")
     peers = [PeerSummary("cms", parked=report, parked_code=sent_code)]
     (fault,) = parked_at_peers(SimpleNamespace(summary=SimpleNamespace(runs=True, peers=peers)))
-    assert fault.text.startswith(messages.PEER_HAS_PARKED.format("cms", "atlas 1-2", told)) and fault.who == who
+    assert fault.text.startswith(f"cms has parked atlas 1-2: {told}.") and fault.who == who

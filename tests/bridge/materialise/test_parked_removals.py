@@ -12,7 +12,6 @@ from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.materialise.parking import Parking
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.store.catalogue import changes
-from tests.support import messages
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare
 from tests.support.bridge.parking import accept, batches
 from tests.support.databases.instances import settle
@@ -170,7 +169,7 @@ def test_what_a_local_rule_holds_stays_when_the_parked_removal_is_made(pair):
     atlas.delete_did(*R1[1:])
     clash(pair)
     resolve(pair, cms)
-    assert state(cms) == "S" and messages.KEPT_FOR_LOCAL_RULES in cms.parked()[R1]
+    assert state(cms) == "S" and "local rules hold it" in cms.parked()[R1]
 
 
 @pytest.mark.parametrize("how", ["parked", "in small parts", "unread"])

@@ -10,7 +10,6 @@ from rucio.core.rse import add_rse
 
 from nsync.core.namespace.keys import Attachment, Did, Rse
 from nsync.errors import ConfigError
-from tests.support import messages
 from tests.support.bridge.parking import SHARED, accept, batches, park_a_dataset
 from tests.support.databases.instances import Instance, everything, settle
 
@@ -146,8 +145,8 @@ def test_files_are_written_without_replicas_at_an_rse_that_does_not_fit(instance
 def test_what_cannot_be_accepted(instances: list[Instance]) -> None:
     _, cms, _ = instances
     batch = park_a_dataset(instances)
-    with pytest.raises(ConfigError, match=messages.NOTHING_PARKED_AS.format("atlas 7-9")):
+    with pytest.raises(ConfigError, match="nothing is parked as 'atlas 7-9'"):
         cms.bridge.accept("atlas 7-9")
     cms.bridge.accept(batch)
-    with pytest.raises(ConfigError, match=messages.ACCEPTED_ALREADY):
+    with pytest.raises(ConfigError, match="is accepted already"):
         cms.bridge.accept(f"{batch} rest")

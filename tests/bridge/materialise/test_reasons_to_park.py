@@ -21,7 +21,6 @@ from rucio.db.sqla.constants import AccountType, IdentityType, OpenDataDIDState
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attribute, Did, Identity, Protocol, Replica, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract
-from tests.support import messages
 from tests.support.databases.instances import Instance, everything, settle
 
 PROXY = InternalAccount("nsync-cms")
@@ -171,13 +170,15 @@ def odd_scope(cms: Instance, atlas: Instance) -> None:
 CASES = {
     "a name": Case(
         a_file("f 1*"),
-        messages.NAME_NOT_ALLOWED_FOR_HOME.format("f 1*"),
+        "name 'f 1*' is not allowed by this Rucio's schema (R_NAME of its policy package); its home must",
         renamed("f 1*"),
     ),
-    "a long name": Case(a_long_name, messages.NAME_TOO_LONG_FOR_HOME.format(300, 250), retract_long_name),
+    "a long name": Case(
+        a_long_name, "has 300 characters; this Rucio's schema holds 250; its home must", retract_long_name
+    ),
     "a name that leads out": Case(
         a_file("a/../b"),
-        messages.NAME_LEAVES_DIRECTORY,
+        "names a path outside of its directory; its home must publish it under another name",
         renamed("a/../b"),
     ),
     "a scope": Case(
@@ -187,33 +188,36 @@ CASES = {
     ),
     "a private scope": Case(
         private_scope,
-        messages.GIVE_SCOPE_TO_ACCOUNT.format("nsync-cms"),
+        "give it to account 'nsync-cms'",
         lambda cms, atlas: run(atlas, "UPDATE scopes SET account = 'nsync-cms' WHERE scope = 'cms'"),
     ),
     "a DID of other content": Case(
         other_content,
-        messages.DID_EXISTS_HERE_AS_FILE.format("cms:f1", 7),
+        "cms:f1 exists here as file of 7 bytes",
         lambda cms, atlas: atlas.delete_replicas("cms", ["f1"]),
     ),
     "a DOI": Case(
         same_identifier(doi="10.5072/CMS.1"),
-        messages.DOI_TAKEN_HERE,
+        "DOI 10.5072/CMS.1 is cms:d1 in the shared namespace, and belongs to atlas.private:d1 here;"
+        " give atlas.private:d1 another DOI",
         lambda cms, atlas: atlas.set_open_data("atlas.private", "d1", doi="10.5072/OTHER.1"),
     ),
     "an RSE's name": Case(
         rse_of_that_name,
-        messages.RSE_EXISTS_HERE_RENAME.format("CMS_TAPE", "cms"),
+        "an RSE called 'CMS_TAPE' exists here and is not cms's; rename it",
         lambda cms, atlas: run(atlas, "UPDATE rses SET rse = 'MY_TAPE' WHERE rse = 'CMS_TAPE'"),
     ),
     "an RSE's name that is not allowed": Case(
         lambda cms, atlas: publish_at_rse(cms, "no name"),
-        messages.RSE_STANDS_FOR_FOREIGN.format("cms"),
+        "with the attributes nsync_origin = cms and nsync_rse = no name: it then stands for this RSE",
         name_rse,
     ),
-    "a path": Case(path("../f1"), messages.PATH_OUTSIDE_PREFIX_FOR_AUTHOR, path("a/f1")),
+    "a path": Case(
+        path("../f1"), "does not lie below its RSE's prefix; its instance must correct the replica", path("a/f1")
+    ),
     "metadata": Case(
         campaign(200),
-        messages.VALUE_TOO_LONG.format(200, 50),
+        "has 200 characters; this Rucio's column holds 50; its home must change it",
         lambda cms, atlas: run(cms, "UPDATE dids SET campaign = 'x' WHERE name = 'f1'"),
     ),
     "a person's account": Case(
@@ -267,8 +271,8 @@ def is_written(atlas: Instance) -> bool:
 @pytest.mark.parametrize(
     ("wrong", "reason"),
     [
-        (protocol("evil.Module"), messages.FOREIGN_PROTOCOL_CLASS_OF_PEER),
-        (protocol("rucio.rse.protocols.xrootd.Default", "-oProxyCommand=x"), messages.IS_NO_SCHEME_AND_HOST),
+        (protocol("evil.Module"), "only classes of rucio.rse.protocols are taken from a peer"),
+        (protocol("rucio.rse.protocols.xrootd.Default", "-oProxyCommand=x"), "which is no scheme and host"),
     ],
 )
 def test_a_protocol_that_its_instance_fixes_is_taken(
@@ -330,5 +334,5 @@ def test_an_rse_that_its_instance_gave_another_name_waits_alone(either: list[Ins
     publish_at_rse(cms, "no name")
     settle([cms, atlas])
     reason = atlas.parked()[Rse("cms", "no name")]
-    assert messages.RSE_NEEDS_ALLOWED_NAME in reason
+    assert "is not allowed by this Rucio's schema; add one with a name that is allowed here" in reason
     assert is_written(atlas) and {type(fact) for fact in atlas.parked()} == {Rse, Replica}

@@ -19,7 +19,6 @@ from nsync.errors import ConfigError
 from nsync.rucio_access.host import schema_version
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.dry_run import dry_run
-from tests.support import messages
 from tests.support.bridge.drift import diff
 from tests.support.databases.instances import Instance, cycle, everything, settle
 
@@ -36,7 +35,7 @@ REFUSES: dict[str, Callable[[Bridge, int], Any]] = {
 }
 """What an operator asks for. It fails then, with the reason."""
 
-UNKNOWN = messages.UNKNOWN_SCHEMA_OF_RELEASE
+UNKNOWN = "Rucio's tables are not those of release"
 
 
 def test_into_an_unknown_schema_nothing_is_written(either: list[Instance], caplog: pytest.LogCaptureFixture) -> None:

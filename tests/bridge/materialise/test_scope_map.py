@@ -15,7 +15,6 @@ from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Did, Identity
 from nsync.core.namespace.ops import Assert, Retract
 from nsync.errors import ConfigError
-from tests.support import messages
 from tests.support.bridge.drift import diff, repair_all
 from tests.support.bridge.scope_map import MAPPED, check_mapped_scope
 from tests.support.databases.instances import ROOT, Instance, everything, settle
@@ -55,11 +54,11 @@ def test_the_map_changes_only_where_no_rows_stand_yet(instances: list[Instance])
     cms.add_scope("cms")
     cms.add_files("cms", ["f1"])
     settle([cms, atlas])
-    with pytest.raises(ConfigError, match=messages.SCOPE_MAP_REMOVE_ENTRY.format("cms", "cms")):
+    with pytest.raises(ConfigError, match="are here as cms, and cannot be renamed; take cms out of it"):
         atlas.bridge.map_scopes({"cms": MAPPED})
     assert atlas.names("cms") == {"f1"}
     atlas.add_scope("taken")
-    with pytest.raises(ConfigError, match=messages.SCOPE_MAP_NAME_TAKEN):
+    with pytest.raises(ConfigError, match="scope taken belongs to account root here; choose a name that no scope has"):
         atlas.bridge.map_scopes({"cms.new": "taken"})
     atlas.bridge.map_scopes({"cms.new": "far-new"})
     cms.bridge.share(["cms", "cms.new"])
@@ -67,7 +66,7 @@ def test_the_map_changes_only_where_no_rows_stand_yet(instances: list[Instance])
     cms.add_files("cms.new", ["f2"])
     settle([cms, atlas])
     assert atlas.names("far-new") == {"f2"}
-    with pytest.raises(ConfigError, match=messages.SCOPE_MAP_KEEP_ENTRY):
+    with pytest.raises(ConfigError, match=r"are here as far-new, and cannot be renamed; write cms\.new:far-new there"):
         atlas.bridge.map_scopes({})
 
 

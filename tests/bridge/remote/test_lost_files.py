@@ -9,7 +9,6 @@ from rucio.common.types import InternalScope
 from rucio.core import did as core_did
 from werkzeug.wrappers import Response
 
-from tests.support import messages
 from tests.support.bridge.source_losses import necromancer, reaper
 
 FREELY = ("--max-removals", "100")
@@ -33,8 +32,8 @@ def test_a_lost_file_stays_without_its_replica_until_a_curator_accepts_the_loss(
     lose(site, site.scope, "d.f0")
 
     (outcome,) = site.run(*options, code=4)["dids"]
-    assert outcome["changes"] == [messages.REPLICA_REMOVED.format(1)]
-    assert messages.SOURCE_LOST_FILE.format(1, f"{site.scope}:d.f0") in outcome["problems"][0]["text"]
+    assert outcome["changes"] == ["1 replica removed"]
+    assert f"has lost 1 file, such as {site.scope}:d.f0" in outcome["problems"][0]["text"]
     assert files_at_peer(site) == {"d.f0", "d.f1", "d.f2"}
     assert len(site.addresses(site.peer, "d", f"ATLAS_{site.rse}", "root")) == 2
     assert site.addresses(site.peer, "d", "DISK"), "the mirror's copy is listed with the dataset"

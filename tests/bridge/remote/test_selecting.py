@@ -13,7 +13,7 @@ from werkzeug.wrappers import Request, Response
 
 from nsync.importing.remote import reading
 from nsync.instance import config
-from tests.support import cli, messages
+from tests.support import cli
 from tests.support.bridge.remote import RemoteSite, cut, protocol
 from tests.support.databases.instances import everything
 
@@ -97,7 +97,7 @@ def test_data_without_a_state_are_published_only_if_asked_and_never_with_drafts(
     skipped = dict.fromkeys(["embargoed", "draft", "of-draft", "around", "filling"], "skipped")
 
     done = cli.run(*site.arguments(*BY_SCOPE))
-    assert done.returncode == 0 and messages.ADD_PUBLISH_OPTION in done.stderr
+    assert done.returncode == 0 and "To publish them, add --publish" in done.stderr
     assert site.at_peer() == set()
 
     assert site.results(*BY_SCOPE, "--publish") == {**skipped, "plain": "changed", "growing": "changed"}
@@ -111,8 +111,8 @@ def test_a_scope_publishes_no_dataset_at_private_storage_and_a_wrong_one_is_name
     site.source.attach(site.scope, "private", [(site.scope, "private.f0")])
     site.close("private", None, site.scope)
     done = cli.run(*site.arguments(*BY_SCOPE, "--publish", "--scope", "atlas.opne"))
-    assert messages.SKIPPED_WITHOUT_STATE.format("private") in done.stdout
-    assert messages.NOTHING_SELECTED_IN.format("atlas.opne") in done.stderr
+    assert "private  skipped  it has no state, and no file at --rse" in done.stdout
+    assert "nothing is selected in --scope atlas.opne" in done.stderr
     assert site.at_peer() == {"open", "open.f0"}
 
 
@@ -121,7 +121,7 @@ def test_an_rse_that_is_not_shared_here_is_named(site: RemoteSite, monkeypatch: 
     monkeypatch.setattr(config, "rse_expression", lambda: "tier=7")
     for options in (["--dry-run"], []):
         (warning,) = site.run(*options)["warnings"]
-        assert messages.RSE_MISSES_READERS.format(site.rse) in warning
+        assert f"the RSE {site.rse} is not shared, so others cannot read its files" in warning
 
 
 def test_an_option_that_matches_nothing_is_named(site: RemoteSite) -> None:
@@ -259,7 +259,7 @@ def test_a_path_that_differs_by_protocol_needs_a_choice(site: RemoteSite) -> Non
 
     site.dataset("d", 1)
     site.server.fault = other_path
-    assert messages.CHOOSE_A_SCHEME in str(site.run(code=4)["dids"])
+    assert "choose one with --scheme" in str(site.run(code=4)["dids"])
     assert site.results("--scheme", "root") == {"d": "created"}
     assert site.at_peer() and not site.addresses(site.peer, "d", "*", "davs")
 

@@ -25,7 +25,7 @@ from nsync.importing.remote.report import RoundReport
 from nsync.instance.dialogue import Dialogue
 from nsync.monitoring.checks.outputs import set_gauges
 from tests.compatibility.observed import json_lines
-from tests.support import cli, messages
+from tests.support import cli
 from tests.support.bridge.remote import RemoteSite
 from tests.support.bridge.storage import subject_of
 from tests.support.fixed_keys import learn_documents
@@ -54,7 +54,7 @@ def test_a_clients_file_gives_the_certificate_the_authority_and_the_host_for_log
         assert "give --ca" in site.run("--client-config", str(config), code=5)["error"]
         assert site.results("--client-config", str(config), "--ca", str(cert)) == {"d": "created"}
         done = cli.run("import", "rucio", auth_url, "--client-config", config)
-        assert (done.returncode, messages.LOGIN_IS_FOR.format(site.url) in done.stderr) == (1, True)
+        assert (done.returncode, f"is for {site.url}" in done.stderr) == (1, True)
 
 
 def test_the_authorities_of_the_grid_are_trusted_beside_those_of_the_clients_file(site, tmp_path, monkeypatch):
@@ -88,7 +88,7 @@ def test_an_expired_token_is_replaced_or_named(site: RemoteSite, tmp_path: Path)
     (file := tmp_path / "token").write_text(token)
     assert site.results("--token-file", str(file)) == {"d": "created"}
     expire_tokens(site)
-    assert messages.RENEW_TOKEN_FILE in site.run("--token-file", str(file), code=1)["error"]
+    assert "write a new one there" in site.run("--token-file", str(file), code=1)["error"]
 
     def expire(request: Request, _: Response) -> None:
         if request.path == "/dids/bulkfiles":
@@ -101,10 +101,10 @@ def test_an_expired_token_is_replaced_or_named(site: RemoteSite, tmp_path: Path)
 def test_a_wrong_password_is_tried_once_and_leaves_no_source(site: RemoteSite, tmp_path: Path) -> None:
     (wrong := tmp_path / "wrong").write_text("guess")
     done = cli.run(*site.arguments("--password-file", str(wrong)))
-    assert done.returncode == 1 and messages.LOGIN_FAILED in done.stderr and "guess" not in done.stderr
+    assert done.returncode == 1 and "the login has failed" in done.stderr and "guess" not in done.stderr
     assert len(site.server.seen) == 1
-    assert messages.NO_RSE_FOR_OPTION.format("NOWHERE") in cli.run(*site.arguments("--rse", "NOWHERE")).stderr
-    assert messages.NOTHING_SELECTED in site.run(code=4)["error"]
+    assert "no RSE for --rse NOWHERE" in cli.run(*site.arguments("--rse", "NOWHERE")).stderr
+    assert "nothing is selected" in site.run(code=4)["error"]
     assert site.scope not in cli.run("import", "source", "list").stdout
 
 

@@ -16,7 +16,6 @@ from nsync.instance import config
 from nsync.instance.checks import Fault, Subject
 from nsync.monitoring.checks import anonymous_read, storage
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from tests.support import messages
 from tests.support.bridge.storage import add_rse, changing, copy, protocol, restart, set_attribute, subject_of
 from tests.support.databases.instances import Instance, settle
 from tests.support.scenarios.daemons import FTS, as_rucio
@@ -41,8 +40,8 @@ def test_status_names_what_is_not_shared_and_no_secret_leaves(federation: list[I
     lines = said(storage.unshared_rses, atlas).splitlines()
     assert len(lines) == 3
     bucket, own, password = lines
-    assert messages.RSE_SIGNS_URLS.format("BUCKET") in bucket
-    assert messages.FOREIGN_PROTOCOL_CLASS in own and messages.NO_SCHEME_AND_HOST in password
+    assert "RSE BUCKET is not shared: its URLs are signed" in bucket
+    assert "only classes of rucio.rse.protocols" in own and "no scheme and host" in password
     assert cms.query("SELECT rse FROM rses ORDER BY rse") == [("ATLAS_DISK",), ("ATLAS_SE",), ("DISK",)]
     assert "secret" not in repr((password, [bytes(raw) for (raw,) in cms.query("SELECT raw FROM nsync_op")])).lower()
 
@@ -56,11 +55,13 @@ def test_doctor_names_each_step_to_a_source(federation: list[Instance]) -> None:
     atlas.edit("UPDATE rse_protocols SET third_party_copy_read = NULL WHERE scheme = 'file'")
     settle([atlas, cms])
     disk, other = said(storage.sourceless_rses, cms).splitlines()
-    assert messages.NO_THIRD_PARTY_PROTOCOL.format("ATLAS_DISK") in disk and "set '[nsync] fts'" in other
+    assert "ATLAS_DISK: no protocol allows third-party copies" in disk and "set '[nsync] fts'" in other
     restart(cms, StorageSettings(FTS))
-    assert messages.NO_LOCAL_FTS.format("ATLAS_SE") in said(storage.sourceless_rses, cms)
+    assert "ATLAS_SE: no local RSE that has a distance from there has the attribute fts" in said(
+        storage.sourceless_rses, cms
+    )
     set_attribute(cms, "fts", FTS, "DISK")
-    assert messages.NO_LOCAL_THIRD_PARTY_SCHEME.format("ATLAS_SE") in said(storage.sourceless_rses, cms)
+    assert "ATLAS_SE: no local RSE accepts third-party copies by davs" in said(storage.sourceless_rses, cms)
     with changing(cms, "DISK") as its:
         rse.add_protocol(parameter=protocol("https", hostname="se.cms.invalid"), **its)
     assert "ATLAS_SE" not in said(storage.sourceless_rses, cms)
@@ -75,7 +76,7 @@ def test_doctor_finds_what_the_expression_in_the_table_misses(
     assert said(storage.unlisted_rses, cms) == ""
     monkeypatch.setattr(config, "config_get", lambda *_, default=None, **__: default)  # rucio.cfg has none
     advised = "(portal=True)|nsync_origin=atlas"
-    for expression, text in (("portal=True", messages.SET_IT_TO.format(advised)), (advised, "")):
+    for expression, text in (("portal=True", f"set it to '{advised}'"), (advised, "")):
         with cms.session() as session:
             set_config("opendata", "rse_expression", expression, session=session)
         found = said(storage.unlisted_rses, cms)
@@ -124,7 +125,7 @@ def test_doctor_reads_without_credentials(
             copy(atlas, name=folder.upper())
         atlas.work()
         away, closed, disk, silence = said(storage.closed_rses, atlas).splitlines()
-    assert messages.REDIRECTS_TO_OTHER_HOST.format("localhost") in away
+    assert "redirects to 'localhost', which is not the requested host" in away
     assert f"CLOSED: http://127.0.0.1:{port}/closed/atlas/" in closed and closed.endswith("answers 403")
-    assert messages.ONLY_FILE_PROTOCOL in disk and "SILENT" in silence and messages.DOES_NOT_ANSWER in silence
+    assert "not tried, since it has only file" in disk and "SILENT" in silence and "does not answer" in silence
     assert set(Storage.headers_seen) == {"host", "accept-encoding", "range", "user-agent"}

@@ -8,7 +8,6 @@ from rucio.core import replica
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.sums import summing
-from tests.support import messages
 from tests.support.bridge.curating import compare
 from tests.support.bridge.storage import update
 from tests.support.databases.instances import Instance, settle
@@ -56,7 +55,7 @@ def test_bytes_beyond_rucios_column_are_told(federation, caplog):
     settle([atlas, cms])
     cms.edit(*(f"UPDATE {table} SET bytes = {1 << 62} WHERE name <> 'd'" for table in ("dids", "replicas")))
     assert counted(cms) == [("ATLAS_DISK", "AVAILABLE", 2, 2)]
-    assert messages.DID_HAS_BYTES.format("atlas:d", 1 << 63) in caplog.text
+    assert f"atlas:d has {1 << 63} bytes" in caplog.text
 
 
 def test_an_own_dataset_of_foreign_files_has_a_dataset_replica(federation: list[Instance]) -> None:

@@ -9,7 +9,6 @@ from nsync.core.namespace.storage import StorageProtocol
 from nsync.foreign_storage import is_path_below, protocol_problem
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from tests.support import messages
 from tests.support.bridge.storage import add_rse, addresses, copy, foreign_names, protocol, restart
 from tests.support.databases.instances import Instance, settle
 
@@ -80,7 +79,7 @@ def test_an_rse_at_the_own_storage_is_parked_until_it_is_allowed(federation: lis
     restart(cms, StorageSettings())
     share_storage(federation[:2])
     url = "https://eos.cern.invalid/eos/cms/private/"
-    assert messages.REACHES_OWN_STORAGE.format(url, "EOS") in cms.parked().get(SE, "") and listed(cms) == []
+    assert f"{url}, which could reach the storage of EOS" in cms.parked().get(SE, "") and listed(cms) == []
     restart(cms, StorageSettings(allowed=[url]))
     cms.bridge.retry_parked(cms.now_ms)
     assert cms.parked() == {} and len(listed(cms)) == 1

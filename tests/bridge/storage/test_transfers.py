@@ -10,7 +10,6 @@ from rucio.db.sqla.constants import BadFilesStatus
 from nsync.monitoring.checks.storage import rses_with_tokens
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from tests.support import messages
 from tests.support.bridge import storage
 from tests.support.bridge.mirroring import run_nodes
 from tests.support.bridge.storage import restart
@@ -78,11 +77,11 @@ def test_the_copy_of_another_member_is_no_source_for_an_rse_with_tokens(either: 
     storage.set_attribute(atlas, "oidc_support", True)
     settle(either)
     assert [source for source, target in connections(atlas)[1] if target == "SE"] == ["DISK"]
-    assert messages.NEEDS_X509 in doctor()
+    assert "need X.509 at the destination" in doctor()
 
     daemons.allow_transfers(atlas)  # by hand
     restart(atlas, StorageSettings(OTHER_FTS))
-    assert messages.DISTANCE_TO_TOKEN_RSE.format("SE") in doctor()
+    assert "foreign RSEs have a distance to SE" in doctor()
 
 
 def lose_a_replica(instances: list[Instance]) -> None:

@@ -26,7 +26,7 @@ from rucio.rse import rsemanager
 
 from nsync import net
 from nsync.client.download.account import TraceSender
-from tests.support import cli, messages
+from tests.support import cli
 from tests.support.databases.instances import ROOT
 from tests.support.web.recording_storage import protocol
 from tests.support.web.storage_site import SCOPE, SESSION, Site, described, running
@@ -110,7 +110,7 @@ def test_files_without_a_readable_replica_are_named(who: str) -> None:
         done = download(who, f"{SCOPE}:partly", *option)
         lines = {line.split()[0]: line for line in done.stdout.splitlines()}
         assert done.returncode == 1 and "2 missing" in done.stderr, done.stderr
-        assert messages.ONLY_ON_TAPE in lines[f"{SCOPE}:tape"] and messages.REPLICAS_DAMAGED in lines[f"{SCOPE}:bad"]
+        assert "only on tape" in lines[f"{SCOPE}:tape"] and "are damaged" in lines[f"{SCOPE}:bad"]
     assert here() == {"partly/good": "good"}
 
 
@@ -145,12 +145,12 @@ def test_each_empty_or_wrong_request_gets_its_cause(who: str) -> None:
     causes = {
         (f"{SCOPE}:typo", "--dry-run"): f"{SCOPE}:typo",
         (whole, f"{SCOPE}:typo"): f"{SCOPE}:typo",
-        (whole, "--filter-name", "*.ROOT"): messages.NOTHING_PASSES_FILTER_WITH_NAMES,
-        (whole, "--filter-regexp", "^x", "--verify"): messages.PASSES_THE_FILTER,
-        (whole, "--filter-regexp", "("): messages.INVALID_REGEX,
-        (whole, "--dir", "/dev/null/x"): messages.CANNOT_BE_MADE,
+        (whole, "--filter-name", "*.ROOT"): "passes the filter; it has names like 'a.root', 'b.root'",
+        (whole, "--filter-regexp", "^x", "--verify"): "passes the filter",
+        (whole, "--filter-regexp", "("): "is not a regular expression",
+        (whole, "--dir", "/dev/null/x"): "cannot be made",
         (f"{SCOPE}:x*",): f"matches {SCOPE}:x*",
-        (f"{SCOPE}:empty",): messages.HAS_NO_FILES,
+        (f"{SCOPE}:empty",): "has no files",
         ("77",): "record id 77",
         ("10.5072/none", "--dry-run"): "DOI 10.5072/none",
         ("whole",): "SCOPE:NAME",
@@ -184,7 +184,7 @@ def test_rucio_gets_valid_traces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 def test_traces_that_are_lost_are_told(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TraceSender, "_send", _to(f"https://127.0.0.1:{site.dav.port}/traces/"))
     done = download("account", f"{SCOPE}:whole")
-    assert done.returncode == 0 and done.stderr.count(messages.NO_MORE_TRACES) == 1
+    assert done.returncode == 0 and done.stderr.count("Rucio gets no more traces") == 1
 
 
 def _to(url: str, send: Any = TraceSender._send) -> Any:
@@ -211,7 +211,7 @@ def test_what_only_rucios_protocols_read_is_fetched(site: Site, monkeypatch: pyt
     site.store("GRID", "far", b"far")
     done = download("account", f"{SCOPE}:local", f"{SCOPE}:far")
     assert done.returncode == 1 and here() == {f"{SCOPE}/local": "local"}, done.stdout
-    assert messages.PROTOCOL_UNUSABLE.format("gsiftp") in done.stdout
+    assert "its protocol is gsiftp, which Rucio's client cannot use here" in done.stdout
     assert [path.name for path in Path().iterdir()] == [SCOPE]
 
 
@@ -225,7 +225,7 @@ def test_an_archive_is_fetched_once_for_its_files(site: Site) -> None:
         inner = [described(name, name.encode()) for name in names]
         core_did.attach_dids(InternalScope(SCOPE), "all.zip", inner, ROOT, session=session)
     done = download("account", f"{SCOPE}:in/*")
-    assert done.returncode == 1 and messages.EXTRACTION_FAILED_LINE.format("in/lost", "DAV") in done.stdout
+    assert done.returncode == 1 and "in/lost  FAILED  DAV: the file cannot be extracted from the archive" in done.stdout
     assert here() == {f"{SCOPE}/{name}": name for name in names[:2]}
     assert sum(path.endswith("all.zip") for _, path, _ in site.dav.requests) == 1
 
@@ -234,7 +234,7 @@ def test_named_authorities_are_not_bypassed_by_rucios_protocol(site: Site, monke
     monkeypatch.setenv(net.STORAGE_CA, DEFAULT_CA_BUNDLE_PATH)
     before = len(site.dav.requests)
     done = download("account", f"{SCOPE}:a.root")
-    assert done.returncode == 1 and messages.CANNOT_BE_VERIFIED in done.stdout and len(site.dav.requests) == before
+    assert done.returncode == 1 and "cannot be verified" in done.stdout and len(site.dav.requests) == before
 
 
 def test_an_account_compares_the_md5_also_of_a_file_without_a_replica(site: Site) -> None:

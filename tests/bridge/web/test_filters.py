@@ -20,7 +20,6 @@ from nsync.rucio_access.tables.metadata import DIDS
 from nsync.store import schema
 from nsync.store.records.rows import document_keys
 from nsync.web.guests.accounts import reading
-from tests.support import messages
 from tests.support.plugins.repetitions import times
 from tests.support.web.described_server import FAR, FOREIGN, OPEN, VARIED, Described, described, set_metadata
 
@@ -192,14 +191,14 @@ def test_keys_of_the_metadata_and_of_the_document_are_found(described: Described
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("created_at>25.12.2026", messages.DATE_FORMS),
-        ("created_at=2026-02-30", messages.WRITE_A_DATE),
-        ("bytes>1GB", messages.WRITE_A_NUMBER),
+        ("created_at>25.12.2026", "such as 2026-12-25, 2026-12-25 14:30, 2026-12-25T14:30:00Z"),
+        ("created_at=2026-02-30", "write a date"),
+        ("bytes>1GB", "write a number"),
         ("energy", "write KEY=VALUE"),
-        ("title=a,b", messages.IN_QUOTES),
-        ("datatype>A*", messages.ONLY_EQUALITY),
+        ("title=a,b", "in quotes"),
+        ("datatype>A*", "only with = or !="),
         ("scope=x", "SCOPE:NAME"),
-        ("__import__('os').getpid()", messages.INVALID_CONDITION),
+        ("__import__('os').getpid()", "not a valid condition"),
     ],
 )
 def test_a_wrong_filter_gets_the_right_form(described: Described, text: str, said: str) -> None:
@@ -217,7 +216,7 @@ def test_no_filter_tells_of_private_or_local_values(described: Described) -> Non
     set_metadata(described.atlas, FAR, "muons", note="local", campaign="local")
     assert ours(described, "note=local,campaign=local", FAR) == {"muons"}
     assert of_records("note=local;campaign=local", FOREIGN) == of_records("secret_key=1;secret_note=c*", OPEN) == set()
-    with pytest.raises(RucioException, match=messages.CANNOT_FILTER_BY.format("accessed_at")):
+    with pytest.raises(RucioException, match="records cannot be filtered by accessed_at"):
         of_records("accessed_at>2020-01-01", OPEN)
 
 

@@ -21,7 +21,6 @@ from nsync.web.guests import accounts, tokens
 from nsync.web.limits import shares, turns
 from nsync.web.limits.shares import ThreadShares
 from nsync.web.query import views
-from tests.support import messages
 from tests.support.databases.instances import Instance
 from tests.support.web.granted_scope import files
 from tests.support.web.guest_server import application, ask, guest_token, serving
@@ -113,9 +112,9 @@ def test_at_her_own_instance_even_an_admin_uploads_only_by_a_grant(template_data
         "cms.own": (None, None),
         "nobodys": (None, None),
         "atlas.granted": (ALL, None),
-        "atlas.none": (None, messages.VERB_NOT_GRANTED.format("cms", "attach")),
-        "atlas.attach": (("attach",), messages.VERB_NOT_GRANTED.format("cms", "create")),
-        "atlas.create": (("attach", "create"), messages.VERB_NOT_GRANTED.format("cms", "replica")),
+        "atlas.none": (None, "has not granted cms the verb attach"),
+        "atlas.attach": (("attach",), "has not granted cms the verb create"),
+        "atlas.create": (("attach", "create"), "has not granted cms the verb replica"),
         "atlas.over": (ALL, "has ended"),
     }
     for scope, (verbs, _) in grants.items():

@@ -21,7 +21,6 @@ from rucio.db.sqla.session import db_session
 
 from nsync.errors import NotAuthorised
 from nsync.web.guests import tokens
-from tests.support import messages
 from tests.support.databases.instances import Instance
 from tests.support.fixed_keys import CHARTER
 from tests.support.programs import identity_provider
@@ -106,7 +105,7 @@ def test_nobody_gets_a_token_for_an_account_of_somebody_else(client: FlaskClient
     login = {"X-Rucio-Username": "alice", "X-Rucio-Password": "secret"}
     assert client.get("/nsync/at/atlas/bob/auth/userpass", headers=login).status_code == 401
     answer = client.get("/nsync/at/lhcb/alice/auth/userpass", headers=login)
-    assert answer.status_code == 404 and messages.KNOWN_INSTANCES.format("atlas, belle2") in answer.text
+    assert answer.status_code == 404 and "there are atlas, belle2" in answer.text
 
 
 @pytest.fixture

@@ -24,7 +24,6 @@ from rucio.rse import rsemanager
 from rucio.rse.translation import RSEDeterministicTranslation
 
 from nsync.web.guests import storage_requests
-from tests.support import messages
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.fixed_keys import GRANTS
 from tests.support.plugins.repetitions import times
@@ -119,7 +118,7 @@ def test_no_route_tells_the_lan_or_a_secret(template_database: Path, tmp_path: P
             ["https:", "", "127.0.0.1:2", "open"]
         ]
         refused = host.ask("belle2", "/replicas/list", {"dids": [FILE], "domain": "lan"})
-        assert refused.status_code == 403 and messages.LEAVE_OUT_DOMAIN in refused.text
+        assert refused.status_code == 403 and "leave out the domain" in refused.text
 
 
 def test_only_a_guest_with_a_quota_gets_the_protocols_that_write(template_database: Path, tmp_path: Path) -> None:
@@ -194,4 +193,6 @@ def test_the_error_of_a_rule_stays_with_the_operator(template_database: Path, tm
             (id_,) = add_rule([file], account, 1, RSE, "NONE", None, None, False, None, session=session)
         host.atlas.edit("UPDATE rules SET error = 'TRANSFER from file:///INNER/f failed'")
         for path in (f"/rules/{id_}", "/accounts/guest-cms/rules"):
-            assert json.loads(host.ask("cms", path).text)["error"] == messages.ASK_THE_OPERATOR.format("atlas")
+            assert (
+                json.loads(host.ask("cms", path).text)["error"] == "the operator of atlas can tell you what went wrong"
+            )

@@ -33,7 +33,6 @@ from nsync.web.limits import shares, turns
 from nsync.web.limits.shares import READERS, GuestName, OverLimit
 from nsync.web.public import access, addresses, records
 from nsync.web.public.recent_pages import RecentPages
-from tests.support import messages
 from tests.support.bridge.curating import key, set_open_data, settle_and_compare
 from tests.support.bridge.storage import restart
 from tests.support.databases.instances import ROOT, Instance, settle
@@ -193,8 +192,8 @@ def test_a_member_says_that_it_cannot_list_a_file_which_its_operator_hides(atlas
         cms.add_open_data(SCOPE, "DoubleMu2012.f0")
         cms.edit("UPDATE dids_opendata SET state = 'S' WHERE name = 'DoubleMu2012.f0'")
         both = client.get(RECORD).json["incomplete"]
-    assert (record["length"], record["incomplete"]) == (2, messages.FILES_NOT_LISTABLE.format(1, 3, "cms"))
-    assert both == messages.ONE_PART_NOT_PUBLIC_AND.format(1, record["incomplete"])
+    assert (record["length"], record["incomplete"]) == (2, "1 of the 3 files at its home cannot be listed at cms")
+    assert both == f"1 of the files or datasets in it is not public; {record['incomplete']}"
 
 
 @pytest.mark.parametrize("is_compared", [True, False])

@@ -14,7 +14,6 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from nsync.web import inner
-from tests.support import messages
 from tests.support.plugins.repetitions import times
 from tests.support.web.guest_server import ask
 from tests.support.web.queried_server import FAR, FOREIGN, PRIVATE, SHARED, Asked, Known, server
@@ -139,4 +138,4 @@ def test_an_answer_that_is_too_long_is_refused(server: Asked, monkeypatch: pytes
     assert ask(server.client, token, "GET", address).status_code == 200
     monkeypatch.setattr(inner, limit, 0)
     answer = ask(server.client, token, "GET", address)
-    assert (answer.status_code, messages.TOO_LARGE in answer.headers["ExceptionMessage"]) == (400, True)
+    assert (answer.status_code, "too large" in answer.headers["ExceptionMessage"]) == (400, True)

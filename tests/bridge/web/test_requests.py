@@ -16,7 +16,6 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from sqlalchemy import Engine, event
 
-from tests.support import messages
 from tests.support.databases.instances import Instance, everything
 from tests.support.plugins.repetitions import times
 from tests.support.web.guest_server import ask, guest_token
@@ -249,7 +248,7 @@ def test_an_attachment_names_no_other_account_and_no_rse(world: World) -> None:
     for more in ({"account": "carol"}, {"rse": "VAULT"}):
         body = [{**did((SHARED, "hers")), "dids": [did((SHARED, "open.f1"))], **more}]
         answer = ask(world.client, guest_token("cms", "atlas"), "POST", "/dids/attachments", body)
-        assert answer.status_code == 403 and messages.GUESTS_ACT_AS_THEMSELVES in answer.text
+        assert answer.status_code == 403 and "act as their own account" in answer.text
 
 
 def rows(atlas: Instance) -> dict[str, list[tuple[object, ...]]]:

@@ -15,7 +15,6 @@ import pytest
 from flask.testing import FlaskClient
 
 from nsync.web.guests.routes import ROUTES
-from tests.support import messages
 from tests.support.databases.instances import Instance
 from tests.support.web.guest_server import application, ask, guest_token, serving
 
@@ -61,7 +60,7 @@ def test_what_was_not_admitted_is_refused(client: FlaskClient) -> None:
         if what == "refused":
             answers[method, rule] = (answer := ask(client, token, method, path_for(rule), {})).status_code, answer.text
     shown = {
-        place: answer for place, answer in answers.items() if answer[0] != 403 or messages.ABOUT_GUESTS not in answer[1]
+        place: answer for place, answer in answers.items() if answer[0] != 403 or "users of other" not in answer[1]
     }
     assert shown == {} and len(answers) > 170
 

@@ -22,7 +22,6 @@ from rucio.db.sqla.constants import DIDReEvaluation
 
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.rucio_access.tables.private_values import PRIVATE_COLUMNS
-from tests.support import messages
 from tests.support.programs.postgres import Server
 from tests.support.web import stock_commands as lines
 from tests.support.web.stock_client import (
@@ -44,7 +43,7 @@ pytestmark = [
 ]
 
 GUEST = "cms"
-WHERE_IT_WORKS = messages.RUN_IT_AT_HOME.format("cms")
+WHERE_IT_WORKS = 'run it at cms, after eval "$(nsync login)"'
 _VARYING = {"id", "rule_id", "guid", "md5", "accessed_at"}
 _TABLES = ("dids", "contents", "contents_history", "did_meta", "replicas", "rules", "locks", "collection_replicas")
 
@@ -331,29 +330,29 @@ def test_a_guest_does_not_end_the_last_copy_on_which_others_rely(mixed: StockCli
     detach = "did content remove --from-did {s}:{n} {s}:{n}.txt"
     for _ in ("before the judge has locked the file", "after that"):
         for line in ("rule remove {rule}", "did remove {s}:{n}", "did remove {s}:{n}.txt", detach):
-            assert messages.OTHERS_RELY_ON_DATA in refusal(guest, line)
+            assert "others rely on these data" in refusal(guest, line)
         with mixed.atlas.session() as session:
             re_evaluate_did(InternalScope(SHARED), guest.new, DIDReEvaluation.ATTACH, session=session)
     own_rule = guest.filled("{rule}")
     curator.prepare(f"rule add {{s}}:{guest.new}.txt --copies 1 --rses LENT")
     guest.prepare(f"rule remove {own_rule}")
-    assert messages.OTHERS_RELY_ON_DATA in refusal(guest, "did remove {s}:{n}.txt")
+    assert "others rely on these data" in refusal(guest, "did remove {s}:{n}.txt")
 
 
 def test_a_closed_or_published_dataset_keeps_the_file_of_a_guest(mixed: StockClient) -> None:
     guest, curator = Shell(mixed, GUEST), Shell(mixed, LOCAL)
     guest.prepare(lines.OWN_DATASET, "did update {s}:{n} --close")
-    assert messages.IS_CLOSED in refusal(guest, "did content remove --from-did {s}:{n} {s}:{n}.txt")
+    assert "is closed" in refusal(guest, "did content remove --from-did {s}:{n} {s}:{n}.txt")
     curator.prepare(f"opendata did add {{s}}:{guest.new}")
     for line in ("rule remove {rule}", "did remove {s}:{n}", "did remove {s}:{n}.txt"):
-        assert messages.OTHERS_RELY_ON_DATA in refusal(guest, line)
+        assert "others rely on these data" in refusal(guest, line)
 
 
 def test_a_file_in_a_shared_archive_is_not_missing_in_silence(mixed: StockClient) -> None:
     """Rucio lists the archives of all files of a request or of none, and open.f1 is in a private
     one."""
     reason = refusal(Shell(mixed, GUEST), "download {s}:packed {s}:open.f1")
-    assert messages.CANNOT_EXTRACT.format(f"{SHARED}:packed") in reason and "secret" not in reason
+    assert f"get {SHARED}:packed out of its archive" in reason and "secret" not in reason
 
 
 def test_the_grant_remove_unsets_any_key_but_a_private_one(mixed: StockClient) -> None:

@@ -30,7 +30,6 @@ from nsync.web.uploads import reservations
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.request import FILES_MAX, PARTS_MAX, Upload
 from nsync.web.uploads.rows import RULE
-from tests.support import messages
 from tests.support.databases.crossing import crossed
 from tests.support.databases.instances import ROOT, Instance, everything
 from tests.support.databases.rucio_process import start_once
@@ -227,11 +226,11 @@ def test_the_parts_and_their_dataset_are_there_together_or_not_at_all(atlas: Ser
     names = [["made/a/1", "made/a/2"], ["made/b/1", "made/b/2"]]
     parts = [{**files(*part), **about} for part in names]
     body = reserve_parts(atlas, token, *parts)
-    assert messages.NOT_RESERVED in register(atlas, guest_token("cms", "atlas", "bob"), body)[-1]["ExceptionMessage"]
+    assert "not reserved" in register(atlas, guest_token("cms", "atlas", "bob"), body)[-1]["ExceptionMessage"]
     for part in parts:  # whichever is written last
         instance.edit("DELETE FROM nsync_upload WHERE name = :name", name=part["files"][1]["name"])
         before = everything(instance)
-        assert messages.NOT_RESERVED in register(atlas, token, body)[-1]["ExceptionMessage"]
+        assert "not reserved" in register(atlas, token, body)[-1]["ExceptionMessage"]
         assert changed(before, everything(instance)) == set() and "made" not in instance.names(SHARED)
         reserve_parts(atlas, token, part)
     for _ in ("the first answer is lost", "so the client asks again"):

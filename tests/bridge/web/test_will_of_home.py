@@ -10,7 +10,6 @@ from nsync.preservation.copies import tables as copies
 from nsync.preservation.mirrors import refusals
 from nsync.rucio_bridge.grants import upkeep
 from nsync.rucio_bridge.sums.summing import Sums
-from tests.support import messages
 from tests.support.bridge.curating import causes, settle_and_compare, signed
 from tests.support.bridge.foreign_links import (
     WRITE,
@@ -32,7 +31,7 @@ from tests.support.web.guest_server import guest_token, serving
 
 WORK, RUN, TOP = Did("atlas", "work"), Did("atlas.private", "run9"), Did("atlas.private", "top")
 MIX, SKIM = Did("cms", "mix"), Did("cms", "skim")
-ONE_HIDDEN = messages.ONE_PART_NOT_PUBLIC.format(1)
+ONE_HIDDEN = "1 of the files or datasets in it is not public"
 
 
 def counted(at):
@@ -61,7 +60,7 @@ def test_a_foreign_container_makes_the_home_share_nothing(either, grants_attach)
     for at in either:
         assert public_files(at, MIX) == set() and read(at, "record", MIX)["incomplete"] == ONE_HIDDEN
         assert read(at, "content", MIX)["content"] == [] and counted(at) == {}
-    assert messages.PARTS_NOT_PUBLIC in read(atlas, "rucio", MIX)["incomplete"]
+    assert "files or datasets in it are not public" in read(atlas, "rucio", MIX)["incomplete"]
 
 
 def test_a_foreign_dataset_shows_files_only_while_their_home_does(either):
@@ -106,7 +105,7 @@ def test_a_foreign_suspension_says_nothing_about_the_files_in_it(federation):
     settle(federation)
     suspend(cms, make_public(cms, collection(cms, SKIM, [file])))
     settle(federation)
-    with atlas.bridge.database.reading() as tx, pytest.raises(ConfigError, match=messages.NEITHER_PUBLIC_NOR_IN_PUBLIC):
+    with atlas.bridge.database.reading() as tx, pytest.raises(ConfigError, match="is not PUBLIC, and is in nothing"):
         selection.resolve(tx, [str(file)])
 
 
@@ -268,6 +267,6 @@ def test_mirrors_get_neither_a_grant_nor_a_rule_for_what_only_a_foreign_dataset_
             return upkeep.scopes_with_content(at_home, ["atlas"]), refusals.hidden_files(Sums(at_mirror), SKIM)
 
     scopes, refusal = judged()
-    assert scopes == set() and refusal.text == messages.LISTS_UNPUBLISHED_FILE.format(1, "atlas")
+    assert scopes == set() and refusal.text == "it lists 1 file of atlas that their home has not made public"
     grant(atlas, "cms", "atlas", ["publish"])
     assert judged() == ({"atlas"}, None)

@@ -16,7 +16,6 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace.keys import Did
-from tests.support import messages
 from tests.support.bridge.curating import (
     PUBLIC,
     authors,
@@ -156,9 +155,7 @@ def check_history(pair, history):
         same_files = files_of(cms, D) == files_of(atlas, D) and all(can_read(at, FILE) for at in pair)
         is_complete = same_files and all(peer.get(place) == value for place, value in home.items())
         for at in pair:
-            assert (messages.COMPLETE_EVERYWHERE in says(at, pair)) == is_complete, (
-                f"{same_files=} after {edits!s:.500}"
-            )
+            assert ("complete everywhere" in says(at, pair)) == is_complete, f"{same_files=} after {edits!s:.500}"
 
 
 ALONE = {

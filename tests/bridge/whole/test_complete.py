@@ -17,7 +17,6 @@ from nsync.curation import did_list
 from nsync.node import follow_up
 from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
-from tests.support import messages
 from tests.support.bridge.curating import (
     PUBLIC,
     causes,
@@ -132,7 +131,7 @@ def test_a_dataset_is_incomplete_with_its_cause(whole, fault, caplog):
     )
     with caplog.at_level(logging.WARNING):
         assert causes(whole, D) == expected
-    assert messages.DID_INCOMPLETE_HERE.format("atlas:d") in caplog.text
+    assert "atlas:d is incomplete here" in caplog.text
     assert listed(cms) == {"d": ("incomplete", expected[1])}
     for at in whole:
         assert status(at, whole).exit_code == 4 and "everywhere" not in says(at, whole)
@@ -145,7 +144,7 @@ def test_a_dataset_is_incomplete_with_its_cause(whole, fault, caplog):
 
 def test_everywhere_needs_the_word_of_each_peer(whole):
     atlas, cms = whole
-    assert says(atlas, whole).endswith(messages.DATASET_COMPLETE_EVERYWHERE.format(1))
+    assert says(atlas, whole).endswith("1 public dataset, complete everywhere · nothing to do")
     set_meta(atlas, D, {"campaign": "mc23"})
     assert listed(atlas) == {"d": ("not compared", "due")}
     atlas.work()
@@ -155,9 +154,9 @@ def test_everywhere_needs_the_word_of_each_peer(whole):
     assert verdict(cms, D).cause == "unstated", "the new rows are not compared with the old inventory"
     compare(atlas)
     for step in (lambda: cms.fetch(atlas), cms.work, lambda: compare(cms)):
-        assert messages.COMPLETE_BUT_PEER_CATCHING_UP.format("cms") in says(atlas, whole)
+        assert "complete here, and cms still catching up" in says(atlas, whole)
         step()
-    assert messages.COMPLETE_EVERYWHERE in says(atlas, whole) and messages.COMPLETE_EVERYWHERE in says(cms, whole)
+    assert "complete everywhere" in says(atlas, whole) and "complete everywhere" in says(cms, whole)
 
 
 def test_the_advice_makes_it_complete_again(whole):
@@ -286,9 +285,7 @@ def test_notes_of_the_peer_and_what_it_hides_are_no_fault(whole):
     assert causes(whole, D) == ["", ""]
     cms.bridge.hide(Did("atlas", "d.f1"), cms.now_ms)
     assert causes(whole, D) == ["", "hidden"]
-    assert [status(at, whole).exit_code for at in whole] == [0, 0] and messages.NOT_COMPARED_AT.format("cms") in says(
-        whole[0], whole
-    )
+    assert [status(at, whole).exit_code for at in whole] == [0, 0] and "not compared at cms" in says(whole[0], whole)
     cms.bridge.unhide(Did("atlas", "d.f1"))
     cms.bridge.retry_parked(cms.now_ms)
     assert causes(whole, D) == ["", ""]
@@ -311,7 +308,7 @@ def test_a_conflict_is_named_before_the_home_has_heard_of_it(whole):
     atlas.work()
     compare(atlas)
     found = verdict(atlas, Did("cms", "paper"))
-    assert (found.cause, found.fix) == ("conflict", messages.GIVE_OWN_DOI.format("cms:paper"))
+    assert (found.cause, found.fix) == ("conflict", "give cms:paper a DOI of its own")
 
 
 def test_a_change_during_the_comparison_voids_its_result(whole):

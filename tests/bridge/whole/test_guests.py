@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from nsync.core.namespace.keys import Did
-from tests.support import messages
 from tests.support.bridge.curating import keep_private, set_meta, set_open_data
 from tests.support.web.guest_server import ask, guest_token, serving
 
@@ -29,5 +28,5 @@ def test_guests_neither_read_nor_probe_private_keys_and_drafts(pair):
             assert answer.status_code == 200 and ("open" in answer.text or "text" in answer.text)
             assert "SECRET" not in answer.text and "internal" not in answer.text
         for path in ("/dids/atlas/dids/search?phys_group=S*", "/nsync/dids?filters=phys_group%3DS*"):
-            assert messages.FIELD_NOT_SHARED.format("phys_group") in ask(client, token, "GET", path).text
+            assert "does not share phys_group" in ask(client, token, "GET", path).text
         assert ask(client, token, "GET", "/nsync/dids?doi=10.5072/ATLAS.1").text == ""

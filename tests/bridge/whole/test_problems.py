@@ -9,7 +9,6 @@ from nsync.core.namespace.keys import Did
 from nsync.monitoring import overview
 from nsync.rucio_bridge import parked
 from nsync.store.parked_codes import Reason, ReasonCode
-from tests.support import messages
 from tests.support.bridge.curating import PUBLIC, set_meta, settle_and_compare, status
 
 pytestmark = [pytest.mark.postgres]
@@ -72,4 +71,4 @@ def test_what_is_not_read_is_counted(pair, monkeypatch):
             at.set_open_data(at.name, f"c{number}", PUBLIC)
     found = grouped(pair[0], pair)
     assert sum(one[1] == "conflict" for one in cases(found)) == 2
-    assert messages.MORE_CONFLICTS.format(3) in found.left_out
+    assert "3 more conflicts: nsync conflict list" in found.left_out

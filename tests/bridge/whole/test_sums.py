@@ -28,7 +28,6 @@ from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.values import SHOWN, distinct_files, files_in
 from nsync.web.public import files as file_pages
 from nsync.web.public.view import PublicView
-from tests.support import messages
 from tests.support.bridge import storage
 from tests.support.bridge.curating import PUBLIC, causes, compare, key, set_meta, settle_and_compare, verdict
 from tests.support.databases import polled
@@ -303,7 +302,7 @@ def test_a_small_event_reads_only_the_rows_near_it(pair, monkeypatch):
         event()
         with counting(atlas) as at_home, counting(cms) as at_peer:
             assert causes(pair, ALL) == ["unreadable" if name == "a downtime" else ""] * 2
-        assert (messages.RSE_CLOSED_BY.format("atlas", "DISK") in verdict(cms, ALL).fix) == (name == "a downtime")
+        assert ("atlas has closed DISK" in verdict(cms, ALL).fix) == (name == "a downtime")
         read = at_home + at_peer
         assert sum(read.values()) < size / 2, (name, read.most_common(2))
 

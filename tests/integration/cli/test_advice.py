@@ -15,7 +15,6 @@ from nsync.core.charter import amendments
 from nsync.monitoring.checks.table import CHECKS
 from nsync.store import documents
 from nsync.store.sql.transactions import writing
-from tests.support import messages
 from tests.support.advice import data_cases, federation_cases, installation_cases  # noqa: F401 - they fill CASES
 from tests.support.advice.bed import CASES, Bed
 from tests.support.advice.printed import Printed
@@ -89,9 +88,9 @@ _NOTE_ENDS = """
 def test_a_node_that_restarts_with_a_new_manifest_is_not_taken_for_down(beds):
     bed = beds.take(is_new=False)
     installation_cases.as_dba(bed.cms, _NOTE_ENDS)
-    starts = bed.cms.node.said().count(messages.LISTENS_ON)
+    starts = bed.cms.node.said().count("listens on")
     bed.atlas.says("init", "--yes", "--rucio", "https://restart.atlas.invalid")
-    bed.wait(lambda: bed.cms.node.said().count(messages.LISTENS_ON) > starts, bed.said)
+    bed.wait(lambda: bed.cms.node.said().count("listens on") > starts, bed.said)
     assert bed.cms.query("SELECT * FROM ends") == []
     bed.cms.stop()
     assert len(bed.cms.query("SELECT * FROM ends")) == 1
@@ -110,7 +109,7 @@ def test_a_command_starts_again_if_a_manifest_takes_effect_meanwhile(beds):
         command = atlas.start("grant", "add", "cms", "atlas.again", "write")
         bed.wait(lambda: atlas.query("SELECT 1 FROM pg_locks WHERE NOT granted"), command.said)
         documents.put_in_effect(connection, "atlas")
-    assert command.ended() == 0 and messages.STARTING_AGAIN in command.said(), command.said()
+    assert command.ended() == 0 and "starting again" in command.said(), command.said()
     assert atlas.says("grant", "list", "--json").count("atlas.again") == 1
     atlas.serve()
     beds.give_back(bed)
@@ -123,14 +122,14 @@ def test_leaving_waits_for_the_counts_and_removing_names_what_stays_public(beds)
     bed.atlas.node.send(signal.SIGSTOP)
     new = bed.publish()
     leaving = bed.atlas.start("leave", "--yes")
-    bed.wait(lambda: messages.WAITING_FOR_COUNTS in leaving.said(), leaving.said)
+    bed.wait(lambda: "waiting until the node has counted" in leaving.said(), leaving.said)
     bed.atlas.node.send(signal.SIGCONT)
     assert leaving.ended() == 0, leaving.said()
     assert new.did in leaving.said() and mirrored.did not in leaving.said()
-    assert messages.CANNOT_TELL not in leaving.said()
+    assert "cannot tell" not in leaving.said()
 
     bed.cms.stop()
     said = Printed(bed.cms, bed.cms.says("bridge", "remove", "--data", "--tables", "--yes"))
-    assert messages.FOREIGN_PUBLIC_DID.format(1, mirrored.did) in said
+    assert f"1 PUBLIC DID of other organisations, such as {mirrored.did}" in said
     said.paste("rucio opendata")
     assert bed.cms.shows(mirrored.scope) == set()

@@ -24,7 +24,6 @@ from nsync.rucio_access.host.engine import engine_problem
 from nsync.rucio_bridge.capture import triggers
 from nsync.store.peers import running_nodes
 from nsync.store.peers.running_nodes import NodeRecord
-from tests.support import messages
 from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import single_instance
 from tests.support.fixed_keys import KEYS
@@ -139,7 +138,7 @@ def test_a_dba_installs_and_removes_by_what_is_printed(desk: Desk) -> None:
     desk.as_dba(installation.out)
     assert (desk.objects() - before, before - desk.objects()) == (set(), set())
     assert desk.problems() == {}
-    assert desk.marks() == [messages.AUDIT_AFTER_TRIGGERS]
+    assert desk.marks() == ["triggers were installed"]
     assert desk.run("install", "--dry-run").out.strip() == "", "there is nothing left to do"
     desk.rucio_writes()
     assert desk.instance.query("SELECT count(*) FROM nsync_outbox") != [(0,)]
@@ -157,7 +156,7 @@ def test_a_second_installation_does_nothing_and_what_was_altered_is_repaired(des
     assert "nsync_capture_dids_insert" in desk.run("install", "--dry-run").out
     assert json.loads(desk.run("install", "--json").out)["tables_with_new_triggers"] == 1
     assert desk.problems() == {} and desk.objects() == before
-    assert desk.marks() == [*marks, messages.AUDIT_AFTER_TRIGGERS], (
+    assert desk.marks() == [*marks, "triggers were installed"], (
         "an audit must look for what the altered trigger has missed"
     )
 
@@ -167,12 +166,10 @@ def test_what_nsync_cannot_work_with_is_refused(desk: Desk, monkeypatch: pytest.
         assert engine_problem(connection.engine) is None
     monkeypatch.setattr(engine, "OLDEST", 99)
     problem = engine_problem(desk.instance.engine)
-    assert (problem is None) == (desk.name == "sqlite") and (
-        problem is None or messages.DATABASE_TOO_OLD.format(99) in problem
-    )
+    assert (problem is None) == (desk.name == "sqlite") and (problem is None or "needs 99 or newer" in problem)
     desk.options["listen"] += "\n[common]\nmulti_vo = True"
     refused = desk.run("audit")
-    assert refused.code == 1 and messages.SEVERAL_VOS in refused.out
+    assert refused.code == 1 and "several virtual organisations" in refused.out
 
 
 def test_rucio_goes_on_without_triggers_and_without_tables(desk: Desk) -> None:
@@ -190,7 +187,9 @@ def test_rucio_goes_on_without_triggers_and_without_tables(desk: Desk) -> None:
 
 def test_where_changes_are_polled_there_are_no_triggers(desk: Desk) -> None:
     desk.options["capture"] = "poll"
-    assert desk.problems()["triggers"].endswith(messages.TRIGGERS_DESPITE_POLLING)
+    assert desk.problems()["triggers"].endswith(
+        "are installed, although [nsync] capture = poll; run 'nsync bridge install' to drop them"
+    )
     printed = desk.run("install", "--dry-run")
     assert printed.out.count("DROP ") >= len(triggers.CAPTURED)
     assert desk.run("install").code == 0 and desk.problems() == {}

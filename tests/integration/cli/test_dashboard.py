@@ -38,7 +38,7 @@ from nsync.store.peers.peer_table import PeerTable
 from nsync.store.sql.transactions import writing
 from nsync.testbed.layout import free_ports
 from tests.compatibility.observed import json_lines
-from tests.support import json_page, messages
+from tests.support import json_page
 from tests.support.bridge import held_copies, mirrors
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.databases.instances import settle
@@ -191,8 +191,8 @@ def test_a_pasted_doi_finds_its_record_and_a_suspension_is_marked(hostile: tuple
     assert "atlas:embargoed" in json.loads(get(port, "/did?name=doi:10.5072/atlas.e")[2])["title"]
     assert nsync(cms, "did", "list", "--doi", pasted).stdout.startswith("atlas:embargoed  dataset  SUSPENDED  atlas")
     assert nsync(cms, "did", "list", "--doi", pasted, "--state", "public").stdout == ""
-    assert nsync(cms, "explain", pasted).stdout.startswith(messages.DID_IS_SUSPENDED.format("atlas:embargoed"))
-    assert messages.HAS_THE_DOI_HERE.format("10.5072/ATLAS.X") in nsync(cms, "did", "status", "10.5072/ATLAS.X").stderr
+    assert nsync(cms, "explain", pasted).stdout.startswith("atlas:embargoed is SUSPENDED")
+    assert "has the DOI 10.5072/ATLAS.X here" in nsync(cms, "did", "status", "10.5072/ATLAS.X").stderr
 
 
 def test_the_answers_are_those_of_the_commands(hostile: tuple[Site, int]) -> None:
@@ -202,8 +202,8 @@ def test_the_answers_are_those_of_the_commands(hostile: tuple[Site, int]) -> Non
     assert status == 200 and state["status"] == json.loads(nsync(cms, "status", "--json").stdout)
     ops = state["status"]["homes"]["atlas"]["here"]["ops"]
     assert ops > 0 and state["homes"] == {
-        "columns": [messages.SCOPES_COLUMN, "cms", "atlas"],
-        "rows": [["atlas: atlas", messages.OPS_BEHIND.format(ops), messages.OPS_AHEAD.format(ops)]],
+        "columns": ["organisation: scopes", "cms", "atlas"],
+        "rows": [["atlas: atlas", f"{ops} ops behind", f"{ops} ops ahead"]],
     }
     assert "default-src 'self'" in headers["Content-Security-Policy"]
     assert (headers["X-Content-Type-Options"], headers["Referrer-Policy"]) == ("nosniff", "no-referrer")
@@ -243,18 +243,20 @@ def test_nothing_can_be_written(hostile: tuple[Site, int]) -> None:
 def test_names_are_only_text_and_a_phone_and_a_keyboard_are_enough(hostile: tuple[Site, int], page: Page) -> None:
     page.set_viewport_size({"width": 360, "height": 740})
     page.goto(f"http://{LOOPBACK}:{hostile[1]}")
-    says(page, messages.PAGE_NEVER_RAN_AND_PARKED)
+    says(
+        page, "the node is not running (it has never run here): start it with 'nsync serve' · to do: N facts are parked"
+    )
     assert problems(page) == [
-        *(messages.THIS_INSTANCE_MUST_ACT.format("cms"), messages.NODE_DOWN),
-        *(messages.PARKED_HEADING, f"atlas:{HOSTILE}"),
+        *("This instance, cms, must act", "the node is not running"),
+        *("Parked: this Rucio cannot store it", f"atlas:{HOSTILE}"),
         *(f"atlas:{HOSTILE}.f{number}" for number in range(3)),
     ]
-    expect(page.locator("#problems")).to_contain_text(messages.CAN_RESOLVE_TOO.format("atlas"))
-    assert re.fullmatch(messages.ROW_OF_STOPPED_NODE, rows(page)[0])
+    expect(page.locator("#problems")).to_contain_text("atlas can resolve this too")
+    assert re.fullmatch(r"cms \(here\) \| not running \| \d+ wait \| .*\d+ facts parked \| 5 problems", rows(page)[0])
 
     page.keyboard.press("Tab")
     assert page.evaluate("getComputedStyle(document.activeElement).outlineStyle") == "solid", "the focus is visible"
-    assert page.evaluate("document.activeElement.ariaLabel") == messages.SEARCH_LABEL
+    assert page.evaluate("document.activeElement.ariaLabel") == "Find a DID by a part of its name, or by its DOI"
     assert page.evaluate("document.activeElement.getBoundingClientRect().bottom") < 100, "the search is at the top"
     page.keyboard.type(HOSTILE)
     page.keyboard.press("Enter")
@@ -263,7 +265,7 @@ def test_names_are_only_text_and_a_phone_and_a_keyboard_are_enough(hostile: tupl
     for _ in range(3):  # the button, Close, the first result
         page.keyboard.press("Tab")
     page.keyboard.press("Enter")
-    expect(found).to_contain_text(messages.ROW_ABSENT)
+    expect(found).to_contain_text("row in Rucio: no")
     expect(found).to_contain_text(f"atlas:{HOSTILE}.f0 in atlas:{HOSTILE}")
     assert page.locator("img").count() == 0
     assert page.evaluate("document.documentElement.scrollWidth") == 360, "nothing is wider than the screen"
@@ -275,7 +277,7 @@ def test_datasets_are_listed_and_found_by_a_part_of_their_name(hostile: tuple[Si
     expect(listed).to_have_count(20)
     assert rows(page, "#datasets")[:2] == [
         f"atlas:{HOSTILE} | dataset | public | atlas | parked",
-        f"atlas:embargoed | dataset | SUSPENDED | atlas | {messages.NOT_COMPARED}",
+        "atlas:embargoed | dataset | SUSPENDED | atlas | not compared",
     ]
     page.get_by_role("button", name="Next").click()
     expect(listed).to_have_count(2 + CONTAINERS - 20)
@@ -286,11 +288,11 @@ def test_datasets_are_listed_and_found_by_a_part_of_their_name(hostile: tuple[Si
     page.get_by_role("button", name="More").click()
     expect(page.locator("#found tbody tr")).to_have_count(CONTAINERS)
     find(page, "%")
-    expect(page.locator("#found")).to_contain_text(messages.NO_DID_WITH_THIS_NAME)
+    expect(page.locator("#found")).to_contain_text("No shared DID here has this in its name")
     find(page, "bargo")
     page.locator("#found").get_by_role("link", name="atlas:embargoed", exact=True).click()
     expect(page.locator("#found h2")).to_have_text("atlas:embargoed SUSPENDED")
-    assert messages.STATE_SUSPENDED_LINE in nsync(hostile[0], "did", "status", "atlas:embargoed").stdout
+    assert "open data: SUSPENDED" in nsync(hostile[0], "did", "status", "atlas:embargoed").stdout
 
 
 def test_the_picture_of_copies_has_the_sums_of_the_command(template_database: Path, tmp_path: Path, page: Page) -> None:
@@ -304,12 +306,12 @@ def test_the_picture_of_copies_has_the_sums_of_the_command(template_database: Pa
         assert done.returncode == 0 and json_page.undocumented(json_lines("nsync copies", found)) == []
         assert [(one["copies"], one["datasets"]) for one in found["summary"]["by_copies"]] == [(0, 1), (1, 1), (2, 1)]
         down = nsync(belle2, "copies", held_copies.DOI)
-        assert down.returncode == 3 and down.stdout.startswith(messages.COUNT_NOT_SETTLED.format("atlas.open:whole", 3))
+        assert down.returncode == 3 and down.stdout.startswith("atlas.open:whole  not settled, last count: 3 copies")
 
         page.set_viewport_size({"width": 360, "height": 740})
         page.goto(f"http://{LOOPBACK}:{serve(atlas)}")
         bar, each = page.locator("#copies").get_by_role("img"), "1 dataset, 30 B"
-        expect(bar).to_have_accessible_name(messages.HISTOGRAM_LABEL.format(each, each, each))
+        expect(bar).to_have_accessible_name(f"no copy: {each}; 1 copy: {each}; 2 copies: {each}; no files: 1 dataset")
         expect(page.locator("#summary")).to_contain_text("4 public datasets")
         expect(page.locator("#copies .total")).to_have_text("4 datasets, 90 B")
         held = [
@@ -317,16 +319,20 @@ def test_the_picture_of_copies_has_the_sums_of_the_command(template_database: Pa
             "cms | 50 B | 50 B | 40 % | 40 % | T ago | none known",
         ]
         shows_rows(page, "#holders", held)
-        expect(page.locator("#problems")).to_contain_text(messages.HAS_NO_COPY.format("atlas.open:damaged", 2))
+        expect(page.locator("#problems")).to_contain_text("atlas.open:damaged has no copy, and should have 2")
         assert bar.locator("span").evaluate_all("all => all.map(one => one.clientWidth > 70)") == [True] * 4
         assert page.evaluate("document.documentElement.scrollWidth") == 360
 
         atlas.delete_replicas(held_copies.SCOPE, ["whole.f0"])
         page.clock.fast_forward(2000)
-        expect(bar).to_have_accessible_name(messages.HISTOGRAM_LABEL_NOT_SETTLED.format(each, each, each))
+        expect(bar).to_have_accessible_name(
+            f"no copy: {each}; 1 copy: {each}; no files: 1 dataset; not settled: {each}"
+        )
         held_copies.play_node(atlas, runs=False)
         page.clock.fast_forward(2000)
-        expect(page.locator("#copies")).to_contain_text(messages.PAGE_COUNTS_NOT_SETTLED)
+        expect(page.locator("#copies")).to_contain_text(
+            "Not settled, these are the last counts: the node is not running"
+        )
 
 
 def test_public_datasets_are_one_number_everywhere(template_database: Path, tmp_path: Path) -> None:
@@ -344,7 +350,7 @@ def test_public_datasets_are_one_number_everywhere(template_database: Path, tmp_
         held_copies.play_node(atlas)
 
         for command in ("status", "copies"):
-            assert messages.PUBLIC_DATASETS.format(3) in nsync(atlas, command).stdout
+            assert "3 public datasets" in nsync(atlas, command).stdout
         (bar,) = json.loads(get(serve(atlas), "/state")[2])["copies"]["bars"]
         assert bar["total"] == "3 datasets, 20 B"
         with atlas.engine.connect() as connection:
@@ -357,9 +363,9 @@ def test_what_several_problems_have_in_common_is_said_once() -> None:
     cases = [Case("", [("", f"{finding}. {advice}")], finding=finding, advice=advice) for finding, advice in parts]
     cases += [Case(name, [("reason", "it differs"), ("to do", "repair it")]) for name in ("s:x", "s:y")]
     assert [text for case in answers.without_repetition(cases) for _, text in case.lines] == [
-        *("a. b is kept", "d is kept", messages.ADVICE_FOR_EACH.format(2, "Ask. Then act")),
+        *("a. b is kept", "d is kept", "Each of these 2: Ask. Then act"),
         "c is kept. Wait",
-        *("it differs", "it differs", messages.ADVICE_FOR_EACH.format(2, "repair it")),
+        *("it differs", "it differs", "Each of these 2: repair it"),
     ]
 
 
@@ -397,66 +403,66 @@ def test_the_sentence_is_true_whatever_happens(
         belle2_answers.enter_context(played(belle2, Behaviour(works=True)))
         page.goto(f"http://{LOOPBACK}:{serve(cms)}")
         wait_until_idle(*sites)
-        says(page, messages.HEALTHY_HEADLINE.format(3))
+        says(page, "running · 2 of 2 peers answer · 3 public datasets, all complete everywhere · nothing to do")
         assert problems(page) == []
         expect(page.locator("#copies .sums strong")).to_have_text(["0", "1", "1", "1"])
-        answering = [messages.ROW_OF_HEALTHY_PEER.format(name) for name in ("atlas", "belle2")]
-        shows_rows(page, "#instances", [messages.ROW_OF_HEALTHY_NODE, *answering])
+        answering = [f"{name} | answers | up to date | complete | nothing | T ago" for name in ("atlas", "belle2")]
+        shows_rows(page, "#instances", ["cms (here) | running | up to date | complete | nothing", *answering])
         shows_rows(page, "#mirrors", ["atlas-2016 | DISK | done | 100 % | 30 B of 30 B | 1 of 1 | 1.0 TiB"])
 
         freeze(node, cms)
         cms.publish_dataset("cms.opendata", "Run2016H.JetHT.NANOAOD")
-        says(page, messages.CATCHING_UP_HEADLINE.format(3))
-        assert re.fullmatch(messages.ROW_OF_NODE_CATCHING_UP, rows(page)[0])
+        says(page, "running · 2 of 2 peers answer · 3 public datasets, still catching up (N changes wait)")
+        assert re.fullmatch(r"cms \(here\) \| running \| \d+ wait \| catching up \| nothing", rows(page)[0])
         node.send(signal.SIGCONT)
 
         for site in (atlas, belle2):
             site.publish_dataset(f"{site.name}.opendata", "paper-2026", doi="10.7483/OPENDATA.2026")
         wait_until_idle(*sites)
-        to_do = messages.PAGE_TO_DO.format(1, 1)  # it has lost its DOI
-        both = messages.INCOMPLETE_HEADLINE.format(6)
-        says(page, messages.PAGE_INCOMPLETE_AT_PEERS.format(both, to_do, 2))
+        to_do = "to do: 1 conflict, 1 public collection is incomplete"  # it has lost its DOI
+        both = "running · 2 of 2 peers answer · 6 public datasets, not all complete"
+        says(page, f"{both} · {to_do}, data are incomplete at 2 peers")
         loser = json.loads(nsync(cms, "conflict", "list", "--json").stdout)["conflicts"][0]["loser"].partition(":")[0]
-        conflict = [messages.CONFLICT_HEADING.format(DOI_RULE), f"{loser}.opendata:paper-2026"]
-        assert problems(page)[:3] == [messages.MUST_ACT.format(loser), *conflict]
+        conflict = [f"Conflict, by the merge rule: {DOI_RULE}", f"{loser}.opendata:paper-2026"]
+        assert problems(page)[:3] == [f"{loser} must act", *conflict]
         assert problems(page).count(conflict[1]) == 1, "its effects are no problems of their own"
-        expect(page.locator("#problems")).to_contain_text(messages.INCOMPLETE_HERE_AND_AT.format("atlas", "belle2"))
+        expect(page.locator("#problems")).to_contain_text("it is incomplete here, at atlas and at belle2")
         for name, row in zip(("cms", "atlas", "belle2"), rows(page)):
             assert " incomplete | " in row and (" | nothing" in row) == (name != loser), row
         listed = nsync(cms, "conflict", "list").stdout
-        assert listed.startswith(messages.CONFLICT_AND_WHO_ACTS.format(DOI_RULE, loser)), listed
+        assert listed.startswith(f"conflict: {DOI_RULE}\n  who must act: {loser}\n"), listed
 
         checked = [f"{name} | 90 B | 30 B | 33 % | 33 % | T ago | none known" for name in ("cms (here)", "atlas")]
         shows_rows(page, "#holders", [*checked, "belle2 | 90 B | 30 B | 0 % | 0 % | none yet | none known"])
 
         belle2_answers.close()
-        silent = messages.PAGE_ONE_PEER_SILENT
-        says(page, messages.PAGE_INCOMPLETE_AT_PEER.format(silent, to_do, 1))
-        assert rows(page)[2].startswith(messages.ROW_OF_SILENT_PEER)
-        assert messages.MUST_ACT.format("belle2") in problems(page)
-        assert messages.THIS_INSTANCE_MUST_ACT.format("cms") not in problems(page)
+        silent = "running · 1 of 2 peers answers, belle2 has been silent for N s · 6 public datasets, not all complete"
+        says(page, f"{silent} · {to_do}, data are incomplete at 1 peer")
+        assert rows(page)[2].startswith("belle2 | silent for N s | not known | not known | ")
+        assert "belle2 must act" in problems(page)
+        assert "This instance, cms, must act" not in problems(page)
         if PICTURE:
-            expect(page.locator("#summary")).to_contain_text(re.compile(messages.SILENT_FOR_SECONDS))
+            expect(page.locator("#summary")).to_contain_text(re.compile(r"silent for \d\d s"))
             page.screenshot(path=PICTURE, full_page=True)
         peers.close()
-        says(page, messages.PAGE_CUT_OFF.format("atlas", "belle2", to_do))
+        says(page, f"cut off from atlas and belle2 for N s; not all complete as of then · {to_do}")
         to_act = [
-            messages.THIS_INSTANCE_MUST_ACT.format("cms"),
-            messages.PEERS_SILENT.format(2),
-            messages.MUST_ACT.format(loser),
+            "This instance, cms, must act",
+            "2 peers are silent",
+            f"{loser} must act",
             *conflict,
         ]
         assert problems(page)[: len(to_act)] == to_act
-        expect(page.locator("#problems")).to_contain_text(messages.TOO_FEW_VOTERS_ANSWER)
+        expect(page.locator("#problems")).to_contain_text("too few answer")
         node.kill()
-        says(page, messages.PAGE_NODE_DOWN + to_do)
+        says(page, "the node is not running (last seen N s ago): start it with 'nsync serve' · " + to_do)
         assert [row.split(" | ")[1] for row in rows(page)] == [
-            messages.NOT_RUNNING,
-            messages.NOT_KNOWN,
-            messages.NOT_KNOWN,
+            "not running",
+            "not known",
+            "not known",
         ]
         bed.processes[-1].stop()
-        says(page, messages.DASHBOARD_STOPPED)
+        says(page, "the dashboard has stopped: start it with 'nsync dashboard'")
         expect(page.locator("#state")).to_have_class("old")
 
 

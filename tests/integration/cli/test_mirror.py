@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.compatibility.observed import json_lines
-from tests.support import json_page, messages
+from tests.support import json_page
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.nodes import Federation, Site, nsync
 from tests.support.waiting import wait_until
@@ -51,13 +51,10 @@ def test_the_node_finishes_a_killed_command_and_takes_later_data(atlas: Site) ->
     wait_until_idle(atlas)
     listed = nsync(atlas, "mirror", "list")
     assert listed.returncode == 0 and "2 of 2 datasets, 3 of 3 files, 30 B of 30 B" in listed.stdout
-    assert (
-        messages.BUDGET_LEAVES_OUT.format("atlas:b") in listed.stdout
-        and messages.BUDGET_LEAVES_OUT.format("atlas:b") in nsync(atlas, "status").stdout
-    )
+    assert "leaves out atlas:b" in listed.stdout and "leaves out atlas:b" in nsync(atlas, "status").stdout
 
     lowered = answer(atlas, 4, "add", "--name", "atlas", "--budget", "25B", "--yes")
     assert [one["code"] for one in lowered["mirror"]["problems"]] == ["over-budget", "left-out"]
     refused = nsync(atlas, "mirror", "remove", "atlas", "--yes", "--second-copies")
-    assert refused.returncode == 1 and messages.LAST_COPY_OF_FILES.format(3) in refused.stderr
+    assert refused.returncode == 1 and "the last copy of 3 files" in refused.stderr
     assert answer(atlas, 0, "remove", "atlas", "--yes", "--last-copies")["ended_rules"] == 2

@@ -17,7 +17,6 @@ from nsync import __version__
 from nsync.core.log.heads import PeerStatusReport
 from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
-from tests.support import messages
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.network.fake_peer import Behaviour, played
 from tests.support.node_probes import health, said
@@ -68,31 +67,31 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
     assert (
         shown.returncode == 5
         and "nsync peer reset belle2" in shown.stdout
-        and messages.PEER_FAILS_REPEATEDLY.format("belle2") in shown.stdout
+        and "failures in a row: belle2 (" in shown.stdout
     )
     assert nsync(cms, "peer", "show", "atlas").returncode == 0
     listed = nsync(cms, "peer", "list")
     assert listed.returncode == 5 and "nsync peer ping NAME" in listed.stdout
     stranger = nsync(cms, "peer", "show", "dune")
-    assert stranger.returncode == 1 and messages.NO_SUCH_PEER.format("dune", "atlas, belle2") in stranger.stderr
+    assert stranger.returncode == 1 and "the charter names no peer 'dune'; it names atlas, belle2" in stranger.stderr
 
     answered = said(cms, "peer", "ping", "atlas")
     assert answered["error"] is None and abs(answered["offset_ms"]) < 30_000
     silent = nsync(cms, "peer", "ping", "belle2")
-    assert silent.returncode == 5 and messages.UNREACHABLE in silent.stderr and len(silent.stderr.splitlines()) == 1
+    assert silent.returncode == 5 and "could not be reached" in silent.stderr and len(silent.stderr.splitlines()) == 1
 
     with played(bed.site("belle2"), Behaviour(works=True)):
         nsync(cms, "peer", "reset", "belle2")
-        says(cms, messages.HEALTHY_HEADLINE_OF_ONE_DATASET)
+        says(cms, "running · 2 of 2 peers answer · 1 public dataset, complete everywhere · nothing to do")
         wait_until(lambda: nsync(cms, "status").returncode == 0, lambda: nsync(cms, "status").stdout)
         first.stop()
         assert peers(atlas)["cms"]["failures"] == 0, "a node also notes what it knows when it stops"
-        says(atlas, messages.NODE_DOWN_LAST_SEEN)
-        says(cms, messages.ONE_PEER_SILENT.format(1, 2, "atlas"))
-    says(cms, messages.CUT_OFF_FROM.format("atlas and belle2"))
+        says(atlas, "the node is not running (last seen ")
+        says(cms, "running · 1 of 2 peers answers, atlas has been silent for ")
+    says(cms, "cut off from atlas and belle2 for ")
     second.kill()
     down = nsync(cms, "status")
-    assert down.returncode == 4 and down.stdout.startswith(messages.NODE_DOWN_LAST_SEEN), down.stdout
+    assert down.returncode == 4 and down.stdout.startswith("the node is not running (last seen "), down.stdout
     assert [(one["code"], one["command"]) for one in said(cms, "status")["problems"]] == [("node-down", "nsync serve")]
 
 
@@ -110,8 +109,8 @@ def test_a_reset_ends_a_back_off_and_a_restart_remembers_the_failures(bed: Feder
 
     with played(cms, Behaviour()):
         done = nsync(atlas, "peer", "reset", "cms")
-        assert done.returncode == 0 and messages.NODE_TRIES_PEER_AGAIN.format("cms", 1) in done.stdout
-        wait_until(lambda: messages.PEER_TRIED_ON_REQUEST.format("cms") in node.said(), lambda: node.said())
+        assert done.returncode == 0 and "the node tries cms again within 1 s" in done.stdout
+        wait_until(lambda: "peer cms: tried now, at an operator's request" in node.said(), lambda: node.said())
         wait_until(lambda: not peers(atlas)["cms"]["failures"], lambda: "atlas has noted that cms works again")
     assert ask(atlas.path, "SELECT count(*) FROM nsync_peer WHERE reset_ms IS NOT NULL") == [(0,)]
     node.stop()
@@ -124,7 +123,9 @@ def test_nothing_is_signed_while_the_clock_is_ahead_of_the_peers(bed: Federation
     behaviour = Behaviour(behind_ms=45_000)
     with played(cms, behaviour), played(belle2, behaviour):
         node = atlas.serve()
-        wait_until(lambda: messages.PUBLISHING_STOPPED_BY_CLOCK.format(30) in node.said(), node.said)
+        wait_until(
+            lambda: "nothing more is published here: the clock here is more than 30 s ahead" in node.said(), node.said
+        )
         atlas.publish_dataset("atlas", "d1")
         atlas.close()
         status, answer = health(atlas, "ready")
@@ -134,10 +135,12 @@ def test_nothing_is_signed_while_the_clock_is_ahead_of_the_peers(bed: Federation
         wait_until(lambda: all(peer["offset_ms"] for peer in peers(atlas).values()), "atlas has noted both clocks")
         assert abs(peers(atlas)["cms"]["offset_ms"] + 45_000) < 5000
         rebuilt = nsync(atlas, "bridge", "rebuild")
-        assert rebuilt.returncode == 1 and messages.REBUILD_STOPPED_BY_CLOCK.format(30) in rebuilt.stderr
+        assert (
+            rebuilt.returncode == 1 and "nothing is rebuilt: the clock here is more than 30 s ahead" in rebuilt.stderr
+        )
         behaviour.behind_ms = 0
         wait_until(lambda: applied(atlas.path, atlas.author), node.said)
-        assert messages.PUBLISHING_RESUMED in node.said()
+        assert "local changes are published again" in node.said()
         wait_until(
             lambda: health(atlas, "ready") == (200, {"ready": True, "reasons": {}}), lambda: str(health(atlas, "ready"))
         )
@@ -161,12 +164,10 @@ def test_what_peers_wrote_is_shown_as_it_is(bed: Federation) -> None:
     lines = listed.stdout.splitlines()
     assert f"  {reason}" in lines, listed.stdout
     (row,) = [line for line in lines if "12345 ms" in line]
-    assert (
-        len(row) <= 80 and row.split()[0] == "cms" and messages.MS_BEHIND.format(45000) in row and "976.6 KiB" in row
-    ), "one line"
+    assert len(row) <= 80 and row.split()[0] == "cms" and "45000 ms behind" in row and "976.6 KiB" in row, "one line"
     assert row.split()[-1] == peers(atlas)["cms"]["version"] == "0.2.0"
     assert peers(atlas)["cms"]["compared"]["examples"] == [{"did": "cms:d1", "cause": "parked"}]
-    assert messages.PEER_CLOCK_BEHIND.format("cms", 45000) in lines
+    assert "cms: its clock is 45000 ms behind: compare both with the correct time" in lines
     assert {"[/i]", "[red]"} <= set(status.stdout.split()), status.stdout
 
 

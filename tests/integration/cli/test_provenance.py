@@ -13,7 +13,6 @@ from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
-from tests.support import messages
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import GRANTS
 from tests.support.nodes import Federation, Site, nsync
@@ -70,18 +69,18 @@ def test_diff_finds_drift_repairs_it_when_it_is_told_to_and_says_so_by_its_exit_
     assert said(cms, "diff", "atlas", code=4)["counts"]["drift"] == 1
     assert said(cms, "diff", "atlas", "--repair", "--yes", "--keep-local-keys")["differences"] == []
     declined = nsync(cms, "diff", "--repair")
-    assert messages.REPAIR_DELETES_KEYS in declined.stdout + declined.stderr
-    assert declined.returncode == 1 and messages.DRIFT_LINE.format("atlas:d1", "project", "atlas") in declined.stdout
+    assert "also deletes keys" in declined.stdout + declined.stderr
+    assert declined.returncode == 1 and "atlas:d1: project other value (drift; atlas decides)" in declined.stdout
     repaired = said(cms, "diff", "--repair", "--yes", code=4)
     assert repaired["repaired"] == {"written": ["atlas:d1"], "left": [], "more": False}
     assert [one["owner"] for one in repaired["differences"]] == ["cms"]
     assert nsync(cms, "bridge", "audit").returncode == 0
     waiting = nsync(cms, "status")
-    assert waiting.returncode == 4 and messages.AUDIT_ASKED_BY_OPERATOR in waiting.stdout
+    assert waiting.returncode == 4 and "waiting audit: asked for by an operator" in waiting.stdout
     cms.now_ms += 10**7
     assert cms.work() == 1
-    assert messages.NO_DIFFERENCE in nsync(cms, "diff").stdout
-    assert messages.NOTHING_IN_SCOPE.format("none") in nsync(cms, "diff", "none").stderr
+    assert "no difference" in nsync(cms, "diff").stdout
+    assert "nothing in scope 'none'" in nsync(cms, "diff", "none").stderr
 
     assert nsync(cms, "bridge", "remove", "--data").returncode == 1, "nobody answers its question"
     removed = said(cms, "bridge", "remove", "--data", "--tables", "--yes")
@@ -113,10 +112,10 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     (project,) = said(cms, "explain", "atlas:d1", "project")["explanations"]
     assert project["shows"] == "second" and [line["said"] for line in project["lines"]] == ["first", "second"]
     waiting = nsync(cms, "explain", "atlas.shared:open", "closed")
-    assert messages.WAITS_FOR_ACKNOWLEDGEMENT.format("atlas") in waiting.stdout
+    assert "waits: it removes, closes or publishes, so it takes effect once atlas acknowledges it" in waiting.stdout
 
     listed = nsync(cms, "did", "list", "--home", "atlas")
-    assert listed.stdout == f"atlas:d1  dataset  public  atlas  {messages.NOT_COMPARED}\n", listed.stderr
+    assert listed.stdout == "atlas:d1  dataset  public  atlas  not compared\n", listed.stderr
     (only,) = said(cms, "did", "list", "--scope", "cms", "--state", "public")["dids"]
     assert (only["did"], only["type"], only["opendata"], only["home"]) == ("cms:c1", "DATASET", "PUBLIC", "cms")
 
@@ -140,10 +139,13 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     assert fresh["here"]["differences"] == [{"about": "atlas.shared:open", "field": "closed", "standing": "outruled"}]
 
     unknown = nsync(cms, "log", "atlas:nothing")
-    assert unknown.returncode == 1 and messages.NO_STATEMENT_AND_HOME.format("atlas:nothing", "atlas") in unknown.stderr
+    assert (
+        unknown.returncode == 1
+        and "no statement about atlas:nothing is applied here; its home is atlas" in unknown.stderr
+    )
     assert nsync(cms, "log", "nothing").returncode == 2
     assert (
-        messages.STATEMENTS_ABOUT.format("closed, doi, opendata, project")
+        "there are statements about closed, doi, opendata, project"
         in nsync(cms, "explain", "atlas:d1", "campaign").stderr
     )
 
@@ -156,8 +158,8 @@ def test_an_own_did_that_was_never_shared_says_its_state(sites: list[Site]) -> N
     atlas.edit("UPDATE dids_opendata SET state = 'D' WHERE name = 'draft'")
     atlas.set_open_data("atlas.private", "suspended", state=OpenDataDIDState.SUSPENDED)
     atlas.work()
-    assert messages.IS_DRAFT in nsync(atlas, "did", "status", "atlas.private:draft").stderr
-    assert messages.SUSPENDED_IN_THIS_RUCIO in nsync(atlas, "did", "status", "atlas.private:suspended").stderr
+    assert "it is DRAFT" in nsync(atlas, "did", "status", "atlas.private:draft").stderr
+    assert "it is SUSPENDED in this Rucio" in nsync(atlas, "did", "status", "atlas.private:suspended").stderr
 
 
 def test_the_status_names_a_missing_segment_that_the_node_has_not_met_yet(sites: list[Site]) -> None:

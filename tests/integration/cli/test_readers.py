@@ -16,7 +16,6 @@ from sqlalchemy import make_url
 
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.testbed.layout import free_ports
-from tests.support import messages
 from tests.support.fixed_keys import ROOTS
 from tests.support.network.postgres_nodes import PostgresSite, places
 from tests.support.node_probes import URLS
@@ -25,17 +24,17 @@ from tests.support.programs.postgres import SCHEMA, Server
 from tests.support.waiting import wait_until
 
 READERS = {
-    "status": (4, messages.NODE_DOWN),
-    "doctor": (4, messages.KEY_FILE_MISSING),
+    "status": (4, "the node is not running"),
+    "doctor": (4, "nsync.key does not exist"),
     "peer list": (5, "cms"),
-    "peer show cms": (5, messages.NOT_ANSWERED_YET),
+    "peer show cms": (5, "it has not answered yet"),
     "did list": (0, "cms:theirs"),
-    "did status cms:theirs": (0, messages.ROW_PRESENT),
+    "did status cms:theirs": (0, "row in Rucio: yes"),
     "log atlas:mine": (0, "atlas:mine"),
     "explain cms:theirs": (0, "cms:theirs"),
     "diff": (0, "compared"),
     "conflict list": (4, "cms:clash.f0"),
-    "conflict show cms:clash.f0": (4, messages.OTHER_DID_OF_THIS_NAME),
+    "conflict show cms:clash.f0": (4, "another DID of this name"),
     "charter show": (0, "atlas: scopes"),
     "grant list": (0, "cms"),
     "grant test cms atlas:new attach": (0, "yes"),
@@ -75,7 +74,7 @@ def only_read(site: PostgresSite, server: Server) -> None:
         connection.exec_driver_sql(f"GRANT SELECT ON ALL TABLES IN SCHEMA {SCHEMA} TO {role}")
     site.database = unquote(url.set(username=role, password="reader").render_as_string(hide_password=False))
     refused = nsync(site, "bridge", "audit")
-    assert refused.returncode == 1 and messages.DATABASE_REFUSED in refused.stderr, refused.stderr
+    assert refused.returncode == 1 and "the database refused this" in refused.stderr, refused.stderr
 
 
 def answer(url: str) -> str:
@@ -112,7 +111,7 @@ def test_readers_need_no_key_and_write_nothing(bed: Federation, atlas: PostgresS
     wait_until(lambda: answer(f"http://{address}/state"), dashboard.said)
     assert json.loads(answer(f"http://{address}/state"))["status"]["parked"]
     assert json.loads(answer(f"http://{address}/holdings"))["mirrors"]["rows"] == []
-    assert messages.ROW_PRESENT in answer(f"http://{address}/did?name=cms:theirs")
+    assert "row in Rucio: yes" in answer(f"http://{address}/did?name=cms:theirs")
 
     program = "from nsync import Namespace\nwith Namespace.of_rucio() as it: print(it.explain('cms:theirs.f0').text())"
     done = subprocess.run([sys.executable, "-c", program], env=atlas.environment(), capture_output=True, text=True)
@@ -123,7 +122,7 @@ def test_readers_need_no_key_and_write_nothing(bed: Federation, atlas: PostgresS
 def test_nothing_is_written_into_a_database_without_statements(atlas: PostgresSite, postgres_server: Server) -> None:
     assert not atlas.query("SELECT name FROM nsync_kept WHERE name = 'index'"), "the secret of the index is made later"
     only_read(atlas, postgres_server)
-    assert messages.NO_STATEMENT.format("atlas:none") in nsync(atlas, "log", "atlas:none").stderr
+    assert "no statement about atlas:none is applied here" in nsync(atlas, "log", "atlas:none").stderr
     assert nsync(atlas, "diff").returncode == 0
 
 

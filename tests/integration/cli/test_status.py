@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from tests.support import messages
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.nodes import Federation, nsync
 from tests.support.waiting import wait_until
@@ -21,12 +20,12 @@ def test_it_says_what_waits_here_and_why_a_peer_seems_to_lack_its_own_changes(te
         wait_until(lambda: nsync(atlas, "serve", "--run-once") and "first" in atlas.names("cms"), node.said)
         node.stop()
         before = nsync(atlas, "status").stdout
-        assert messages.CATCHING_UP_LABEL not in before and messages.PUBLISHED_ITSELF not in before
+        assert "catching up:" not in before and "published itself" not in before
 
         cms.add_did("cms", "second")
         nsync(cms, "serve", "--run-once")
         atlas.fetch(cms)
         atlas.add_did("atlas", "own")
         said = nsync(atlas, "status").stdout
-    assert messages.LOCAL_CHANGE_UNPUBLISHED.format(1) in said.partition(messages.CATCHING_UP_LINE)[2].splitlines()[0]
-    assert messages.PEER_APPEARS_BEHIND in said
+    assert "; 1 local change not published yet" in said.partition("\ncatching up: ")[2].splitlines()[0]
+    assert "a peer also appears to be behind by the changes that it has published itself" in said

@@ -11,7 +11,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.rse.translation import RSEDeterministicTranslation
 
 from tests.compatibility.observed import json_lines
-from tests.support import json_page, messages
+from tests.support import json_page
 from tests.support.bridge.held_files import Shelf
 from tests.support.nodes import Federation, Site, nsync
 from tests.support.waiting import wait_until
@@ -44,7 +44,7 @@ def test_the_exit_code_tells_right_bad_and_unchecked_apart(template_database: Pa
         site = bed.site("atlas")
         paths = publish(site, disk)
         done = nsync(site, "verify")
-        assert (done.returncode, done.stdout) == (0, messages.VERIFIED_LINE.format(3, "27 B", "3 right"))
+        assert (done.returncode, done.stdout) == (0, "verified 3 files (27 B) by reading: 3 right\n")
 
         disk.rename(tmp_path / "away")
         disk.symlink_to(tmp_path / "not mounted")
@@ -56,9 +56,9 @@ def test_the_exit_code_tells_right_bad_and_unchecked_apart(template_database: Pa
 
         paths[1].write_bytes(BYTES.upper())
         done = nsync(site, "verify", f"{SCOPE}:d", "--json")
-        assert done.returncode == 4 and messages.NO_OTHER_COPY_KNOWN in json.loads(done.stdout)["bad"][0]["why"]
+        assert done.returncode == 4 and "knows no other copy" in json.loads(done.stdout)["bad"][0]["why"]
         assert json_page.undocumented(json_lines("nsync verify", json.loads(done.stdout))) == []
-        assert messages.BAD_FILE_DAMAGED.format(f"{SCOPE}:f1", f"{SCOPE}:d", "DISK") in nsync(site, "status").stdout
+        assert f"bad-file: {SCOPE}:f1 of {SCOPE}:d is damaged at DISK" in nsync(site, "status").stdout
 
         paths[1].write_bytes(BYTES)
         service = site.start("--continuous", "--every", "1s", program=("nsync", "verify"))
@@ -88,7 +88,7 @@ def test_a_worker_takes_over_from_one_that_is_killed(template_database: Path, tm
         assert site.query("SELECT count(*) FROM heartbeats WHERE readable = 'nsync-verify'") == [(2,)]
         first.kill()
         may_answer.set()
-        wait_until(lambda: messages.VERIFIED.format(3, "27 B", "3 right") in second.printed(), second.said)
+        wait_until(lambda: "verified 3 files (27 B) by reading: 3 right" in second.printed(), second.said)
         second.stop()
         assert site.query("SELECT * FROM heartbeats WHERE readable = 'nsync-verify'") == []
     finally:

@@ -24,7 +24,6 @@ from nsync.producer import content
 from nsync.testbed import layout
 from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.layout import Layout
-from tests.support import messages
 from tests.support.documentation import ROOT, blocks, commands, commands_in_line
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.new_members import NewMember
@@ -258,7 +257,7 @@ def test_an_operator_founds_a_federation_and_another_joins_it(members: dict[str,
     def serve(line: str) -> None:
         member, arguments = parsed(line)
         node = member.start(*arguments)
-        wait_until(lambda: messages.LISTENS_ON in node.said(), node.said)
+        wait_until(lambda: "listens on" in node.said(), node.said)
 
     ska.add_scope("ska.open")
     ska.publish_dataset("ska.open", "survey")
@@ -271,7 +270,7 @@ def test_an_operator_founds_a_federation_and_another_joins_it(members: dict[str,
     newcomer, arguments = parsed(re.sub("'.*?'", lambda _: invitation, page.block("nsync join")))
     joining = newcomer.start(*arguments, "--yes")
     who_waits, approve, dune_serves = page.block("nsync approve").splitlines()
-    request = messages.WANTS_TO_JOIN.format("dune")
+    request = "dune wants to join"
     wait_until(lambda: request in says(who_waits), joining.said, pause_s=COMMAND_PAUSE_S)
     says(approve, "--yes")
     assert joining.ended() == 0, joining.said()

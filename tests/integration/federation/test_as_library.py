@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from tests.support import messages
 from tests.support.new_members import NewMember
 from tests.support.waiting import wait_until
 
@@ -57,7 +56,7 @@ def call(member: NewMember, expression: str) -> Any:
 def test_a_refused_question_changes_nothing(template_database: Path, tmp_path: Path) -> None:
     ska = NewMember(tmp_path, "ska", template_database)
     before = ska.config.read_bytes()
-    assert call(ska, "membership.found(site, Signing(), Refusing())") == messages.SIGN_THIS
+    assert call(ska, "membership.found(site, Signing(), Refusing())") == "Sign this?"
     assert ska.config.read_bytes() == before
     assert call(ska, "membership.found(site, *how)[:3]") == ["ska", "opendata", []]
     ska.close()
@@ -69,14 +68,12 @@ def test_the_life_of_a_member_without_the_command_line(template_database: Path, 
     try:
         call(ska, "membership.found(site, *how)")
         ska.start()
-        wait_until(lambda: messages.LISTENS_ON in ska.said(), ska.said)
+        wait_until(lambda: "listens on" in ska.said(), ska.said)
         invitation = call(ska, "str(membership.invite())")
         joining = start(dune, f"membership.join(Invitation.read({invitation!r}), site, *how).others")
         try:
             wait_until(lambda: call(ska, "len(approval.pending()[1])"), ska.said)
-            assert call(ska, "approval.approve(['dune'], *how)") == [
-                [messages.CHARTER_VERSION_OF.format(2, "opendata"), True, []]
-            ]
+            assert call(ska, "approval.approve(['dune'], *how)") == [["version 2 of the charter 'opendata'", True, []]]
         finally:
             assert result(joining) == ["ska"]
         dune.start()
@@ -85,9 +82,7 @@ def test_the_life_of_a_member_without_the_command_line(template_database: Path, 
         assert (signed[:2], unfinished) == ([[f"manifest {n} of dune", True, []] for n in (2, 3)], None)
         assert dune.public_key != before
         assert call(dune, "leaving.leave(*how).instance") == "dune"
-        assert messages.WANTS_TO_LEAVE.format("dune") in ska.says("approve") or messages.HAS_LEFT in ska.says(
-            "charter", "show"
-        )
+        assert "dune wants to leave" in ska.says("approve") or "has left" in ska.says("charter", "show")
     finally:
         for one in (ska, dune):
             for process in one.processes:

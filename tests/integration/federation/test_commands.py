@@ -10,7 +10,6 @@ from typing import Callable
 
 import pytest
 
-from tests.support import messages
 from tests.support.federation_commands import charter, member
 from tests.support.new_members import NewMember
 from tests.support.waiting import wait_until
@@ -37,12 +36,12 @@ def test_each_command_can_be_killed_at_each_step_and_run_again(member: Callable[
     assert founded["version"] == 1 and len(founded["organisations"][0]["instances"][0]["keys"]) == 1
 
     ska.start()
-    wait_until(lambda: messages.LISTENS_ON in ska.said(), ska.said)
+    wait_until(lambda: "listens on" in ska.said(), ska.said)
     line = ska.invitation()
     for point in SETUP:
         dune.says("join", line, *dune.described, code=-signal.SIGKILL, failpoint=point)
     killed_at(SAVE[:1], ska, "approve", "dune", "--yes")
-    assert messages.NO_PENDING_REQUEST.format("dune") in ska.says("approve", "dune", "--yes", code=1)
+    assert "dune has no pending request" in ska.says("approve", "dune", "--yes", code=1)
     assert "with ska" in killed_at(SAVE, dune, "join", line, *dune.described)
     assert [one["name"] for one in charter(dune)["organisations"]] == ["ska", "dune"]
     ska.stop()
@@ -62,19 +61,19 @@ def test_a_certificate_without_its_key_is_named(member: Callable[[str], NewMembe
     cms.says("init", *cms.described, "--yes")
     (ska.home / "nsync").mkdir()
     (ska.home / "nsync/tls.pem").write_bytes((cms.home / "nsync/tls.pem").read_bytes())
-    assert messages.CERTIFICATE_WITHOUT_KEY in ska.says("init", *ska.described, "--yes")
+    assert "is there without its key" in ska.says("init", *ska.described, "--yes")
 
 
 def test_the_root_key_may_be_elsewhere(member: Callable[[str], NewMember], tmp_path: Path) -> None:
     ska, root, file = member("ska"), tmp_path / "root.key", str(tmp_path / "to-sign.json")
     public = ska.says("charter", "keygen", str(root)).split()[0]
     command = ["init", *ska.described, "--root", public]
-    assert messages.NO_ROOT_KEY in ska.says(*command, code=1)
+    assert "there is no root key" in ska.says(*command, code=1)
     assert "--export FILE" in ska.says("init", *ska.described, "--root", str(tmp_path / "offline.key"), code=1)
     ska.says(*command, "--export", file)
-    assert messages.NO_SIGNED_VERSION.format(1) in ska.says(*command, "--import", file, code=1)
+    assert "has no signed version 1" in ska.says(*command, "--import", file, code=1)
     ska.says("charter", "sign", file, "--root", str(root), "--yes")
-    assert messages.IN_EFFECT in ska.says(*command, "--import", file)
+    assert "is in effect" in ska.says(*command, "--import", file)
     assert not (ska.home / "nsync" / "root.key").exists()
 
     rotate = ["key", "rotate", "--yes"]
@@ -92,12 +91,12 @@ def test_a_new_member_joins_with_a_root_key_that_is_elsewhere(
     ska, dune, root, file = member("ska"), member("dune"), str(tmp_path / "root.key"), str(tmp_path / "to-sign.json")
     ska.says("init", *ska.described)
     ska.start()
-    wait_until(lambda: messages.LISTENS_ON in ska.said(), ska.said)
+    wait_until(lambda: "listens on" in ska.said(), ska.said)
     command = ["join", ska.invitation(), *dune.described, "--root", dune.says("charter", "keygen", root).split()[0]]
     dune.says(*command, "--export", file)
     dune.says("charter", "sign", file, "--root", root, "--yes")
     joining = dune.start(*command, "--import", file)
-    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said(), joining.said)
+    wait_until(lambda: "has asked to join" in joining.said(), joining.said)
     ska.says("approve", "dune", "--yes")
     assert joining.ended() == 0 and not (dune.home / "nsync" / "root.key").exists(), joining.said()
 
@@ -105,21 +104,21 @@ def test_a_new_member_joins_with_a_root_key_that_is_elsewhere(
 def test_two_who_founded_a_federation_each_come_together(member: Callable[[str], NewMember]) -> None:
     ska, dune = member("ska"), member("dune")
     for one in (ska, dune):
-        assert messages.ONLY_MEMBER in one.says("init", *one.described)
+        assert "as its only member; invite others" in one.says("init", *one.described)
     ska.start()
-    wait_until(lambda: messages.LISTENS_ON in ska.said(), ska.said)
+    wait_until(lambda: "listens on" in ska.said(), ska.said)
     line = ska.invitation()
     joining = dune.start("join", line, *dune.described)
-    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said(), joining.said)
+    wait_until(lambda: "has asked to join" in joining.said(), joining.said)
     ska.says("approve", "dune", "--yes")
-    assert joining.ended() == 0 and messages.LONE_FEDERATION_ENDS.format("dune") in joining.said(), joining.said()
+    assert joining.ended() == 0 and "in which dune was alone, ends" in joining.said(), joining.said()
     assert charter(dune)["federation"] == charter(ska)["federation"]
 
     other = member("cta")
     taken = ["--url", other.url, "--name", "dune", "--scope", "cta.", "--yes"]
-    assert messages.NAME_TAKEN_BY_MEMBER.format("dune") in other.says("join", line, *taken, code=1)
+    assert "has a member 'dune' with other root keys" in other.says("join", line, *taken, code=1)
     inside = ["--url", other.url, "--name", "cta", "--scope", "ska.x", "--yes"]
-    assert messages.PREFIX_WITHIN_OTHER.format("ska.", "ska") in other.says("join", line, *inside, code=1)
+    assert "lies within 'ska.' of ska" in other.says("join", line, *inside, code=1)
     forged = re.sub(r"#(.{23}).{17}", lambda found: f"#{found[1]}{'A' * 17}", line)
-    assert messages.WRONG_SECRET in other.says("join", forged, *other.described, code=1)
-    assert messages.INCOMPLETE_INVITATION in other.says("join", line[:-3], *other.described, code=1)
+    assert "refuses it: it does not know the secret" in other.says("join", forged, *other.described, code=1)
+    assert "is not a complete invitation" in other.says("join", line[:-3], *other.described, code=1)

@@ -15,7 +15,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import messages
 from tests.support.nodes import Federation, Site, ask, nsync
 from tests.support.waiting import wait_until
 
@@ -48,8 +47,8 @@ def test_who_was_granted_a_scope_writes_in_it_until_it_is_revoked(bed: Federatio
     nodes = [site.serve() for site in (atlas, cms)]
     wait_until(lambda: names(cms) == {"first"}, nodes[1].said)
     answer = said(cms, "test", "cms", f"{JOINT}:second", "create", code=4)
-    assert answer == messages.VERB_NOT_GRANTED_LINE.format("atlas", "cms", "create")
-    assert messages.ONLY_OWNER_GRANTS.format("atlas") in said(cms, "add", "belle2", JOINT, "write", code=1)
+    assert answer == "no: atlas has not granted cms the verb create there\n"
+    assert "is atlas's; only the owner of a scope" in said(cms, "add", "belle2", JOINT, "write", code=1)
     given = json.loads(said(atlas, "add", "cms", JOINT, "write", "--json"))["grant"]
     wait_until(lambda: nsync(cms, "grant", "test", "cms", f"{JOINT}:second", "create").returncode == 0, nodes[1].said)
     assert said(cms, "test", "cms", JOINT, "publish", code=4).startswith("no: ")
@@ -58,8 +57,8 @@ def test_who_was_granted_a_scope_writes_in_it_until_it_is_revoked(bed: Federatio
     )
     cms.add_did(JOINT, "second")
     wait_until(lambda: names(atlas) == {"first", "second"}, lambda: nodes[0].said() + nodes[1].said())
-    assert messages.GRANT_REVOKED.format(given) in said(atlas, "revoke", given)
-    assert messages.NO_SUCH_GRANT in said(atlas, "revoke", given, code=1)
+    assert f"grant {given} is revoked" in said(atlas, "revoke", given)
+    assert "has made no grant" in said(atlas, "revoke", given, code=1)
     wait_until(
         lambda: ask(cms.path, "SELECT count(*) FROM nsync_shared_scope WHERE scope = ?", JOINT) == [(0,)], nodes[1].said
     )
@@ -76,21 +75,19 @@ def test_the_option_keeps_grants_and_the_commands_say_so(bed: Federation) -> Non
     atlas.add_scope(JOINT)
     atlas.publish_dataset(JOINT, "first")
     atlas.options["mirrors"] = "cms, bele2"
-    assert messages.DID_YOU_MEAN.format("belle2") in nsync(atlas, "serve", "--run-once").stderr
+    assert "Did you mean 'belle2'?" in nsync(atlas, "serve", "--run-once").stderr
     atlas.options["mirrors"] = "all"
     nsync(atlas, "serve", "--run-once")
     kept = {one["to"]: one["grant"] for one in json.loads(said(atlas, "list", "--json")) if one["kept_by"] == "atlas"}
     assert kept.keys() == {"cms", "belle2"}
 
     written = json.loads(said(atlas, "add", "cms", JOINT, "write", "--json"))["grant"]
-    assert (
-        messages.GRANT_OF_MIRRORS_OPTION.format(kept["cms"], "atlas") in nsync(atlas, "grant", "revoke", written).stderr
-    )
+    assert f"{kept['cms']}, which [nsync] mirrors at atlas maintains" in nsync(atlas, "grant", "revoke", written).stderr
     way_back = f"nsync grant add cms {JOINT} replica"
     told = nsync(atlas, "grant", "revoke", kept["cms"]).stderr
-    assert way_back in told and messages.CANNOT_RETRACT in told
+    assert way_back in told and "cannot retract" in told
     listed = said(atlas, "list")
-    assert way_back in listed and messages.AUTOMATIC_GRANT.format("atlas") in listed
+    assert way_back in listed and "automatic: made by [nsync] mirrors at atlas" in listed
     said(atlas, *way_back.split()[2:])
     assert way_back not in said(atlas, "list")
 
@@ -108,7 +105,7 @@ def test_a_grant_ends_in_time(bed: Federation) -> None:
         False,
     )
     wait_until(lambda: "ended" in said(atlas, "list"), lambda: said(atlas, "list"))
-    assert messages.GRANT_HAS_ENDED in said(atlas, "test", "cms", JOINT, "publish", code=4), "also while no node runs"
+    assert "has ended" in said(atlas, "test", "cms", JOINT, "publish", code=4), "also while no node runs"
     node = atlas.serve()
     wait_until(lambda: json.loads(said(atlas, "list", "--json"))[0]["revoked"], node.said)
     assert "revoked" in said(atlas, "list")

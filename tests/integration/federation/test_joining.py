@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import messages
 from tests.support.federation_commands import root_of
 from tests.support.network.fake_peer import Behaviour, played
 from tests.support.node_probes import rename_column
@@ -82,7 +81,7 @@ def test_a_database_that_is_older_than_the_key_takes_up_the_documents_beside_it(
         rest.unlink()
     shutil.copyfile(bed.directory / "backup.db", cms.path)
     node = cms.serve()
-    assert messages.DATABASE_WAS_OLDER in node.said()
+    assert "this database was older than" in node.said()
     cms.add_scope("cms")
     cms.add_did("cms", "d1")
     wait_until(lambda: ask(cms.path, "SELECT count(*) FROM nsync_outbox") == [(0,)], node.said)

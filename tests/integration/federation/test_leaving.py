@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from tests.support import messages, nodes
+from tests.support import nodes
 from tests.support.federation_commands import charter, member  # noqa: F401 - a fixture
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.waiting import wait_until
@@ -21,7 +21,7 @@ def present(at):
 
 def serve(at):
     node = at.start()
-    wait_until(lambda: messages.LISTENS_ON in node.said(), node.said)
+    wait_until(lambda: "listens on" in node.said(), node.said)
 
 
 def approve(at, name):
@@ -49,17 +49,17 @@ def test_two_of_three_leave_and_switch_off_before_the_third_approves(member):  #
     dune.publish_dataset("dune.open", "d1")
 
     said = dune.says("leave", "--yes")
-    assert said.index("nsync charter roots dune") < said.index(messages.NO_OTHER_COPY) < said.index("dune.open:d1")
-    assert messages.MAY_SWITCH_OFF in said
+    assert said.index("nsync charter roots dune") < said.index("NO OTHER COPY") < said.index("dune.open:d1")
+    assert "You may switch off" in said
     dune.stop()
-    wait_until(lambda: messages.WANTS_TO_LEAVE.format("dune") in cta.says("approve"), cta.said)
+    wait_until(lambda: "dune wants to leave" in cta.says("approve"), cta.said)
     wait_until_idle(ska, cta)
     said = cta.says("leave", "--yes")
-    assert messages.ALSO_SIGNS_DEPARTURE in said and messages.MUST_NOT_SWITCH_OFF in said
+    assert "also signs that departure" in said and "Do NOT switch off" in said
     cta.stop()
 
     wait_until_idle(ska)
-    assert messages.IN_EFFECT in ska.says("approve", "dune", "cta", "--yes")
+    assert "is in effect" in ska.says("approve", "dune", "cta", "--yes")
     assert present(ska) == {"ska"}
-    wait_until(lambda: messages.MAY_SWITCH_OFF in nodes.run(["nsync", "leave"], cta.environment()).stderr, ska.said)
+    wait_until(lambda: "You may switch off" in nodes.run(["nsync", "leave"], cta.environment()).stderr, ska.said)
     wait_until(lambda: "dune.open:d1 (unreadable)" in str(answer(ska, "status")["notes"]), ska.said)

@@ -18,7 +18,6 @@ from pathlib import Path
 import pytest
 
 from nsync.testbed.layout import free_ports
-from tests.support import messages
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.new_members import NewMember
 from tests.support.nodes import Process
@@ -50,7 +49,7 @@ def members(
 def asks_to_join(member: NewMember, by: NewMember) -> Process:
     """Starts `nsync join`, which waits for the members."""
     joining = member.start("join", by.invitation(), *member.described)
-    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said() or not joining.running(), joining.said)
+    wait_until(lambda: "has asked to join" in joining.said() or not joining.running(), joining.said)
     return joining
 
 
@@ -67,11 +66,11 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     # founded and joined: four commands until the first dataset of the other is there
     publishes(ska, "s1")
     begun = time.monotonic()
-    assert messages.SHARES_IN_SCOPES.format(1, 3, "ska.open") in ska.says("init", *ska.described)
+    assert "public datasets and containers: 1, files: 3, in the scopes ska.open" in ska.says("init", *ska.described)
     ska.start()
-    wait_until(lambda: messages.LISTENS_ON in ska.said(), ska.said)
+    wait_until(lambda: "listens on" in ska.said(), ska.said)
     joining = asks_to_join(dune, ska)
-    assert "dune.open" not in ska.says("approve") and messages.WANTS_TO_JOIN.format("dune") in ska.says("approve")
+    assert "dune.open" not in ska.says("approve") and "dune wants to join" in ska.says("approve")
     ska.says("approve", "dune", "--yes")
     assert joining.ended() == 0, joining.said()
     dune.start()
@@ -80,10 +79,10 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
 
     # of two members both must approve
     joining = asks_to_join(cta, dune)
-    assert messages.STILL_NEEDS_APPROVAL in dune.says("approve", "cta", "--yes")
-    wait_until(lambda: messages.WANTS_TO_JOIN.format("cta") in ska.says("approve"), ska.said)
+    assert "still needs" in dune.says("approve", "cta", "--yes")
+    wait_until(lambda: "cta wants to join" in ska.says("approve"), ska.said)
     assert ska.says("status", code=4).count("\napproval: ") == 1
-    assert messages.IN_EFFECT in ska.says("approve", "cta", "--yes")
+    assert "is in effect" in ska.says("approve", "cta", "--yes")
     assert joining.ended() == 0, joining.said()
     cta.start()
     publishes(cta, "c1")
@@ -103,8 +102,8 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     everything = {"s1", "last", *(f"r{number}" for number in range(1, published + 1))}
     wait_until(lambda: dune.shows("ska.open") == cta.shows("ska.open") == everything, dune.said)
     assert published > 0
-    wait_until(lambda: messages.REVOKED_UP_TO in dune.says("charter", "show"), dune.said)
-    assert rotating.printed().count(messages.IN_EFFECT) <= 3, "what others publish needs no new manifest"
+    wait_until(lambda: "revoked, valid up to" in dune.says("charter", "show"), dune.said)
+    assert rotating.printed().count("is in effect") <= 3, "what others publish needs no new manifest"
 
     # a second instance of ska needs no approval, and takes only its own data along
     root = ["--root", str(ska.home / "nsync" / "root.key")]
@@ -148,10 +147,10 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
 
     # the copy was a thief
     said = cta.says("key", "rotate", "--stolen", "--yes")
-    assert messages.SIGNED_ELSEWHERE in said and "junk" in said, said
-    assert messages.PUBLISHES_NOTHING_UNTIL in said
+    assert "signed elsewhere" in said and "junk" in said, said
+    assert "the node publishes nothing until it has" in said
     cta.pod.configure()
-    lost = re.search(messages.BRANCH_SIGNED_ELSEWHERE, said)
+    lost = re.search(r"up to (\d+:[0-9a-f]{32}), .*signed elsewhere.*c2", said)
     assert lost is not None, said
     wait_until(lambda: "junk" not in ska.shows("cta.open") | dune.shows("cta.open"), ska.said)
     cta.says("key", "rotate", "--keep", lost.group(1), "--yes")
@@ -163,16 +162,16 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     cta.says("leave", "--forget", "--yes")
     wait_until(lambda: ska.shows("cta.open") == dune.shows("cta.open") == set(), ska.said)
     assert cta.shows("cta.open") >= {"c1", "c2", "c3", "c4"}, "its own Rucio stays as it is"
-    wait_until(lambda: messages.WANTS_TO_LEAVE.format("cta") in ska.says("approve"), ska.said)
+    wait_until(lambda: "cta wants to leave" in ska.says("approve"), ska.said)
     wait_until_idle(ska)
-    assert messages.IN_EFFECT in ska.says("approve", "cta", "--yes"), "two of three have signed"
-    assert messages.DEPARTURE_IS_FINAL in cta.says("join", ska.invitation(), *cta.described, code=1)
+    assert "is in effect" in ska.says("approve", "cta", "--yes"), "two of three have signed"
+    assert "that is final" in cta.says("join", ska.invitation(), *cta.described, code=1)
     said = cta.says("status", code=4)
-    assert said.startswith(messages.INSTANCE_HAS_LEFT) and "bridge install" not in said and "key rotate" not in said
-    assert messages.IN_FEDERATION_WITH.format("opendata", "dune") in ska.says("init", "--yes")
-    assert messages.CAN_NEVER_COME_BACK in dune.says("leave", "--yes")
+    assert said.startswith("this instance has left") and "bridge install" not in said and "key rotate" not in said
+    assert "is in the federation 'opendata', with dune\n" in ska.says("init", "--yes")
+    assert "can never come back" in dune.says("leave", "--yes")
     publishes(dune, "afterwards")
-    wait_until(lambda: messages.WANTS_TO_LEAVE.format("dune") in ska.says("approve"), ska.said)
+    wait_until(lambda: "dune wants to leave" in ska.says("approve"), ska.said)
     for member in members.values():
         member.stop()
 

@@ -17,7 +17,7 @@ from nsync.federation import stored
 from nsync.signing import SigningKey
 from nsync.store import documents
 from nsync.store.sql.transactions import writing
-from tests.support import messages, nodes
+from tests.support import nodes
 from tests.support.charters import after, false_line, key, listed, valid_keys
 from tests.support.federation_commands import charter, member  # noqa: F401 - a fixture
 from tests.support.new_members import NewMember
@@ -44,7 +44,7 @@ def root(of: NewMember) -> SigningKey:
 
 def admit(by: NewMember, newcomer: NewMember, *options: str) -> None:
     joining = newcomer.start("join", by.invitation(), *options)
-    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said(), joining.said)
+    wait_until(lambda: "has asked to join" in joining.said(), joining.said)
     assert known(by).member(newcomer.name) is None, "an invitation alone admits nobody"
     by.says("approve", newcomer.name, "--yes")
     assert joining.ended() == 0, joining.said()
@@ -52,7 +52,7 @@ def admit(by: NewMember, newcomer: NewMember, *options: str) -> None:
 
 def serve(at: NewMember) -> None:
     node = at.start()
-    wait_until(lambda: messages.LISTENS_ON in node.said(), node.said)
+    wait_until(lambda: "listens on" in node.said(), node.said)
 
 
 class Two:
@@ -109,7 +109,7 @@ def test_the_root_key_of_the_founder_gives_nobody_else_a_key(two: Two) -> None:
     two.restore_founder(with_files=False)
     bring(ska, false)
     assert charter(ska)["version"] == 4
-    assert messages.OTHER_ROOT_KEYS.format("dune") in ska.says("join", dune.invitation(), "--yes")
+    assert "dune has OTHER ROOT KEYS" in ska.says("join", dune.invitation(), "--yes")
     assert valid_keys(known(ska).charter()) == two.keys and "other-charter" not in reports(ska)
 
 
@@ -130,15 +130,13 @@ def test_who_joined_by_a_losing_version_is_admitted_again_only_with_approval(two
     hidden = listed("ska", key("false root"), dois=["10.5072/"])
     bring(ska, [after(known(ska).document(known(ska).anchor.version), listed("cta"), hidden, by=[root(dune)])])
     refusal = ska.says("approve", "cta", "--yes", code=1)
-    assert messages.PROPOSED_ROOT_KEY.format("dune", "ska") in refusal
-    assert messages.CHANGES_ROOT_KEYS.format("ska") in ska.says(
-        *refusal.rpartition("nsync ")[2].split(), "--yes", code=1
-    )
+    assert "dune proposed for ska to add the root key" in refusal
+    assert "CHANGES THE ROOT KEYS of ska" in ska.says(*refusal.rpartition("nsync ")[2].split(), "--yes", code=1)
 
 
 def ask_to_join(at: NewMember, newcomer: NewMember):
     joining = newcomer.start("join", at.invitation(), *newcomer.described)
-    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said(), joining.said)
+    wait_until(lambda: "has asked to join" in joining.said(), joining.said)
     return joining
 
 
@@ -151,18 +149,18 @@ def test_nobody_signs_two_versions_unawares_and_divided_votes_block_nothing(two:
     digest = known(ska).digest
     for command in ("approve lsst", "charter expel dune", "init --scope skao.", "leave"):
         said = ska.says(*command.split(), "--yes", code=1)
-        assert messages.SIGNED_OTHER_VERSION.format("ska", 3) in said and "for cta" in said and "--sign-both" in said
+        assert "ska signed another version 3" in said and "for cta" in said and "--sign-both" in said
     with pytest.raises(ConfigError, match="meanwhile"):  # a command that has waited at its question
         stored.save(ska.engine, [for_lsst.with_signature(root(ska))], ska.home / "unused.key", checked=before)
     assert known(ska).digest == digest and "not-captured" not in reports(ska)
 
-    assert messages.STILL_NEEDS_APPROVAL in ska.says("approve", "cta", "--yes")
-    assert messages.IN_EFFECT in ska.says("approve", "lsst", "--yes", "--sign-both")
-    assert messages.CHARTER_STILL_NEEDS.format(4, "opendata") in ska.says("approve", "cta", "--yes")
+    assert "still needs" in ska.says("approve", "cta", "--yes")
+    assert "is in effect" in ska.says("approve", "lsst", "--yes", "--sign-both")
+    assert "version 4 of the charter 'opendata' still needs" in ska.says("approve", "cta", "--yes")
 
     bring(dune, [*known(ska), after(second, listed("km3"), by=[root(ska)])])
     said = dune.says("approve", "cta", "km3", "--yes")
-    assert messages.PARTLY_IN_EFFECT.format("cta") in said and messages.CHANGE_STILL_NEEDS.format("km3") in said
+    assert "(only for cta) is in effect" in said and "the change for km3 still needs" in said
 
 
 def test_both_sides_and_a_newcomer_are_told_of_a_split(two: Two, member) -> None:  # noqa: F811
@@ -176,18 +174,18 @@ def test_both_sides_and_a_newcomer_are_told_of_a_split(two: Two, member) -> None
         documents.learn(connection, [losing])
         documents.learn(connection, longer)
     bring(dune, [*longer, losing])
-    assert joining.ended() == 1 and messages.ASK_FOR_NEW_INVITATION in joining.said()
+    assert joining.ended() == 1 and "ask for a new invitation" in joining.said()
 
-    assert messages.LINE_ADMITS_TWO.format(3, "cta", "km3") in reports(ska)
-    assert messages.LINE_ADMITS.format(4, "lsst") in reports(dune)
+    assert "follows version 3, which admits cta and admits km3" in reports(ska)
+    assert "follows version 4, which admits lsst" in reports(dune)
     shown = dune.says("charter", "show")
-    assert messages.ADMITTED_ON_OTHER_LINE.format("cta") in shown and messages.HAS_LEFT not in shown
+    assert "cta: admitted only on another line" in shown and "has left" not in shown
     assert [entry["name"] for entry in charter(dune)["organisations"] if entry["on_other_line"]] == ["cta", "km3"]
 
     cta.says("join", ska.invitation(), *cta.described)
     assert "other-charter" not in reports(cta)
     bring(cta, [after(longer[-1], by=both)])
-    assert messages.REFUSED_ON_OTHER_LINE.format("cta") in reports(cta)
+    assert "Members on that line refuse cta" in reports(cta)
     serve(dune)
     dune.says("join", dune.invitation())
     assert "other-charter" not in reports(dune), "an invitation also settles a line that loses"
@@ -200,8 +198,8 @@ def test_a_leave_that_fails_keeps_the_triggers_or_says_that_they_are_gone(two: T
         " import runpy; runpy.run_module('nsync', run_name='__main__')"
     )
     failed = nodes.run([sys.executable, "-c", impatient, "leave", "--yes"], ska.environment())
-    assert messages.NOT_LEFT_YET.format("dune") in failed.stderr and "not-captured" not in reports(ska)
+    assert "not left yet: dune" in failed.stderr and "not-captured" not in reports(ska)
 
     serve(dune)
-    assert messages.TRIGGERS_REMOVED in dune.says("leave", "--yes", "--export", str(dune.home / "to_sign.json"))
+    assert "its triggers are removed" in dune.says("leave", "--yes", "--export", str(dune.home / "to_sign.json"))
     assert "unfinished 'nsync leave'" in reports(dune)

@@ -12,7 +12,7 @@ import pytest
 from nsync.core.charter.documents import charter_body, new_charter
 from nsync.store import documents
 from nsync.store.sql.transactions import writing
-from tests.support import cli, messages
+from tests.support import cli
 from tests.support.federation_commands import charter, member, root_of  # noqa: F401 - a fixture
 from tests.support.new_members import NewMember
 from tests.support.nodes import Federation, Site, nsync
@@ -55,7 +55,7 @@ def waiting(site: Site) -> Any:
         ("--scope", "ska.*", "Write: --scope ska."),
         ("--scope", "ska.,dune.", "Write: --scope ska. --scope dune."),
         ("--scope", "ska. ", "Write: --scope ska."),
-        ("--scope", "*", messages.SCOPE_EXAMPLE.format("ska.")),
+        ("--scope", "*", "for example: --scope ska."),
         ("--doi", "10.5072/*", "Write: --doi 10.5072/"),
     ],
 )
@@ -74,20 +74,16 @@ def test_who_is_alone_corrects_its_prefixes_at_once(member: Callable[[str], NewM
     ska = member("ska")
     ska.add_scope("ska.open")
     ska.publish_dataset("ska.open", "one")
-    assert messages.SHARES_NOTHING in ska.says(
-        "init", "--url", ska.url, "--scope", "SKA.", "--doi", "10.5027/", "--yes"
-    )
+    assert "share: nothing yet" in ska.says("init", "--url", ska.url, "--scope", "SKA.", "--doi", "10.5027/", "--yes")
     ska.says("serve", "--run-once")
     said = ska.says("init", "--scope", "ska.", "--remove-doi", "10.5027/", "--doi", "10.5072/", "--yes")
-    assert messages.STILL_HAS_PREFIX.format("ska", "SKA.") in said and messages.WILL_SHARE.format(1, 3) in said
-    assert messages.CHARTER_IN_EFFECT.format(2, "opendata") in said
+    assert "ska keeps SKA." in said and "will share: public datasets and containers: 1, files: 3" in said
+    assert "version 2 of the charter 'opendata' is in effect" in said
     ska.says("serve", "--run-once")
     assert "ska.open:one" in ska.says("did", "list")
 
     assert "containers: 1" in ska.says("init", "--scope", "ska.other", "--yes"), "the charter says what is shared"
-    assert messages.NO_SUCH_DOI_PREFIX.format("ska", "10.1/", "10.5072/") in ska.says(
-        "init", "--remove-doi", "10.1/", code=1
-    )
+    assert "ska has no DOI prefix 10.1/; it has 10.5072/" in ska.says("init", "--remove-doi", "10.1/", code=1)
     found = charter(ska)
     (entry,) = found["organisations"]
     assert (found["version"], entry["scopes"], entry["dois"]) == (2, ["SKA.", "ska."], ["10.5072/"])
@@ -98,23 +94,17 @@ def test_the_members_approve_a_prefix_and_a_mistyped_proposal_ends(bed: Federati
     before = scopes_of(atlas, "atlas")
     atlas.add_scope("mc24.open")
     atlas.publish_dataset("mc24.open", "one")
-    assert messages.CHOOSE_ANOTHER_PREFIX in says(
-        atlas, "init", "--scope", f"{scopes_of(atlas, 'cms')[0]}x", "--yes", code=1
-    )
+    assert "Choose another prefix" in says(atlas, "init", "--scope", f"{scopes_of(atlas, 'cms')[0]}x", "--yes", code=1)
     says(atlas, "init", "--scope", "mc42.", "--yes")
     said = says(atlas, "init", "--scope", "mc24.", "--yes")
-    assert messages.WILL_SHARE_NOTHING in said and messages.WILL_SHARE_ONCE_APPROVED in said
-    assert (
-        messages.STILL_NEEDS_APPROVAL in said
-        and "'nsync approve atlas'" in said
-        and scopes_of(atlas, "atlas") == before
-    )
+    assert "will share: nothing yet" in said and "have approved, it will share: public datasets" in said
+    assert "still needs" in said and "'nsync approve atlas'" in said and scopes_of(atlas, "atlas") == before
 
     pass_documents(atlas, cms)
-    assert messages.CHARTER_NEEDS_APPROVAL.format(2) in says(cms, "status", code=4)
-    assert messages.WANTS_SCOPE_PREFIX_LINE.format("atlas", "mc42.") in says(cms, "approve", "atlas", "--yes", code=1)
+    assert "approval: version 2 of the charter" in says(cms, "status", code=4)
+    assert "atlas wants to add the scope prefix mc42.\n" in says(cms, "approve", "atlas", "--yes", code=1)
     (right,) = [one["proposal"] for one in waiting(cms) if "mc24." in one["scopes"]]
-    assert messages.IN_EFFECT in says(cms, "approve", "atlas", "--proposal", right, "--yes")
+    assert "is in effect" in says(cms, "approve", "atlas", "--proposal", right, "--yes")
     pass_documents(cms, atlas)
     assert scopes_of(atlas, "atlas") == (*before, "mc24.") and waiting(cms) == []
     assert "unsigned" not in says(atlas, "status", code=4)
@@ -125,12 +115,12 @@ def test_a_proposal_outlives_another_change_of_the_charter(bed: Federation) -> N
     for site in (atlas, cms):
         says(site, "init", "--scope", f"more{site.name}.", "--yes")
     pass_documents(atlas, cms)
-    assert messages.CHARTER_VERSION.format(2) in says(cms, "approve", "atlas", "--yes")
+    assert "version 2 of the charter" in says(cms, "approve", "atlas", "--yes")
     pass_documents(cms, atlas)
     assert [one["name"] for one in waiting(atlas)] == ["cms"], "its older entry of atlas is no wish to change that"
-    assert messages.STILL_NEEDS_APPROVAL in says(atlas, "approve", "cms", "--yes")
+    assert "still needs" in says(atlas, "approve", "cms", "--yes")
     pass_documents(atlas, cms)
-    assert messages.IN_EFFECT in says(cms, "approve", "cms", "--yes")
+    assert "is in effect" in says(cms, "approve", "cms", "--yes")
     assert (scopes_of(cms, "atlas")[-1], scopes_of(cms, "cms")[-1], waiting(cms)) == ("moreatlas.", "morecms.", [])
 
 
@@ -138,14 +128,14 @@ def test_a_member_that_joins_again_proposes_its_new_prefix(member: Callable[[str
     ska, dune = member("ska"), member("dune")
     ska.says("init", *ska.described)
     ska.start()
-    wait_until(lambda: messages.LISTENS_ON in ska.said(), ska.said)
+    wait_until(lambda: "listens on" in ska.said(), ska.said)
     line = ska.invitation()
     joining = dune.start("join", line, *dune.described)
-    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said(), joining.said)
+    wait_until(lambda: "has asked to join" in joining.said(), joining.said)
     ska.says("approve", "dune", "--yes")
     assert joining.ended() == 0, joining.said()
-    assert messages.STILL_NEEDS_APPROVAL in dune.says("join", line, "--scope", "protodune.", "--yes")
+    assert "still needs" in dune.says("join", line, "--scope", "protodune.", "--yes")
     dune.start()
-    wait_until(lambda: messages.WANTS_SCOPE_PREFIX.format("dune", "protodune.") in ska.says("approve"), dune.said)
-    assert messages.IN_EFFECT in ska.says("approve", "dune", "--yes")
+    wait_until(lambda: "dune wants to add the scope prefix protodune." in ska.says("approve"), dune.said)
+    assert "is in effect" in ska.says("approve", "dune", "--yes")
     wait_until(lambda: charter(dune)["organisations"][1]["scopes"] == ["dune.", "protodune."], dune.said)

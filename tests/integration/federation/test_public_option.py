@@ -17,7 +17,7 @@ from typing import Optional
 
 import pytest
 
-from tests.support import messages, nodes
+from tests.support import nodes
 from tests.support.new_members import NewMember
 from tests.support.nodes import LOOPBACK
 
@@ -51,18 +51,18 @@ def answering(member: NewMember, answers: str, at_terminal: bool) -> str:
 
 
 def test_only_the_flags_change_it(ska: NewMember) -> None:
-    assert messages.PUBLIC_OPTION_HINT in ska.says("init", *ska.described) and option(ska) is None
+    assert "'nsync init --public' lets them in" in ska.says("init", *ska.described) and option(ska) is None
     assert option(ska, "mirrors") is None
     said = ska.says("init", "--public", "--mirrors", "all")
-    assert option(ska, "mirrors") == "all" and messages.RESTART_NODE in said
-    assert option(ska) == "true" and messages.RESTART_SERVERS in said and "--rucio URL" in said
+    assert option(ska, "mirrors") == "all" and "Restart it" in said
+    assert option(ska) == "true" and "Restart them" in said and "--rucio URL" in said
     assert "Restart" not in ska.says("init", "--yes") and option(ska) == "true" and option(ska, "mirrors") == "all"
-    assert messages.RESTART_SERVERS in ska.says("init", "--no-public", "--mirrors", "none") and option(ska) == "false"
+    assert "Restart them" in ska.says("init", "--no-public", "--mirrors", "none") and option(ska) == "false"
     assert option(ska, "mirrors") == "none"
 
 
 def test_a_new_instance_is_asked_at_a_terminal(ska: NewMember) -> None:
-    assert messages.WITHOUT_AN_ACCOUNT in answering(ska, "y\ny\ny\n", at_terminal=True)
+    assert "without an account" in answering(ska, "y\ny\ny\n", at_terminal=True)
     assert option(ska) == "true" and option(ska, "mirrors") == "all"
 
 
@@ -116,12 +116,12 @@ def test_doctor_compares_the_option_with_the_running_server(ska: NewMember) -> N
         threading.Thread(target=server.serve_forever).start()
         try:
             ska.says("init", *ska.described, "--public")
-            assert messages.PUBLISHES_THE_ADDRESS in found("ska")[1]
+            assert "publishes the address" in found("ska")[1]
             ska.says("init", "--yes", "--rucio", f"http://{LOOPBACK}:{server.server_port}")
             assert found("ska") == ("", "")
-            assert messages.SERVER_REFUSES_READERS in found(None)[0]
+            assert "refuses readers" in found(None)[0]
             assert "reach 'dune'" in found("dune")[1]
             ska.says("init", "--no-public")
-            assert messages.SERVER_ANSWERS_READERS in found("ska")[0]
+            assert "answers readers" in found("ska")[0]
         finally:
             server.shutdown()

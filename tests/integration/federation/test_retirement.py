@@ -10,7 +10,6 @@ import pytest
 
 from nsync.testbed import federation, layout
 from nsync.testbed.instance import reader_environment, server_environment
-from tests.support import messages
 from tests.support.nodes import Process
 from tests.support.preservation.heirs import heir_of_atlas
 from tests.support.preservation.world import World
@@ -109,7 +108,7 @@ def test_data_outlive_their_home(world, with_kills, tmp_path):
         world.restore(atlas)
         curate(atlas, data, "--state", "suspended")
         world.wait(
-            lambda: messages.INSTANCE_RETIRED.format("atlas") in world.type(atlas, "status").stdout,
+            lambda: "atlas is retired" in world.type(atlas, "status").stdout,
             atlas.log("node").read_text,
         )
         assert world.type(atlas, "key", "rotate", "--stolen", "--yes").returncode == 1

@@ -17,7 +17,6 @@ from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.store import documents
-from tests.support import messages
 from tests.support.charters import key, naming
 from tests.support.federation_commands import root_of
 from tests.support.fixed_keys import KEYS, ROOTS, known
@@ -96,7 +95,7 @@ def test_a_mistyped_position_is_refused_and_a_right_one_goes_to_its_own_key(thef
     before = theft.known.digest
     for options in (["--keep"], ["--stolen", "--keep"]):
         assert theft.copied.text() in theft.rotate(*options, MISTYPED.text(), code=1)
-    assert messages.NO_SUCH_REVOCATION in theft.rotate("--drop", MISTYPED.text(), code=1)
+    assert "no revocation has this position" in theft.rotate("--drop", MISTYPED.text(), code=1)
     assert theft.known.digest == before and theft.shown() == {"own"}
     theft.rotate("--stolen")
     theft.rotate("--keep", theft.copied.text())
@@ -125,7 +124,7 @@ def test_keys_that_the_manifest_in_effect_leaves_out_are_revoked_too(theft: Thef
 def test_a_host_with_the_revoked_key_does_not_list_it_again(theft: Theft) -> None:
     (theft.cms.home / "nsync.key").unlink()
     KEYS["cms"].save(theft.cms.home / "nsync.key")
-    assert messages.COPY_NEWEST_KEY in says(theft.cms, "init", "--yes", code=1)
+    assert "is revoked; copy the newest key" in says(theft.cms, "init", "--yes", code=1)
     with Namespace.open("sqlite://", theft.known.charter(), KEYS["cms"]) as copy, pytest.raises(ConfigError):
         copy.publish(dataset("cms:later"))
 
@@ -139,7 +138,7 @@ def test_a_host_with_the_revoked_key_does_not_list_it_again(theft: Theft) -> Non
 def test_no_unknown_position_gets_into_the_charter(theft: Theft) -> None:
     theft.mistype()
     theft.shown(amendments.charter_with(theft.known, [amendments.leaving(theft.known, "cms", {})]))
-    assert messages.POSITION_NOT_APPLIED in says(theft.atlas, "approve", "cms", "--yes", code=1)
+    assert "which is not applied here" in says(theft.atlas, "approve", "cms", "--yes", code=1)
     exported = theft.atlas.home / "to_sign.json"
-    assert messages.STAYS_VALID_FOR_EVER in says(theft.atlas, "charter", "expel", "cms", "--export", str(exported))
+    assert "stays valid for ever" in says(theft.atlas, "charter", "expel", "cms", "--export", str(exported))
     assert MISTYPED.hash.hex() not in str(json.loads(exported.read_text())["to_sign"])

@@ -7,7 +7,6 @@ import re
 from nsync.core.charter import amendments
 from nsync.core.charter.documents import key_entry
 from nsync.core.charter.unanchored import UnanchoredDocuments
-from tests.support import messages
 from tests.support.charters import key, valid_keys
 from tests.support.federation_commands import root_of
 from tests.support.fixed_keys import ROOTS
@@ -21,43 +20,39 @@ def test_a_lost_root_key_is_replaced_and_the_old_one_then_lists_nothing(bed):  #
     root_of(bed.atlas).unlink()
     assert f"nsync charter roots atlas --root {NEW.public.hex()}" in bed.roots(bed.atlas, bed.new, code=1)
     bed.roots(bed.cms, NEW.public.hex())
-    assert messages.MAY_BE_MISTYPED in bed.says(bed.belle2, "approve", "atlas", code=1)
-    assert messages.STILL_NEEDS_APPROVAL in bed.roots(bed.atlas, bed.new)
+    assert "may be mistyped" in bed.says(bed.belle2, "approve", "atlas", code=1)
+    assert "still needs" in bed.roots(bed.atlas, bed.new)
     said = bed.says(bed.belle2, "approve", "atlas")
-    assert (
-        messages.NO_PRESENT_ROOT_KEY.format("atlas") in said
-        and messages.GAINS_VOTE.format("atlas") in said
-        and messages.IN_EFFECT in said
-    )
+    assert "No present root key of atlas" in said and "gains the vote of atlas" in said and "is in effect" in said
     assert "old-root" in nsync(bed.atlas, "status", "--json").stdout
 
-    assert messages.MANIFEST_IN_EFFECT.format(2, "atlas") in bed.roots(bed.atlas, bed.new)
+    assert "manifest 2 of atlas is in effect" in bed.roots(bed.atlas, bed.new)
     assert "manifest 3" not in bed.roots(bed.atlas, bed.new)
     assert bed.instances() == before and "old-root" not in nsync(bed.atlas, "status", "--json").stdout
     bed.list_with_old_root(99)
     assert valid_keys(bed.known(bed.cms).charter()) == keys
     root_of(bed.atlas)
-    assert messages.ROOT_MAY_BE_REPLACED in bed.says(bed.atlas, "charter", "expel", "cms", code=1)
+    assert "may have been replaced" in bed.says(bed.atlas, "charter", "expel", "cms", code=1)
 
 
 def test_a_spare_key_votes_and_never_brings_an_old_manifest_back(bed):  # noqa: F811
     bed.roots(bed.atlas, root_of(bed.atlas), SPARE.public.hex())
-    assert messages.SIGNED_NOTHING_YET in bed.says(bed.cms, "approve", "atlas")
+    assert "has signed nothing yet" in bed.says(bed.cms, "approve", "atlas")
     bed.says(bed.atlas, "key", "rotate", "--stolen", "--root", bed.spare)
-    assert messages.OLDER_MANIFESTS_RETURN.format("atlas") in bed.roots(bed.atlas, root_of(bed.atlas), code=1)
+    assert "older manifests of atlas would take effect" in bed.roots(bed.atlas, root_of(bed.atlas), code=1)
     root_of(bed.atlas).unlink()
     bed.roots(bed.atlas, bed.new, bed.spare)
-    assert messages.IN_EFFECT in bed.says(bed.cms, "approve", "atlas")
+    assert "is in effect" in bed.says(bed.cms, "approve", "atlas")
 
 
 def test_a_voter_learns_that_the_heir_becomes_a_majority_also_after_another_change(bed):  # noqa: F811
-    assert messages.ROOT_KEY_OF.format("cms") in bed.roots(bed.cms, root_of(bed.cms), code=1)
+    assert "a root key of cms" in bed.roots(bed.cms, root_of(bed.cms), code=1)
     bed.roots(bed.cms, bed.new)
     bed.says(bed.belle2, "init", "--scope", "kek.")
     bed.says(bed.atlas, "approve", "belle2")
     said = bed.says(bed.belle2, "approve", "atlas")
-    assert messages.IS_THE_HEIR.format("cms") in said and messages.VOTES_ARE_MAJORITY.format(2, 3) in said
-    assert messages.MANIFEST_IN_EFFECT.format(2, "atlas") in bed.roots(bed.cms, bed.new)
+    assert "cms is the heir" in said and "2 of 3 votes, which is A MAJORITY" in said
+    assert "manifest 2 of atlas is in effect" in bed.roots(bed.cms, bed.new)
 
 
 def test_offline_keys_sign_both_steps(bed, tmp_path):  # noqa: F811
@@ -70,7 +65,7 @@ def test_offline_keys_sign_both_steps(bed, tmp_path):  # noqa: F811
 
     sign_offline("--root", root_of(bed.atlas).rename(tmp_path / "old.key"))
     bed.says(bed.cms, "approve", "atlas")
-    assert messages.MANIFEST_IN_EFFECT.format(2, "atlas") in sign_offline()
+    assert "manifest 2 of atlas is in effect" in sign_offline()
 
 
 def test_all_that_the_thief_of_a_root_key_has_listed_is_undone(bed):  # noqa: F811
@@ -82,7 +77,7 @@ def test_all_that_the_thief_of_a_root_key_has_listed_is_undone(bed):  # noqa: F8
     bed.spread([amendments.manifest_with(known, "atlas", entry).with_signature(ROOTS["atlas"])])
     bed.list_with_old_root(2**31 - 1)
     node = bed.cms.serve()
-    wait_until(lambda: messages.LISTENS_ON in node.said(), node.said)
+    wait_until(lambda: "listens on" in node.said(), node.said)
 
     command = ("charter", "roots", "atlas", "--root", bed.new, "--stolen")
     assert nsync(bed.atlas, *command, "--yes").returncode == 0  # no node runs at atlas, so it asks cms itself
@@ -90,10 +85,10 @@ def test_all_that_the_thief_of_a_root_key_has_listed_is_undone(bed):  # noqa: F8
     listed = re.findall(r"^ID (\w+)", bed.says(bed.atlas, *command, code=1), re.MULTILINE)
     assert len(listed) == 3 and listed[0] == right
     assert "--trust ID" in bed.roots(bed.atlas, bed.new, code=1)
-    assert messages.MAY_BE_THIEFS in bed.says(bed.atlas, "key", "rotate", "--stolen", "--root", bed.new, code=1)
-    assert messages.LACKS_OWN_KEY in bed.says(bed.atlas, *command, "--trust", listed[-1], code=1)
-    assert messages.IN_EFFECT in bed.says(bed.atlas, *command, "--trust", right)
-    assert messages.IN_EFFECT not in bed.says(bed.atlas, *command, "--trust", right)
+    assert "may be the thief's" in bed.says(bed.atlas, "key", "rotate", "--stolen", "--root", bed.new, code=1)
+    assert "lacks the key of this instance" in bed.says(bed.atlas, *command, "--trust", listed[-1], code=1)
+    assert "is in effect" in bed.says(bed.atlas, *command, "--trust", right)
+    assert "is in effect" not in bed.says(bed.atlas, *command, "--trust", right)
 
     for reading in (bed.known(bed.cms), UnanchoredDocuments(bed.known(bed.cms), None)):
         assert valid_keys(reading.charter()) == keys and reading.charter().by_name("atlas").url == bed.atlas.url

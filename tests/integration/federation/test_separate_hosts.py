@@ -18,7 +18,7 @@ from nsync.signing import SigningKey
 from nsync.testbed.layout import free_ports
 from nsync.transport.http import tls
 from tests.sites import servers
-from tests.support import messages, nodes
+from tests.support import nodes
 from tests.support.federation_commands import charter, member
 from tests.support.new_members import NewMember
 from tests.support.nodes import LOOPBACK, Process
@@ -35,7 +35,7 @@ Members = Callable[[str], NewMember]
 
 def serve(at: NewMember) -> Process:
     node = at.start()
-    wait_until(lambda: messages.LISTENS_ON in node.said(), node.said)
+    wait_until(lambda: "listens on" in node.said(), node.said)
     return node
 
 
@@ -59,7 +59,7 @@ def pair(member: Members) -> tuple[NewMember, NewMember]:
     ska.says("init", *ska.described)
     serve(ska)
     joining = dune.start("join", ska.invitation(), *dune.described)
-    wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said(), joining.said)
+    wait_until(lambda: "has asked to join" in joining.said(), joining.said)
     ska.says("approve", "dune", "--yes")
     assert joining.ended() == 0, joining.said()
     return ska, dune
@@ -80,16 +80,16 @@ def test_a_command_names_each_key_that_it_makes_and_each_answer_that_the_node_ne
     said = ska.says("init", *ska.described, "--mirrors", "all", "--public")
     for name in ("root.key", "nsync.key", "tls.key"):
         (line,) = (line for line in said.splitlines() if line.startswith(f"Created {ska.home}/nsync/{name}"))
-        assert messages.KEEP_A_COPY_SENTENCE in line
+        assert "Keep a copy" in line
     for variable in ("MIRRORS=all", "PUBLIC=true", "PUBLISH_MAX=1000000", "INSTANCE=ska"):
         assert f"\nRUCIO_CFG_NSYNC_{variable}\n" in said
 
     said = ska.says("init", "--yes")
-    assert "Created" not in said and messages.KEEP_A_COPY not in said and "RUCIO_CFG" not in said
+    assert "Created" not in said and "keep a copy" not in said and "RUCIO_CFG" not in said
     said = ska.says("init", "--mirrors", "all", "--listen", "[::]:8450")
     assert "MIRRORS=all" in said, "this file has it, but the node's may not"
     assert "LISTEN=[::]:8450" in said and "listen = [::]:8450" in ska.config.read_text()
-    assert messages.KEEP_A_COPY in ska.says("charter", "keygen", str(ska.home / "spare.key"))
+    assert "keep a copy" in ska.says("charter", "keygen", str(ska.home / "spare.key"))
 
 
 def test_a_job_founds_and_rotates_with_nothing_to_write_to(member: Members, tmp_path: Path) -> None:
@@ -101,20 +101,20 @@ def test_a_job_founds_and_rotates_with_nothing_to_write_to(member: Members, tmp_
     if os.geteuid() == 0:
         (job.secret / "nsync.key").chmod(0o440)  # as with fsGroup
     found = ["init", *ska.described, "--proxy"]
-    assert messages.MAKE_A_ROOT_KEY in job.says_read_only(*found, code=1)
+    assert "'nsync charter keygen FILE', and give it as --root" in job.says_read_only(*found, code=1)
     said = job.says_read_only(*found, "--root", root, "--mirrors", "all")
     assert "RUCIO_CFG_NSYNC_MIRRORS=all" in said and "publish_max = 1000000" in said and "systemctl" not in said
-    assert messages.IN_EFFECT not in job.says(*found), "a repetition signs nothing, and needs no root key"
+    assert "is in effect" not in job.says(*found), "a repetition signs nothing, and needs no root key"
 
     assert "--to FILE" in job.says_read_only("key", "rotate", "--root", root, "--yes", code=1)
     job = Pod(tmp_path / "next job", ska.environment()).configure(key=str(tmp_path / "2.key"), **options)
-    assert messages.IS_A_ROOT_KEY in job.says("key", "rotate", "--to", root, "--root", root, "--yes", code=1)
+    assert "is a root key" in job.says("key", "rotate", "--to", root, "--root", root, "--yes", code=1)
     rotate = ["key", "rotate", "--to", job.secret / "nsync.key", "--root", root, "--yes"]
     job.says_read_only(*rotate, "--stolen")
     assert valid_keys(ska) == [second] and listed(ska)["keys"][0]["key"] == first
-    assert messages.ONLY_VALID_KEY in job.says(*rotate)
-    assert messages.NOTHING_REVOKED in job.says(*rotate, "--stolen")
-    assert messages.KEY_IS_REVOKED in job.says("key", "rotate", "--to", tmp_path / "1.key", "--root", root, code=1)
+    assert "is the only valid key" in job.says(*rotate)
+    assert "nothing is revoked" in job.says(*rotate, "--stolen")
+    assert "this key is revoked" in job.says("key", "rotate", "--to", tmp_path / "1.key", "--root", root, code=1)
     assert SigningKey.load(job.secret / "nsync.key").public.hex() == second
 
 
@@ -126,7 +126,7 @@ def test_the_old_key_is_revoked_only_when_the_node_signs_with_the_new_one(member
     serve(dune)
     old = ska.public_key
     said = ska.says("key", "rotate", "--yes", code=3)
-    assert messages.STILL_SIGNS_WITH.format(old[:12]) in said and messages.GIVE_KEY_TO_NODES.format(ska.home) in said
+    assert f"still signs with the key {old[:12]}" in said and f"Give {ska.home}/nsync/nsync.key to each node" in said
     assert valid_keys(ska) == [old, ska.public_key]
     arrives("before", ska, dune)
 
@@ -134,7 +134,7 @@ def test_the_old_key_is_revoked_only_when_the_node_signs_with_the_new_one(member
     ska.says("key", "rotate", "--yes")
     assert valid_keys(ska) == [ska.public_key]
     arrives("after", ska, dune)
-    assert dune.shows("ska.before") == {"before"} and messages.PUBLISHING_STOPPED not in ska.said()
+    assert dune.shows("ska.before") == {"before"} and "nothing more is published" not in ska.said()
     assert not (ska.pod.secret / "root.key").exists()
 
 
@@ -146,17 +146,17 @@ def test_a_stopped_node_keeps_its_key_valid_and_a_running_one_waits_for_the_mani
     serve(ska).stop()
     new = new_key(file)
     rotate = ["key", "rotate", "--to", str(file), "--yes"]
-    assert messages.NO_NODE_RUNS in ska.says(*rotate, code=3) and valid_keys(ska) == [old, new]
+    assert "no node runs" in ska.says(*rotate, code=3) and valid_keys(ska) == [old, new]
 
     node = serve(ska)
     newest = new_key(file := ska.home / "newest.key")
     ska.pod.mount(file, "nsync.key")
-    wait_until(lambda: messages.KEEPS_OLD_SETTINGS in node.said(), node.said)
+    wait_until(lambda: "continues with the old ones" in node.said(), node.said)
     ska.says("init", "--yes", "--rucio", "https://rucio.example.org")
-    wait_until(lambda: node.said().count(messages.LISTENS_ON) == 2, node.said)
+    wait_until(lambda: node.said().count("listens on") == 2, node.said)
     ska.says("key", "rotate", "--to", str(file), "--yes")
     assert valid_keys(ska) == [newest] and node.running()
-    wait_until(lambda: messages.RESTARTS_WITH_NEW_SETTINGS in node.said(), node.said)
+    wait_until(lambda: "the node restarts with new settings" in node.said(), node.said)
 
 
 @pytest.mark.long
@@ -174,7 +174,7 @@ def test_a_restored_member_gets_its_newer_key_back_without_the_root_key(member: 
     shutil.copyfile(tmp_path / "backup.db", dune.path)
 
     job = Pod(tmp_path / "job", dune.environment()).configure()
-    assert messages.NO_MANIFEST_NAMES in job.says("serve", "--dry-run", code=1)
+    assert "no manifest names" in job.says("serve", "--dry-run", code=1)
     job.says_read_only("join", ska.invitation(), "--yes")
     job.says("serve", "--run-once")
     assert valid_keys(dune, "dune") == [dune.public_key] and dune.shows("dune.before") == {"before"}
@@ -192,9 +192,7 @@ def test_a_clone_cannot_sign_by_bringing_a_new_key(member: Members, tmp_path: Pa
     job = Pod(tmp_path / "job", clone.environment())
     job.configure(instance="ska", key=str(tmp_path / "new.key"), listen=f"{LOOPBACK}:{clone.port}")
     for command in (["key", "rotate", "--stolen", "--to", tmp_path / "new.key"], ["init"]):
-        assert messages.COPY_OF.format("ska") in job.says(
-            *command, "--root", ska.home / "nsync/root.key", "--yes", code=1
-        )
+        assert "this is a copy of ska" in job.says(*command, "--root", ska.home / "nsync/root.key", "--yes", code=1)
 
 
 # ---- certificates
@@ -223,21 +221,19 @@ def test_a_renewed_certificate_is_pinned_before_the_node_shows_it(member: Member
     new = tls.make_certificate(host, datetime.now(timezone.utc)).hex()
     ska.pod.configure()
     node.send(signal.SIGHUP)
-    wait_until(lambda: messages.ADD_THE_PIN in node.said(), node.said)
-    assert messages.CERTIFICATE_RELOADED in ska.says("init", "--yes") and listed(ska)["tls"] == [old, new]
-    wait_until(lambda: node.said().count(messages.LISTENS_ON) == 2, node.said)
+    wait_until(lambda: "run 'nsync init' to add its pin" in node.said(), node.said)
+    assert "is reloaded" in ska.says("init", "--yes") and listed(ska)["tls"] == [old, new]
+    wait_until(lambda: node.said().count("listens on") == 2, node.said)
     assert served_pin(ska) == old
     node.send(signal.SIGHUP)
     wait_until(lambda: served_pin(ska) == new, node.said)
 
-    assert messages.PIN_IN_USE in ska.says("init", "--yes", "--remove-pin", new, code=1)
-    assert messages.NO_SUCH_PIN in ska.says("init", "--yes", "--remove-pin", "00" * 32, code=1)
+    assert "is in use" in ska.says("init", "--yes", "--remove-pin", new, code=1)
+    assert "no such pin" in ska.says("init", "--yes", "--remove-pin", "00" * 32, code=1)
     ska.says("init", "--yes", "--remove-pin", old)
-    assert listed(ska)["tls"] == [new] and messages.TLS_PIN.format(new) in ska.says("charter", "show")
+    assert listed(ska)["tls"] == [new] and f"TLS pin {new}" in ska.says("charter", "show")
     ska.says("init", "--yes", "--certificate", str(tmp_path / "expired/tls.pem"))
-    assert messages.IN_EFFECT not in ska.says("init", "--yes") and listed(ska)["tls"] == [new, old], (
-        "it stays announced"
-    )
+    assert "is in effect" not in ska.says("init", "--yes") and listed(ska)["tls"] == [new, old], "it stays announced"
     assert not (ska.home / "nsync/tls.pem").exists()
 
 
@@ -283,7 +279,7 @@ def test_a_node_moves_behind_a_proxy_whose_certificate_a_ca_has_signed(member: M
         ska.says("init", "--yes", "--mirrors", "none")
         assert tls.pin(certificates.host).hex() in listed(ska)["tls"], "only --proxy removes pins"
         said = ska.says("init", "--yes", "--proxy", "--url", f"https://{LOOPBACK}:{port}/node")
-        assert listed(ska)["tls"] == [] and messages.TRUSTED_CA in said
+        assert listed(ska)["tls"] == [] and "a trusted CA" in said
         ska.stop()
         serve(ska)
 

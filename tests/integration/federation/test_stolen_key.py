@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 
 from nsync.testbed.layout import free_ports
-from tests.support import messages
 from tests.support.databases.instances import common_rows
 from tests.support.databases.prepared import database_of
 from tests.support.fixed_keys import NAMES, ROOTS
@@ -91,13 +90,13 @@ def test_a_copy_signs_nothing_while_the_original_runs(bed: Bed) -> None:
     ROOTS["cms"].save(copy.home / "root.key")
     copy.publish_dataset("cms", "trial")
     bed.start(atlas, cms)
-    assert nsync(copy, "status").stdout.startswith(messages.CLONE_HEADLINE), "before any node has run"
+    assert nsync(copy, "status").stdout.startswith("this is a copy of a running instance"), "before any node has run"
 
     bed.start(copy)
-    wait_until(lambda: messages.COPY_OF.format("cms") in bed.nodes[copy].said(), bed.said)
+    wait_until(lambda: "this is a copy of cms" in bed.nodes[copy].said(), bed.said)
     for command in ("grant add atlas cms replica", "key rotate --stolen --yes", "leave --yes", "bridge rebuild"):
         done = nsync(copy, *command.split())
-        assert done.returncode == 1 and messages.COPY_OF.format("cms") in done.stderr, (
+        assert done.returncode == 1 and "this is a copy of cms" in done.stderr, (
             command,
             done.stdout,
             done.stderr,
@@ -140,7 +139,7 @@ def test_a_copy_at_work_is_valid_until_its_organisation_revokes_the_stolen_key(b
     bed.stop(atlas, copy)
     ROOTS["cms"].save(cms.home / "root.key")
     said = nsync(cms, "key", "rotate", "--stolen", "--yes")
-    assert said.returncode == 0 and messages.IN_EFFECT in said.stdout and messages.SIGNED_ELSEWHERE in said.stderr, (
+    assert said.returncode == 0 and "is in effect" in said.stdout and "signed elsewhere" in said.stderr, (
         said.stdout + said.stderr
     )
     cms.publish_dataset("cms", "x3")

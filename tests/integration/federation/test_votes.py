@@ -18,7 +18,6 @@ from nsync.store import join_requests
 from nsync.store.sql import named_values
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
-from tests.support import messages
 from tests.support.charters import after, key, listed
 from tests.support.federation_commands import root_of
 from tests.support.fixed_keys import ROOTS
@@ -42,7 +41,7 @@ def first(bed):
 
 
 def commands(said):
-    return [line.split() for line in re.findall(messages.APPROVE_COMMAND, said)]
+    return [line.split() for line in re.findall("To approve: nsync (.*)", said)]
 
 
 def test_a_name_that_fits_two_requests_signs_neither_and_an_id_signs_its_own(bed):
@@ -59,12 +58,10 @@ def test_a_name_that_fits_two_requests_signs_neither_and_an_id_signs_its_own(bed
     assert [row["proposal"] for row in rows] == [command[-1] for command in commands(listing)]
     assert [row["roots"] for row in rows] == [FIRST_TRY["roots"], SECOND_TRY["roots"]]
     ask(bed.cms, SECOND_TRY)
-    assert messages.ASKS_TO_JOIN.format("dune") in nsync(bed.cms, "status", "--json").stdout, (
-        "cms has signed only the other one"
-    )
+    assert "dune asks to join" in nsync(bed.cms, "status", "--json").stdout, "cms has signed only the other one"
 
     assert OLD_KEY.public.hex() not in bed.says(bed.atlas, *commands(listing)[1])
-    assert messages.IN_EFFECT in bed.says(bed.belle2, *commands(listing)[1])
+    assert "is in effect" in bed.says(bed.belle2, *commands(listing)[1])
     admitted = bed.known(bed.cms).member("dune")
     assert (admitted.roots, admitted.scopes) == ({NEW_KEY.public}, ("dune.",))
 
@@ -74,17 +71,17 @@ def test_a_request_cannot_be_replaced_after_it_was_listed(bed):
     ask(bed.atlas, SECOND_TRY)
     listing = bed.says(bed.atlas, "approve")
     ask(bed.atlas, FIRST_TRY)
-    assert messages.SEVERAL_REQUESTS.format("dune") in bed.says(bed.atlas, "approve", "dune", code=1)
+    assert "several requests for dune" in bed.says(bed.atlas, "approve", "dune", code=1)
     (command,) = commands(listing)
     bed.spread([after(first(bed), listed("cta"), by=ROOTS.values())])
-    assert messages.REQUEST_HAS_CHANGED in bed.says(bed.atlas, *command, code=1)
+    assert "or it has changed" in bed.says(bed.atlas, *command, code=1)
 
 
 def test_a_name_alone_signs_nothing_that_comes_with_its_request(bed):
     bed.spread([after(first(bed), SECOND_TRY, listed("cta"), by=[ROOTS["cms"]], name="renamed")])
     refusal = bed.says(bed.atlas, "approve", "dune", "cta", code=1)
-    assert messages.SETS_FIELD.format('"name"', '"renamed"') in refusal
-    assert messages.IN_EFFECT in bed.says(bed.atlas, *commands(refusal)[0])
+    assert 'set the field "name" to "renamed"' in refusal
+    assert "is in effect" in bed.says(bed.atlas, *commands(refusal)[0])
 
 
 def test_a_voter_learns_of_a_majority_also_if_no_heir_is_recorded(bed, tmp_path):
@@ -94,17 +91,17 @@ def test_a_voter_learns_of_a_majority_also_if_no_heir_is_recorded(bed, tmp_path)
     bed.says(bed.belle2, "approve", "atlas", "--export", path)
     offline = bed.says(bed.belle2, "charter", "sign", path, "--root", root_of(bed.belle2))
     for said in (offline, bed.says(bed.belle2, "approve"), bed.says(bed.belle2, "approve", "atlas")):
-        assert messages.MAJORITY_WITH_ROOTS.format("atlas", 2, 3) in said
+        assert "If it holds the new root keys of atlas, it has 2 of 3 votes, which is A MAJORITY" in said
 
 
 def test_an_heir_with_an_offline_key_is_recorded_and_keeps_its_vote_when_it_is_expelled(bed):
-    assert messages.OWN_HEIR in bed.says(bed.cms, "charter", "roots", "cms", "--root", bed.new, "--heir", code=1)
+    assert "its own heir" in bed.says(bed.cms, "charter", "roots", "cms", "--root", bed.new, "--heir", code=1)
     bed.says(bed.cms, "charter", "roots", "atlas", "--root", NEW.public.hex(), "--heir")
     bed.roots(bed.cms, bed.new)
-    assert messages.WOULD_HAVE_VOTES.format("cms", 2, 3) in bed.says(bed.belle2, "approve", "atlas")
-    assert messages.VOTE_WITH_HEIR.format("cms") in nsync(bed.cms, "charter", "show").stdout
-    assert messages.KEEPS_VOTE.format("cms", "atlas") in bed.says(bed.belle2, "charter", "expel", "cms")
-    assert messages.KEEPS_VOTE.format("cms", "atlas") in bed.says(bed.atlas, "approve")
+    assert "cms would hold 2 of 3 votes" in bed.says(bed.belle2, "approve", "atlas")
+    assert "held by its heir cms" in nsync(bed.cms, "charter", "show").stdout
+    assert "cms KEEPS the vote of atlas" in bed.says(bed.belle2, "charter", "expel", "cms")
+    assert "cms KEEPS the vote of atlas" in bed.says(bed.atlas, "approve")
 
 
 def test_what_an_older_release_has_stored_stays_text_and_is_checked(bed):
@@ -116,10 +113,10 @@ def test_what_an_older_release_has_stored_stays_text_and_is_checked(bed):
     bed.spread([after(first(bed), listed("cta", scopes=[f"cta.{odd}"]), by=[ROOTS["cms"]])])
     listing = bed.says(bed.atlas, "approve")
     assert [line.split()[0] for line in listing.splitlines() if line[0] != " "] == ["cta", "lab", "dune"]
-    assert "\x1b" not in listing and listing.count(messages.CANNOT_BE_APPROVED) == 2
-    for name, reason in (("lab", messages.SHOULD_BE_HTTPS_URL), ("cta", messages.NOT_ALLOWED_IN_SCOPE)):
+    assert "\x1b" not in listing and listing.count("cannot be approved") == 2
+    for name, reason in (("lab", "should be https://HOST"), ("cta", "not allowed in a scope")):
         assert reason in bed.says(bed.atlas, "approve", name, code=1)
-    assert messages.STILL_NEEDS_APPROVAL in bed.says(bed.atlas, "approve", "dune")
+    assert "still needs" in bed.says(bed.atlas, "approve", "dune")
 
 
 def test_a_program_is_told_at_once_that_its_prefix_is_malformed(bed, tmp_path):
@@ -128,7 +125,7 @@ def test_a_program_is_told_at_once_that_its_prefix_is_malformed(bed, tmp_path):
     with writing(bed.atlas.engine) as connection:
         join_requests.invite(connection, b"s" * 16, wall_ms())
     arguments = {"name": "lab", "url": "http://127.0.0.1:1", "wait": 0}
-    with pytest.raises(ConfigError, match=messages.CHARACTER_NOT_ALLOWED):
+    with pytest.raises(ConfigError, match=r"has '\*', which is not allowed"):
         Namespace.join(tmp_path / "lab", invitation, scopes=["lab.*"], **arguments)
     with pytest.raises(TransportError, match="nsync approve lab"):
         Namespace.join(tmp_path / "lab", invitation, scopes=["lab."], **arguments)
@@ -141,8 +138,8 @@ def test_a_program_sees_each_proposal_and_signs_the_one_that_it_names(bed):
         tx = Transaction(connection, bed.atlas.federation.charter)
         texts = joining.open_proposals(tx)
         (right,) = (id_ for id_, text in texts.items() if NEW_KEY.public.hex() in text)
-        assert len(texts) == 2 and messages.WOULD_HAVE_VOTES.format("cms", 1, 4) in texts[right]
-        with pytest.raises(ConfigError, match=messages.PROPOSAL_NOT_OPEN):
+        assert len(texts) == 2 and "cms would hold 1 of 4 votes" in texts[right]
+        with pytest.raises(ConfigError, match="is not open"):
             joining.approve(tx, files, "atlas", "")
         joining.approve(tx, files, "atlas", right[:8])  # as older releases show it
     assert bed.known(bed.atlas).member("dune").roots == {NEW_KEY.public}

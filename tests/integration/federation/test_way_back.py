@@ -12,7 +12,6 @@ from nsync.clocks import wall_ms
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant
 from nsync.signing import SigningKey
 from nsync.store import documents
-from tests.support import messages
 from tests.support.federation_commands import root_of
 from tests.support.fixed_keys import KEYS
 from tests.support.nodes import Federation, Site, nsync
@@ -75,7 +74,7 @@ def valid_keys(site: Site) -> list[bytes]:
 
 
 def test_with_stolen_the_own_changes_are_stated_again_and_the_thiefs_are_not(wrong: WrongStamp) -> None:
-    assert messages.STATED_AGAIN.format(2) in wrong.says("key", "rotate", "--stolen", "--root", wrong.root)
+    assert "stated 2 changesets again" in wrong.says("key", "rotate", "--stolen", "--root", wrong.root)
     assert wrong.shown() == {"before", "after"}
     assert valid_keys(wrong.atlas) == [SigningKey.load(wrong.cms.home / "nsync.key").public]
 
@@ -83,11 +82,11 @@ def test_with_stolen_the_own_changes_are_stated_again_and_the_thiefs_are_not(wro
 @pytest.mark.parametrize(("options", "kept"), [((), {"copied"}), (("--stolen",), set())])
 def test_with_an_offline_root_key_one_round_is_enough(wrong: WrongStamp, options: tuple[str, ...], kept: set[str]):
     file, rotate = wrong.cms.home / "to-sign.json", ("key", "rotate", *options)
-    assert messages.NEW_KEY_MADE in wrong.says(*rotate, "--export", file)
+    assert "nsync.key.new is made" in wrong.says(*rotate, "--export", file)
     assert valid_keys(wrong.cms) == [KEYS["cms"].public], "an export changes nothing"
     wrong.cms.publish(dataset("cms:meanwhile"))
     wrong.says("charter", "sign", file, "--root", wrong.root)
-    assert messages.STATED_AGAIN.format(3) in wrong.says(*rotate, "--import", file)
+    assert "stated 3 changesets again" in wrong.says(*rotate, "--import", file)
     assert wrong.shown() == {"before", "after", "meanwhile", *kept}
     assert valid_keys(wrong.atlas) == [SigningKey.load(wrong.cms.home / "nsync.key").public]
 
@@ -95,9 +94,9 @@ def test_with_an_offline_root_key_one_round_is_enough(wrong: WrongStamp, options
 def test_a_job_that_has_only_the_new_key_leads_back(wrong: WrongStamp) -> None:
     file = wrong.cms.home / "nsync.key"
     rotate = ("key", "rotate", "--to", file, "--root", wrong.root)
-    assert messages.NEEDS_UNUSED_KEY in wrong.says(*rotate, code=1)
+    assert "needs a key that has signed nothing yet" in wrong.says(*rotate, code=1)
     file.unlink()
     (new := SigningKey.generate()).save(file)
-    assert messages.STATED_AGAIN.format(2) in wrong.says(*rotate)
+    assert "stated 2 changesets again" in wrong.says(*rotate)
     assert wrong.shown() == {"before", "copied", "after"} and valid_keys(wrong.atlas) == [new.public]
-    assert messages.ONLY_VALID_KEY in wrong.says(*rotate)
+    assert "is the only valid key" in wrong.says(*rotate)

@@ -13,12 +13,11 @@ from nsync.clocks import wall_ms
 from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.capture import triggers
 from nsync.store.peers.peer_table import PeerTable
-from tests.support import messages
 from tests.support.fixed_keys import ROOTS
 from tests.support.node_probes import rename_column
 from tests.support.nodes import Federation, Site, everything, nsync
 
-WRONG = messages.CLOCK_HERE_AHEAD.format(30)
+WRONG = "the clock here is more than 30 s ahead"
 
 
 @pytest.fixture
@@ -50,10 +49,10 @@ def test_no_command_signs_with_a_wrong_clock(atlas: Site) -> None:
     for command in ("leave --forget --yes", "grant add belle2 atlas write", f"grant revoke {grant}", "bridge rebuild"):
         is_refused(atlas, command, WRONG)
     tried = nsync(atlas, "serve", "--dry-run")
-    assert messages.WOULD_PUBLISH_NOTHING in tried.stdout and WRONG in tried.stderr, tried.stderr
+    assert "would publish: nothing" in tried.stdout and WRONG in tried.stderr, tried.stderr
 
 
 def test_an_instance_that_cannot_leave_keeps_its_triggers_and_its_data(atlas: Site) -> None:
-    is_refused(atlas, f"leave --forget --yes --root {atlas.home / 'none.key'}", messages.NO_ROOT_KEY)
+    is_refused(atlas, f"leave --forget --yes --root {atlas.home / 'none.key'}", "there is no root key")
     rename_column(atlas, "closed_at", "closed_on")
-    is_refused(atlas, "leave --forget --yes", messages.NOTHING_RETRACTED)
+    is_refused(atlas, "leave --forget --yes", "nothing is retracted")

@@ -15,7 +15,7 @@ import pytest
 from nsync.testbed import federation, layout, site, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import LOOPBACK, free_ports
-from tests.support import messages, nodes, testbeds
+from tests.support import nodes, testbeds
 from tests.support.follower.plain_rucio import VO, PlainRucio
 from tests.support.nodes import Process
 from tests.support.waiting import wait_until
@@ -75,7 +75,7 @@ class Federation:
         joining = self.start(
             "join", ["nsync", "join", invitation, "--sidecar", self._sidecar_url, *own], self._operator
         )
-        wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said() or not joining.running(), joining.said, WAIT_S)
+        wait_until(lambda: "has asked to join" in joining.said() or not joining.running(), joining.said, WAIT_S)
         testbeds.operate(self.atlas, "approve", "ska", "--yes")
         assert joining.ended(WAIT_S) == 0, joining.said()
         config = self.directory / "operator/.config/nsync/sidecar/rucio.cfg"

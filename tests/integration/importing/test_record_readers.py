@@ -24,7 +24,6 @@ from playwright.sync_api import expect, sync_playwright
 from nsync.testbed import control, layout
 from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.site import lent_rse
-from tests.support import messages
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.plugins import left_out
 from tests.support.programs.storage_servers import xrootd
@@ -121,7 +120,7 @@ def test_a_record_without_its_data_says_so_to_everybody_until_it_is_expanded(por
     portal.contain("with-1", "record-1")
 
     for name in ("record-1", "with-1"):
-        assert "1 of 3 files" in (page := portal.page(name)) and messages.ALL_FILES not in page
+        assert "1 of 3 files" in (page := portal.page(name)) and "all files" not in page
     assert "1 of 3 files" in portal.run(portal.reader, "download", "1", "--dry-run", code=1)
     wait_until(lambda: portal.run(portal.operator, "status", code=None).count("1 of 3 files") >= 2, str)
     assert "1 of 3 files" in portal.run(portal.operator, "copies", "1", code=3)
@@ -129,14 +128,12 @@ def test_a_record_without_its_data_says_so_to_everybody_until_it_is_expanded(por
     assert "1 of 3 files" in portal.run(portal.operator, *mirror, lent_rse(portal.cms), code=4)
     succeed(client_environment(portal.atlas), sys.executable, "-c", ADD_RULE, lent_rse(portal.atlas))
 
-    assert messages.NEEDS_EXPAND_INDEXES in portal.publish(record, code=4)
+    assert "only with --expand-indexes" in portal.publish(record, code=4)
     said = portal.publish(record, "--expand-indexes", code=1)
-    assert messages.MIRRORED_RECORD_GROWS in said and "add --yes" in said
-    assert messages.FILES_ADDED.format(3) in portal.publish(record, "--expand-indexes", "--yes")
-    wait_until(lambda: messages.OVER_BUDGET in portal.run(portal.operator, "status", code=None), str)
-    assert messages.NOT_IN_THE_INDEX in portal.publish(
-        record, "--allow-removals", "--indexes", portal.folder / "open/run/0", code=4
-    )
+    assert "gains 3 files, 5.9 KiB; mirrored by a local rule" in said and "add --yes" in said
+    assert "3 files added" in portal.publish(record, "--expand-indexes", "--yes")
+    wait_until(lambda: "more than its budget" in portal.run(portal.operator, "status", code=None), str)
+    assert "not in" in portal.publish(record, "--allow-removals", "--indexes", portal.folder / "open/run/0", code=4)
     assert "1 unchanged" in portal.publish(record, "--indexes", portal.folder)
 
     portal.run(portal.reader, "download", "1", "--true-names", "--dir", tmp_path)
@@ -181,13 +178,11 @@ def test_a_release_leads_to_its_parts_and_their_files_keep_their_names(portal, t
     relations.append({"type": "isPreviousVersionOf", "doi": "10.5072/ATLAS.NEW"})
     release = {"recid": "10", "doi": "10.5072/ATLAS.10", "relations": relations}
     portal.publish([release, parts[0]])
-    assert messages.PART_NOT_PUBLIC.format(12) in portal.run(portal.reader, "files", "10", "--with-parts", code=1)
+    assert "its part 12 is not public" in portal.run(portal.reader, "files", "10", "--with-parts", code=1)
     portal.publish(parts)
 
     page = portal.page("record-10")
-    assert (
-        'name=record-12">Part 12</a>' in page and "--true-names --with-parts" in page and messages.NEWER_VERSION in page
-    )
+    assert 'name=record-12">Part 12</a>' in page and "--true-names --with-parts" in page and "Newer version" in page
     assert ">BuildFile.xml</a>" in portal.page("record-11")
     assert json.loads(portal.page("record-11", cite="datacite"))["relatedIdentifiers"] == [
         {"relationType": "IsPartOf", "relatedIdentifierType": "DOI", "relatedIdentifier": "10.5072/ATLAS.10"}
@@ -199,9 +194,9 @@ def test_a_release_leads_to_its_parts_and_their_files_keep_their_names(portal, t
     assert list(on_disk(tmp_path / "old")) == ["record-11/parts--record-11--BuildFile.xml"]
 
     mirror = ("mirror", "add", "10", "--rse", lent_rse(portal.cms))
-    assert messages.LEAVES_OUT_PARTS.format(2) in portal.run(portal.operator, *mirror, code=1)
+    assert "leaves out 2 parts" in portal.run(portal.operator, *mirror, code=1)
     for command in ("copies", "verify"):
-        assert messages.LEAVES_OUT_PARTS.format(2) in portal.run(portal.operator, command, "10", code=None)
+        assert "leaves out 2 parts" in portal.run(portal.operator, command, "10", code=None)
     assert "3 datasets, 4 files" in portal.run(portal.operator, *mirror, "--with-parts", code=1)
 
     portal.contain("both", "record-11", "record-12")
@@ -295,7 +290,7 @@ def test_a_reader_gets_the_files_with_a_browser_wget_or_xrdcp(portal, tmp_path):
             wait_until_idle(portal.atlas, portal.cms)
             return said
 
-        (advice,) = re.findall(messages.BROWSER_CANNOT_DOWNLOAD, imported())
+        (advice,) = re.findall("a browser cannot download its files.*options: (.*)", imported())
         assert "<td>" in (page := portal.page("record-31")) and " download=" not in page and 'id="wget"' not in page
         assert pasted(portal, "record-31", "xrdcp", tmp_path / "xrdcp") == (0, SCHOOL_FILES)
 

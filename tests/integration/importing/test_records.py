@@ -11,7 +11,7 @@ from rucio.db.sqla import session as rucio_session
 
 from nsync.core.namespace.keys import Did
 from tests.compatibility.observed import json_lines
-from tests.support import json_page, messages
+from tests.support import json_page
 from tests.support.bridge.curating import causes, key, record_of
 from tests.support.databases.instances import everything, settle
 from tests.support.network.postgres_nodes import PostgresSite, places
@@ -72,10 +72,7 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
     settle(sites)
     before = everything(atlas)
     said = imported(atlas, records, "--dry-run")
-    assert (
-        messages.WOULD_BE_CREATED.format("atlas.open:record-1", 3) in said
-        and messages.RSE_WOULD_BE_MADE.format("ROOT_EOS-EXAMPLE-ORG") in said
-    )
+    assert "atlas.open:record-1  would be created  3 files" in said and "ROOT_EOS-EXAMPLE-ORG would be made" in said
     assert everything(atlas) == before
 
     made = imported(atlas, records, "--json")
@@ -95,10 +92,10 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
     assert "2 unchanged" in imported(atlas, records)
     assert everything(atlas) == before
 
-    assert messages.DOI_CHANGED in imported(atlas, [{**records[0], "doi": "10.5072/ATLAS.2"}], code=4)
+    assert "DOI changed" in imported(atlas, [{**records[0], "doi": "10.5072/ATLAS.2"}], code=4)
     records[0] = record(1, odd[0], file("b.root", size=11), doi="10.5072/ATLAS.1")
     for options in ((), ("--dry-run",)):
-        assert messages.FILES_REMOVED.format(2) in imported(atlas, records, *options, code=4)
+        assert "2 files removed" in imported(atlas, records, *options, code=4)
     assert everything(atlas) == before
     assert "1 changed, 1 unchanged" in imported(atlas, records, "--allow-removals")
     assert causes(sites, did) == ["", ""] and state_of(cms, did) == "PUBLIC"
@@ -109,7 +106,7 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
         settle(sites)
         assert state_of(cms, did) == state
     slip = nsync(atlas, "import", "records", atlas.home / "records.json", "--scope", "atlas.opne")
-    assert slip.returncode == 1 and messages.DID_YOU_MEAN.format("atlas.open") in slip.stderr
+    assert slip.returncode == 1 and "Did you mean 'atlas.open'?" in slip.stderr
 
 
 def test_what_cannot_be_imported_is_named_with_its_record_and_the_rest_goes_on(sites):
@@ -120,9 +117,9 @@ def test_what_cannot_be_imported_is_named_with_its_record_and_the_rest_goes_on(s
     said = imported(atlas, records, "--publish", code=4)
     for part in (
         "record 20: ",
-        messages.RECORD_REFUSED.format(21),
-        messages.RECORD_REFUSED.format(22),
-        messages.RECORD_NUMBER.format(5),
+        "record 21 is refused",
+        "record 22 is refused",
+        "record number 5",
         "3 created, 3 refused",
     ):
         assert part in said
@@ -135,14 +132,14 @@ def test_a_doi_in_other_letters_and_a_late_checksum_are_not_dropped_silently(sit
     atlas, _ = sites
     first = record(40, file("late", None), doi="10.5072/ATLAS.40")
     said = imported(atlas, [first, record(41, doi="10.5072/atlas.40")], "--publish", code=4)
-    assert messages.DOI_LEFT_OUT.format(41, "10.5072/atlas.40") in said
+    assert "record 41: its DOI 10.5072/atlas.40 was left out" in said
     settle(sites)
     said = imported(atlas, [{**first, "files": [file("late")]}, record(42, doi="10.5072/Atlas.40")], code=4)
-    assert messages.CHECKSUM_NOT_UPDATED in said and messages.DOI_OF_RECORD.format(42) in said
-    assert messages.WOULD_REMOVE_DOI in imported(atlas, [{**first, "doi": None}], code=4)
-    assert messages.WOULD_CHANGE_DOI in imported(atlas, [{**first, "doi": "10.5072/ATLAS.4"}], code=4)
+    assert "does not get its new checksum" in said and "record 42: its DOI" in said
+    assert "would mean DOI removed" in imported(atlas, [{**first, "doi": None}], code=4)
+    assert "would mean DOI changed" in imported(atlas, [{**first, "doi": "10.5072/ATLAS.4"}], code=4)
     elsewhere = {**file("late", None), "uri": EOS.replace(".org", ".org:1095") + "late"}
-    assert messages.ANY_REPLICA_REMOVED in imported(atlas, [{**first, "files": [elsewhere]}], code=4)
+    assert "replica removed" in imported(atlas, [{**first, "files": [elsewhere]}], code=4)
 
 
 def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):
@@ -153,10 +150,10 @@ def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):
     both = ["https://www.example.org:443/data/d.root", "root://eos.example.org:1094//eos/open/more/d.root"]
     assert replicas(cms, Did("atlas.open", "record-30")) == [(7, "0a1b2c3d", both)]
 
-    assert messages.WOULD_LOSE_ADDRESS in imported(
+    assert "would lose that address" in imported(
         atlas, [record(31, file("more/e"))], "--rse", "MORE", *folders[2:], code=1
     )
-    assert messages.NOT_STORED_AT.format("MORE") in imported(atlas, [record(31, file("e"))], "--rse", "MORE", code=4)
+    assert "is not stored at the RSE MORE" in imported(atlas, [record(31, file("e"))], "--rse", "MORE", code=4)
 
 
 def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_its_first_name(sites):
@@ -166,7 +163,7 @@ def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_it
     imported(atlas, [first, {**first, "recid": "51"}], "--publish")
     settle(sites)
     assert "--allow-corrections" in imported(atlas, second, "--allow-removals", code=4)
-    assert messages.OLD_CHECKSUM_IN.format("atlas.open:record-51") in imported(atlas, second, "--allow-corrections")
+    assert "old size or checksum in atlas.open:record-51" in imported(atlas, second, "--allow-corrections")
     assert atlas.query("SELECT name FROM nsync_withdrawn") == []
     assert "1 changed, 1 unchanged" in imported(atlas, [second, {**second, "recid": "51"}], "--allow-corrections")
     assert atlas.query("SELECT name FROM nsync_withdrawn") == [("eos--open--fix--a.txt",)]
@@ -175,7 +172,7 @@ def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_it
     assert "1 unchanged" in imported(atlas, second)
 
     assert "--allow-corrections" in imported(atlas, first, "--allow-removals", code=4)
-    assert messages.FILE_REPLACED.format(1) in imported(atlas, first, "--allow-corrections")
+    assert "1 file replaced" in imported(atlas, first, "--allow-corrections")
     assert causes(sites, did) == ["", ""] and replicas(cms, did) == [(7, "0000000a", address)]
     assert "eos--open--fix--a.txt" in cms.names("atlas.open") and record_of(cms, did)["meta"] == first
 
@@ -187,24 +184,22 @@ def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
     def states():
         return {state_of(atlas, Did("atlas.open", f"record-{number}")) for number in (60, 61)}
 
-    assert messages.REPUBLISH_MATCHES_NOTHING in imported(atlas, records, "--republish")
+    assert "--republish matches nothing" in imported(atlas, records, "--republish")
     said = imported(atlas, [record(60), record(61, file("s/61", size=-1))], "--suspend", code=4)
-    assert said.count(messages.REFUSED_AND_SUSPENDED) == 2 and states() == {"SUSPENDED"}
-    assert messages.STAYS_SUSPENDED.format("record-60") in imported(atlas, records, "--publish") and states() == {
-        "SUSPENDED"
-    }
+    assert said.count("is refused, and only set to SUSPENDED") == 2 and states() == {"SUSPENDED"}
+    assert "record-60  stays SUSPENDED" in imported(atlas, records, "--publish") and states() == {"SUSPENDED"}
     assert "2 changed" in imported(atlas, records, "--republish") and states() == {"PUBLIC"}
 
 
 def test_an_rse_that_the_expression_does_not_select_is_not_called_shared(sites, monkeypatch):
     atlas, _ = sites
     records, name = [record(80, {**file("x"), "uri": "https://other.example.org/x"})], "HTTPS_OTHER-EXAMPLE-ORG"
-    warning, advised = messages.RSE_MISSES_READERS.format(name), f"(tier=7)|{name}"
+    warning, advised = f"the RSE {name} is not shared, so others cannot read its files", f"(tier=7)|{name}"
     assert warning not in imported(atlas, records, "--dry-run")
     monkeypatch.setitem(atlas.options, "rse_expression", "tier=7")
     for options in (["--dry-run"], ["--publish"], []):
         said = imported(atlas, records, *options)
-        assert warning in said and advised in said and messages.AND_SHARED not in said
+        assert warning in said and advised in said and "and shared" not in said
     monkeypatch.setitem(atlas.options, "rse_expression", advised)
     assert warning not in imported(atlas, records)
 
@@ -217,5 +212,5 @@ def test_a_refused_record_leaves_no_rse_behind(sites):
     before = everything(atlas)
     elsewhere = {**file("x"), "uri": "https://new.example.org/x"}
     said = imported(atlas, [record(70, elsewhere), record(71, file("r/71", size=8), elsewhere), kept], code=4)
-    assert "1 unchanged, 2 refused" in said and messages.RSE_IS_MADE not in said
+    assert "1 unchanged, 2 refused" in said and "is made" not in said
     assert everything(atlas) == before

@@ -21,7 +21,7 @@ from sqlalchemy import NullPool, create_engine, text
 from nsync.testbed import federation, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import LOOPBACK, free_ports
-from tests.support import messages, nodes, testbeds
+from tests.support import nodes, testbeds
 from tests.support.importing.stock_rucio import StockRucio, tables_of
 from tests.support.nodes import Process
 from tests.support.waiting import wait_until
@@ -82,7 +82,7 @@ class Way:
         own = ["--url", f"https://{LOOPBACK}:{self._node_port}", "--scope", "lhcb.", "--doi", "10.5072/LHCB", "--yes"]
         own += ["--listen", f"{LOOPBACK}:{self._node_port}"]
         joining = self._start("join", ["nsync", "join", invitation, "--sidecar", self.database, *own])
-        wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said() or not joining.running(), joining.said, WAIT_S)
+        wait_until(lambda: "has asked to join" in joining.said() or not joining.running(), joining.said, WAIT_S)
         testbeds.operate(self.third, "approve", "lhcb", "--yes")
         assert joining.ended(WAIT_S) == 0, joining.said()
 

@@ -20,7 +20,6 @@ import nsync
 from nsync import ConfigError, Namespace, SigningKey, TransportError, attach, dataset, file
 from nsync.rucio_bridge.capture.triggers import PREFIX
 from nsync.testbed.layout import free_ports
-from tests.support import messages
 from tests.support.waiting import wait_until
 
 pytestmark = [
@@ -79,7 +78,7 @@ def test_after_close_every_call_says_so(opened, tmp_path, in_memory):
     later = calls(namespace)
     namespace.close()
     for call in later:
-        with pytest.raises(ValueError, match=messages.NAMESPACE_CLOSED):
+        with pytest.raises(ValueError, match="the namespace is closed"):
             call()
 
 
@@ -110,7 +109,7 @@ def test_without_its_database_every_call_says_to_try_again(opened, database):
     later = calls(opened(database.url))
     database.stop()
     for call in later:
-        with pytest.raises(TransportError, match=messages.SAFE_TO_REPEAT):
+        with pytest.raises(TransportError, match="safe to repeat"):
             call()
     database.start()
     for call in later:
@@ -125,7 +124,7 @@ def test_a_reader_and_the_gossip_outlast_a_restart_of_the_database(opened, datab
         waiting = thread.submit(lambda: [str(did) for did, _ in next(changes).dids()])
         database.stop()
         try:
-            wait_until(lambda: messages.WAITING_FOR_DATABASE in caplog.text, "the warning")
+            wait_until(lambda: "waiting for the database" in caplog.text, "the warning")
             with pytest.raises(TransportError):
                 list(atlas.changes(wait=0.3))
             cms.publish(dataset("cms:d"))
@@ -244,7 +243,7 @@ def test_nothing_is_written_where_the_bridge_is_installed(opened, store_url):
     refuses_a_key(opened, store_url)
     reader = opened(store_url, name=None)
     for call in (lambda: earlier.publish(dataset(D)), lambda: reader.publish(dataset(D)), lambda: reader.pull(cms)):
-        with pytest.raises(ConfigError, match=messages.USE_RUCIOS_FUNCTIONS):
+        with pytest.raises(ConfigError, match="own functions"):
             call()
     assert list(reader) == [] == reader.log.heads()
 

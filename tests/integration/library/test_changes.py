@@ -12,7 +12,6 @@ from sqlalchemy import text
 
 from nsync import Did, Namespace, SigningKey, attach, dataset, file, grant, revoke, trial_charter
 from nsync.store import feed
-from tests.support import messages
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.quick
@@ -85,7 +84,7 @@ def test_what_a_revocation_makes_void_is_told():
 
 def test_another_given_charter_is_applied_and_told(tmp_path):
     url, (home, other) = f"sqlite:///{tmp_path}/db", CHARTER.organisations
-    with opened(url) as atlas, pytest.warns(UserWarning, match=messages.SCOPE_OF_NOBODY):
+    with opened(url) as atlas, pytest.warns(UserWarning, match="to nobody"):
         atlas.publish(dataset("mc:d"))
         cursor = atlas.cursor()
     wider = replace(CHARTER, hash=bytes(16), organisations=(replace(home, scopes=("atlas", "mc")), other))

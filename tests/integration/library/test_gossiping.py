@@ -14,7 +14,6 @@ import nsync
 from nsync import ConfigError, Namespace, NoEffectWarning, SigningKey, attach, dataset, file
 from nsync.library import duties
 from nsync.testbed.layout import free_ports
-from tests.support import messages
 from tests.support.waiting import wait_until
 
 pytestmark = [
@@ -43,7 +42,7 @@ def test_a_program_does_the_duties_of_a_home(pair):
     with atlas.gossip(), cms.gossip():
         atlas.publish(dataset(D), lasting, nsync.grant("cms", "atlas.x", "read", until=datetime.now(timezone.utc)))
         wait_until(lambda: cms.grants() == [lasting], "the revocation")
-        with pytest.warns(NoEffectWarning, match=messages.EFFECT_ONCE_ACKNOWLEDGED.format("atlas")):
+        with pytest.warns(NoEffectWarning, match="once atlas acknowledges it"):
             cms.publish(file("cms:f", 1), attach(D, "cms:f"), nsync.opendata(D, "PUBLIC"), strict=True)
         wait_until(lambda: cms[D].inventory, "the inventory")
         first = cms[D]
@@ -59,17 +58,17 @@ def test_async_code_gossips_and_learns_who_was_not_reached(pair, caplog):
         async with cms.gossip() as gossip:
             (report,) = await gossip.sync_async()
             assert report.peer == "atlas" and report.error
-            with pytest.raises(ConfigError, match=messages.CANNOT_LISTEN), cms.gossip():
+            with pytest.raises(ConfigError, match="cannot listen"), cms.gossip():
                 pass
             async with atlas.gossip():
                 atlas.publish(dataset(D))  # the end of the block sends it
             await gossip.sync_async()
             assert D in cms
-        with pytest.raises(ConfigError, match=messages.ONLY_WITHIN_GOSSIP):
+        with pytest.raises(ConfigError, match="only within"):
             gossip.sync()
 
     asyncio.run(main())
-    assert messages.PEERS_MAY_LACK.format("atlas") in caplog.text
+    assert "peers may lack what was published here: atlas" in caplog.text
 
 
 def test_a_waiting_reader_learns_that_the_gossip_has_ended(pair, monkeypatch):
@@ -92,11 +91,11 @@ def test_a_copy_of_a_program_signs_nothing_while_the_original_gossips(tmp_path):
         with closing(sqlite3.connect(tmp_path / "original.db")) as source:
             source.execute("VACUUM INTO ?", (str(tmp_path / "copy.db"),))
         with atlas.gossip(), Namespace.open(f"sqlite:///{tmp_path / 'copy.db'}", charter, keys["atlas"]) as copy:
-            with pytest.raises(ConfigError, match=messages.COPY_OF.format("atlas")):
+            with pytest.raises(ConfigError, match="this is a copy of atlas"):
                 copy.publish(dataset(D))
             with (
                 copy.gossip(listen=f"127.0.0.1:{spare}"),
-                pytest.raises(ConfigError, match=messages.COPY_OF.format("atlas")),
+                pytest.raises(ConfigError, match="this is a copy of atlas"),
             ):
                 copy.publish(dataset(D))
             atlas.publish(dataset(D))

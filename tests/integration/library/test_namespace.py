@@ -10,7 +10,6 @@ import pytest
 
 from nsync import Did, Namespace, SigningKey, attach, container, dataset, detach, file, grant, trial_charter
 from nsync.errors import ConfigError, RejectedSegment
-from tests.support import messages
 
 KEYS = {name: SigningKey(bytes([index + 1]) * 32) for index, name in enumerate(("atlas", "cms"))}
 CHARTER = trial_charter(KEYS)
@@ -36,7 +35,7 @@ def test_two_stores_merge_and_answer_the_same(stores: tuple[Namespace, Namespace
     assert [did for did, _ in atlas.dids("atlas.shared")] == [Did("atlas.shared", "d1"), Did("atlas.shared", "f1")]
     assert list(atlas.dids(opendata="PUBLIC")) == []
     assert atlas["atlas.shared:f1"].identity.size == 10 and atlas[Did("cms", "f1")] == cms["cms:f1"]
-    assert messages.STANDS_SHOWN in atlas.explain("atlas.shared:d1").text()
+    assert "stands, and is shown" in atlas.explain("atlas.shared:d1").text()
     assert atlas.progress().applied == cms.progress().applied == 6 and not atlas.progress().behind
     atlas.publish(detach("atlas.shared:d1", "atlas.shared:f1"))
 
@@ -55,13 +54,13 @@ def test_who_lost_is_told(stores: tuple[Namespace, Namespace]) -> None:
 
 def test_what_cannot_be_done_says_why(stores: tuple[Namespace, Namespace]) -> None:
     atlas, _ = stores
-    with pytest.raises(KeyError, match=messages.SHOWS_NO.format("atlas:nothing")):
+    with pytest.raises(KeyError, match="shows no atlas:nothing"):
         atlas["atlas:nothing"]
-    with pytest.raises(ValueError, match=messages.WRITE_SCOPE_AND_NAME):
+    with pytest.raises(ValueError, match="write scope:name"):
         atlas["nothing"]
     with (
         Namespace.open("sqlite://", CHARTER) as reader,
-        pytest.raises(ConfigError, match=messages.NEEDS_INSTANCE_KEY),
+        pytest.raises(ConfigError, match="open the database with the key of an instance"),
     ):
         reader.publish(dataset("atlas:d1"))
 

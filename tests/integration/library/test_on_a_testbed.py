@@ -21,7 +21,6 @@ from nsync.producer import content
 from nsync.testbed import layout
 from nsync.testbed.instance import reader_environment, server_environment
 from nsync.testbed.site import lent_rse
-from tests.support import messages
 from tests.support.testbeds import NSYNC, open_directory, operate, rucio, run, running
 from tests.support.waiting import wait_until
 
@@ -70,7 +69,7 @@ def process(*arguments, **options):
 
 
 def approve(instance, name):
-    wait_until(lambda: messages.WANTS_TO_JOIN.format(name) in operate(instance, "approve"), f"the request of {name}")
+    wait_until(lambda: f"{name} wants to join" in operate(instance, "approve"), f"the request of {name}")
     operate(instance, "approve", name, "--yes")
 
 
@@ -109,13 +108,13 @@ def test_rucio_downloads_what_a_program_has_published_and_status_settles(bed, la
     def status():
         return run(server_environment(cms), *NSYNC, "status").stdout
 
-    wait_until(lambda: messages.COMPLETE_BUT_PEER_NOT_COMPARED.format("lab") in status(), status)
+    wait_until(lambda: "complete here, not compared at lab · nothing to do" in status(), status)
 
 
 def test_a_program_learns_what_peers_have_parked_and_can_take_it_back(lab):
     did = f"lab.{'x' * 30}:d"
     lab.publish(nsync.dataset(did))
-    wait_until(lambda: messages.PARKED_AT.format("cms") in str(lab.problems()), "the report")
+    wait_until(lambda: "is parked at cms" in str(lab.problems()), "the report")
     lab.publish(nsync.remove(did))
     wait_until(lambda: not lab.problems(), lambda: str(lab.problems()))
 
@@ -174,7 +173,7 @@ def test_a_program_votes_for_another_one_which_is_restored_and_rotates_its_key(b
     approve(bed.instances[0], "dune")
     wait_until(lab.proposals, "the proposal")
     ((proposal, text),) = lab.proposals().items()
-    assert text.startswith(messages.WANTS_TO_JOIN_WITH.format("dune", "dune."))
+    assert text.startswith("dune wants to join, with the scopes dune.; DOI prefixes (none); root keys ")
     request = Admission.request
 
     def request_after_the_last_vote(admission, theirs, entry, url):
@@ -195,7 +194,7 @@ def test_a_program_votes_for_another_one_which_is_restored_and_rotates_its_key(b
         restored.publish(nsync.dataset("dune.open:e"))
         with restored.gossip() as gossip:
             wait_until(lambda: not any(report.error for report in gossip.sync()), "all peers")
-        assert messages.ROTATE_THE_KEY in str(restored.problems())
+        assert "rotate the key" in str(restored.problems())
         restored.rotate_key()
         with restored.gossip():
             restored.publish(nsync.dataset("dune.open:f"))
@@ -219,12 +218,12 @@ def test_a_program_goes_back_from_a_wrong_stamp(bed, lab, monkeypatch):
     with nsync.Namespace.join(**arguments) as alice:
         with monkeypatch.context() as patch:
             patch.setattr(nsync.namespace, "wall_ms", lambda: time.time_ns() // 10**6 + 30 * 86_400_000)
-            with pytest.warns(nsync.NoEffectWarning, match=messages.IS_STAMPED):
+            with pytest.warns(nsync.NoEffectWarning, match="is stamped"):
                 alice.publish(nsync.dataset("alice.open:d"), nsync.opendata("alice.open:d", "PUBLIC"))
         with pytest.warns(nsync.NoEffectWarning, match="rotate_key"):
             alice.publish(nsync.opendata("alice.open:d", "SUSPENDED"))
         with alice.gossip():
-            wait_until(lambda: messages.STAMP_OF.format("alice") in str(lab.problems()), "the problem at a peer")
+            wait_until(lambda: "of alice is stamped" in str(lab.problems()), "the problem at a peer")
         assert "alice.open:d" not in lab
 
         alice.rotate_key()

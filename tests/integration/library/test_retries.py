@@ -9,7 +9,6 @@ import pytest
 import nsync
 from nsync import Namespace, NoEffect, NoEffectWarning, attach, close, dataset, file, opendata, remove
 from nsync.core.catalogue.collections import CLOSED_RULE
-from tests.support import messages
 from tests.support.merge_rules import DOI_RULE, IDENTITY_RULE, RECORD_RULE
 from tests.support.stores.two_programs import (
     CHARTER,
@@ -164,7 +163,7 @@ TAKES_NOTHING = {
     DOI_RULE: ([dataset(E), opendata(E, doi="10.5072/e")], opendata(E, doi="10.5072/d")),
     RECORD_RULE: ([dataset(E), opendata(E, record_id=2)], opendata(E, record_id=1)),
     IDENTITY_RULE: ([dataset(E)], [file(F, 10), nsync.replica(F, "DISK")]),
-    messages.TOO_MANY_FIELDS.format(1000): (
+    "at most 1000 metadata fields": (
         [nsync.set_metadata(D, {"a": "x" * 600_000, "b": "x" * 2000})],
         nsync.set_metadata(D, "b", "x" * 600_000),
     ),

@@ -14,7 +14,6 @@ from nsync.library import joining
 from nsync.store import documents
 from nsync.store.sql.transactions import writing
 from nsync.testbed.layout import free_ports
-from tests.support import messages
 from tests.support.fixed_keys import KEYS, NAMES, ROOTS, charter_document, learn_documents, load
 from tests.support.waiting import wait_until
 
@@ -50,7 +49,7 @@ def test_the_peers_clocks_still_count_after_the_gossip(pair):
     atlas, cms = pair
     with cms.gossip(), atlas.gossip() as gossip:
         gossip.sync()
-    with clock_ahead(MONTH_S), pytest.raises(ConfigError, match=messages.CLOCK_AHEAD.format(30)):
+    with clock_ahead(MONTH_S), pytest.raises(ConfigError, match="more than 30 s ahead"):
         atlas.publish(dataset("atlas.o:refused"))
     with clock_ahead(-MONTH_S):
         atlas.publish(dataset("atlas.o:behind"))
@@ -67,11 +66,11 @@ def test_a_stamp_is_the_databases_or_both_sides_are_told(pair, store_url):
         cms.pull(atlas)
         assert "atlas.o:first" in cms and not atlas.problems()
         return
-    with pytest.warns(NoEffectWarning, match=messages.OWN_STAMP_AHEAD):
+    with pytest.warns(NoEffectWarning, match="change 1 of atlas is stamped .* rotate_key"):
         atlas.publish(dataset("atlas.o:second"), strict=True)
     cms.pull(atlas)
     for (problem,) in (atlas.problems(), cms.problems()):
-        assert problem.startswith(messages.CHANGE_IS_STAMPED.format(1, "atlas"))
+        assert problem.startswith("change 1 of atlas is stamped")
     assert not list(cms)
 
 
@@ -104,7 +103,7 @@ def test_a_joined_program_goes_back_by_rotating_its_key(tmp_path, monkeypatch):
             with atlas.gossip() as ours:
                 ours.sync()
             theirs.sync()
-            assert cms["atlas.o:d"].opendata == "PUBLIC" and messages.STAMP_OF.format("atlas") in str(cms.problems())
+            assert cms["atlas.o:d"].opendata == "PUBLIC" and "of atlas is stamped" in str(cms.problems())
 
             atlas.rotate_key()
             assert not atlas.problems() and atlas["atlas.o:d"].opendata == "SUSPENDED"

@@ -17,7 +17,6 @@ import pytest
 from nsync.cli import serve as commands
 from nsync.instance import options
 from nsync.testbed.layout import free_ports
-from tests.support import messages
 from tests.support.node_probes import RUCIO_NSYNC
 from tests.support.nodes import LOOPBACK, Federation, Site, applied, ask, everything, nsync, reports
 from tests.support.waiting import wait_until
@@ -78,9 +77,9 @@ def test_a_rehearsal_for_people(bed: Federation) -> None:
     process = atlas.start("--dry-run")
     assert process.ended() == 0, process.said()
     assert process.printed().splitlines() == [
-        messages.WOULD_PUBLISH_SCOPE.format(1),
-        messages.WOULD_APPLY_NO_CHANGESETS,
-        messages.WOULD_APPLY_NO_STATEMENTS,
+        "would publish: 1 scope",
+        "would apply changesets: nothing",
+        "would apply statements: nothing",
     ]
     assert process.said() == ""
 
@@ -99,12 +98,12 @@ def test_the_command_line_overrides_the_configuration(bed: Federation) -> None:
     assert once.ended() == 5, once.said()
     sizes = [n for (n,) in ask(atlas.path, "SELECT last - first + 1 FROM nsync_segment ORDER BY first")]
     assert len(sizes) >= 3, f"the parts of the audit: {sizes}"
-    assert messages.AUDIT_ENDED in once.said()
+    assert "the full audit has ended" in once.said()
     for wrong in (["--bulk", "0"], ["--bulk", "100001"], ["--sleep-time", "0"], ["--sleep-time", "86401"]):
         assert atlas.start(*wrong).ended() == 2
     atlas.options.update(audit_interval="2", sleep_time="3600")
     node = atlas.start("--sleep-time", "0.2")
-    wait_until(lambda: node.said().count(messages.AUDIT_ENDED) >= 2, node.said)
+    wait_until(lambda: node.said().count("the full audit has ended") >= 2, node.said)
     node.stop()
     assert (commands.SECONDS_MAX, commands.BULK_MAX) == (options.SECONDS_MAX, options.BULK_MAX)
 
@@ -137,7 +136,7 @@ def test_logs_are_as_rucios_configuration_says(bed: Federation) -> None:
     node = atlas.serve()
     node.stop()
     lines = [json.loads(line) for line in node.said().splitlines()]
-    listens = next(line for line in lines if messages.LISTENS_ON in line["message"])
+    listens = next(line for line in lines if "listens on" in line["message"])
     assert listens["log"] == {"level": "INFO", "logger": "nsync.node.node"}
     assert listens["process"] == {"pid": node.pid, "name": "rucio-nsync"} and listens["@timestamp"].endswith("Z")
     atlas.common = {"loglevel": "ERROR"}
@@ -194,11 +193,11 @@ def test_a_reload_with_which_the_node_cannot_start_leaves_it_running(bed: Federa
     node, working = atlas.serve(), dict(atlas.options)
 
     def reload(**changed: str) -> None:
-        starts = node.said().count(messages.LISTENS_ON)
+        starts = node.said().count("listens on")
         atlas.options = {**working, **changed}
         atlas.environment()
         node.send(signal.SIGHUP)
-        wait_until(lambda: node.said().count(messages.LISTENS_ON) > starts or not node.running(), node.said)
+        wait_until(lambda: node.said().count("listens on") > starts or not node.running(), node.said)
         assert node.running(), node.said()
 
     def refusals() -> list[str]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support import messages
 from tests.support.accidents.database import DatabaseService as Service
 from tests.support.accidents.parts import Accident, running_parts
 
@@ -13,12 +12,12 @@ pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(900
 
 ACCIDENTS = {
     "sequences restart": Accident(Service.sequences_restarted),
-    "read-only spell": Accident(Service.read_only, messages.NO_WRITES_READ_ONLY),
+    "read-only spell": Accident(Service.read_only, "takes no writes: .* read-only transaction"),
     "sessions end": Accident(Service.sessions_ended),
-    "server restarts": Accident(Service.restarted, messages.NO_ANSWER_CONNECTION),
+    "server restarts": Accident(Service.restarted, "does not answer: .*connection"),
     "packets vanish": Accident(Service.packets_vanished),
-    "standby is promoted": Accident(Service.failed_over, messages.NO_WRITES_IN_RECOVERY),
-    "disk is full": Accident(Service.disk_full, messages.NO_WRITES_NO_SPACE, Service.move_to_small_disk),
+    "standby is promoted": Accident(Service.failed_over, "takes no writes: .*(during recovery|read-only)"),
+    "disk is full": Accident(Service.disk_full, "takes no writes: .*No space left", Service.move_to_small_disk),
 }
 IN_SYSTEM_TIER = ("sequences restart", "read-only spell")
 

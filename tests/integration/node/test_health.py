@@ -13,7 +13,6 @@ from nsync.clocks import wall_ms
 from nsync.store.peers import running_nodes
 from nsync.store.peers.running_nodes import BUSY_MS_MAX, SILENT_MS_MAX, STALLED_MS, NodeRecord, this_process
 from nsync.testbed.layout import free_ports
-from tests.support import messages
 from tests.support.network.postgres_nodes import places
 from tests.support.node_probes import URLS, health, said
 from tests.support.nodes import LOOPBACK, Federation, nsync
@@ -112,11 +111,11 @@ def test_a_failure_lasts_until_the_same_kind_of_write_has_worked(bed, cms, table
     wait_until(lambda: len(since_first_failure()) >= 10, node.said)
     assert all("no room" in problem for problem in since_first_failure())
     assert health(cms, "ready")[0] == 503 and "no room" in problems(cms)["rolled-back"]
-    assert node.said().count(messages.NO_WRITES_BECAUSE.format("no room")) == 1
+    assert node.said().count("the database takes no writes: no room") == 1
 
     cms.edit(f"DROP TRIGGER no_room ON {table}")
     wait_until(lambda: "d1" in cms.names("atlas") and health(cms, "ready")[0] == 200, node.said)
-    wait_until(lambda: messages.WRITES_AGAIN in node.said(), node.said)
+    wait_until(lambda: "the database takes writes again" in node.said(), node.said)
 
 
 @pytest.mark.long
@@ -124,12 +123,12 @@ def test_a_write_that_hangs_without_an_error_is_reported(cms):
     node = serve_hastily(cms)
     with cms.engine.begin() as connection:
         connection.exec_driver_sql(HANGING)
-    wait_until(lambda: messages.NO_WRITE_HAS_ENDED in node.said(), node.said)
+    wait_until(lambda: "does not answer: no write has ended" in node.said(), node.said)
     wait_until(lambda: "database" in health(cms, "ready")[1]["reasons"], node.said)
     wait_until(lambda: 'nsync_problems{code="stalled"} 1' in metrics(cms), node.said)
     with cms.engine.begin() as connection:
         connection.exec_driver_sql("DELETE FROM hangs")
-    wait_until(lambda: health(cms, "ready")[0] == 200 and messages.ANSWERS_AGAIN in node.said(), node.said)
+    wait_until(lambda: health(cms, "ready")[0] == 200 and "answers again" in node.said(), node.said)
 
 
 @pytest.mark.parametrize("kind", ["postgresql", pytest.param("sqlite", marks=pytest.mark.long)])
@@ -160,9 +159,9 @@ def test_a_node_that_is_busy_with_one_changeset_is_ready(bed, request, kind):
 @pytest.mark.parametrize(
     ("process", "silent_ms", "code", "begins"),
     [
-        (this_process(), STALLED_MS, "stalled", messages.NODE_STALLED),
-        (this_process(), 2 * BUSY_MS_MAX, "stalled", messages.NODE_STALLED),
-        ("9a0f pid:[1] 1 300", SILENT_MS_MAX, "node-down", messages.NODE_DOWN_OR_READ_ONLY),
+        (this_process(), STALLED_MS, "stalled", "the node cannot work: it runs, but has written nothing"),
+        (this_process(), 2 * BUSY_MS_MAX, "stalled", "the node cannot work: it runs, but has written nothing"),
+        ("9a0f pid:[1] 1 300", SILENT_MS_MAX, "node-down", "the node is not running, or cannot write to the database"),
     ],
     ids=["here", "here for long", "elsewhere"],
 )
@@ -181,6 +180,6 @@ def test_only_a_role_that_may_write_takes_a_read_only_session_for_a_fault(cms):
         connection.exec_driver_sql("CREATE ROLE watching IN ROLE pg_read_all_data")
         assert running_nodes.why_read_only(connection) is None
         connection.exec_driver_sql("SET LOCAL transaction_read_only = on")
-        assert running_nodes.why_read_only(connection) == messages.READ_ONLY_BY_DEFAULT
+        assert running_nodes.why_read_only(connection) == "default_transaction_read_only is on"
         connection.exec_driver_sql("SET LOCAL ROLE watching")
         assert running_nodes.why_read_only(connection) is None

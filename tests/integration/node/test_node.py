@@ -23,7 +23,6 @@ from nsync.store.logs.append import WAITING_SEGMENTS_MAX
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from nsync.testbed.layout import free_ports
-from tests.support import messages
 from tests.support.fixed_keys import KEYS
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.node_probes import RUCIO_NSYNC, rename_column
@@ -183,9 +182,9 @@ def no_port(cms: Site) -> None:
 @pytest.mark.parametrize(
     ("spoil", "said"),
     [
-        (anothers_key, messages.KEY_NOT_IN_MANIFEST.format("cms", KEYS["cms"].public.hex()[:12])),
+        (anothers_key, f"which no manifest names for cms; they name {KEYS['cms'].public.hex()[:12]}…"),
         (no_tables, "run 'nsync bridge install'"),
-        (no_port, messages.IT_SHOULD_BE_ADDRESS_AND_PORT),
+        (no_port, "it should be ADDRESS:PORT"),
     ],
     ids=lambda value: value.__name__ if callable(value) else "",
 )
@@ -245,7 +244,7 @@ def test_beside_an_unknown_rucio_schema_it_gossips_and_writes_no_rows(bed: Feder
     node.wait_for_ping()
     peer = Peer(bed, "atlas", "cms")
     assert peer.push(frames).stored == len(frames)
-    wait_until(lambda: messages.UNKNOWN_SCHEMA_OF_RELEASE in node.said(), node.said)
+    wait_until(lambda: "Rucio's tables are not those of release" in node.said(), node.said)
     # The second step that begins from now on shows that a whole one has seen what was pushed.
     steps = node.said().count(STEP_BEGINS)
     wait_until(lambda: node.said().count(STEP_BEGINS) >= steps + 2, node.said)
@@ -253,7 +252,7 @@ def test_beside_an_unknown_rucio_schema_it_gossips_and_writes_no_rows(bed: Feder
     assert applied(cms.path, atlas.author) == 0
     assert ask(cms.path, "SELECT count(*) FROM dids WHERE scope = 'atlas'") == [(0,)]
     assert ask(cms.path, what_users_changed) == waiting, "the node publishes nothing that it could misread"
-    assert node.said().count(messages.UNKNOWN_SCHEMA) == 1, "the node logs this once"
+    assert node.said().count("Rucio's tables are not") == 1, "the node logs this once"
 
     rename_column(cms, "closed_on", "closed_at")
     wait_until(lambda: applied(cms.path, atlas.author), node.said)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 
 from nsync.core.namespace.keys import Did
-from tests.support import messages
 from tests.support.bridge.taking_back import withdraw
 from tests.support.nodes import Federation, ask, nsync
 from tests.support.waiting import wait_until
@@ -54,6 +53,6 @@ def test_status_tells_what_waits(template_database, tmp_path):
         cms.work()
         assert json.loads(nsync(cms, "status", "--json").stdout)["catching_up"]["waiting_records"] == 5
         assert "applied (100.0 %)" not in nsync(cms, "status").stdout, "also if no peer answers now"
-        assert messages.RECORDS_POSTPONED.format(5) in nsync(cms, "status").stdout
+        assert "5 records postponed until then" in nsync(cms, "status").stdout
     finally:
         federation.close()

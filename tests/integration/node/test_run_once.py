@@ -26,7 +26,6 @@ from nsync.transport.gossip import Gossip
 from nsync.transport.http.listener import Listener
 from nsync.transport.http.server import Server
 from nsync.transport.ports import AsyncLog
-from tests.support import messages
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.fixed_keys import KEYS
 from tests.support.network.in_process import on_a_loop
@@ -143,7 +142,7 @@ async def test_it_does_not_end_well_while_an_open_transaction_holds_up_an_audit(
             other.execute(text("SELECT pg_current_xact_id()"))
             running = asyncio.ensure_future(nsync.node.node.Node(settings(cms)).run_once())
             if not ends:
-                with pytest.raises(ConfigError, match=messages.RUN_ONCE_UNFINISHED):
+                with pytest.raises(ConfigError, match=r"not everything is published and applied.*session \d+"):
                     await running
                 return
             await until(lambda: running.done() or cms.bridge.blocked_audit(), "the audit is held up", pause_s=0.05)

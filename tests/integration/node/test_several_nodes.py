@@ -13,7 +13,6 @@ import pytest
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.store.logs import read
 from nsync.store.transaction import Transaction
-from tests.support import messages
 from tests.support.databases.instances import common_rows
 from tests.support.fixed_keys import ROOTS
 from tests.support.network.postgres_nodes import PostgresSite, places
@@ -28,7 +27,7 @@ SOON_S = 25.0
 for which a writer waits for the database."""
 
 ALARMING = ("\tERROR\t", "\tCRITICAL\t", "Traceback", "\tWARNING\t")
-USUAL = messages.UNREACHABLE
+USUAL = "could not be reached"
 """A usual warning: a peer cannot be reached before it is started, or after it was stopped."""
 
 
@@ -167,8 +166,8 @@ def test_documents_that_one_node_learns_are_followed_by_the_other(bed: Federatio
     changed = nsync(atlas[0], "init", "--rucio", "http://127.0.0.1:1", "--yes")
     assert changed.returncode == 0, changed.stderr
     for node in (one, other):
-        wait_until(lambda: node.said().count(messages.LISTENS_ON) == 2, node.said)  # noqa: B023
+        wait_until(lambda: node.said().count("listens on") == 2, node.said)  # noqa: B023
     one.stop()
     publish(atlas[0], "d1")
-    wait_until(lambda: "published" in other.said().rpartition(messages.LISTENS_ON)[2], other.said)
+    wait_until(lambda: "published" in other.said().rpartition("listens on")[2], other.said)
     other.stop()

@@ -18,7 +18,6 @@ import pytest
 from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
-from tests.support import messages
 from tests.support.preservation.heirs import heir_of_atlas
 from tests.support.preservation.world import Dataset, World, three_instances
 from tests.support.testbeds import NSYNC, operate, rucio, run, succeed
@@ -296,7 +295,7 @@ def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path:
     derived = world.publish(cms, 1)
     rucio(cms, "did", "update", "--open", derived.did)
     rucio(atlas, "opendata", "did", "update", "--state", "suspended", data.did)
-    assert messages.STAYS_IN_THE_LOGS in world.type(atlas, "did", "withdraw", data.did, "--reason", "no consent").stderr
+    assert "stays in the logs" in world.type(atlas, "did", "withdraw", data.did, "--reason", "no consent").stderr
     rucio(atlas, "rule", "update", rule_at(atlas), "--lifetime", "1")
     world.wait(lambda: holders() == {"cms": "bytes", "belle2": "nothing"}, holders)
 
@@ -308,7 +307,7 @@ def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path:
     for did in (file, derived.did, world.ask(cms, "did", "kept", data.did)[1]["kept"][0]["dataset"]):
         refused = run(*download, did)
         assert refused.returncode == 1 and "--allow-suspended" in refused.stderr
-    assert messages.WITHDRAWN_BY_PUBLISHER in run(*download, file).stderr
+    assert "was withdrawn by its publisher" in run(*download, file).stderr
     assert "SUSPENDED" in succeed(*download, file, "--allow-suspended")
 
     rucio(cms, "did", "content", "remove", "--from-did", derived.did, file)
@@ -328,10 +327,10 @@ def test_an_organisation_that_leaves_is_not_counted_and_keeps_its_files(world: W
 
     operate(belle2, "leave", "--yes")
     world.wait_for_copies(data, atlas, cms, at=[atlas, cms])
-    assert messages.IN_EFFECT in operate(atlas, "approve", "belle2", "--yes")
+    assert "is in effect" in operate(atlas, "approve", "belle2", "--yes")
     world.wait_for_copies(own, cms, at=[atlas, cms])
     assert data.stored(belle2) == data.files
-    assert messages.HOME_HAS_LEFT.format("belle2") in world.type(cms, "status").stdout
+    assert "its home belle2 has left" in world.type(cms, "status").stdout
 
     world.kill(belle2, "server", "storage")
     data.damage(atlas, file := min(data.files))

@@ -17,7 +17,7 @@ from rucio.alembicrevision import ALEMBIC_REVISION
 from nsync.signing import SigningKey
 from nsync.store import token_key
 from nsync.transport.http import tls
-from tests.support import messages, nodes
+from tests.support import nodes
 from tests.support.databases.instances import cycle
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.new_members import NewMember
@@ -69,7 +69,7 @@ def atlas(cms, postgres_server, tmp_path_factory) -> Iterator[Sidecar]:
         joining = Process(["nsync", *join], made.home / "join.log", made.environment(), made.url, starts_warm=False)
         made.processes.append(joining)
         try:
-            wait_until(lambda: messages.HAS_ASKED in joining.said() or not joining.running(), made.said, 180)
+            wait_until(lambda: "has asked" in joining.said() or not joining.running(), made.said, 180)
             cms.says("approve", "atlas", "--yes")
             assert joining.ended() == 0, made.said()
             made.imports(record(1, "a.root", "b.root"))
@@ -207,12 +207,12 @@ def test_readers_get_tls_after_a_reload_and_nothing_listens_after_a_kill(atlas, 
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        ("grant add cms atlas.open replica read", messages.SIDECAR_CANNOT_GRANT.format("read")),
-        ("mirror add --organisation cms --rse ANY --yes", messages.SIDECAR_CANNOT_MIRROR),
-        ("init --rucio https://rucio.example.org", messages.SIDECAR_WITHOUT_SERVER),
+        ("grant add cms atlas.open replica read", "a sidecar cannot grant 'read'"),
+        ("mirror add --organisation cms --rse ANY --yes", "cannot mirror data"),
+        ("init --rucio https://rucio.example.org", "a sidecar has no Rucio server"),
         ("init --readers-listen 127.0.0.1:8441", "add --readers"),
         ("init --readers https://data.example.org --readers-key tls.key", "together"),
-        ("init --readers http://127.0.0.1:PORT", messages.SIDECAR_PORT_TAKEN),
+        ("init --readers http://127.0.0.1:PORT", "answers its peers at port"),
     ],
 )
 def test_what_a_sidecar_cannot_do_is_refused(atlas, line, said):
@@ -221,7 +221,7 @@ def test_what_a_sidecar_cannot_do_is_refused(atlas, line, said):
 
 def test_imported_data_are_curated_only_at_their_source(atlas):
     atlas.imports({"recid": "4711", "title": "A draft"}, publish=False)
-    assert messages.SIDECAR_GRANTS_ONLY_REPLICA in atlas.says("grant", "add", "cms", "atlas.open", "write", code=1)
+    assert "a sidecar grants only 'replica'" in atlas.says("grant", "add", "cms", "atlas.open", "write", code=1)
 
 
 @pytest.mark.long
@@ -236,7 +236,7 @@ def test_a_large_import_waits_until_it_is_allowed_and_can_get_a_tombstone(atlas,
     try:
         path.write_text(json.dumps([large, record(72, "s1")]))
         assert allow in atlas.says(*importing, "--publish", code=4)
-        wait_until(lambda: "record-72" in cms.shows("atlas.open") and messages.PAUSED in started.said(), atlas.said)
+        wait_until(lambda: "record-72" in cms.shows("atlas.open") and "paused: " in started.said(), atlas.said)
         assert "record-71" not in cms.shows("atlas.open")
         assert allow in atlas.says("status", code=4) and allow in atlas.says("did", "withheld", code=4)
         assert json.loads(atlas.says(*allow.split(), "--json"))["was_held_back"]
@@ -254,13 +254,13 @@ def test_a_large_import_waits_until_it_is_allowed_and_can_get_a_tombstone(atlas,
 
 def test_only_an_empty_database_is_taken(atlas, postgres_url, tmp_path):
     new = Sidecar(tmp_path, "ska", postgres_url)
-    assert messages.SIDECAR_IN_OTHER_DATABASE in atlas.says("init", "--sidecar", new.database, code=1)
-    assert messages.DATABASE_OF_OTHER_SIDECAR in new.says("init", "--sidecar", atlas.database, code=1)
+    assert "belongs to a sidecar in another database" in atlas.says("init", "--sidecar", new.database, code=1)
+    assert "belongs to another sidecar" in new.says("init", "--sidecar", atlas.database, code=1)
     said = new.says("init", "--sidecar", pasted(postgres_url).replace("/test_", "/none_"), code=1)
     assert "does not exist" in said and "s3cr" not in said
     with new.engine.begin() as connection:
         connection.exec_driver_sql("CREATE SCHEMA other; CREATE TABLE other.mine (a int)")
-    assert messages.DATABASE_NOT_EMPTY.format("other.mine") in new.says("init", *new.described, code=1)
+    assert "is not empty (other.mine)" in new.says("init", *new.described, code=1)
     assert new.tables() == [] and list(new.home.iterdir()) == []
 
 
@@ -268,7 +268,7 @@ def test_the_option_alone_lets_no_node_empty_the_queues(atlas):
     before = atlas.config.read_text(encoding="utf-8")
     atlas.config.write_text(before.replace("\nsidecar = ", "\nsidecar = other"), encoding="utf-8")
     try:
-        assert messages.NOT_THIS_SIDECARS_DATABASE in atlas.says("serve", "--run-once", code=1)
+        assert "is not the database of this sidecar" in atlas.says("serve", "--run-once", code=1)
     finally:
         atlas.config.write_text(before, encoding="utf-8")
 
@@ -278,8 +278,8 @@ def test_init_goes_on_after_each_kill_and_rucio_can_be_migrated(postgres_url, tm
     ska = Sidecar(tmp_path, "ska", postgres_url)
     for point in ("sidecar-configured", "sidecar-tables", "setup-keys", "setup-tables", "setup-files"):
         ska.says("init", *ska.described, failpoint=point, code=-signal.SIGKILL)
-    assert messages.IN_FEDERATION.format("ska") in ska.says("init", *ska.described)
-    assert messages.SIDECAR_HAS_NEW_URL in ska.says("init", "--sidecar", postgres_url, "--yes")
+    assert "ska is in the federation" in ska.says("init", *ska.described)
+    assert "has the new URL" in ska.says("init", "--sidecar", postgres_url, "--yes")
     assert "s3cr" not in ska.config.read_text(encoding="utf-8")
     environment = {**ska.environment(), "RUCIO_CONFIG": str(ska.config)}
     done = nodes.run(["alembic", "-c", str(ska.config), "current"], environment, starts_warm=False)

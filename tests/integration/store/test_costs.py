@@ -24,7 +24,6 @@ from nsync.store.logs.grants import forget as forget_grants
 from nsync.store.logs.op_reader import OPS_BYTES_MAX
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
-from tests.support import messages
 from tests.support.call_counts import calls
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
 from tests.support.stores.database import apply_all, disposed, memory_engine, receive
@@ -193,7 +192,7 @@ def test_a_limit_on_branches_holds_up_nobody_else() -> None:
         more = [*changeset("cms", [codec.encode((99, 99))], end(begun[0]))]
         more += changeset("cms", [ACKNOWLEDGE], end(more[0]))
         frames = [segment.frame for segment in more]
-        assert messages.TOO_MANY_BRANCHES.format(64) in receive(engine, frames).refusals[0].text
+        assert "has 64 branches here already" in receive(engine, frames).refusals[0].text
         seen = Dep(AUTHOR["cms"], more[-1].header.last, more[-1].hash)
         (honest,) = changeset("belle2", [ACKNOWLEDGE], deps=[seen], stamp_ms=NOW_MS + 9)
         take(engine, [honest])
@@ -254,5 +253,5 @@ def test_what_follows_something_refused_is_refused_for_the_same_reason(behind: b
             waiting = [other, *log("cms", WAITING_SEGMENTS_MAX - 1, [other])]
             take(engine, waiting)
         ((code, text),) = receive(engine, [segment.frame for segment in log("cms", 2, waiting)]).refusals
-        assert messages.CONTINUES_REFUSED in text and messages.DEP_ALREADY_SEEN in text
+        assert "continues what is refused here" in text and "was already in its author's causal history" in text
         assert code == RefusalCode.INVALID

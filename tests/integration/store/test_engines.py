@@ -16,7 +16,6 @@ from nsync.errors import ConfigError
 from nsync.store.sql import direct, engines
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.stand_alone import open_store
-from tests.support import messages
 from tests.support.programs.pg_proxy import PgProxy
 
 pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")]
@@ -140,7 +139,7 @@ def test_a_child_is_kept_out_of_its_parents_sqlite_file_and_keeps_a_database_in_
     tables = "SELECT count(*) FROM sqlite_temp_master"
 
     def in_child():
-        with pytest.raises(ConfigError, match=messages.AFTER_A_FORK):
+        with pytest.raises(ConfigError, match="after a fork"):
             ask(on_disk, tables)
         return ask(in_memory, tables) == 1
 

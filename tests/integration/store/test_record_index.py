@@ -19,7 +19,6 @@ from nsync.store.records import counts, index, ranking
 from nsync.store.records.rows import document_keys, index_key
 from nsync.store.sql.stand_alone import create_tables
 from nsync.store.transaction import Transaction
-from tests.support import messages
 from tests.support.fixed_keys import CHARTER
 from tests.support.plugins.repetitions import times
 
@@ -162,9 +161,9 @@ def test_a_facet_finds_each_spelling_of_a_value(connection, spelt, facet, values
 def test_what_is_not_searched_for_is_named():
     ignored = {"the (mu | e)": "( | )", "mu OR": "OR", "mu OR -e": "OR", "*muon - pt>20": "* - >"}
     for text, named in ignored.items():
-        assert search_text.parse(text).notes == (messages.NOT_SEARCHED_FOR.format(named),)
+        assert search_text.parse(text).notes == (f"not searched for: {named}",)
     notes = [note for text in TYPED for note in search_text.parse(text).notes]
-    assert notes == [messages.NOT_SEARCHED_FOR.format(label) for label in ("sqrt(s)=", "√s =", "energy:")]
+    assert notes == [f"not searched for: {label}" for label in ("sqrt(s)=", "√s =", "energy:")]
 
 
 def test_each_count_of_a_facet_is_the_number_of_hits_with_its_value(connection, monkeypatch):

@@ -20,7 +20,7 @@ from nsync.errors import ConfigError
 from nsync.store.sql import named_values, stand_alone, transactions
 from nsync.store.sql.stand_alone import create_tables, open_store
 from nsync.store.sql.transactions import begin_writing, repeatable_read, writing
-from tests.support import messages, released
+from tests.support import released
 from tests.support.waiting import wait_until
 
 OPEN = (
@@ -284,7 +284,7 @@ def test_a_killed_process_leaves_no_lock(tmp_path: Path) -> None:
         [sys.executable, "-c", hold, url], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as other:
         assert other.stdout is not None and other.stdout.readline() == "open\n"
-        with pytest.raises(ConfigError, match=messages.OPENED_BY_OTHER_PROCESS):
+        with pytest.raises(ConfigError, match=r"another process has opened .*nsync\.db"):
             open_store(url, only_writer=True)
         other.kill()
     open_store(url, only_writer=True).dispose()
@@ -325,18 +325,18 @@ def test_a_database_in_memory_is_one_for_the_whole_engine() -> None:
 
 def test_a_file_that_is_no_database_is_told(tmp_path: Path) -> None:
     (tmp_path / "nsync.db").write_text("a text, not a database" * 100)
-    with pytest.raises(ConfigError, match=messages.FILE_IS_NO_DATABASE):
+    with pytest.raises(ConfigError, match=r"nsync\.db cannot be opened.*not a database"):
         open_store(sqlite_url(tmp_path), only_writer=True)
 
 
 @pytest.mark.parametrize(
     ("url", "text_of_error"),
     [
-        ("nonsense", messages.CANNOT_BE_READ),
+        ("nonsense", "cannot be read"),
         ("mysql://host/db", "'mysql'"),
         ("postgresql://host/db", r"postgresql\+psycopg"),
-        ("sqlite+nodriver://", messages.NOT_INSTALLED),
-        ("sqlite:////nowhere/at/all.db", messages.CANNOT_BE_OPENED),
+        ("sqlite+nodriver://", "is not installed"),
+        ("sqlite:////nowhere/at/all.db", "cannot be opened"),
     ],
 )
 def test_a_url_that_cannot_be_used_is_told(url: str, text_of_error: str) -> None:

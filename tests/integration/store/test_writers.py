@@ -15,7 +15,6 @@ from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import avoiding_plans, streamed, using_indexes
 from nsync.store.sql.stand_alone import create_tables, open_store
 from nsync.store.sql.transactions import begin_writing, repeatable_read, writing
-from tests.support import messages
 
 DID = Did("atlas", "d1")
 
@@ -82,7 +81,7 @@ def test_verifying_finds_an_answer_that_a_trigger_has_made_stale(writer: Connect
         assert ask(writer) == before
     writer.execute(schema.lent.insert().values(rse_id="any"))
     assert ask(writer) == before, "the cache does not see the trigger"
-    with pytest.raises(AssertionError, match=messages.STALE_CACHE), query_cache.verifying():
+    with pytest.raises(AssertionError, match="stale answers"), query_cache.verifying():
         ask(writer)
 
 

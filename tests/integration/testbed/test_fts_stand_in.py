@@ -22,7 +22,6 @@ import pytest
 from nsync.testbed import layout
 from nsync.testbed.layout import LOOPBACK
 from nsync.testbed.programs import copying, fts
-from tests.support import messages
 from tests.support.plugins import left_out
 from tests.support.programs import storage_servers
 from tests.support.waiting import wait_until
@@ -124,8 +123,8 @@ def test_nothing_outside_the_storages_is_read_or_written(stand_in: StandIn, tmp_
     with socket.create_server((LOOPBACK, 0)) as other:
         climbing = stand_in.source.parent / ".." / ".." / ".." / "outside"
         for place in (outside, climbing, f"https://{LOOPBACK}:{other.getsockname()[1]}/f"):
-            assert messages.STAND_IN_REFUSES in stand_in.copy([place], checksum="")["reason"]
-            assert messages.STAND_IN_REFUSES in stand_in.copy(target=place, overwrite=True)["reason"]
+            assert "is refused" in stand_in.copy([place], checksum="")["reason"]
+            assert "is refused" in stand_in.copy(target=place, overwrite=True)["reason"]
         other.setblocking(False)
         with pytest.raises(BlockingIOError):
             other.accept()

@@ -23,7 +23,6 @@ from nsync.testbed.instance import client_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse
 from nsync.testbed.stock import RUCIO
-from tests.support import messages
 from tests.support.testbed_commands import query
 from tests.support.testbeds import rucio, run, running
 
@@ -111,7 +110,7 @@ def test_the_demonstration_ends_well(bed: Layout) -> None:
 def test_a_producer_that_is_killed_goes_on_where_it_was(bed: Layout) -> None:
     options = ("--count", 4, "--seed", 5)
     with begin(bed, *options) as producer:
-        assert producer.stdout is not None and messages.IS_PUBLIC in producer.stdout.readline()
+        assert producer.stdout is not None and "is public" in producer.stdout.readline()
         kill([*psutil.Process(producer.pid).children(recursive=True), psutil.Process(producer.pid)])
     added = produce(bed, *options)
     assert 0 < sum(added) < 24, f"some of the 24 files were there before: {added}"
@@ -126,7 +125,7 @@ def test_a_dask_worker_that_is_killed_loses_nothing(bed: Layout) -> None:
     distributed = pytest.importorskip("distributed")
     with distributed.LocalCluster(n_workers=2, threads_per_worker=1, dashboard_address=None) as cluster:
         with begin(bed, "--count", 3, "--seed", 2, "--dask", cluster.scheduler_address) as producer:
-            assert producer.stdout is not None and messages.IS_PUBLIC in producer.stdout.readline()
+            assert producer.stdout is not None and "is public" in producer.stdout.readline()
             kill([psutil.Process(next(iter(cluster.workers.values())).pid)])
             output, errors = producer.communicate(timeout=300)
         assert producer.returncode == 0, output + errors
@@ -161,4 +160,4 @@ def test_rucio_accepts_the_names_of_other_experiments(bed: Layout, profile: str)
 def test_the_producer_says_that_sqlite_takes_no_documents(bed: Layout) -> None:
     with begin(bed, "--count", 1, "--seed", 6, "--no-bytes") as producer:
         _, errors = producer.communicate(timeout=300)
-    assert (producer.returncode, messages.RELEASES_WITHOUT_TITLE.format("cms") in errors) == (0, True), errors
+    assert (producer.returncode, "The releases of cms have no title" in errors) == (0, True), errors

@@ -22,7 +22,7 @@ from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import ProcessId
 from nsync.testbed.programs.proxy import Network, write_cut
 from nsync.testbed.site import rse_names
-from tests.support import messages, released
+from tests.support import released
 from tests.support.testbed_commands import directory, family, nsync, up
 from tests.support.testbeds import rucio
 from tests.support.waiting import WAIT_S_MAX, until
@@ -99,7 +99,7 @@ def test_shared_scopes_reach_the_configuration(bed: Layout) -> None:
 
 def test_a_second_up_says_that_it_runs(bed: Layout) -> None:
     done = up(bed.directory)
-    assert (done.returncode, messages.TESTBED_RUNS_ALREADY in done.stderr) == (1, True)
+    assert (done.returncode, "is running already" in done.stderr) == (1, True)
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_a_dead_server_is_shown_and_a_killed_supervisor_leaves_nothing(directory
     psutil.wait_procs([psutil.Process(run.children["atlas"]["server"].pid)], timeout=10)
     done = nsync("testbed", "status", "--dir", directory)
     assert (done.returncode, "died" in done.stdout) == (1, True)
-    assert messages.SERVER_DIED.format("atlas", -9) in (directory / "supervisor.log").read_text()
+    assert f"atlas: server died with exit code {-9}" in (directory / "supervisor.log").read_text()
     supervisor, *others = family(layout.load(directory))
     supervisor.kill()
     _, alive = psutil.wait_procs([supervisor, *others], timeout=15)
@@ -142,7 +142,7 @@ def test_data_outlive_a_stop_and_processes_do_not(directory: Path) -> None:
     server.send_signal(signal.SIGINT)
     server.wait(60)
     looked = nsync("testbed", "status", "--dir", directory)
-    assert looked.returncode == 1 and messages.POSTGRESQL_SILENT in looked.stderr
+    assert looked.returncode == 1 and "PostgreSQL does not answer" in looked.stderr
     assert nsync("testbed", "down", "--dir", directory).returncode == 0
     assert not any(process.is_running() for process in processes)
     assert up(directory).returncode == 0
@@ -157,7 +157,7 @@ def test_a_failed_start_names_instance_step_and_log_and_leaves_nothing(directory
     with socket.create_server(("127.0.0.1", atlas.server_port)):
         done = up(directory)
     assert done.returncode == 1
-    assert messages.SERVER_ENDED.format("atlas", 1) in done.stderr
+    assert "atlas: server ended with exit code 1" in done.stderr
     assert str(atlas.log("server")) in done.stderr
     assert "Can't connect" in done.stderr  # this text comes from gunicorn's log
     assert layout.load(directory).run is None

@@ -31,7 +31,6 @@ from nsync.transport.http.client import over_http
 from nsync.transport.ports import AsyncLog
 from nsync.transport.protocol import messages, sync_plan
 from nsync.transport.protocol.messages import Roster
-from tests.support import messages as phrases
 from tests.support.network.in_process import (
     AUTHORS,
     MemoryLog,
@@ -392,7 +391,9 @@ async def test_a_peer_that_answers_in_another_version_is_given_up_on(monkeypatch
         for version in (messages.VERSION - 1, messages.VERSION + 1):
             monkeypatch.setattr(b.server, "_hellos", FixedHelloResponder(messages.HelloReply(version, None)))
             (report,) = await a.gossip.sync_once()
-            assert phrases.OTHER_PROTOCOL_VERSION.format(version, 3, 3) in report.error
+            assert (
+                f"in version {version} of the protocol, this nsync speaks 3 to 3; upgrade the older one" in report.error
+            )
 
 
 async def take(node: Node[StoreLog], frames: Sequence[bytes]) -> bool:
@@ -458,7 +459,7 @@ async def test_a_peer_that_tells_of_changes_to_who_asked_for_all_is_a_liar(monke
         b.log.append(b.me.author)
         monkeypatch.setattr(b.server, "_hellos", FixedHelloResponder(messages.HelloReply(messages.VERSION, [], True)))
         (report,) = await a.gossip.sync_once()
-        assert phrases.WAS_ASKED_FOR_ALL in report.error
+        assert "was asked for all" in report.error
 
 
 def test_a_gossip_without_peers_runs_no_anti_entropy() -> None:

@@ -17,7 +17,6 @@ from nsync import Namespace, SigningKey
 from nsync.testbed.layout import free_ports
 from nsync.transport import clone_check
 from nsync.transport.clone_check import CloneCheck
-from tests.support import messages
 
 pytestmark = pytest.mark.quick
 
@@ -103,7 +102,7 @@ def test_only_a_node_with_the_own_key_and_another_database_is_a_proof(url: Url, 
             proofs.add(name)
     assert proofs == {"another database", "another database, and a released node"}
     url.lead_to(url.node(here))
-    assert messages.COPY_OF.format("atlas") in str(url.check(other).reason())
+    assert "this is a copy of atlas" in str(url.check(other).reason())
 
 
 @pytest.mark.usefixtures("always_asking")

@@ -31,7 +31,6 @@ from nsync.store.sql.stand_alone import create_tables, open_store
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from nsync.transport.protocol import messages
-from tests.support import messages as phrases
 from tests.support.network.in_process import Node, members, on_a_loop, running
 from tests.support.nodes import Federation, nsync
 
@@ -168,16 +167,16 @@ def _no_two_segments(connection: Connection, branch: int, first: int) -> None:
 
 
 DAMAGES = {
-    "an op is altered": (_op, phrases.SEGMENT_OPS_ALTERED),
-    "the stamp of an op is altered": (_stamp, phrases.SEGMENT_ROW_ALTERED),
-    "an op is missing": (_no_op, phrases.SEGMENT_OPS_MISSING.format(1)),
-    "the header is altered": (_column("header", _flipped), phrases.SEGMENT_HEADER_ALTERED),
-    "the signature is altered": (_column("signature", _flipped), phrases.SEGMENT_HEADER_ALTERED),
-    "the hash is altered": (_column("hash", _flipped), phrases.SEGMENT_ROW_ALTERED),
-    "its end is altered": (_column("last", lambda last: last - 1), phrases.SEGMENT_HEADER_ALTERED),
-    "its beginning is altered": (_column("first", lambda first: first + 1), phrases.SEGMENT_HEADER_ALTERED),
-    "the segment is missing": (_no_segment, phrases.SEGMENT_MISSING),
-    "two segments are missing with their ops": (_no_two_segments, phrases.SEGMENT_MISSING),
+    "an op is altered": (_op, "its ops are not those that its author signed"),
+    "the stamp of an op is altered": (_stamp, "its row does not match its header"),
+    "an op is missing": (_no_op, "1 of its ops are missing"),
+    "the header is altered": (_column("header", _flipped), "its header is not the one"),
+    "the signature is altered": (_column("signature", _flipped), "its header is not the one"),
+    "the hash is altered": (_column("hash", _flipped), "its row does not match its header"),
+    "its end is altered": (_column("last", lambda last: last - 1), "its header is not the one"),
+    "its beginning is altered": (_column("first", lambda first: first + 1), "its header is not the one"),
+    "the segment is missing": (_no_segment, "it is missing"),
+    "two segments are missing with their ops": (_no_two_segments, "it is missing"),
 }
 
 
@@ -295,10 +294,10 @@ def test_the_end_of_a_log_is_righted_and_ops_in_no_segment_are_removed(store_url
         for values in wrong:
             query = update(schema.branch).values(values)
             a.log.edit(a, lambda connection, id, _: connection.execute(query.where(branch.id == id)), 0)  # noqa: B023
-            assert a.log.check() == [phrases.LOG_END_CORRECTED.format("a")] and a.log.rows() == before, values
+            assert a.log.check() == ["a: the recorded end of its log was wrong"] and a.log.rows() == before, values
         stray = {"seq": 100, "stamp_ms": 1, "stamp_logical": 0, "raw": b""}
         a.log.edit(a, lambda connection, id, _: connection.execute(insert(schema.op).values(branch=id, **stray)), 0)
-        assert a.log.check() == [phrases.STRAY_OPS_CORRECTED.format("a", 1)] and a.log.rows() == before
+        assert a.log.check() == ["a: 1 ops belonged to no segment"] and a.log.rows() == before
 
 
 def test_an_operator_checks_and_the_node_has_it_fixed(template_database: Path, tmp_path: Path) -> None:
@@ -311,9 +310,7 @@ def test_an_operator_checks_and_the_node_has_it_fixed(template_database: Path, t
         atlas.work()
         atlas.edit("UPDATE nsync_op SET stamp_ms = 1 WHERE seq = 1")
         checked = nsync(atlas, "doctor", "--segments")
-        assert checked.returncode == 4 and phrases.DAMAGED_SEGMENT_FOUND.format("cms 1-1") in checked.stdout, (
-            checked.stdout
-        )
+        assert checked.returncode == 4 and "damaged: cms 1-1: its row does not match" in checked.stdout, checked.stdout
         cms.serve()
         atlas.start("--run-once").ended()
         mended = json.loads(nsync(atlas, "doctor", "--segments", "--json").stdout)

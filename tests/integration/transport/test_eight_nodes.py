@@ -16,7 +16,6 @@ from typing import Any
 
 import pytest
 
-from tests.support import messages
 from tests.support.network.bare_federation import EIGHT, BareFederation, Process
 from tests.support.network.in_process import on_a_loop
 from tests.support.network.proxy import Faults, Link
@@ -39,7 +38,8 @@ CUT_OFF_S = 4.0
 
 EXPECTED_LINES = (
     r"INFO nsync\.",
-    messages.LOG_OF_BUSY_PEER,
+    r"WARNING nsync\.transport\.gossip: peer (?P<peer>\w+): (?P=peer) \(http://[\d.:]+/nsync/v1/\w+\)"
+    r" (could not be reached|did not answer in time|is not able to answer now: (408|429|503))",
 )
 """The lines that a log may have. If an exchange has failed, the line says with which peer and
 why."""

@@ -18,7 +18,6 @@ from nsync.core.log import segment as segments
 from nsync.core.log.heads import Head, RefusalCode, StoredSegment
 from nsync.store.logs.read import ANSWER_SEGMENTS_MAX
 from nsync.transport.protocol import sync_plan
-from tests.support import messages
 from tests.support.network.in_process import Node, members, on_a_loop, running
 from tests.support.network.store_log import NOW_MS, History, StoreLog
 from tests.support.waiting import until
@@ -209,9 +208,9 @@ class LyingLog(StoreLog):
 @pytest.mark.parametrize(
     ("lie", "reason"),
     [
-        ("more", messages.DID_NOT_COME),
-        ("other", messages.DID_NOT_COME),
-        ("branches", messages.DID_NOT_COME),
+        ("more", "did not come"),
+        ("other", "did not come"),
+        ("branches", "did not come"),
         ("fewer", "announces less than it has"),
     ],
 )
@@ -259,5 +258,5 @@ async def test_a_gap_is_no_fault_and_the_rest_passes(trio: Trio) -> None:
     async with serving(a, b):
         pulled, pushed, error = await sync(a, "b")
     assert (pulled, pushed) == (2, 0)
-    assert messages.ANNOUNCED_SEGMENTS in error and "refused" not in error
+    assert "announced segments" in error and "refused" not in error
     assert [refusal.code for refusal in a.log.received[0].refusals] == [RefusalCode.GAP]

@@ -33,7 +33,6 @@ from nsync.transport.peer_state import CLOCK_HEADER, Meter
 from nsync.transport.ports import AsyncLog, OnBatch
 from nsync.transport.protocol import frame_stream, messages, sync_plan
 from nsync.transport.protocol.messages import Roster
-from tests.support import messages as phrases
 from tests.support.network.in_process import (
     AUTHORS,
     BEFORE_TIMERS_S,
@@ -337,8 +336,8 @@ async def test_a_row_of_failures_is_told_when_it_begins_and_when_it_ends(caplog:
     while peer.answers:
         await gossip.sync_once()
     assert [record.getMessage() for record in caplog.records] == [
-        phrases.PEER_SILENT_SINCE_START.format("b"),
-        phrases.PEER_RECOVERED.format("b", 3, 0),
+        "peer b: no answer in time (no answer since this node started; retrying until it succeeds)",
+        "peer b: recovered after 3 failures in 0 s",
     ]
 
 
@@ -367,7 +366,7 @@ async def test_an_interrupted_pull_resumes() -> None:
         a.log.append(a.me.author, 12, size=1 << 20)
         a.log.fails_after = 2
         (report,) = await b.gossip.sync_once()
-        assert report.pulled == 6 and phrases.UNREACHABLE in report.error
+        assert report.pulled == 6 and "could not be reached" in report.error
         a.log.fails_after = None
         (report,) = await b.gossip.sync_once()
         assert report == ("a", 6, 0, "")
@@ -388,7 +387,7 @@ async def test_what_is_refused_is_told_once_and_the_rest_goes_on(caplog: pytest.
         assert len(b.log.segments[other]) == 3
         assert len(a.log.segments[b.me.author]) == 2
         assert "refused" in b.peer("a").reason and "\n" not in b.peer("a").reason
-    assert len([r for r in caplog.records if phrases.PEER_SENT_REFUSED_SEGMENT.format("a") in r.getMessage()]) == 1
+    assert len([r for r in caplog.records if "a sent a segment that is refused" in r.getMessage()]) == 1
 
 
 @on_a_loop
@@ -397,7 +396,7 @@ async def test_a_refused_push_stops_and_is_told() -> None:
         a.log.append(bytes(16), 8, size=1 << 20)
         b.log.refuses = {bytes(16)}
         (report,) = await a.gossip.sync_once()
-        assert phrases.PEER_REFUSES_SEGMENT.format("b") in report.error and report.pushed == 0
+        assert "b refuses a segment that is stored here" in report.error and report.pushed == 0
         assert len(b.log.received) == 1, "the second batch is not sent"
 
 
@@ -408,7 +407,7 @@ async def test_a_peer_that_announces_what_it_does_not_send_is_backed_off() -> No
         await b.start(gossip=False)
         await a.start()
         await until(lambda: a.peer("b").failures == 1, "a has noticed that something is missing")
-        assert phrases.DID_NOT_COME in a.peer("b").reason
+        assert "did not come" in a.peer("b").reason
 
 
 @on_a_loop
@@ -567,7 +566,7 @@ async def test_beyond_its_request_slots_a_peer_is_asked_to_come_later() -> None:
         assert status == 503 and headers["Retry-After"] == "1"
         assert (await ask(c, b, "pull", messages.encode_have({})))[0] == 200, "other peers are still served"
         async with client(a, b) as peer:
-            with pytest.raises(TransportError, match=phrases.PEER_BUSY.format(503)):
+            with pytest.raises(TransportError, match="not able to answer now: 503 busy"):
                 await peer.pull({}, nothing)
         for writer in pulls:
             writer.transport.abort()
@@ -603,7 +602,7 @@ async def test_the_client_dials_from_the_address_it_is_given_and_through_no_prox
         a.source_address = "127.0.0.2"
         await a.start(gossip=False)
         (report,) = await a.gossip.sync_once()
-        assert callers == ["127.0.0.2"] and phrases.UNREACHABLE in report.error
+        assert callers == ["127.0.0.2"] and "could not be reached" in report.error
         server.close()
         await server.wait_closed()
 
@@ -616,13 +615,13 @@ async def test_the_client_believes_no_server() -> None:
     redirect = b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n"
     encoded = b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: 0\r\n\r\n"
     answers = {
-        redirect: phrases.UNEXPECTED_ANSWER.format(302),
-        encoded: phrases.UNEXPECTED_ANSWER.format(200),
-        b"HTTP/1.1 200 OK\r\n\r\n" + bytes(1 << 20): phrases.ANSWER_TOO_LARGE,
+        redirect: "unexpected answer 302",
+        encoded: "unexpected answer 200",
+        b"HTTP/1.1 200 OK\r\n\r\n" + bytes(1 << 20): "answered more than",
         b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n\xff\xff": "hello reply",
         b"HTTP/1.1 500 \r\nContent-Length: 3\r\n\r\n\x1b\n\xff": r"500 \?\?\?",
-        b"nonsense\r\n\r\n": phrases.UNREACHABLE,
-        b"": phrases.UNREACHABLE,
+        b"nonsense\r\n\r\n": "could not be reached",
+        b"": "could not be reached",
     }
     async with federation("ab", start=False) as (a, b):
         answer = b""

@@ -22,7 +22,6 @@ import pytest
 from nsync.core.charter.charter import Charter
 from nsync.testbed.layout import free_ports
 from nsync.transport.http.quotas import REFUSAL_LOG_BUDGET
-from tests.support import messages
 from tests.support.network.hostile import KEYS, NAMES, federation, history
 from tests.support.network.in_process import Node
 from tests.support.network.store_log import StoreLog
@@ -41,9 +40,9 @@ ROUND_S_MAX = 120.0
 EXPECTED_LINES = re.compile(
     "|".join(
         (
-            messages.LOG_OF_REFUSED_REQUEST,
-            messages.LOG_OF_BACK_OFF,
-            messages.LOG_OF_FAILED_REQUEST,
+            r"INFO nsync\.transport\.http\.server (refused a request from|\w did not read the answer)",
+            r"INFO nsync\.transport\.http\.server .* is asked to back off",
+            r"WARNING nsync\.transport\.http\.server [xy] (/nsync/v1/\w+: |is asked to back off)",
             r"WARNING nsync\.transport\.gossip peer [ghxy]: ",
             r"INFO nsync\.transport\.gossip peer [gh]: recovered",
         )

@@ -17,7 +17,6 @@ from nsync import metrics
 from nsync.transport.http import listener, quotas, request_checks
 from nsync.transport.http.quotas import BODY_BYTES, CPU_MS, REQUESTS, SIGNATURES, Budget
 from nsync.transport.protocol import frame_stream, messages
-from tests.support import messages as phrases
 from tests.support.network.in_process import (
     BEFORE_TIMERS_S,
     HELLO,
@@ -69,7 +68,7 @@ async def test_too_many_requests(monkeypatch: pytest.MonkeyPatch) -> None:
         assert any([await limited(a, b, REQUESTS) for _ in range(3)])
         assert not await limited(c, b, REQUESTS), "other peers are still served"
         async with client(a, b) as peer:
-            with pytest.raises(Exception, match=phrases.REQUESTS_USED_UP_ANSWER.format("a")):
+            with pytest.raises(Exception, match="429 a has used up its requests"):
                 await peer.hello(bytes(16))
 
 
@@ -125,11 +124,7 @@ async def test_segments_under_way_have_bounded_room(monkeypatch: pytest.MonkeyPa
         status, text, _ = await ask(
             a, b, "push", frame_stream.encode_frames([frame(a.me.author, seq) for seq in range(1, 11)])
         )
-        assert (
-            status == 429
-            and phrases.SEGMENTS_IN_FLIGHT_ABOVE_LIMIT.format("a", 10, 9).encode() in text
-            and not b.log.received
-        )
+        assert status == 429 and b"a has 10 segments in flight; 9 is the limit" in text and not b.log.received
         assert (await ask(a, b, "push", frame_stream.encode_frames([frame(a.me.author, 1)])))[0] == 200
 
 
@@ -338,7 +333,7 @@ async def test_refusals_fill_no_log(caplog: pytest.LogCaptureFixture) -> None:
         assert hits("malformed") == before + 100
     assert (
         1
-        <= len([r for r in caplog.records if phrases.NO_AUTHORIZATION in r.getMessage()])
+        <= len([r for r in caplog.records if "no nsync Authorization header" in r.getMessage()])
         <= quotas.REFUSAL_LOG_BUDGET.burst + 10
     )
     assert not [r for r in caplog.records if r.name.startswith("aiohttp") or r.name == "nsync.transport.http"]

@@ -28,7 +28,6 @@ from nsync.transport.http import tls
 from nsync.transport.http.client import PeerClient, fetch_documents, open_session
 from nsync.transport.http.listener import Listener
 from tests.sites import servers
-from tests.support import messages
 from tests.support.network.in_process import Node, federation, on_a_loop
 from tests.support.testbeds import open_directory
 
@@ -173,7 +172,7 @@ async def test_a_refusal_of_a_proxy_is_one_sentence_with_the_setting(proxy: str,
         if proxy != "small":
             requests.append(lambda: fetch_documents(url, pins))  # as `nsync join` and `nsync doctor` ask
         for request in requests:
-            with pytest.raises(NsyncError, match=messages.PROXY_IN_FRONT) as raised:
+            with pytest.raises(NsyncError, match="a proxy in front of the node") as raised:
                 await request()
             assert setting in str(raised.value) and url in str(raised.value) and "<" not in str(raised.value)
 
@@ -185,7 +184,7 @@ async def test_a_connection_that_ends_in_the_handshake_is_said_to() -> None:
         writer.close()
 
     async with await asyncio.start_server(hang_up, LOOPBACK, 0) as server:
-        with pytest.raises(TransportError, match=messages.TLS_HANDSHAKE_CLOSED):
+        with pytest.raises(TransportError, match="closed during the TLS handshake"):
             await fetch_documents(f"https://{LOOPBACK}:{server.sockets[0].getsockname()[1]}")
 
 

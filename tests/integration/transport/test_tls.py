@@ -25,7 +25,6 @@ from nsync.transport.http.client import PeerClient, open_session
 from nsync.transport.http.listener import Listener
 from nsync.transport.http.server import Server
 from nsync.transport.ports import AsyncLog
-from tests.support import messages
 from tests.support.network.in_process import MemoryLog, hung_up, members, on_a_loop
 from tests.support.simulator.federation import bare
 
@@ -119,7 +118,7 @@ async def test_another_key_gets_no_request(tmp_path: Path) -> None:
             await client.hello(bytes(16))
         except TransportError as error:
             reason = str(error)
-        assert peer.url in reason and messages.NO_PIN_MATCHES in reason and not log.asked
+        assert peer.url in reason and "none of the pins that its manifest has" in reason and not log.asked
 
 
 @on_a_loop
@@ -134,7 +133,7 @@ async def test_without_a_pin_the_systems_authorities_decide(tmp_path: Path) -> N
 @on_a_loop
 async def test_a_peer_that_speaks_no_tls_gets_no_request(tmp_path: Path) -> None:
     async with calling(None, Identity(tmp_path / "mine").pin) as (client, log, _):
-        with pytest.raises(TransportError, match=messages.UNREACHABLE):
+        with pytest.raises(TransportError, match="could not be reached"):
             await client.hello(bytes(16))
         assert not log.asked
 
@@ -144,7 +143,7 @@ async def test_a_peer_that_is_down_is_told_in_a_few_words() -> None:
     charter, keys = over_tls()
     me, peer = charter.instances
     async with open_session() as http:
-        with pytest.raises(TransportError, match=messages.CONNECTION_REFUSED):
+        with pytest.raises(TransportError, match=r"b \(.*\) could not be reached: Connection refused; is it running"):
             await PeerClient(http, charter, me, peer, keys[0]).hello(bytes(16))
 
 
@@ -156,7 +155,7 @@ async def test_old_tls_is_refused_by_both_ends(tmp_path: Path) -> None:
         old.minimum_version, old.maximum_version = ssl.TLSVersion.TLSv1, ssl.TLSVersion.TLSv1_1
     old.set_ciphers("ALL:@SECLEVEL=0")
     async with calling(old, mine.pin) as (client, _, _):
-        with pytest.raises(TransportError, match=messages.UNREACHABLE):
+        with pytest.raises(TransportError, match="could not be reached"):
             await client.hello(bytes(16))
     async with calling(mine.context, mine.pin) as (_, _, peer):
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -213,7 +212,7 @@ def test_a_pin_is_what_openssl_computes(tmp_path: Path) -> None:
 def test_a_key_is_never_overwritten(tmp_path: Path) -> None:
     made = Identity(tmp_path / "made")
     before = made.key.read_bytes()
-    with pytest.raises(ConfigError, match=messages.TLS_KEY_EXISTS):
+    with pytest.raises(ConfigError, match=r"tls\.key cannot be written: File exists; a key is never overwritten"):
         tls.make_certificate(tmp_path / "made", NOW)
     assert made.key.read_bytes() == before
 
@@ -224,5 +223,5 @@ def test_what_no_certificate_is_has_no_pin(tmp_path: Path) -> None:
     assert tls.is_pinned(der, [made.pin])
     for certificate in (None, b"", der[:-1], der + b"\0", b"\x30\x82" * 1000):
         assert not tls.is_pinned(certificate, [made.pin])
-    with pytest.raises(ConfigError, match=messages.NO_CERTIFICATE_IN_FILE):
+    with pytest.raises(ConfigError, match="holds no certificate in PEM"):
         tls.pin(made.key)

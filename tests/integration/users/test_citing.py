@@ -10,7 +10,7 @@ from pybtex.database import parse_string
 
 from nsync.client import DataNotFound, Reader, as_text, cite
 from tests.compatibility.observed import json_lines
-from tests.support import cli, json_page, messages
+from tests.support import cli, json_page
 from tests.support.databases.instances import Instance
 from tests.support.web.described_records import DOI, record
 from tests.support.web.described_site import PLAIN, SCOPE, cms  # noqa: F401 - a fixture
@@ -39,7 +39,7 @@ def test_a_program_gets_the_same(url: str, monkeypatch: pytest.MonkeyPatch) -> N
 def test_what_a_record_lacks_is_named_beside_a_file_that_bibtex_reads(url: str) -> None:
     done = cli.run("cite", "--from", url, "--format", "BibTeX", "6004", f"{SCOPE}:all")
     assert (done.returncode, list(parse_string(done.stdout, "bibtex").entries)) == (0, [DOI, f"{SCOPE}:all"])
-    assert done.stderr.startswith(messages.CITATION_LACKS.format(f"{SCOPE}:all"))
+    assert done.stderr.startswith(f"Warning: {SCOPE}:all has no title, authors, year, publisher, doi;")
 
 
 def test_json_has_all_formats_as_the_manual_says(url: str) -> None:
@@ -60,7 +60,7 @@ def test_with_an_account_suspended_data_are_marked_and_others_refused(monkeypatc
     """Only a user with an account gets such records."""
     monkeypatch.setattr(Reader, "records", lambda _, what: iter([record(state="SUSPENDED")]))
     done = cli.run("cite", "6004")
-    assert done.returncode == 0 and "[SUSPENDED" in done.stdout and messages.IS_SUSPENDED in done.stderr
+    assert done.returncode == 0 and "[SUSPENDED" in done.stdout and "is SUSPENDED" in done.stderr
     monkeypatch.setattr(Reader, "records", lambda _, what: iter([record(state=None)]))
-    with pytest.raises(DataNotFound, match=messages.NOT_OPEN_DATA):
+    with pytest.raises(DataNotFound, match="is not open data"):
         cite("cms.open:muons")

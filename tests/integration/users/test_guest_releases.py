@@ -15,7 +15,6 @@ import pytest
 from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment
 from nsync.testbed.layout import Layout
-from tests.support import messages
 from tests.support.testbeds import NSYNC, operate, rucio, running, succeed
 from tests.support.web.guest_commands import add_guest_rse, log_in
 from tests.support.web.recording_storage import WebDav, webdav
@@ -53,8 +52,8 @@ def bed(tmp_path_factory: pytest.TempPathFactory, storage: WebDav) -> Iterator[L
     ("released", "warning"),
     [
         ("client", None),
-        ("atlas", messages.RUNS_FIRST_RELEASE.format("atlas")),
-        ("cms", messages.OWN_INSTANCE_RUNS_FIRST_RELEASE),
+        ("atlas", "atlas runs nsync 0.2.0"),
+        ("cms", "your own instance runs nsync 0.2.0"),
     ],
 )
 def test_she_works_and_is_warned_if_storage_gets_her_token(

@@ -28,7 +28,6 @@ from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import PASSWORD, lent_rse, rse_names
-from tests.support import messages
 from tests.support.plugins.repetitions import times
 from tests.support.programs.postgres import Server
 from tests.support.testbed_commands import nsync
@@ -148,7 +147,7 @@ def test_she_writes_where_her_instance_has_a_grant(alice: Guest) -> None:
     assert f"nsync grant add {alice.home.name} {alice.scope} create" in refused.stderr
     grant = operate(alice.host, "grant", "add", alice.home.name, alice.scope, "write").split()[1].rstrip(":")
     refused = alice.does(*upload, alice.file("early.txt"))
-    assert messages.GUEST_WITHOUT_QUOTA.format(alice.home.name, rse) in refused.stderr
+    assert f"guest-{alice.home.name} has no quota at {rse}" in refused.stderr
     rucio(alice.host, "account", "limit", "set", f"guest-{alice.home.name}", "--rse", rse, "--bytes", "1000000")
     alice.says(*upload, alice.file("hers.txt"))
     alice.says(*upload[:-1], alice.file("single.txt"))
@@ -172,12 +171,12 @@ def test_a_refused_upload_names_its_cause_and_the_way_out(alice: Guest) -> None:
     grant = operate(host, "grant", "add", home.name, alice.scope, "write").split()[1].rstrip(":")
     own, theirs = client_environment(home, "alice"), lent_rse(host)
     at_home = partial(refusal, own, lent_rse(home))  # it asks for the grant until that has arrived
-    wait_until(lambda: messages.NO_RIGHT_TO_STORE.format(lent_rse(home)) in at_home(), at_home)
-    assert messages.DID_YOU_MEAN_REPR.format(lent_rse(home)) in refusal(own, lent_rse(home)[:-1])
+    wait_until(lambda: f"to store files at {lent_rse(home)}; ask the operator" in at_home(), at_home)
+    assert f"Did you mean {lent_rse(home)!r}?" in refusal(own, lent_rse(home)[:-1])
     for_ever = refusal(client_environment(home, "prod"), f"{host.name.upper()}_{theirs}")
-    assert messages.NEVER_WRITABLE in for_ever and f"--instance {host.name} --rse {theirs}" in for_ever
-    assert messages.NEVER_WRITABLE in refusal(alice.environment, f"{home.name.upper()}_{lent_rse(home)}")
-    assert messages.DID_YOU_MEAN_REPR.format(theirs) in refusal(alice.environment, theirs[:-1])
+    assert "can never be written" in for_ever and f"--instance {host.name} --rse {theirs}" in for_ever
+    assert "can never be written" in refusal(alice.environment, f"{home.name.upper()}_{lent_rse(home)}")
+    assert f"Did you mean {theirs!r}?" in refusal(alice.environment, theirs[:-1])
     private = rse_names(host.name)[1]
     absent = f"{private[:-1]}2"
     said = [refusal(alice.environment, name).replace(name, "NAME") for name in (private, absent)]
@@ -374,7 +373,7 @@ def test_an_instance_that_is_down_is_named(alice: Guest, bed: Layout) -> None:
         return done if done.returncode != 0 else None
 
     done = wait_until(failed_query, "the workers of the server have ended")
-    assert done.returncode == 5 and messages.HOST_DID_NOT_ANSWER.format(alice.host.name) in done.stderr
+    assert done.returncode == 5 and f"{alice.host.name} did not answer: " in done.stderr
     assert f"{alice.scope}:data" in done.stdout
 
 

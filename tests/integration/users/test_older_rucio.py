@@ -22,7 +22,6 @@ from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout
 from nsync.testbed.site import lent_rse
-from tests.support import messages
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.programs import rucio_releases
 from tests.support.testbeds import NSYNC, run, running
@@ -227,15 +226,11 @@ def test_two_releases_federate(release: str, with_dependencies: bool) -> None:
 
         said = cms.doctor()
         assert said["rucio"]["release"] == release
-        assert (messages.NO_RECORD_IDS in (said["rucio"]["problem"] or "")) == release.startswith("38.")
+        assert ("no record ids" in (said["rucio"]["problem"] or "")) == release.startswith("38.")
         assert [name for name, one in said.items() if one["problem"] and not one["is_note"]] == []
         fixed_by = {"38.5.5": "38.6.3", "38.6.1": "38.6.3", "39.4.2": "41.5.0", "40.4.2": "41.5.0"}.get(release)
         for told in (said["who may publish"]["problem"] or "", cms.instance.log("join").read_text()):
-            assert (
-                messages.FIXED_BY_RUCIO.format(fixed_by) in told
-                if fixed_by
-                else messages.ANY_ACCOUNT_PUBLISHES not in told
-            )
+            assert f"Rucio {fixed_by} fixes this" in told if fixed_by else "any account" not in told
         if with_dependencies:
             _try_what_the_warning_says(cms, is_allowed=fixed_by is not None)
             _upload_as_guests(atlas, cms)
@@ -339,7 +334,7 @@ def test_rucio_is_upgraded_under_nsync(first: str) -> None:
         assert cms.wan_schemes(atlas) == ["root", "file"]
         is_mended, said = first == "database", cms.doctor()  # by the manual's SQL
         assert cms.wan_schemes(cms) == ["davs"] * (not is_mended) + ["file", "root"] == atlas.wan_schemes(cms)
-        assert (messages.PROTOCOLS_WERE_OFF.format(cms.rse) in cms.instance.log("node").read_text()) != is_mended
+        assert (f"{cms.rse} had protocols that were off" in cms.instance.log("node").read_text()) != is_mended
         assert ("NOT NULL" in (said["rucio"]["problem"] or "")) != is_mended
         assert [name for name, one in said.items() if one["problem"] and not one["is_note"]] == []
         foreign = "SELECT DISTINCT write_wan FROM rse_protocols p JOIN rses s ON s.id = p.rse_id AND rse LIKE 'ATLAS%'"

@@ -17,7 +17,6 @@ from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse
 from nsync.testbed.stock import rucio
-from tests.support import messages
 from tests.support.testbed_commands import nsync
 from tests.support.testbeds import NSYNC, operate, run
 from tests.support.waiting import COMMAND_PAUSE_S, wait_until
@@ -89,7 +88,7 @@ def await_datasets(instance: RucioInstance) -> None:
 def test_atlas_shows_everything_but_names_that_are_too_long(bed: Layout) -> None:
     await_datasets(bed.instance("atlas"))
     (reason,) = await_causes(bed.instance("atlas"), {f"cms:{LONG}"}).values()
-    assert messages.NAME_TOO_LONG.format(500, 250) in reason
+    assert "has 500 characters; this Rucio's schema holds 250" in reason
 
 
 def test_belle2_needs_other_names_for_foreign_rses(bed: Layout) -> None:
@@ -114,7 +113,7 @@ def test_cms_refuses_foreign_names_and_is_told_which_rule_does(bed: Layout) -> N
         expected |= {f"{scope}:{dataset}", f"{scope}:{file}"}
     reasons = await_causes(cms, expected)
     scope, dataset, _ = DATA["atlas"]
-    assert messages.PATTERN_OF_POLICY in reasons[f"{scope}:{dataset}"]
+    assert "R_NAME of its policy package" in reasons[f"{scope}:{dataset}"]
 
 
 def test_the_producer_fills_each_instance_with_the_names_of_its_experiment(bed: Layout) -> None:
@@ -126,7 +125,7 @@ def test_the_producer_fills_each_instance_with_the_names_of_its_experiment(bed: 
     atlas = client_environment(bed.instance("atlas"), "alice")
     for name in ("cms", "belle2"):
         release = profiles.release(name, name, 1, 1, 2, is_flat=False)
-        assert release.record.startswith("/") and messages.DID_IS_PUBLIC.format(release.did) in done.stdout
+        assert release.record.startswith("/") and f"{release.did} is public" in done.stdout
         query = (*NSYNC, "query", release.did, "--show", "files", "--instance", f"atlas,{name}", "--json")
         wait_until(
             lambda query=query: run(atlas, *query).stdout.count('"atlas"') >= 3, release.did, ARRIVAL_S, COMMAND_PAUSE_S

@@ -37,7 +37,6 @@ from nsync.web.limits import turns
 from nsync.web.limits.shares import READERS, GuestName, ThreadShares
 from nsync.web.public import records
 from nsync.web.public.pages import file_list
-from tests.support import messages
 from tests.support.bridge import held_copies, storage
 from tests.support.databases.instances import Instance, settle
 from tests.support.plugins import left_out
@@ -130,18 +129,18 @@ def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
     assert page.evaluate("getComputedStyle(document.activeElement).outlineStyle") == "solid"
     page.keyboard.press("Enter")
     page.keyboard.press("Tab")
-    expect(page.get_by_label(messages.PUBLIC_SEARCH_LABEL)).to_be_focused()
+    expect(page.get_by_label("Words, DOI or record id")).to_be_focused()
     page.keyboard.type("double MU 2012\n")
     expect(page.locator(".results h3")).to_have_text([TITLE, "all"])  # its container has its name
     for key in ("Tab", "Enter", *["Tab"] * 4, "Enter"):  # skip, the field, the button, the facets, the result
         page.keyboard.press(key)
     expect(page.get_by_role("heading", level=1)).to_have_text(TITLE)
     expect(page.get_by_role("link", name="CC0-1.0")).to_be_visible()
-    expect(page.locator(".holder-count")).to_have_text(messages.ORGANISATIONS_WITH_ALL_FILES.format(2))
+    expect(page.locator(".holder-count")).to_have_text("2 organisations hold all files.")
     expect(page.locator(".copies li")).to_have_text(
         [
-            messages.PAGE_HOLDER_ON_TAPE.format("atlas"),
-            messages.PAGE_HOLDER_ON_DISK.format("cms", "2023-11-14"),
+            "atlas all files, on tape assumed to be protected from deletion never verified",
+            "cms all files, on disk verified on 2023-11-14, all bytes read",
         ]
     )
     expect(page.locator(".prose li")).to_contain_text(["|η| < 2.4", "validated runs"])
@@ -206,7 +205,7 @@ def test_facets_narrow_a_search_and_stay_text(page, width):
     assert page.locator("img, script").count() == 0 and page.evaluate("document.documentElement.scrollWidth") == width
     page.get_by_role("searchbox").fill("the series")
     page.get_by_role("button", name="Search").click()
-    expect(page.get_by_role("heading", name=messages.NO_PUBLIC_RECORD_MATCHES)).to_be_visible()
+    expect(page.get_by_role("heading", name="No public record matches")).to_be_visible()
     page.get_by_role("link", name="Remove Experiment").click()
     expect(page.locator("#hits")).to_have_text(f"{SERIES} records")
     expect(page.get_by_role("note")).to_have_count(0)
@@ -226,7 +225,7 @@ def test_each_file_is_listed_with_a_link_or_a_reason(page: Page) -> None:
     first = rows.all_inner_texts()
     link = rows.first.get_by_role("link").get_attribute("href") or ""
     assert link.startswith("https://disk.example.org:443/") and unquote(link).endswith("/a#?%.root") and "#" not in link
-    expect(rows).to_contain_text(["root://xrootd.example.org", messages.ONLY_ON_TAPE, messages.NO_PUBLIC_COPY])
+    expect(rows).to_contain_text(["root://xrootd.example.org", "only on tape", "no public copy"])
     page.get_by_role("link", name="Next page").click()
     expect(page.get_by_role("link", name="First page")).to_be_visible()
     assert [text.split("\n")[0] for text in first + rows.all_inner_texts()] == list(ODD_FILES)
@@ -319,7 +318,7 @@ def test_a_list_has_a_line_for_each_file_and_for_what_it_lacks(client, monkeypat
     monkeypatch.setattr(file_list, "FILES_MAX", 30)
     *first, (following, _) = listed(client, path_of(ODD_NAME, list="wget"))
     assert first + listed(client, following.removeprefix(f"next-list+{SERVER}")) == whole
-    assert messages.FILES_IN_ONE_LIST.format(30) in client.get(path_of(ODD_NAME)).text
+    assert "One list has 30 files" in client.get(path_of(ODD_NAME)).text
 
 
 def test_a_search_of_an_index_from_an_earlier_release_says_what_it_may_lack(cms, client):
@@ -328,12 +327,12 @@ def test_a_search_of_an_index_from_an_earlier_release_says_what_it_may_lack(cms,
         connection.execute(schema.record.update().values(facets='{"experiment":["CMS"]}'))
     try:
         shown = client.get("/nsync/public/?facet.experiment=cms").text
-        assert TITLE in shown and messages.RECORDS_MAY_BE_MISSING in shown
+        assert TITLE in shown and "Records may be missing" in shown
     finally:
         with cms.engine.begin() as connection, searching_schema(connection):
             for name, facets in kept:
                 connection.execute(schema.record.update().where(schema.record.c.name == name).values(facets=facets))
-    assert messages.MAY_BE_MISSING not in client.get("/nsync/public/?facet.experiment=cms").text
+    assert "may be missing" not in client.get("/nsync/public/?facet.experiment=cms").text
 
 
 def test_a_file_has_the_citation_of_its_record(client: FlaskClient) -> None:
@@ -343,20 +342,20 @@ def test_a_file_has_the_citation_of_its_record(client: FlaskClient) -> None:
 
 
 def test_an_incomplete_record_says_so(client: FlaskClient) -> None:
-    assert [messages.INCOMPLETE_HERE in client.get(path_of(name)).text for name in ("all", PLAIN)] == [True, False]
+    assert ["is incomplete here" in client.get(path_of(name)).text for name in ("all", PLAIN)] == [True, False]
 
 
 @pytest.mark.parametrize(
     ("path", "status", "said"),
     [
-        *((path_of(name), 404, messages.NO_SUCH_PUBLIC_RECORD) for name in ("withdrawn", "private", "<b>")),
-        ("/nsync/public/page?doi=10.5072/none", 404, messages.HAS_THE_DOI.format("10.5072/none")),
-        ("/nsync/public/page", 400, messages.SCOPE_AND_NAME),
+        *((path_of(name), 404, "no such public record") for name in ("withdrawn", "private", "<b>")),
+        ("/nsync/public/page?doi=10.5072/none", 404, "has the DOI 10.5072/none"),
+        ("/nsync/public/page", 400, "scope and name"),
         (path_of(PLAIN, cite="ris"), 400, "bibtex or datacite"),
         (path_of(PLAIN, list="ftp"), 400, "wget or xrdcp"),
-        (path_of("withdrawn", list="wget"), 404, messages.NO_SUCH_PUBLIC_RECORD),
+        (path_of("withdrawn", list="wget"), 404, "no such public record"),
         ("/nsync/public/?text=muon&filters=energy", 400, 'value="energy"'),
-        ("/nsync/public/?text=wrong", 200, messages.NO_PUBLIC_RECORD_MATCHES),
+        ("/nsync/public/?text=wrong", 200, "No public record matches"),
     ],
 )
 def test_a_failure_is_a_page_with_its_cause(client: FlaskClient, path: str, status: int, said: str) -> None:
@@ -371,7 +370,7 @@ def test_too_many_requests_get_a_page(page: Page, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(turns, "shares", lambda: full)
     answer = page.goto("./?text=muon")
     assert answer is not None and (answer.status, "retry-after" in answer.headers) == (429, True)
-    expect(page.get_by_role("alert")).to_contain_text(messages.LOAD_PAGE_AGAIN)
+    expect(page.get_by_role("alert")).to_contain_text("load this page again")
     expect(page.get_by_role("searchbox")).to_have_value("muon")
 
 

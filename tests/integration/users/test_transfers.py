@@ -10,7 +10,6 @@ from unittest import mock
 import pytest
 
 from nsync.client.filesystem import NsyncFileSystem
-from tests.support import messages
 from tests.support.web import nginx_storage
 from tests.support.web.downloading import download, here
 
@@ -58,7 +57,7 @@ def test_a_file_that_always_comes_compressed_is_unpacked():
         assert files.cat_file("s:text", -9) == TEXT[-9:]
         assert files.cat_ranges(["s:begun"] * 2, [5, 300_000], [9, 300_004]) == [TEXT[5:9], TEXT[300_000:300_004]]
         (storage.home / "files/tiny.gz").write_bytes(b"no gzip")
-        assert messages.CANNOT_BE_UNPACKED in download("s:tiny", code=1)["tiny"]["reason"]
+        assert "cannot be unpacked" in download("s:tiny", code=1)["tiny"]["reason"]
     assert here() == {f"d/{name}": data for name, data in contents.items()}
 
 

@@ -27,7 +27,6 @@ from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import LOOPBACK, Layout, RucioInstance
 from nsync.testbed.site import lent_rse
 from nsync.testbed.snapshot import shared_rows
-from tests.support import messages
 from tests.support.accidents.database import DatabaseService
 from tests.support.nodes import Process
 from tests.support.testbeds import NSYNC, open_directory, rucio, run, running, succeed
@@ -190,7 +189,7 @@ class NodePart(Part):
         self._wait_until_well()
         self._wait(lambda: self._rows(world.cms) == self._rows(world.atlas))
         if accident.logged is not None:
-            self._wait(lambda: re.search(messages.DATABASE_IS_BACK, self._logged()))
+            self._wait(lambda: re.search("the database (answers|takes writes) again", self._logged()))
         assert "Traceback" not in self._logged(), self._logged()
 
     def _status_says_it(self) -> bool:
@@ -317,7 +316,7 @@ class RoutesPart(Part):
     def _answers(self) -> set[int]:
         answers = [get(self.world.cms.page_url + path) for path in self._paths]
         for status, text in answers:
-            assert (status == 200 and self._name in text) or (status == 503 and messages.TRY_AGAIN in text), (
+            assert (status == 200 and self._name in text) or (status == 503 and "try again" in text), (
                 status,
                 text,
             )

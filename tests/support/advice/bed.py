@@ -9,7 +9,6 @@ from itertools import count
 from typing import NamedTuple
 
 from nsync.monitoring.checks.table import CHECKS, Cost
-from tests.support import messages
 from tests.support.advice.members import Member
 from tests.support.advice.printed import Printed, require_whole
 from tests.support.bridge.held_files import content
@@ -92,7 +91,7 @@ class Bed:
     def admit(self, name):
         new = self.new_member(name)
         joining = new.start("join", self.atlas.invitation(), *new.described, "--mirrors", "all")
-        wait_until(lambda: messages.HAS_ASKED_TO_JOIN in joining.said(), joining.said)
+        wait_until(lambda: "has asked to join" in joining.said(), joining.said)
         for member in self.members:
             self.approve(member, name)
         assert joining.ended() == 0, joining.said()

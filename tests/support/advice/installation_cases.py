@@ -13,7 +13,6 @@ from nsync.rucio_bridge.capture import triggers
 from nsync.store import migrations
 from nsync.testbed.layout import free_ports
 from nsync.transport.http import tls
-from tests.support import messages
 from tests.support.advice.bed import cures
 from tests.support.bridge import storage
 from tests.support.nodes import LOOPBACK
@@ -55,7 +54,7 @@ def tables_of_a_later_release(bed):
     bed.atlas.stop()
     bed.atlas.edit(f"UPDATE {migrations.VERSION_TABLE} SET version_num = '9999'")
     advice = bed.advice(bed.atlas, "outdated-tables")
-    assert messages.MADE_BY_NEWER_NSYNC in advice and advice.commands == []
+    assert "a newer one made them" in advice and advice.commands == []
     bed.atlas.edit(f"UPDATE {migrations.VERSION_TABLE} SET version_num = '{migrations.newest()}'")
     bed.atlas.serve()
 
@@ -120,10 +119,10 @@ def read_only_database(bed):
 
     set_read_only("on")
     bed.publish()
-    assert messages.READ_ONLY_IS_ON in bed.advice(bed.cms, "stalled").paste("nsync doctor", codes=(4,))
+    assert "read_only is on" in bed.advice(bed.cms, "stalled").paste("nsync doctor", codes=(4,))
     at_atlas = bed.advice(bed.atlas, "peer-fails")
     at_atlas.paste("nsync peer ping cms", codes=(0, 5))
-    assert messages.READ_ONLY_IS_ON in at_atlas.paste("nsync status", at=bed.cms, codes=(4,))
+    assert "read_only is on" in at_atlas.paste("nsync status", at=bed.cms, codes=(4,))
     set_read_only("off")
 
 
@@ -177,7 +176,7 @@ def refused_settings(bed):
     bed.atlas.key_file.chmod(0o644)
     bed.atlas.node.send(signal.SIGHUP)
     advice = bed.advice(bed.atlas, "wrong-option")
-    assert messages.RUNS_WITH_OLD_SETTINGS in advice
+    assert "runs with ALL the old ones" in advice
     advice.paste("chmod")
     bed.atlas.node.send(signal.SIGHUP)
 
@@ -238,9 +237,7 @@ def yes_for_true(bed):
 def rse_with_signed_urls(bed):
     bed.atlas.storage.add_rse("CLOUD")
     storage.set_attribute(bed.atlas, "sign_url", "s3", "CLOUD")
-    assert messages.RSE_NOT_SHARED.format("CLOUD") in bed.advice(bed.atlas, "unshared-rse").paste(
-        "nsync doctor", codes=(4,)
-    )
+    assert "CLOUD is not shared" in bed.advice(bed.atlas, "unshared-rse").paste("nsync doctor", codes=(4,))
     storage.set_attribute(bed.atlas, "sign_url", None, "CLOUD")
 
 
@@ -249,5 +246,5 @@ def rse_without_fts(bed):
     bed.published()
     assert "[nsync] fts" in bed.advice(bed.cms, "no-source")
     bed.cms.restart(fts=FTS)
-    advice = bed.advice(bed.cms, "no-source", messages.NO_LOCAL_RSE)
+    advice = bed.advice(bed.cms, "no-source", "no local RSE")
     advice.paste("rucio rse", RSE="SE", URL=FTS)

@@ -17,7 +17,7 @@ from nsync.store import documents
 from nsync.store.sql.transactions import writing
 from nsync.testbed.layout import free_ports
 from nsync.testbed.site import PASSWORD
-from tests.support import messages, nodes
+from tests.support import nodes
 from tests.support.bridge.held_files import Holder, Shelf
 from tests.support.new_members import NewMember
 from tests.support.nodes import LOOPBACK, Process
@@ -78,7 +78,7 @@ class Member(NewMember):
         log = self.home / f"{len(self.processes)}.log"
         self.node = Process(command, log, self.environment(), self.url)
         self.processes.append(self.node)
-        wait_until(lambda: messages.LISTENS_ON in self.node.said() or not self.node.running(), self.said)
+        wait_until(lambda: "listens on" in self.node.said() or not self.node.running(), self.said)
         assert self.node.running(), self.said()
 
     def restart(self, **options):

@@ -8,7 +8,6 @@ from contextlib import contextmanager
 
 from nsync.testbed.instance import server_environment
 from nsync.testbed.programs import postgresql
-from tests.support import messages
 from tests.support.preservation.world import World
 from tests.support.sidecars import Sidecar
 from tests.support.testbeds import NSYNC, operate, run
@@ -34,16 +33,16 @@ def heir_of_atlas(world: World, with_kills: bool = False) -> Iterator[Sidecar]:
         operate(world.cms, "charter", "keygen", root)
         kill_at(SAVING, server_environment(world.cms), "charter", "roots", "atlas", *signing)
         operate(world.cms, "charter", "roots", "atlas", *signing)
-        world.wait(lambda: messages.PROPOSED_FOR.format("cms", "atlas") in operate(world.belle2, "approve"))
+        world.wait(lambda: "cms proposed for atlas" in operate(world.belle2, "approve"))
         kill_at(SAVING[:1], server_environment(world.belle2), "approve", "atlas", "--yes")
         operate(world.belle2, "approve", "atlas", "--yes")
-        world.wait(lambda: messages.VOTE_WITH_HEIR.format("cms") in operate(world.cms, "charter", "show"))
+        world.wait(lambda: "held by its heir cms" in operate(world.cms, "charter", "show"))
 
         invitation = world.ask(world.cms, "invite")[1]["invitation"]
         join = ("join", invitation, *heir.as_heir, *signing)
         kill_at(("sidecar-tables", "setup-tables", *SAVING), heir.environment(), *join)
         node = heir.start(*join, "--serve")
-        world.wait(lambda: messages.LISTENS_ON in node.said(), heir.said)
+        world.wait(lambda: "listens on" in node.said(), heir.said)
         retire = ("charter", "retire", "atlas", "--storage-gone", "--curator", "cms", *signing)
         kill_at(RETIRING, heir.environment(), *retire)
         heir.says(*retire)

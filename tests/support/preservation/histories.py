@@ -28,7 +28,6 @@ from typing import NamedTuple, Optional, Union
 from nsync.testbed import federation
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
-from tests.support import messages
 from tests.support.preservation import wrong_clocks
 from tests.support.preservation.heirs import heir_of_atlas
 from tests.support.preservation.twins import fail_over, twin_beside, twin_kept, twin_voided
@@ -350,7 +349,7 @@ class History:
         operate(world.belle2, *command)
         world.wait(lambda: "belle2 wants" in operate(world.cms, "approve"))
         operate(world.cms, "approve", "belle2", "--yes")
-        world.wait(lambda: messages.IN_EFFECT_FOR.format("belle2") in operate(world.belle2, *command))
+        world.wait(lambda: "of belle2 is in effect" in operate(world.belle2, *command))
         root.with_name("new.key").replace(root)
         world.wait(lambda: len(self._charters()) == 1)
         assert all(entries <= later for entries, later in zip(before, self._entries()))

@@ -28,7 +28,6 @@ from nsync.testbed import control, layout
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse
-from tests.support import messages
 from tests.support.testbeds import NSYNC, open_directory, rucio, run, running, succeed
 from tests.support.waiting import wait_until
 
@@ -216,7 +215,7 @@ class World:
     def mirror(self, at: RucioInstance, name: str, *what: str) -> None:
         """Adds a mirror. If a daemon holds one of its files just now, the node makes that rule."""
         done = self.type(at, "mirror", "add", *what, "--rse", lent_rse(at), "--name", name, "--yes")
-        assert done.returncode == 0 or messages.NODE_TRIES_AGAIN in done.stdout, done.stdout + done.stderr
+        assert done.returncode == 0 or "the node tries again" in done.stdout, done.stdout + done.stderr
 
     def mirrored(self, files: int, *mirrors: RucioInstance, size: int = 2000) -> Dataset:
         """Returns a new dataset of atlas, when everybody knows that `mirrors` hold it too."""

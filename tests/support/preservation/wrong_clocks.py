@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from nsync.clocks import wall_ms
 from nsync.testbed.instance import server_environment
 from nsync.testbed.layout import RucioInstance
-from tests.support import messages
 from tests.support.programs import wrong_clock
 from tests.support.programs.wrong_clock import YEAR_S
 from tests.support.testbeds import rucio
@@ -28,7 +27,7 @@ def clock_ahead(history: History) -> str:
     """Lets a member try to sign on a host that is a year ahead. That stamp may not get out."""
     at = history.rng.choice(history.members)
     done = wrong_clock.nsync(server_environment(at), YEAR_S, *_grant_arguments(history, at))
-    assert done.returncode == 0 or messages.CLOCK_AHEAD.format(30) in done.stderr, done.stderr
+    assert done.returncode == 0 or "more than 30 s ahead" in done.stderr, done.stderr
     assert history.world.query(at, "SELECT max(stamp_ms) FROM nsync_branch")[0][0] <= wall_ms()
     return f"at {at.name}: code {done.returncode}"
 

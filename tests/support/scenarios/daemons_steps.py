@@ -21,7 +21,6 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.store import withdrawn
-from tests.support import messages
 from tests.support.bridge import releasing
 from tests.support.bridge.curating import key, settle_and_compare, verdict, withheld_at
 from tests.support.databases.instances import REFUSALS, ROOT, Instance, settle
@@ -221,7 +220,7 @@ def check_no_log_has_stopped(story: DaemonStory) -> None:
     for name, instance in story.instances.items():
         arrived = {scope for (scope,) in instance.query("SELECT scope FROM dids WHERE name = 'last'")}
         assert arrived == story.instances.keys(), f"{name} has the last changeset only of {arrived}"
-        errors = {fact: why for fact, why in instance.parked().items() if messages.ABOUT_THE_ROWS in why}
+        errors = {fact: why for fact, why in instance.parked().items() if "the rows" in why}
         assert not errors, f"at {name} an error has parked {errors}"
 
 

@@ -16,7 +16,7 @@ from nsync.core.charter.amendments import charter_with
 from nsync.core.charter.documents import key_entry, new_charter, new_manifest, plain_document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.signing import verify
-from tests.support import cli, messages
+from tests.support import cli
 from tests.support.fixed_keys import ROOTS
 
 
@@ -24,7 +24,7 @@ def test_keys_are_private_and_never_overwritten(tmp_path: Path) -> None:
     key = tmp_path / "root.key"
     assert cli.run("charter", "keygen", str(key)).returncode == 0 and stat.S_IMODE(key.stat().st_mode) == 0o600
     again = cli.run("charter", "keygen", str(key))
-    assert again.returncode == 1 and messages.NEVER_OVERWRITTEN in again.stderr
+    assert again.returncode == 1 and "never overwritten" in again.stderr
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
@@ -95,4 +95,4 @@ def test_an_export_that_was_changed_is_refused_or_shown(tmp_path: Path) -> None:
 
     renamed = {"charter": {**first.body, "name": "OpenData"}, "signatures": {}}
     path.write_text(json.dumps({"known": [], "to_sign": [renamed, made[1]]}))
-    assert messages.CHANGED_AFTER_EXPORT in cli.run("charter", "sign", path, "--root", tmp_path / "key").stderr
+    assert "was changed after --export" in cli.run("charter", "sign", path, "--root", tmp_path / "key").stderr

@@ -9,7 +9,6 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.support import messages
 from tests.support.cli import run
 from tests.support.web.made_up_members import MadeUpFederation, members  # noqa: F401 - a fixture
 
@@ -38,14 +37,16 @@ def test_the_schemes_are_taken_in_their_order(bed: MadeUpFederation) -> None:
     assert (done.returncode, done.stdout.splitlines()) == (0, ["nsync://atlas.open:MC/a #1?%.root", ROOT])
     done = run("files", D1, "--scheme", "root")
     assert (done.returncode, done.stdout) == (1, f"{ROOT}\n")
-    assert done.stderr == messages.ONLY_OTHER_ADDRESSES.format("atlas.open:MC/a #1?%.root", "http")
+    assert (
+        done.stderr == "atlas.open:MC/a #1?%.root has no address: its replicas have only these kinds of address: http\n"
+    )
 
 
 @pytest.mark.parametrize("pfn", ["file:///home/user/notes", f"{ROOT}\nroot://other.example.org//f"])
 def test_a_member_names_no_local_file_and_no_second_line(bed: MadeUpFederation, pfn: str) -> None:
     bed.cms.files[D1][1]["replicas"] = [{"rse": "DISK", "instance": "ska", "pfn": pfn}]
     done = run("files", "atlas.open:b.root")
-    assert (done.returncode, done.stdout) == (1, "") and messages.NO_ADDRESS in done.stderr
+    assert (done.returncode, done.stdout) == (1, "") and "has no address" in done.stderr
 
 
 def test_json_has_all_replicas_and_what_is_missing(bed: MadeUpFederation) -> None:
@@ -57,7 +58,7 @@ def test_json_has_all_replicas_and_what_is_missing(bed: MadeUpFederation) -> Non
     assert (missing["address"], missing["problem"]) == (None, "tape")
     assert (found["did"], found["bytes"], found["replicas"][2]["address"]) == ("atlas.open:b.root", 2, ROOT)
     assert done.returncode == 1 and shown["problems"] == done.stderr.splitlines()
-    assert "1 file is withheld" in shown["problems"][0] and messages.ONLY_ON_TAPE in shown["problems"][1]
+    assert "1 file is withheld" in shown["problems"][0] and "only on tape" in shown["problems"][1]
 
 
 def test_a_fileset_has_the_form_that_coffea_takes(bed: MadeUpFederation) -> None:
@@ -80,12 +81,12 @@ def test_suspended_data_need_the_flag(
 @pytest.mark.parametrize(
     ("arguments", "code", "said"),
     [
-        (["atlas.open:empty"], 1, messages.NO_FILES_IN.format("atlas.open:empty")),
-        ([D1, "--filter-name", "*.txt"], 1, messages.NO_FILE_MATCHES.format(2, D1, "*.txt")),
-        ([D1, "muons"], 1, messages.NAME_WITHOUT_SCOPE.format("muons")),
-        ([D1, "--from", "ftp://example.org"], 2, messages.NOT_A_SERVER_ADDRESS),
-        ([D1, "--json", "--fileset", "Events"], 2, messages.NOT_BOTH),
-        ([D1, "--scheme", "file"], 2, messages.NEEDS_AN_ACCOUNT),
+        (["atlas.open:empty"], 1, "there are no files in atlas.open:empty"),
+        ([D1, "--filter-name", "*.txt"], 1, f"none of the 2 files in {D1} matches *.txt"),
+        ([D1, "muons"], 1, "'muons' has no scope"),
+        ([D1, "--from", "ftp://example.org"], 2, "is not an address of a Rucio server"),
+        ([D1, "--json", "--fileset", "Events"], 2, "not both"),
+        ([D1, "--scheme", "file"], 2, "needs an account"),
     ],
 )
 def test_no_answer_is_empty_without_its_cause(

@@ -21,7 +21,7 @@ import nsync
 from nsync.cli.main import COMMANDS, call
 from nsync.errors import ConfigError
 from nsync.signing import verify
-from tests.support import cli, messages
+from tests.support import cli
 from tests.support.cli_process import run
 from tests.support.fixed_keys import KEYS, NAMES, URLS, learn_documents
 
@@ -57,7 +57,7 @@ show([], cli)
 def test_help_lists_every_command_and_the_exit_codes() -> None:
     shown = run("--help").stdout
     assert all(f"  {name} " in shown for name in COMMANDS)
-    assert messages.EXIT_CODES_HELP in shown
+    assert "Exit codes: 0 done, 1 failed" in shown
     assert run("--version").stdout.strip() == f"nsync, version {nsync.__version__}"
 
 
@@ -83,9 +83,9 @@ def test_wrong_usage_is_2(arguments: list[str]) -> None:
     ("error", "text"),
     [
         (PermissionError(13, "Permission denied", "/etc/x.key"), "/etc/x.key cannot be used: Permission denied; check"),
-        (ConfigError(messages.INVALID_LISTEN_OPTION), messages.INVALID_LISTEN_OPTION),
+        (ConfigError("[nsync] listen = x: it should be ADDRESS:PORT"), "[nsync] listen = x: it should be ADDRESS:PORT"),
         (configparser.MissingSectionHeaderError("rucio.cfg", 1, "x"), "File contains no section headers. file: 'ruc"),
-        (OperationalError("SELECT 1", {}, sqlite3.OperationalError("database is locked")), messages.DATABASE_REFUSED),
+        (OperationalError("SELECT 1", {}, sqlite3.OperationalError("database is locked")), "the database refused this"),
     ],
 )
 def test_what_a_user_can_resolve_is_told_in_one_text(
@@ -157,9 +157,9 @@ def test_without_a_database_commands_say_so(arguments: list[str], database: str,
     ("url", "text"),
     [
         ("postgresql+psycopg2://rucio@127.0.0.1:1/rucio", "write 'postgresql+psycopg:'"),
-        ("postgresql+psycopg://rucio@127.0.0.1:1/rucio", messages.DATABASE_CONNECTION_FAILED),
-        ("sqlite+nsync:////none/x.db", messages.DATABASE_FILE_UNOPENED),
-        ("nonsense", messages.NOT_A_DATABASE_URL),
+        ("postgresql+psycopg://rucio@127.0.0.1:1/rucio", "the database cannot be opened: connection failed:"),
+        ("sqlite+nsync:////none/x.db", "the database cannot be opened: unable to open database file; is it running"),
+        ("nonsense", "is not a database URL"),
     ],
 )
 def test_a_database_that_cannot_be_used_is_told_in_one_line(url: str, text: str, tmp_path: Path) -> None:
@@ -174,18 +174,21 @@ def test_in_the_shell_of_a_client_the_servers_file_is_found_or_named(tmp_path: P
     client.write_text("[client]\nrucio_host = https://rucio.example.org\n")
     for arguments in (["status"], ["doctor"]):
         failed = run(*arguments, config=client)
-        assert failed.returncode == 1 and messages.NO_DATABASE_CONFIGURED.format(client) in failed.stderr
+        assert failed.returncode == 1 and f"is not set in {client}, which names no database" in failed.stderr
     (tmp_path / "etc").mkdir()
     instance(tmp_path, "[database]\ndefault = sqlite+nsync:///{}").rename(tmp_path / "etc" / "rucio.cfg")
     found = run("status", config=client, home=tmp_path)
-    assert messages.TABLES_MISSING in found.stderr
+    assert "the nsync tables are not in this database" in found.stderr
 
 
 def test_before_the_installation_commands_name_it(tmp_path: Path) -> None:
     config = instance(tmp_path, "[database]\ndefault = sqlite+nsync:///{}")
     for arguments in (["status"], ["conflict", "list"], ["serve", "--run-once"]):
         failed = run(*arguments, config=config)
-        assert failed.returncode == 1 and messages.TABLES_MISSING_INSTALL in failed.stderr
+        assert (
+            failed.returncode == 1
+            and "the nsync tables are not in this database; run 'nsync bridge install'" in failed.stderr
+        )
     checked = run("doctor", "--json", config=config)
     found = {one["check"]: one["problem"] for one in json.loads(checked.stdout)}
     assert checked.returncode == 4 and found["database"] is None and "nsync bridge install" in found["tables"]
@@ -197,7 +200,7 @@ def test_the_stock_url_is_reported_and_refused(tmp_path: Path) -> None:
     assert checked.returncode == 4 and "[unsuitable-database]" in checked.stdout and "'sqlite:'" in checked.stdout
     for arguments in (["bridge", "install"], ["serve", "--run-once"], ["serve"]):
         failed = run(*arguments, config=config)
-        assert failed.returncode == 1 and messages.USE_NSYNC_DIALECT in failed.stderr, failed.stderr
+        assert failed.returncode == 1 and "write 'sqlite+nsync:' in its place" in failed.stderr, failed.stderr
 
 
 def test_status_names_every_instance_and_each_reason_is_told_once(tmp_path: Path) -> None:
@@ -213,7 +216,7 @@ def test_status_names_every_instance_and_each_reason_is_told_once(tmp_path: Path
     shown = run("status", "--json", config=config)
     none = {"stored": 0, "applied": 0, "refused": None, "waits": None}
     assert shown.returncode == 4 and json.loads(shown.stdout)["logs"] == dict.fromkeys(NAMES, none)
-    assert json.loads(shown.stdout)["summary"].startswith(messages.NODE_NEVER_RAN)
+    assert json.loads(shown.stdout)["summary"].startswith("the node is not running (it has never run here): start it")
     waits, taken = ("atlas.a", "atlas.b"), tuple(f"atlas.{letter}" for letter in "vwxyz")
     reasons = {**dict.fromkeys(waits, "waits for scope atlas.z"), **dict.fromkeys(taken, "is taken here")}
     rows = [
@@ -237,14 +240,14 @@ def test_status_names_every_instance_and_each_reason_is_told_once(tmp_path: Path
     assert {done.returncode for done in (brief, whole, machine)} == {4}
     assert brief.stdout.splitlines()[:6] == [
         "parked: is taken here",
-        *(messages.PARKED_SCOPE_LINE.format("atlas", name, "atlas", name) for name in "vwx"),
-        messages.MORE_LIST_ALL.format(2),
-        messages.FACTS_WAIT_LIST_ALL.format(2),
+        *(f"  scope atlas.{name}, with changeset atlas {name}" for name in "vwx"),
+        "  and 2 more (--all lists all)",
+        "2 facts wait for these (--all lists all)",
     ]
     assert whole.stdout.splitlines()[5:9] == [
-        messages.PARKED_SCOPE_LINE.format("atlas", "z", "atlas", "z"),
+        "  scope atlas.z, with changeset atlas z",
         "parked: waits for scope atlas.z",
-        *(messages.PARKED_SCOPE_LINE.format("atlas", name, "atlas", name) for name in "ab"),
+        *(f"  scope atlas.{name}, with changeset atlas {name}" for name in "ab"),
     ]
     assert len(json.loads(machine.stdout)["parked"]) == 7
 
@@ -308,5 +311,9 @@ def test_status_names_what_is_damaged_and_who_can_bring_it_again(tmp_path: Path)
         peer_table.save(connection, [PeerRecord("belle2", heads=(Head(AUTHOR["atlas"], 5, bytes(16)),))])
     engine.dispose()
     shown = run("status", config=config)
-    assert shown.returncode == 4 and messages.DAMAGED_SEGMENT_AT_PEER.format("atlas 4-5", "belle2") in shown.stdout
-    assert messages.DAMAGED_SEGMENT_LOST.format("atlas 8-9") in shown.stdout
+    assert (
+        shown.returncode == 4
+        and "damaged-segment: atlas 4-5: it is missing; belle2 can send it again, and the node requests it by itself"
+        in shown.stdout
+    )
+    assert "damaged-segment: atlas 8-9: it is missing; no known peer has it" in shown.stdout

@@ -12,7 +12,6 @@ import pytest
 
 from nsync.cli.main import GROUPS
 from tests.compatibility.declared import commands
-from tests.support import messages
 
 TREE = dict(commands())
 
@@ -51,5 +50,5 @@ def test_each_option_is_explained() -> None:
 
 
 def test_the_commands_of_users_need_no_server() -> None:
-    (for_users,) = (group for heading, group in GROUPS.items() if heading.startswith(messages.HEADING_FOR_USERS))
+    (for_users,) = (group for heading, group in GROUPS.items() if heading.startswith("For users"))
     assert {row.extra for row in for_users.values()} == {"client"}

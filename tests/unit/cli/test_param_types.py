@@ -16,7 +16,6 @@ from nsync.cli.membership import join
 from nsync.core.charter.invitation import Invitation
 from nsync.errors import ConfigError
 from nsync.wording import slip_of
-from tests.support import messages
 
 INVITED = Invitation("https://nsync.ska.example.org:8440/node", bytes(range(16)), b"\xfb" * 16, (b"\xf8" * 32,))
 LINE = str(INVITED)
@@ -54,32 +53,32 @@ def test_a_value_is_understood(form: param_types.Form, typed: str, meant: object
     ("form", "typed", "cause"),
     [
         *(
-            (param_types.URL, f"https://ska.org:{port}", messages.INVALID_PORT)
+            (param_types.URL, f"https://ska.org:{port}", "a port is a number")
             for port in ("0", "", "84400", "44e", "４４３")
         ),
         *(
-            (param_types.URL, one, messages.SHOULD_BE_HTTPS_URL)
+            (param_types.URL, one, "should be https://HOST")
             for one in ("ftp://ska.org", "https://me:pw@ska.org", "https://[")
         ),
         *(
-            (param_types.URL, one, messages.HOST_NAME)
+            (param_types.URL, one, "host name")
             for one in ("https://", "https://ska..org", "https://ska.org,", "https://é.org")
         ),
-        (param_types.URL, "https:/ska.org", messages.WRITE_URL.format("https://ska.org")),
+        (param_types.URL, "https:/ska.org", "write https://ska.org"),
         (param_types.URL, "https://YOUR-HOST", "placeholder"),
         (param_types.SCOPE_PREFIX, "YOUR-PREFIX.", "placeholder"),
-        (param_types.SCOPE_PREFIX, "“ska.”", messages.WHICH_IS_NOT_ALLOWED_IN_SCOPE),
-        (param_types.SCOPE_PREFIX, "ska:", messages.WHICH_IS_NOT_ALLOWED_IN_SCOPE),
-        (param_types.ADDRESS, "https://ska.org:8440", messages.SHOULD_BE_ADDRESS_AND_PORT),
+        (param_types.SCOPE_PREFIX, "“ska.”", "which is not allowed in a scope"),
+        (param_types.SCOPE_PREFIX, "ska:", "which is not allowed in a scope"),
+        (param_types.ADDRESS, "https://ska.org:8440", "should be ADDRESS:PORT"),
         *(
-            (param_types.FUTURE, one, messages.INVALID_TIME)
+            (param_types.FUTURE, one, "is not a valid time")
             for one in ("01/02/2999", "2999-02-30", "2999-01-31 12:00 CST", "tomorrow")
         ),
-        (param_types.FUTURE, "9999-12-31T23:59-12:00", messages.INVALID_TIME),
-        (param_types.FUTURE, "2020-01-01T01:00+01:00", messages.IN_THE_PAST.format("2020-01-01 00:00:00 UTC")),
-        (param_types.NEW_INSTANCE, "s" * 20, messages.UP_TO.format(19)),
+        (param_types.FUTURE, "9999-12-31T23:59-12:00", "is not a valid time"),
+        (param_types.FUTURE, "2020-01-01T01:00+01:00", "is in the past: it is 2020-01-01 00:00:00 UTC"),
+        (param_types.NEW_INSTANCE, "s" * 20, "up to 19"),
         (param_types.POSITION, "7:abab", "with 32 digits"),
-        (param_types.NAME, "caf\udce9", messages.NOT_UTF_8),
+        (param_types.NAME, "caf\udce9", "not valid UTF-8"),
     ],
 )
 def test_a_value_is_refused_with_its_cause(form: param_types.Form, typed: str, cause: str) -> None:
@@ -139,7 +138,7 @@ def test_a_mistyped_option_is_no_piece_of_an_invitation() -> None:
 
 @pytest.mark.parametrize("mailed", [LINE[:-1], LINE[:72], f"{LINE} dune", LINE[8:], LINE.replace("8440", "84400"), ""])
 def test_a_part_of_an_invitation_is_refused(mailed: str) -> None:
-    with pytest.raises(ConfigError, match=messages.INCOMPLETE_INVITATION):
+    with pytest.raises(ConfigError, match="is not a complete invitation"):
         Invitation.read(mailed)
 
 
@@ -152,5 +151,5 @@ def test_a_size_is_read_by_its_unit(text: str, count: int) -> None:
 
 @pytest.mark.parametrize("text", ["", "10", "0GB", "-1TB", "1,5TB", "10 TBs", "1iB", "10EB", "nanTB"])
 def test_what_is_no_size_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match=messages.INVALID_SIZE):
+    with pytest.raises(ValueError, match=r"is not a valid size|should be between"):
         param_types.bytes_in(text)

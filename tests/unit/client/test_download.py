@@ -24,7 +24,7 @@ import pytest
 from nsync.client import FilesMissing, download_files
 from nsync.client.download import disk
 from nsync.client.reader.reader import PROBLEMS
-from tests.support import cli, messages
+from tests.support import cli
 from tests.support.waiting import wait_until
 from tests.support.web.downloading import download, here
 from tests.support.web.made_up_members import MadeUpFederation, Said, members  # noqa: F401 - a fixture
@@ -61,7 +61,7 @@ def test_each_missing_file_is_named_with_its_cause(world: MadeUpFederation) -> N
 
     done = cli.run("download", "s:d")
     assert f"s:tape  FILE_NOT_FOUND  {PROBLEMS['tape']}" in done.stdout
-    assert done.stderr.startswith(messages.DOWNLOAD_SUMMARY)
+    assert done.stderr.startswith("7 files, 28 B: 1 already here and verified, 6 missing (damaged: 1, no-protocol: 1,")
     with pytest.raises(FilesMissing, match="and 3 more") as raised:
         download_files("s:d")
     assert {one.problem for one in raised.value.missing} == set(causes)
@@ -72,7 +72,7 @@ def test_an_incomplete_record_never_ends_with_0(option: tuple[str, ...], world: 
     world.publish("s:d", {"f": b"f"}, incomplete="2 files are withheld")
     cli.run("download", "s:d")
     done = cli.run("download", "s:d", *option)
-    assert done.returncode == 1 and messages.INCOMPLETE_BECAUSE.format("s:d", "2 files are withheld") in done.stderr
+    assert done.returncode == 1 and "s:d is incomplete: 2 files are withheld" in done.stderr
     assert here() == {"d/f": b"f"}
 
 
@@ -83,7 +83,7 @@ def test_a_damaged_local_file_is_called_so_and_kept(world: MadeUpFederation) -> 
         Path("d/f").write_bytes(wrong)
         said = download("s:d", "--verify", code=1)["f"]
         assert (said["state"], said["problem"]) == ("FAIL_VALIDATE", "local-damaged") and "d/f" in said["reason"]
-        assert messages.RENAMED_TO.format("f.old") in download("s:d")["f"]["reason"]
+        assert "was renamed to f.old" in download("s:d")["f"]["reason"]
     assert here() == {"d/f": b"right", "d/f.old": b"wrong", "d/f.old1": b"mine"}
     assert download("s:d")["f"]["state"] == "ALREADY_DONE" and world.atlas.asked("/data/f") == 3
 
@@ -96,8 +96,8 @@ def test_each_kind_of_checksum_is_compared(world: MadeUpFederation) -> None:
     files["none"]["adler32"] = None
     world.atlas.stored["/data/long"] = world.cms.stored["/data/long"] = b"long" + LARGE
     said = download("s:d", code=1)
-    assert set(here()) == {"d/empty", "d/md5", "d/none"} and messages.ONLY_SIZE_VERIFIED in said["none"]["reason"]
-    assert "its md5 is" in said["bad"]["reason"] and messages.MORE_THAN_BYTES.format(4) in said["long"]["reason"]
+    assert set(here()) == {"d/empty", "d/md5", "d/none"} and "only its size" in said["none"]["reason"]
+    assert "its md5 is" in said["bad"]["reason"] and "more than 4 bytes" in said["long"]["reason"]
 
 
 @pytest.mark.usefixtures("threads")
@@ -136,7 +136,7 @@ def test_the_next_replica_goes_on_where_the_first_has_stopped(world: MadeUpFeder
     world.publish("s:d", {"f": LARGE})
     world.atlas.fault = lambda route, asked: Said(body=LARGE, cut_at=300_000)
     done = cli.run("download", "s:d")
-    assert done.returncode == 0 and messages.FROM_OTHER_REPLICA.format("s:f") in done.stderr
+    assert done.returncode == 0 and "s:f comes from another replica" in done.stderr
     assert here() == {"d/f": LARGE} and world.cms.sent_bytes == 400_000
 
 
@@ -197,7 +197,7 @@ def test_the_path_of_a_file_does_not_depend_on_the_filter(world: MadeUpFederatio
 )
 def test_a_repeated_selection_is_refused(command: str, option: str, world: MadeUpFederation) -> None:
     done = cli.run(command, "s:d", option, "a=1", f"{option}=b=2")
-    assert done.returncode == 2 and messages.OPTION_REPEATED.format(option, 2) in done.stderr
+    assert done.returncode == 2 and f"{option} is given 2 times" in done.stderr
 
 
 def test_a_query_for_a_doi_turns_to_the_home_as_a_download_does(world: MadeUpFederation) -> None:
@@ -210,7 +210,7 @@ def test_a_preview_promises_no_file_whose_holders_have_all_left(world: MadeUpFed
     files = world.publish("s:d", {"stranded": b"1", "mirrored": b"2"})
     for replica in (*files["stranded"]["replicas"], files["mirrored"]["replicas"][0]):
         replica["not_counted"] = "left"
-    assert messages.MAY_BE_LOST.format(1, 1) in cli.run("download", "s:d", "--dry-run").stderr
+    assert "1 can be fetched, 1 may be lost" in cli.run("download", "s:d", "--dry-run").stderr
     results = json.loads(cli.run("download", "s:d", "--dry-run", "--json").stdout)
     assert [result["did"] for result in results if result["may_be_lost"]] == ["s:stranded"]
 
@@ -227,7 +227,7 @@ def test_two_downloads_do_not_write_one_part(world: MadeUpFederation) -> None:
     Path("d").mkdir()
     with Path("d/f~part").open("wb") as other:
         fcntl.flock(other, fcntl.LOCK_EX)
-        assert messages.OTHER_DOWNLOAD in download("s:d", code=1)["f"]["reason"]
+        assert "another download is writing" in download("s:d", code=1)["f"]["reason"]
     assert here() == {"d/f~part": b""}
 
 
@@ -239,14 +239,14 @@ def test_a_full_disk_ends_the_download_with_one_error(world: MadeUpFederation, m
     monkeypatch.setattr(disk.PartFile, "append", append)
     done = cli.run("download", "s:d", "--json", "--parallel", "1")
     assert (done.returncode, json.loads(done.stdout), here()) == (1, [], {})
-    assert messages.NOT_FINISHED.format(20) in done.stderr and done.stderr.count(messages.NO_SPACE_LEFT) == 1
+    assert "20 not finished" in done.stderr and done.stderr.count("has no space left") == 1
 
 
 @pytest.mark.parametrize("command", ["download", "files"])
 def test_allow_suspended_is_not_advised_if_there_are_no_files(world: MadeUpFederation, command: str) -> None:
     world.publish("s:gone", {}, state="SUSPENDED")
     done = cli.run(command, "s:gone")
-    assert done.returncode == 1 and "SUSPENDED" in done.stderr and messages.HAS_NO_FILES in done.stderr
+    assert done.returncode == 1 and "SUSPENDED" in done.stderr and "has no files" in done.stderr
     assert "--allow-suspended" not in done.stderr
 
 
@@ -294,7 +294,7 @@ def test_on_a_terminal_there_is_a_bar_and_ctrl_c_keeps_the_part(world: MadeUpFed
             release.set()
             os.close(ours)
     assert process.returncode == 130, shown
-    assert messages.NOT_FINISHED.format(1).encode() in shown and messages.RESUME_HINT.encode() in shown
+    assert b"1 not finished" in shown and b"run the same command to resume" in shown
     assert b"Traceback" not in shown
     assert here() == {"d/f~part": LARGE[:300_000]}
 

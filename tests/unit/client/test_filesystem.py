@@ -20,7 +20,6 @@ import uproot
 from fsspec.tests import abstract
 
 from nsync.client.filesystem import NsyncFileSystem, lookup
-from tests.support import messages
 from tests.support.web.made_up_members import MadeUpFederation, Said, members  # noqa: F401 - a fixture
 
 D1, A = "atlas.open:d1", "atlas.open:a.root"
@@ -55,7 +54,7 @@ def test_a_protocol_that_is_not_read_names_the_command_that_reads_it(bed: MadeUp
         replica["pfn"] = pfn
     with pytest.raises(OSError, match="nsync download") as raised:
         read("nsync://atlas.open:d2/f")
-    assert messages.NEEDS_AN_ACCOUNT not in str(raised.value), "an account does not let nsync:// read it"
+    assert "needs an account" not in str(raised.value), "an account does not let nsync:// read it"
 
 
 @pytest.mark.parametrize(
@@ -89,7 +88,7 @@ def test_a_pattern_finds_files(fs: Any, pattern: str, names: list[str]) -> None:
 
 def test_a_pattern_in_no_collection_says_so(fs: Any, caplog: Any) -> None:
     assert fs.glob("atlas.open:none/*.root") == []
-    assert messages.NO_DATA_MATCH.format("atlas.open:none/*.root") in caplog.text
+    assert "no data match atlas.open:none/*.root" in caplog.text
 
 
 def test_any_name_opens_its_own_file_before_and_after_a_listing(bed: MadeUpFederation, fs: Any) -> None:
@@ -112,7 +111,7 @@ def test_ranges_are_those_of_slices(fs: Any) -> None:
 
 def test_two_files_of_a_list_are_not_copied_to_one_path(bed: MadeUpFederation, fs: Any, tmp_path: Path) -> None:
     bed.publish("atlas.open:d2", {"/lead/a.root": b"lead"})
-    with pytest.raises(FileExistsError, match=messages.SAME_PATH_FOR_TWO):
+    with pytest.raises(FileExistsError, match="would both be"):
         fs.get(["atlas.open:MC/a.root", "atlas.open:/lead/a.root"], f"{tmp_path}/")
 
 
@@ -139,7 +138,7 @@ def test_the_next_replica_goes_on(bed: MadeUpFederation, fs: Any, fault: str, en
         assert bed.cms.sent_bytes < 300_000, "what has come is not fetched again"
     assert fs.cat_file(A, 5, 9) == DATA[5:9]
     (said,) = caplog.messages
-    assert said.startswith(f"{A}: ATLAS_DISK: ") and said.endswith(messages.CONTINUING_AT.format("CMS_DISK"))
+    assert said.startswith(f"{A}: ATLAS_DISK: ") and said.endswith("; continuing at CMS_DISK")
 
 
 @pytest.mark.parametrize("sums", [{}, {"adler32": None, "md5": hashlib.md5(DATA).hexdigest().upper()}])
@@ -147,7 +146,7 @@ def test_a_damaged_file_gets_into_no_cache(bed: MadeUpFederation, tmp_path: Path
     bed.ska.files[A][0].update(sums)
     options = {"simplecache": {"cache_storage": str(tmp_path)}}
     bed.atlas.stored["/data/a.root"] = bed.cms.stored["/data/a.root"] = DATA[::-1]
-    with pytest.raises(OSError, match=messages.ALL_REPLICAS_DAMAGED):
+    with pytest.raises(OSError, match=r"ATLAS_DISK: it is damaged: its (adler32|md5) .*; CMS_DISK: it is damaged"):
         read(f"simplecache::nsync://{A}", **options)
     assert list(tmp_path.iterdir()) == []
     bed.cms.stored["/data/a.root"] = DATA
@@ -175,11 +174,11 @@ def test_each_refusal_has_its_cause(bed: MadeUpFederation, fs: Any) -> None:
     bed.publish("atlas.open:old", {"gone": b"x"}, state="SUSPENDED")
     bed.ska.files[A][0].update(replicas=[], problem="tape")
     for path, error, said in [
-        (A, OSError, messages.UNREADABLE_ON_TAPE),
-        (D1, IsADirectoryError, messages.ITS_FILES_ARE.format(D1)),
-        (f"{D1}/none", FileNotFoundError, messages.NO_FILE_NAMED.format(D1, "none")),
-        ("muons", OSError, messages.NAME_WITHOUT_SCOPE_ERRNO),
-        ("atlas.open:gone", PermissionError, messages.SUSPENDED_NEEDS_ARGUMENT),
+        (A, OSError, "cannot be read: it is only on tape"),
+        (D1, IsADirectoryError, f"its files are {D1}/"),
+        (f"{D1}/none", FileNotFoundError, f"{D1} has no file named none"),
+        ("muons", OSError, r"\[Errno 22\] 'muons' has no scope"),
+        ("atlas.open:gone", PermissionError, "is SUSPENDED.* add allow_suspended=True"),
     ]:
         for reading in (fs.open, fs.cat_file, lambda one: fs.cat_ranges([one] * 2, 0, 1)):
             with pytest.raises(error, match=said):
@@ -189,7 +188,7 @@ def test_each_refusal_has_its_cause(bed: MadeUpFederation, fs: Any) -> None:
     assert not fs.exists("atlas.open:none")
     for member in bed:
         member.stop()
-    with pytest.raises(ConnectionError, match=messages.NO_MEMBER_ANSWERS):
+    with pytest.raises(ConnectionError, match="no member answers"):
         fs.exists("atlas.open:none")
 
 
@@ -205,7 +204,7 @@ def test_nothing_can_be_written(fs: Any) -> None:
 def test_each_listing_of_an_incomplete_record_warns(bed: MadeUpFederation, fs: Any) -> None:
     bed.ska.records[D1]["incomplete"] = "2 files are withheld"
     for listing in (fs.ls, fs.find, lambda path: fs.glob(f"{path}/*")):
-        with pytest.warns(UserWarning, match=messages.INCOMPLETE_BECAUSE.format(D1, "2 files are withheld")):
+        with pytest.warns(UserWarning, match=f"{D1} is incomplete: 2 files are withheld"):
             assert len(listing(D1)) == 4
 
 
@@ -241,7 +240,7 @@ def test_storage_without_ranges_costs_one_pass_and_then_a_warning(bed: MadeUpFed
     starts = list(range(0, len(DATA), 10_000))
     for warnings in (0, 0, 1, 1):
         assert b"".join(fs.cat_ranges([A] * 60, starts, [start + 1 for start in starts])) == DATA[::10_000]
-        assert caplog.text.count(messages.READ_TWICE_ITS_SIZE) == warnings
+        assert caplog.text.count("more than twice its size") == warnings
     assert bed.atlas.asked("/data/a.root") == 1 + 4
 
 
@@ -256,9 +255,9 @@ def test_a_replica_that_is_new_is_found(bed: MadeUpFederation, fs: Any) -> None:
 
 def test_no_name_leaves_the_target_folder(bed: MadeUpFederation, fs: Any, tmp_path: Path) -> None:
     bed.publish("atlas.open:up", {"a/../../out": b"x"})
-    with pytest.raises((PermissionError, ValueError), match=messages.OUTSIDE_DESTINATION):
+    with pytest.raises((PermissionError, ValueError), match=r"outside the destination|leads out"):
         fs.get("atlas.open:up", str(tmp_path / "in"), recursive=True)
-    with pytest.raises(PermissionError, match=messages.LEADS_OUT):
+    with pytest.raises(PermissionError, match="leads out"):
         fs.get_file("atlas.open:a/../../out", tmp_path / "in/a/../../out")
     assert list(tmp_path.iterdir()) == []
     fs.get(D1, str(tmp_path), recursive=True)

@@ -19,7 +19,6 @@ from nsync.client.reader.members import Members, ReaderWaits
 from nsync.errors import ProtocolError, TransportError
 from nsync.monitoring.checks.anonymous_read import ask_server
 from nsync.net import DIRECT
-from tests.support import messages
 from tests.support.plugins import left_out
 from tests.support.web.made_up_members import (  # noqa: F401 - a fixture
     MadeUpFederation,
@@ -94,20 +93,20 @@ def test_each_way_to_name_a_record_finds_it(reader: Reader) -> None:
 @pytest.mark.parametrize(
     ("what", "error", "said"),
     [
-        (" ", WrongRequest, messages.NO_DATA_SPECIFIED),
-        ("muons", WrongRequest, messages.NAME_WITHOUT_SCOPE_ADVICE.format("muons")),
-        ("atlas.open:", WrongRequest, messages.HAS_NO_NAME),
-        ("atlas*:d1", WrongRequest, messages.HAS_STAR_IN_SCOPE),
+        (" ", WrongRequest, "no data were specified"),
+        ("muons", WrongRequest, "'muons' has no scope; write SCOPE:NAME, a DOI or a record id"),
+        ("atlas.open:", WrongRequest, "has no name"),
+        ("atlas*:d1", WrongRequest, "has * in its scope"),
         ("s:" + "x" * 5000, WrongRequest, "has 5002 characters"),
-        ("s:" + "é" * 900, WrongRequest, messages.MAKE_IT_SHORTER),
-        ("s:\udcff", WrongRequest, messages.NOT_UTF_8),
-        ("9" * 30, WrongRequest, messages.RECORD_ID_TOO_LARGE),
-        ("https://portal.example.org/record/7", WrongRequest, messages.LINK_TO_NO_DOI),
-        ("8", WrongRequest, messages.RECORD_ID_AMBIGUOUS.format("atlas.open:a, atlas.open:b", 8)),
-        ("9", DataNotFound, messages.NO_DATA_WITH_RECORD_ID.format(9)),
-        ("10.5072/none", DataNotFound, messages.NO_DATA_WITH_DOI.format("10.5072/none")),
-        ("atlas.open:x*", DataNotFound, messages.NO_RECORD_MATCHES.format("atlas.open:x*")),
-        ("atlas.open:x", DataNotFound, messages.NOT_AMONG_PUBLIC_DATA.format("atlas.open:x")),
+        ("s:" + "é" * 900, WrongRequest, "make it shorter"),
+        ("s:\udcff", WrongRequest, "not valid UTF-8"),
+        ("9" * 30, WrongRequest, "too large for a record id"),
+        ("https://portal.example.org/record/7", WrongRequest, "is a link, but neither to a DOI"),
+        ("8", WrongRequest, "atlas.open:a, atlas.open:b have the record id 8; name one"),
+        ("9", DataNotFound, "no open data here have the record id 9"),
+        ("10.5072/none", DataNotFound, "no open data here have the DOI 10.5072/none"),
+        ("atlas.open:x*", DataNotFound, "no public record matches atlas.open:x*"),
+        ("atlas.open:x", DataNotFound, "atlas.open:x is not among the public data"),
     ],
     ids=lambda value: ascii(value)[:30],
 )
@@ -125,14 +124,12 @@ def test_a_file_of_two_records_comes_once_and_what_is_incomplete_is_told(bed: Ma
     bed.publish("atlas.open:d2", {"f0": b"x", "g": b"y"}, incomplete="2 files are withheld")
     told: list[str] = []
     assert [file["name"] for file in reader.files("atlas.open:d*", told.append)] == [*NAMES, "g"]
-    assert told == [messages.INCOMPLETE_BECAUSE.format("atlas.open:d2", "2 files are withheld")]
+    assert told == ["atlas.open:d2 is incomplete: 2 files are withheld"]
     summaries = [{"scope": "atlas.open", "name": name} for name in ("d1", "d2")]
     assert len(list(reader.files(iter(summaries), told.append))) == 6 and len(told) == 2
 
 
-@pytest.mark.parametrize(
-    ("length", "said"), [(6, messages.FEWER_FILES_LISTED.format(6, 5)), (4, messages.MORE_FILES_LISTED.format(4))]
-)
+@pytest.mark.parametrize(("length", "said"), [(6, "has 6 files, but 5 were"), (4, "has 4 files, but more were")])
 def test_a_list_of_another_length_is_an_error(bed: MadeUpFederation, length: int, said: str) -> None:
     bed.cms.records[D1]["length"] = length
     with pytest.raises(TransportError, match=said):
@@ -140,16 +137,16 @@ def test_a_list_of_another_length_is_an_error(bed: MadeUpFederation, length: int
 
 
 FAULTS = {
-    messages.TRUNCATED_ANSWER: Said(body=b"{}", cut_at=1),
-    messages.MEMBER_REFUSES.format("403: the routes are off"): refusal(403, "AccessDenied", "the routes are off"),
-    messages.NO_PUBLIC_ROUTES: Said(404, b"<html>"),
+    "sent a truncated answer": Said(body=b"{}", cut_at=1),
+    "refuses with 403: the routes are off": refusal(403, "AccessDenied", "the routes are off"),
+    "has no public routes": Said(404, b"<html>"),
     "fails with 500: ?[2J": refusal(500, "RucioException", "\x1b[2J"),
-    messages.ANSWER_IS_WEB_PAGE: Said(body=b"<html>Log in</html>"),
-    messages.ANSWER_IS_NOT_JSON: Said(body=b"[" * 100_000),
-    messages.ANSWER_IS_FOREIGN_JSON: Said(body={"files": [{"scope": 1}], "instances": 3}),
-    messages.IS_BUSY: Said(429, headers={"Retry-After": "3600"}),
-    messages.TOO_MANY_REDIRECTS.format(5): Said(302, headers={"Location": "files"}),
-    messages.REDIRECTS_TO.format("file:///data"): Said(302, headers={"Location": "file:///data"}),
+    "answers with a web page": Said(body=b"<html>Log in</html>"),
+    "does not answer with JSON": Said(body=b"[" * 100_000),
+    "answers with JSON that is not nsync's": Said(body={"files": [{"scope": 1}], "instances": 3}),
+    "is busy": Said(429, headers={"Retry-After": "3600"}),
+    "redirects more than 5 times": Said(302, headers={"Location": "files"}),
+    "redirects to 'file:///data'": Said(302, headers={"Location": "file:///data"}),
 }
 
 
@@ -162,13 +159,13 @@ def test_a_listing_goes_on_at_another_member(bed: MadeUpFederation, cause: str, 
         first, seen = next(files), True
         assert [file["name"] for file in (first, *files)] == NAMES
     (said,) = caplog.messages
-    assert said.startswith(f"{bed.cms.url} {cause}") and messages.CONTINUING_WITH_LOOPBACK in said
+    assert said.startswith(f"{bed.cms.url} {cause}") and "; continuing with http://127.0.0.1:" in said
 
 
 @pytest.mark.parametrize("cause", FAULTS)
 def test_the_only_known_member_fails_with_its_cause(bed: MadeUpFederation, cause: str) -> None:
     bed.cms.fault = lambda route, asked: FAULTS[cause]
-    with pytest.raises(TransportError, match=messages.NO_OTHER_MEMBER) as caught:
+    with pytest.raises(TransportError, match="No other member is known") as caught:
         names(bed.cms.url)
     assert str(caught.value).startswith(f"{bed.cms.url} {cause}")
 
@@ -179,7 +176,7 @@ def test_the_members_are_remembered_for_the_next_program(bed: MadeUpFederation) 
         member.stop()
     assert names(bed.cms.url) == NAMES
     bed.ska.stop()
-    with pytest.raises(TransportError, match=messages.NO_MEMBER_ANSWERS_THRICE):
+    with pytest.raises(TransportError, match=r"no member answers(.*Connection refused){3}"):
         names(bed.cms.url)
 
 
@@ -218,7 +215,7 @@ def hanging(member: MadeUpServer) -> Iterator[None]:
 def test_a_member_that_hangs_is_left(bed: MadeUpFederation, caplog: Any) -> None:
     with closing(Members([bed.cms.url], ReaderWaits(answer_s=1))) as asking, hanging(bed.cms):
         assert asking.ask("record", QUERY)["length"] == 5
-    assert messages.NO_ANSWER_WITHIN.format(1) in caplog.text
+    assert "gave no answer in 1 s" in caplog.text
 
 
 def test_a_member_that_hangs_is_waited_for_once_when_data_are_missing(bed: MadeUpFederation) -> None:
@@ -251,7 +248,7 @@ def test_only_the_home_may_show_what_a_member_lacks(bed: MadeUpFederation, what:
     del bed.cms.records[D1], bed.cms.files[D1]
     assert names(bed.cms.url, what) == NAMES
     del bed.atlas.records[D1]
-    with pytest.raises(DataNotFound, match=messages.JUST_SUSPENDED):
+    with pytest.raises(DataNotFound, match="they were just suspended or withdrawn"):
         names(bed.cms.url, what)
 
 
@@ -263,7 +260,7 @@ def test_a_list_without_an_end_is_an_error(bed: MadeUpFederation, reader: Reader
         return route == "records" and Said(body={route: shown, "next": str(count % 2 if page == "round" else count)})
 
     bed.cms.fault = endless
-    with pytest.raises(ProtocolError, match=messages.LIST_DOES_NOT_END):
+    with pytest.raises(ProtocolError, match="does not end"):
         list(reader.search())
 
 
@@ -284,13 +281,13 @@ def test_tls_is_verified_and_never_given_up(bed: MadeUpFederation, tmp_path: Pat
     for name in ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "X509_CERT_DIR"):
         monkeypatch.delenv(name, raising=False)
     try:
-        with pytest.raises(TransportError, match=messages.CERTIFICATE_NOT_TRUSTED):
+        with pytest.raises(TransportError, match=r"certificate that is not trusted.*set REQUESTS_CA_BUNDLE"):
             names(secure.url)
-        with pytest.raises(TransportError, match=messages.NO_TLS_SUPPORT):
+        with pytest.raises(TransportError, match="does not support TLS"):
             names(bed.cms.url.removeprefix("http://"))
         monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(certificate))
         assert names(secure.url) == NAMES
-        with pytest.raises(TransportError, match=messages.CERTIFICATE_FOR_OTHER_NAME):
+        with pytest.raises(TransportError, match="has a certificate for another name"):
             names(secure.url.replace("127.0.0.1", "localhost"))
         monkeypatch.delenv("REQUESTS_CA_BUNDLE")
         (tmp_path / "grid").mkdir()
@@ -301,7 +298,7 @@ def test_tls_is_verified_and_never_given_up(bed: MadeUpFederation, tmp_path: Pat
         secure.members.append(secure)
         assert ask_server(secure.url, DIRECT).instance == "dune", "doctor trusts what readers trust"
         secure.fault = lambda route, asked: Said(302, headers={"Location": bed.cms.url}) if route == "files" else None
-        with pytest.raises(TransportError, match=messages.NOT_HTTPS):
+        with pytest.raises(TransportError, match="which is not https"):
             names(secure.url)
     finally:
         secure.stop()

@@ -28,7 +28,6 @@ from nsync.client.storage import (
 from nsync.client.storage.failures import StorageBusy
 from nsync.client.storage.retries import FAILURES_MAX, PAUSE_FACTOR, Retries
 from nsync.errors import ConfigError
-from tests.support import messages
 from tests.support.plugins import left_out
 from tests.support.web.made_up_members import MadeUpFederation, MadeUpServer, Said, members  # noqa: F401 - a fixture
 from tests.support.web.recording_storage import WebDav, webdav
@@ -84,15 +83,15 @@ def test_ranges_are_right_from_a_server_that(kind: str, server: MadeUpServer) ->
 @pytest.mark.parametrize(
     ("said", "kind", "words"),
     [
-        (Said(404), FileAbsent, messages.STORAGE_LACKS_FILE.format("DISK")),
-        (Said(403, b"no"), AccessRefused, messages.STORAGE_DENIES_ACCESS),
-        (Said(503, headers={"Retry-After": "0"}), StorageBusy, messages.STORAGE_OUT_OF_SERVICE),
-        (Said(body=DATA, cut_at=3), StorageDown, messages.ONLY_A_PART),
-        (from_byte(100, 10), ReplicaFailed, messages.DIFFERENT_PART),
-        (Said(206, b"x"), ReplicaFailed, messages.DIFFERENT_PART),
-        (Said(302, headers={"Location": "file:///f"}), ReplicaFailed, messages.REDIRECT_NOT_FOLLOWED),
-        (Said(302, headers={"Location": "//[f"}), ReplicaFailed, messages.NOT_AN_ADDRESS),
-        (Said(302, headers={"Location": "/f"}), ReplicaFailed, messages.MORE_THAN_TIMES.format(10)),
+        (Said(404), FileAbsent, "DISK: it does not have the file"),
+        (Said(403, b"no"), AccessRefused, "denies access to"),
+        (Said(503, headers={"Retry-After": "0"}), StorageBusy, "out of service"),
+        (Said(body=DATA, cut_at=3), StorageDown, "only a part"),
+        (from_byte(100, 10), ReplicaFailed, "a different part"),
+        (Said(206, b"x"), ReplicaFailed, "a different part"),
+        (Said(302, headers={"Location": "file:///f"}), ReplicaFailed, "not followed"),
+        (Said(302, headers={"Location": "//[f"}), ReplicaFailed, "not an address"),
+        (Said(302, headers={"Location": "/f"}), ReplicaFailed, "more than 10 times"),
     ],
 )
 def test_a_failure_has_its_cause(said: Said, kind: type, words: str, server: MadeUpServer) -> None:
@@ -119,7 +118,7 @@ def test_without_xrootd_the_error_says_what_to_install(monkeypatch: pytest.Monke
 
 def test_a_member_elsewhere_cannot_name_this_machine(server: MadeUpServer) -> None:
     for host in ("127.0.0.1", "localhost"):
-        with pytest.raises(ReplicaFailed, match=messages.IS_A_LOCAL_ADDRESS):
+        with pytest.raises(ReplicaFailed, match="is a local address"):
             read(f"http://{host}:{server.server_port}/f", member="https://rucio.example.org")
     assert server.requests == [] and read(f"{server.url}/f", member=server.url) == DATA
 
@@ -184,7 +183,7 @@ def test_an_unknown_certificate_is_told_once(dav: WebDav, caplog: pytest.LogCapt
     with StorageClient() as storage:
         assert [one for one in RANGES if b"".join(storage.read(replica, *one)) != DATA[slice(*one)]] == []
     (warning,) = [one.message for one in caplog.records if one.name.startswith("nsync")]
-    assert messages.CANNOT_BE_VERIFIED in warning and "NSYNC_STORAGE_CA" in warning
+    assert "cannot be verified" in warning and "NSYNC_STORAGE_CA" in warning
 
 
 def test_named_authorities_are_strict(
@@ -199,10 +198,10 @@ def test_named_authorities_are_strict(
         monkeypatch.setenv("SSL_CERT_FILE", str(certificate))  # as if the system trusted it
         assert read(pfn) == b"f" and caplog.records == []
         monkeypatch.setenv(net.STORAGE_CA, DEFAULT_CA_BUNDLE_PATH)
-        with pytest.raises(ReplicaFailed, match=messages.CANNOT_BE_VERIFIED):
+        with pytest.raises(ReplicaFailed, match="cannot be verified"):
             read(pfn)
         monkeypatch.setenv(net.STORAGE_CA, str(tmp_path / "none.pem"))
-        with pytest.raises(ConfigError, match=messages.SHOULD_NAME_FILE_OR_FOLDER):
+        with pytest.raises(ConfigError, match="should name a file or folder"):
             read(pfn)
         monkeypatch.setenv(net.STORAGE_CA, str(certificate))
         assert read(pfn) == b"f"
@@ -216,7 +215,7 @@ def test_a_silent_storage_is_not_waited_for_again(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(https, "SILENCE_S", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as silent, StorageClient() as storage:
         for number in range(20):
-            with pytest.raises(StorageDown, match=messages.DOES_NOT_ANSWER):
+            with pytest.raises(StorageDown, match="does not answer"):
                 list(storage.read({"rse": "DISK", "pfn": f"http://127.0.0.1:{silent.getsockname()[1]}/{number}"}))
         silent.setblocking(False)
         for _ in range(FAILURES_MAX):

@@ -13,7 +13,6 @@ from rucio.common.checksum import adler32, md5
 from nsync.client import upload_files
 from nsync.client.upload_choice import FileChoice
 from nsync.client.upload_files import UploadRefused, find
-from tests.support import messages
 
 
 @pytest.fixture
@@ -42,7 +41,7 @@ def test_what_rucio_cannot_hold_is_refused_or_reported(run: Path) -> None:
     (run / "circle").symlink_to(".")
     (run / "self").symlink_to("self")
     os.mkfifo(run / "pipe")
-    with pytest.raises(UploadRefused, match=messages.UNUSABLE_PATHS):
+    with pytest.raises(UploadRefused, match=r"'./circle' \(link to a folder\), .* and 1 more; --skip"):
         find(["."], None)
     skipped: dict[str, str] = {}
     assert len(find(["."], skipped.__setitem__)) == 3
@@ -53,20 +52,20 @@ def test_what_rucio_cannot_hold_is_refused_or_reported(run: Path) -> None:
         "self": "broken link",
     }
     assert skipped == {f"./{name}": kind for name, kind in kinds.items()}
-    with pytest.raises(UploadRefused, match=messages.NOTHING_TO_UPLOAD):
+    with pytest.raises(UploadRefused, match="no file to upload"):
         find(["empty"], skipped.__setitem__)
     with pytest.raises(FileNotFoundError):
         find(["none"], skipped.__setitem__)
 
 
 def test_two_files_never_get_one_name(run: Path) -> None:
-    with pytest.raises(UploadRefused, match=messages.SAME_NAME_FOR_TWO.format("a", "raw/a", "a")):
+    with pytest.raises(UploadRefused, match="'a' and 'raw/a' would both be named 'a'"):
         find(["a", "raw/a"], None)
 
 
 def test_too_many_files_are_refused(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(upload_files, "FILES_MAX", 2)
-    with pytest.raises(UploadRefused, match=messages.TOO_MANY_FILES.format(2)):
+    with pytest.raises(UploadRefused, match="more than 2 files; split them"):
         find([run], None)
 
 

@@ -9,7 +9,6 @@ import pytest
 
 from nsync.crdt import Delta, ORSet
 from nsync.errors import ProtocolError
-from tests.support import messages
 
 
 def nested(depth):
@@ -19,7 +18,7 @@ def nested(depth):
 def test_a_key_has_at_most_16_levels():
     files = ORSet([nested(16)])
     assert files.copy() == {nested(16)}
-    with pytest.raises(TypeError, match=messages.TOO_DEEP):
+    with pytest.raises(TypeError, match="too deeply"):
         files.add(nested(17))
 
 
@@ -51,13 +50,13 @@ def test_a_delta_at_a_limit_is_read(parts):
     ("parts", "problem"),
     [
         *(({"number": number}, "only format 1") for number in (0, 2)),
-        *(({"base": base, "seqs": []}, messages.VERSION_OUT_OF_RANGE) for base in (-1, 6, True)),
-        *(({"base": 0, "last": last, "seqs": []}, messages.VERSION_OUT_OF_RANGE) for last in (-1, 0, True)),
-        *(({"seqs": seqs}, messages.OUT_OF_ORDER) for seqs in ([2], [6], [3, 3], [4, 4], [4, 3])),
-        *(({part: value}, messages.STAMP_OUT_OF_RANGE) for part in ("ms", "logical") for value in (-1, 2**48 + 1)),
-        *(({"seen": (index, 1)}, messages.UNKNOWN_AUTHOR) for index in (-1, 2)),
-        *(({"seen": (0, seq)}, messages.UNKNOWN_CHANGE) for seq in (0, 3)),
-        ({"author": "a"}, messages.LISTED_TWICE),
+        *(({"base": base, "seqs": []}, "version is out of range") for base in (-1, 6, True)),
+        *(({"base": 0, "last": last, "seqs": []}, "version is out of range") for last in (-1, 0, True)),
+        *(({"seqs": seqs}, "out of order") for seqs in ([2], [6], [3, 3], [4, 4], [4, 3])),
+        *(({part: value}, "stamp is out of range") for part in ("ms", "logical") for value in (-1, 2**48 + 1)),
+        *(({"seen": (index, 1)}, "unknown author") for index in (-1, 2)),
+        *(({"seen": (0, seq)}, "unknown change") for seq in (0, 3)),
+        ({"author": "a"}, "listed twice"),
     ],
     ids=str,
 )

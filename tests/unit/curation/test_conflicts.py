@@ -16,7 +16,6 @@ from nsync.core.namespace.keys import Attribute
 from nsync.core.namespace.ops import Assert
 from nsync.curation import conflicts
 from nsync.store.transaction import Transaction
-from tests.support import messages
 from tests.support.unchecked import publish_unchecked
 
 KEYS = {name: SigningKey(bytes(31) + bytes([number])) for number, name in enumerate(("atlas", "cms"), 1)}
@@ -36,7 +35,7 @@ def doi(scope: str, name: str, value: str) -> Assert:
 def test_each_merge_rule_has_a_row() -> None:
     modules = [import_module(f"{catalogue.__name__}.{one.name}") for one in pkgutil.iter_modules(catalogue.__path__)]
     rules = {text for one in modules for name, text in vars(one).items() if name.endswith("RULE")}
-    never_a_conflict = {text for text in rules if messages.RETRACTS_IT in text and text in vars(explain).values()}
+    never_a_conflict = {text for text in rules if "retracts it" in text and text in vars(explain).values()}
     assert rules - never_a_conflict | set(opendata.UNIQUE_RULES.values()) == set(conflicts.RESOLVED_BY)
 
 

@@ -9,7 +9,6 @@ import pytest
 
 from nsync.errors import ConfigError
 from nsync.federation.instance_files import add_options, as_text
-from tests.support import messages
 
 CONFIG = """\
 # of the operators of ska
@@ -39,7 +38,7 @@ def test_what_cannot_be_written_is_told(tmp_path: Path) -> None:
     path = tmp_path / "rucio.cfg"
     path.write_text(CONFIG)
     (tmp_path / "rucio.cfg.new").mkdir()  # root may write everywhere
-    with pytest.raises(ConfigError, match=messages.CANNOT_BE_WRITTEN):
+    with pytest.raises(ConfigError, match="cannot be written"):
         add_options(path, WANTED)
     assert path.read_text() == CONFIG
     assert as_text({"nsync": {"instance": "ska"}}) == "[nsync]\ninstance = ska\n\nRUCIO_CFG_NSYNC_INSTANCE=ska"

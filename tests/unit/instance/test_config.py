@@ -15,7 +15,6 @@ from nsync.errors import ConfigError
 from nsync.instance import config
 from nsync.rucio_bridge.capture.polling import PollingSettings
 from nsync.transport.http import tls
-from tests.support import messages
 from tests.support.fixed_keys import CHARTER, KEYS, URLS, charter_document, load
 
 Options = dict[str, str]
@@ -70,7 +69,7 @@ def test_who_polls_audits_by_itself(options: Options) -> None:
 @pytest.mark.parametrize("option", ["instance", "key", "listen"])
 def test_what_is_required(options: Options, option: str) -> None:
     del options[option]
-    with pytest.raises(ConfigError, match=messages.OPTION_NOT_SET.format(option)):
+    with pytest.raises(ConfigError, match=f"\\[nsync\\] {option} is not set in /.*/rucio.cfg"):
         config.read()
 
 
@@ -149,7 +148,7 @@ def test_scopes_are_mapped_and_none_that_is_shared(options: Options) -> None:
     options["scope_map"] = "atlas.shared:far.atlas, belle2:far.belle2"
     assert config.read().scope_map == {"atlas.shared": "far.atlas", "belle2": "far.belle2"}
     options["shared_scopes"] = "cms,atlas.shared"
-    with pytest.raises(ConfigError, match=messages.SCOPE_MAP_OF_SHARED_SCOPE):
+    with pytest.raises(ConfigError, match=r"scope_map: a scope that has another name .* remove atlas.shared from"):
         config.read()
 
 
@@ -158,13 +157,15 @@ def test_without_tls_only_this_host_is_called() -> None:
     for url in ("https://cms.example.org", "http://127.0.0.1:8440", "http://[::1]:8441", "http://localhost:1"):
         assert tls.why_not_called(replace(cms, url=url)) is None
     for url in ("http://cms.example.org", "http://127.0.0.1.example.org"):
-        assert messages.NEEDS_HTTPS_URL.format("cms", "cms") in (tls.why_not_called(replace(cms, url=url)) or "")
+        assert "cms has to give cms an https:// URL in its manifest" in (
+            tls.why_not_called(replace(cms, url=url)) or ""
+        )
 
 
 def test_a_certificate_has_its_key_and_the_pin_of_the_charter(options: Options, tmp_path: Path) -> None:
     certificate = tls.make_certificate(tmp_path, datetime.now(timezone.utc))
     options["tls_cert"] = f"{tmp_path}/tls.pem"
-    with pytest.raises(ConfigError, match=messages.TLS_NEEDS_BOTH_OPTIONS):
+    with pytest.raises(ConfigError, match="tls_cert and tls_key: set both"):
         config.read()
     options["tls_key"] = f"{tmp_path}/tls.key"
     assert config.read().tls is not None
@@ -172,21 +173,21 @@ def test_a_certificate_has_its_key_and_the_pin_of_the_charter(options: Options, 
     (tmp_path / "charter.json").write_text(pinned)
     assert config.read().tls is not None
     (tmp_path / "tls.key").chmod(0o640)
-    with pytest.raises(ConfigError, match=messages.KEY_READABLE_BY_OTHERS):
+    with pytest.raises(ConfigError, match=r"can be read by other users \(mode 640\); run 'chmod 600"):
         config.read()
     (tmp_path / "charter.json").write_text(charter_document(URLS, pins={"cms": ["00" * 32]}))
-    with pytest.raises(ConfigError, match=messages.PIN_NOT_IN_MANIFEST.format(certificate.hex(), "cms")):
+    with pytest.raises(ConfigError, match=f"has the pin {certificate.hex()}, which its manifest does not have for cms"):
         config.read()
     (tmp_path / "charter.json").write_text(charter_document({**URLS, "cms": "http://127.0.0.1:1"}))
-    with pytest.raises(ConfigError, match=messages.TLS_WITH_HTTP_URL.format("cms")):
+    with pytest.raises(ConfigError, match=r"tls_cert is set, but its manifest has http://127.0.0.1:1 for cms"):
         config.read()
 
 
 def test_what_is_no_certificate_is_named(options: Options, tmp_path: Path) -> None:
     options["tls_cert"], options["tls_key"] = f"{tmp_path}/tls.pem", f"{tmp_path}/tls.key"
-    with pytest.raises(ConfigError, match=messages.TLS_KEY_MISSING):
+    with pytest.raises(ConfigError, match=r"tls_key = .*: No such file"):
         config.read()
     for name in ("tls.pem", "tls.key"):
         (tmp_path / name).write_text("nonsense")
-    with pytest.raises(ConfigError, match=messages.CERTIFICATE_AND_KEY_DIFFER):
+    with pytest.raises(ConfigError, match="not a certificate and its key"):
         config.read()

@@ -6,7 +6,6 @@ import pytest
 
 from nsync.errors import ConfigError
 from nsync.instance.mirrors_option import checked
-from tests.support import messages
 from tests.support.fixed_keys import CHARTER
 
 
@@ -20,12 +19,12 @@ def test_a_right_value_gives_its_words(value: str, words: tuple[str, ...]) -> No
 @pytest.mark.parametrize(
     ("value", "said"),
     [
-        ("cms, bele2", messages.DID_YOU_MEAN.format("belle2")),
-        ("All", messages.DID_YOU_MEAN.format("all")),
-        ("true", messages.MIRRORS_OPTION_CHOICES.format("all, none, belle2, cms")),
-        ("all, cms", messages.MIRRORS_OPTION_MIXED),
-        (",", messages.MIRRORS_OPTION_MIXED),
-        ("atlas", messages.MIRRORS_OPTION_OWN),
+        ("cms, bele2", "Did you mean 'belle2'?"),
+        ("All", "Did you mean 'all'?"),
+        ("true", "You can write all, none, belle2, cms"),
+        ("all, cms", "or only names"),
+        (",", "or only names"),
+        ("atlas", "your own organisation"),
     ],
 )
 def test_a_wrong_value_says_what_to_write(value: str, said: str) -> None:

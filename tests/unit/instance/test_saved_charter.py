@@ -9,7 +9,6 @@ import pytest
 from nsync.core.charter.lines import Anchor
 from nsync.errors import ConfigError
 from nsync.instance.saved_charter import anchor_file, documents_file, merged, save
-from tests.support import messages
 from tests.support.charters import after, founded, key, listed
 from tests.support.fixed_keys import known
 
@@ -27,14 +26,14 @@ def key_file(tmp_path: Path) -> Path:
 @pytest.mark.parametrize("text", ["", "[]", "null", '{"version": "zz"}', Anchor(bytes(16)).text()])
 def test_a_damaged_anchor_is_never_passed_over(key_file: Path, text: str) -> None:
     anchor_file(key_file).write_text(text)
-    with pytest.raises(ConfigError, match=messages.ANCHOR_UNUSABLE):
+    with pytest.raises(ConfigError, match=r"nsync\.key\.anchor cannot be used.*Remove it"):
         merged(OLD, key_file)
 
 
 def test_damaged_documents_matter_only_to_a_database_that_needs_them(key_file: Path) -> None:
     documents_file(key_file).write_text("[")
     assert merged(NEW, key_file).anchor == NEW.anchor
-    with pytest.raises(ConfigError, match=messages.NEW_INVITATION):
+    with pytest.raises(ConfigError, match="new invitation"):
         merged(OLD, key_file)
 
 
@@ -45,4 +44,4 @@ def test_the_files_of_another_federation_are_ignored(key_file: Path) -> None:
 
 def test_a_directory_that_cannot_be_written_gives_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     save(NEW, tmp_path / "absent" / "nsync.key")
-    assert messages.NEW_INVITATION_BEFORE_START in caplog.text
+    assert "new invitation before you start the node" in caplog.text

@@ -8,7 +8,6 @@ import pytest
 from nsync.cli import param_types
 from nsync.client.reader import WrongRequest, wanted
 from nsync.records.pasted import WantedKind
-from tests.support import messages
 
 DID, DOI = "atlas.open:d1", "10.7910/DVN/AB1"
 PAGE = "https://rucio.example.org/nsync/public/page"
@@ -37,7 +36,7 @@ def test_each_form_is_read_by_readers_and_by_commands(wrapping: str) -> None:
         assert wanted.parse(text) == (WantedKind.DOI, DOI)
         for kind in (param_types.DID_OR_DOI, param_types.DATA_OR_NAME):
             assert wanted.parse(kind.convert(text, None, None)) == (WantedKind.DOI, DOI)
-        with pytest.raises(click.BadParameter, match=messages.DOI_IN_PLACE_OF_DID.format(DOI)):
+        with pytest.raises(click.BadParameter, match=f"is not a DID but a DOI.*nsync query --doi {DOI}"):
             param_types.DID.convert(text, None, None)
 
 
@@ -67,5 +66,5 @@ def test_what_is_not_understood_is_an_error(text: str) -> None:
     with pytest.raises(WrongRequest):
         wanted.parse(text)
     for kind in (param_types.DID, param_types.DID_OR_DOI):
-        with pytest.raises(click.BadParameter, match=messages.NOT_A_DID):
+        with pytest.raises(click.BadParameter, match="is not a DID"):
             kind.convert(text, None, None)

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from nsync.client.download.disk import PartFile
-from tests.support import messages
 from tests.support.web.downloading import here
 from tests.support.web.made_up_members import members  # noqa: F401 - a fixture
 
@@ -60,5 +59,5 @@ def test_parts_are_locked_continued_and_removed(world):
     Path("d/begun~part").write_bytes(b"da")
     Path("d/changed").write_bytes(b"mine")
     with PartFile(Path("d/locked~part"), files["locked"], int):
-        assert messages.OTHER_DOWNLOAD_LINE.format("s:locked") in run(NSYNC, "download", "s:d", code=1)
+        assert "s:locked  FAILED  another download is writing" in run(NSYNC, "download", "s:d", code=1)
     assert here() == {"d/begun": b"data", "d/changed": b"data", "d/changed.old": b"mine"}

@@ -10,7 +10,7 @@ from nsync.cli import progress
 from nsync.client.download import speeds
 from nsync.client.filesystem import NsyncFileSystem
 from nsync.client.storage import ReplicaFailed, Retries, StorageClient, retries
-from tests.support import cli, messages
+from tests.support import cli
 from tests.support.waiting import wait_until
 from tests.support.web.downloading import download, here
 from tests.support.web.made_up_members import Said, members  # noqa: F401 - a fixture
@@ -45,7 +45,7 @@ def test_a_download_outlasts_a_failure(failure, world):
     fail_at_first(world.atlas, FAILURES[failure])
     done = cli.run("download", "s:d")
     assert done.returncode == 0 and len(here()) == len(done.stdout.splitlines()) == 8
-    assert messages.RETRYING_FOR.format(120) in done.stderr
+    assert "trying again for up to 120 s" in done.stderr
 
 
 @pytest.mark.parametrize("failure", FAILURES)
@@ -80,7 +80,7 @@ def test_a_busy_storage_is_not_waited_for_beside_a_free_one(world):
     world.publish("s:d", {"a": b"1", "b": b"2"})
     fail_at_first(world.atlas, Said(429, headers={"Retry-After": "60"}))
     done = cli.run("download", "s:d", "--parallel", "1")
-    assert done.returncode == 0 and messages.RETRYING not in done.stderr
+    assert done.returncode == 0 and "trying again" not in done.stderr
     assert world.atlas.asked("/data/a", "/data/b") == 1
 
 
@@ -129,12 +129,12 @@ def test_only_the_chosen_rse_is_read(world):
 def test_a_limit_takes_the_first_files_that_pass_the_filter(world):
     world.publish("s:d", dict.fromkeys(("a.txt", "b.root", "c.root", "d.root"), b"1"))
     done = cli.run("download", "s:d", "--limit", "2", "--filter-name", "*.root")
-    assert done.returncode == 0 and messages.LIMIT_LEAVES_OUT.format("2 files, 2 B", 2, 1) in done.stderr
+    assert done.returncode == 0 and "2 files, 2 B: 2 fetched; --limit leaves out 1 more" in done.stderr
     assert set(here()) == {"d/b.root", "d/c.root"}
 
 
 def test_progress_is_shown_without_a_terminal_while_storage_is_silent(world, monkeypatch):
-    line = messages.DOWNLOAD_PROGRESS.format(1, 2, "1 B", "3 B")
+    line = "Progress: 1 of 2 files, 1 B of 3 B, after"
 
     def hold_back(route, query):
         if route == "/data/b":

@@ -15,7 +15,6 @@ from fsspec.tests import abstract
 
 from nsync.client import local_names
 from nsync.client.filesystem import NsyncFileSystem, lookup
-from tests.support import messages
 from tests.support.web.made_up_members import Said, members  # noqa: F401 - a fixture
 
 ROOT = "tree/10.5072/d1"
@@ -115,7 +114,7 @@ def test_nothing_is_absent_from_an_incomplete_record(bed, fs):
 
 
 def test_an_absent_record_is_told(bed, fs, caplog):
-    assert fs.glob("tree/s:/Mu/AOD/*") == [] and messages.NO_RECORD_AT_START in caplog.text
+    assert fs.glob("tree/s:/Mu/AOD/*") == [] and "begins with no record" in caplog.text
     assert not fs.exists("tree/10.7910/DVN/NONE/a b.csv") and not fs.exists("10.7910/DVN/NONE/a b.csv")
 
 
@@ -159,7 +158,7 @@ def test_a_path_that_is_not_understood_is_never_absent(bed, fs, tree, record):
 
 
 def test_a_tree_has_one_record(bed, fs):
-    with pytest.raises(OSError, match=messages.ONE_RECORD_IN_TREE):
+    with pytest.raises(OSError, match="a tree has only one record"):
         fs.glob("tree/s:d*/README")
 
 
@@ -171,7 +170,7 @@ def test_parts_of_a_file_and_of_its_correction_are_not_mixed(bed, fs, monkeypatc
     assert fs.cat_file(f"{ROOT}/f", 1, 2) == b"l"
     for member in bed:
         del member.records["s:eos--f"]
-    with pytest.raises(ConnectionError, match=messages.OPEN_IT_AGAIN):
+    with pytest.raises(ConnectionError, match="open it again"):
         fs.cat_file(f"{ROOT}/f", 2, 3)
     assert fs.cat_file(f"{ROOT}/f") == b"NEW"
 
@@ -278,9 +277,9 @@ class TestFsspec(abstract.AbstractGetTests, abstract.AbstractFixtures):
 @pytest.mark.parametrize(
     ("platform", "name", "said"),
     [
-        ("win32", "aux.txt", messages.DOES_NOT_ALLOW),
-        ("win32", "a<b", messages.DOES_NOT_ALLOW),
-        ("darwin", "readme", messages.SAME_PATH_FOR_TWO),
+        ("win32", "aux.txt", "does not allow"),
+        ("win32", "a<b", "does not allow"),
+        ("darwin", "readme", "would both be"),
     ],
 )
 def test_get_refuses_names_that_the_system_cannot_hold(bed, fs, tmp_path, monkeypatch, platform, name, said):

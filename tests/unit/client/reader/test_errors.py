@@ -19,7 +19,7 @@ from nsync.client import DataNotFound, Reader, WrongRequest, cite, download_file
 from nsync.client.filesystem import NsyncFileSystem
 from nsync.client.reader.members import Members
 from nsync.errors import NsyncError, TransportError
-from tests.support import cli, messages
+from tests.support import cli
 from tests.support.web.made_up_members import FAILURES, MadeUpFederation, Said, members  # noqa: F401 - a fixture
 
 DOI, CONTENTS = "10.5072/d", {"a": b"0123456789", "b": b"b", "c": b"c"}
@@ -150,7 +150,7 @@ def test_the_files_of_a_collection_come_from_a_member_that_has_all_changes(bed, 
     assert succeeds("open_files")
     bed.atlas.stop()
     assert not succeeds("open_files")
-    assert names("files", "s:d2") == ["e"] and messages.READ_FROM_MEMBER_BEHIND.format("s:d2") in caplog.text
+    assert names("files", "s:d2") == ["e"] and "s:d2 is read from a member that may lack" in caplog.text
 
 
 def test_a_search_that_may_be_incomplete_gives_its_results_and_says_so(bed):
@@ -201,7 +201,7 @@ def test_what_was_listed_does_not_become_absent(bed: MadeUpFederation) -> None:
         member.records["hidden"] = member.records.pop("s:d2")  # a search still finds it
     with pytest.raises(OSError, match=r"Errno 5.*HTTP 404"):
         fs.cat("s:a")
-    with pytest.raises(ConnectionError, match=messages.JUST_CHANGED):
+    with pytest.raises(ConnectionError, match="just changed"):
         fs.glob("s:d*/*")
 
 
@@ -217,7 +217,7 @@ def test_a_name_is_not_absent_from_an_incomplete_record_nor_if_it_has_two_meanin
 def test_programs_still_get_the_errors_that_they_ask_for(bed: MadeUpFederation, caplog: Any) -> None:
     fail_requests(bed, FAILURES["stalled"], range(1000))
     assert isinstance(NsyncFileSystem().cat(["s:a"], on_error="return")["s:a"], ConnectionError)
-    assert messages.NO_MEMBER_ANSWERS in caplog.text
+    assert "no member answers" in caplog.text
     for error in (WrongRequest, TransportError):
         with pytest.raises(error):
             names("search", "muon")

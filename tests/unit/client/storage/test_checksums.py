@@ -13,7 +13,7 @@ import pytest
 
 from nsync.client import FilesMissing, download_files
 from nsync.client.filesystem import NsyncFileSystem
-from tests.support import cli, messages
+from tests.support import cli
 from tests.support.web.made_up_members import MadeUpFederation, members  # noqa: F401 - a fixture
 
 RIGHT, FORGED = b"bdb\n" + b"line\n" * 9, b"cbc\n" + b"line\n" * 9
@@ -73,6 +73,6 @@ def test_a_file_that_is_read_in_pieces_is_compared_at_its_end(bed: MadeUpFederat
             file.seek(0)
             return b"".join(file)
 
-    with pytest.raises(OSError, match=messages.READ_DATA_DAMAGED.format("s:f")):
+    with pytest.raises(OSError, match="the data read from s:f are damaged: its md5"):
         lines()
     assert lines() == RIGHT, "the second try takes the other replica"

@@ -6,7 +6,6 @@ import pytest
 
 from nsync.client.storage import ReplicaFailed, StorageClient
 from nsync.client.storage.ranges import ByteRange, WantedRanges
-from tests.support import messages
 from tests.support.web.made_up_members import Said, members  # noqa: F401 - a fixture
 
 DATA = bytes(range(100))
@@ -61,7 +60,7 @@ def test_any_answer_to_several_ranges_gives_the_right_bytes(bed, read, answer, r
 
 def test_parts_of_a_file_of_another_size_are_refused(bed, read):
     bed.atlas.fault = lambda route, asked: multipart(*RANGES, size=101)
-    with pytest.raises(ReplicaFailed, match=messages.MORE_BYTES_THAN_LISTED.format(100)):
+    with pytest.raises(ReplicaFailed, match="it has more than 100 bytes"):
         read(RANGES)
 
 

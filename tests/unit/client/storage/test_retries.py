@@ -16,7 +16,6 @@ from nsync.client.storage.failures import (
 )
 from nsync.client.storage.retries import FAILURES_MAX, FORGOTTEN_S, PAUSE_S_MAX, Retries, configured_s
 from nsync.errors import ConfigError
-from tests.support import messages
 
 REPLICA = ("DISK", "https://127.0.0.1/f")
 
@@ -49,7 +48,7 @@ def test_the_pauses_grow_and_many_files_wait_only_once(kind, caplog):
     assert not any(waiting.gets_file(kind()) for _ in range(1000))
     assert 100 <= waiting.now_s() <= 100 + PAUSE_S_MAX
     assert waiting.pauses[0] < 1 and len(waiting.pauses) < 20
-    assert caplog.text.count(messages.RETRYING_FOR.format(100)) == 2
+    assert caplog.text.count("trying again for up to 100 s") == 2
 
 
 @pytest.mark.parametrize("kind", [FileAbsent, AccessRefused, ReplicaFailed])
@@ -105,7 +104,7 @@ def test_only_retry_after_keeps_a_repeated_try_from_storage(failure, asked_at):
 @pytest.mark.parametrize("text", ["-1", "nan", "2m"])
 def test_a_wrong_variable_is_refused(text, monkeypatch):
     monkeypatch.setenv("NSYNC_PATIENCE", text)
-    with pytest.raises(ConfigError, match=messages.SHOULD_BE_SECONDS):
+    with pytest.raises(ConfigError, match="should be a number of seconds"):
         configured_s()
 
 

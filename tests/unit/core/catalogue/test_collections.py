@@ -15,7 +15,6 @@ from nsync.core.catalogue.state import Link, LinkEnd
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Scope
 from nsync.core.namespace.ops import Assert, Retract
-from tests.support import messages
 from tests.support.stores.memory_federation import (
     SHARED,
     Federation,
@@ -43,7 +42,7 @@ def test_a_container_holds_what_its_oldest_attachment_holds() -> None:
     assert shared.entry("c1").content == "DC"
     conflict = shared.conflict(is_in("c1", "c2"))
     assert conflict is not None and conflict.rule == MIXED_RULE
-    assert conflict.winner == messages.CONTAINER_HAS_DATASETS.format("atlas", did("c1"), is_in("c1", "d2"))
+    assert conflict.winner == f"atlas: {did('c1')} holds datasets, since {is_in('c1', 'd2')}"
 
 
 def test_a_container_shows_both_types_while_its_home_says_so() -> None:
@@ -179,7 +178,7 @@ def test_what_is_attached_after_a_reopening_of_open_data_is_hidden() -> None:
     assert shared.content("d1") == {"f1"}
     conflict = shared.conflict(is_in("d1", "f2"))
     assert conflict is not None and conflict.rule == CLOSED_RULE
-    assert conflict.winner == messages.MADE_PUBLIC.format("atlas", did("d1"))
+    assert conflict.winner == f"atlas: made {did('d1')} PUBLIC"
     assert shared.rule(did("d1")) == REOPEN_RULE
 
 
@@ -291,7 +290,7 @@ def test_who_attaches_knowing_that_the_scope_is_not_attachable_attaches_in_vain(
     assert shared.content("d1") == {"f1", "f2"}
     conflict = shared.conflict(is_in("d1", "f3"))
     assert conflict is not None and conflict.rule == ATTACHABLE_RULE
-    assert conflict.winner == messages.SCOPE_NOT_ATTACHABLE.format("atlas", SHARED)
+    assert conflict.winner == f"atlas: scope {SHARED} is not attachable"
 
 
 def test_what_a_mark_hid_shows_once_it_is_taken_back_or_set_anew() -> None:

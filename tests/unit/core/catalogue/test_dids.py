@@ -14,7 +14,6 @@ from nsync.core.catalogue.readings import NEWEST_RULE
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attribute, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
-from tests.support import messages
 from tests.support.fixed_keys import NAMES
 from tests.support.stores.memory_federation import Federation, did, exists, field
 from tests.support.stores.outcomes import by_the_rules
@@ -93,8 +92,8 @@ def test_an_entry_shows_a_bounded_number_of_fields_and_tells_of_the_others() -> 
     assert shared.atlas.state.outcome == by_the_rules(shared.atlas.state.history)
     assert [name for name, _ in shared.entry("f1").meta] == names[:1000]
     assert shared.conflict(did("f1"))[1:3] == (
-        messages.FIRST_FIELDS_BY_NAME.format(1000),
-        messages.FURTHER_FIELDS.format(2, "json.k1000"),
+        "the first 1000 by name",
+        "2 more, from json.k1000 on",
     )
     assert shared.rule(did("f1")) == dids.META_RULE
 

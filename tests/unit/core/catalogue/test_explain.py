@@ -16,7 +16,6 @@ from nsync.core.charter.permissions import EFFECTIVE, VOID, WAITING, Ruling
 from nsync.core.namespace.keys import Attachment, Attribute, Key, Replica, Scope, fact_of
 from nsync.core.namespace.ops import Assert, Retract
 from tests.property.histories import COLLECTION_HISTORIES, HISTORIES
-from tests.support import messages
 from tests.support.fixed_keys import Writer
 from tests.support.merge_rules import IDENTITY_RULE
 from tests.support.stores.memory_federation import (
@@ -74,14 +73,14 @@ def test_each_statement_is_told_with_what_became_of_it() -> None:
     (found,) = explained(shared.atlas, key)
     assert found.shows == "data" and found.rule == NEWEST_RULE
     assert standings(found) == [
-        ("cms", 1, messages.SUPERSEDED_BY.format("cms 2")),
-        ("cms", 2, messages.ANSWERED_BY.format("atlas 5", "belle2 1")),
-        ("atlas", 5, messages.STANDS_NOT_SHOWN),
-        ("belle2", 1, messages.STANDS_SHOWN),
+        ("cms", 1, "superseded by cms 2"),
+        ("cms", 2, "answered by atlas 5 and belle2 1, which had seen it"),
+        ("atlas", 5, "stands, and is not shown"),
+        ("belle2", 1, "stands, and is shown"),
     ]
     assert found.changes == (
-        messages.SET_IT_AGAIN.format(key),
-        messages.SET_ANOTHER_VALUE.format("atlas", "atlas, belle2"),
+        f"an instance sets {key} again, having seen both values",
+        "the home atlas, or each author (atlas, belle2), sets another value, having seen this one",
     )
 
 
@@ -93,21 +92,21 @@ def test_who_silences_whom_and_what_waits_is_told() -> None:
     shared.belle2.say(detach("d1", "f1"))
     shared.atlas.fetch(shared.belle2)
     (found,) = explained(shared.atlas, is_in("d1", "f1"))
-    assert found.shows == messages.IT_EXISTS
+    assert found.shows == "it exists"
     assert standings(found) == [
-        ("cms", 1, messages.STANDS_SHOWN),
-        ("belle2", 1, messages.STATEMENT_WAITS.format("for atlas")),
+        ("cms", 1, "stands, and is shown"),
+        ("belle2", 1, "waits: for atlas"),
     ]
     assert found.rule is None, "only one statement counts"
-    assert messages.HOME_ACKNOWLEDGES.format("atlas") in found.changes
+    assert "atlas acknowledges what waits" in found.changes
     shared.atlas.say(detach("d1", "f1"))
     (found,) = explained(shared.atlas, is_in("d1", "f1"))
-    assert found.shows == messages.NOT_SHOWN.format(is_in("d1", "f1"))
+    assert found.shows == f"nothing: {is_in('d1', 'f1')} is not shown"
     assert found.rule == STANDS_RULE
     assert standings(found) == [
-        ("cms", 1, messages.SILENCED_BY.format("atlas 6")),
-        ("belle2", 1, messages.STANDS_SILENCING_NOTHING),
-        ("atlas", 6, messages.SILENCES.format("cms 1")),
+        ("cms", 1, "silenced by atlas 6"),
+        ("belle2", 1, "stands, and silences no other statement"),
+        ("atlas", 6, "silences cms 1"),
     ]
 
 
@@ -117,9 +116,9 @@ def test_what_nobody_may_say_is_void() -> None:
     slot = shared.atlas.state.slots([did("d1")])[did("d1")][0]
     reader = SlotReader(shared.atlas.state.history)
     found = explain(reader, did("d1"), [RuledStatement(slot, Ruling(VOID, "the grant was revoked"))], {}, [])
-    assert [line.standing for line in found.lines] == [messages.STATEMENT_VOID.format("the grant was revoked")]
-    assert found.shows == messages.NOT_SHOWN.format(did("d1"))
-    assert found.changes == (messages.ASSERT_IT_AGAIN,)
+    assert [line.standing for line in found.lines] == ["void: the grant was revoked"]
+    assert found.shows == f"nothing: {did('d1')} is not shown"
+    assert found.changes == ("an instance with the right to do so asserts it, having seen these statements",)
 
 
 def test_what_another_rule_hides_is_told_with_its_conflict() -> None:
@@ -129,21 +128,24 @@ def test_what_another_rule_hides_is_told_with_its_conflict() -> None:
     shared.cms.say(*attach("d1", "f2"))
     shared.sync()
     (found,) = explained(shared.atlas, is_in("d1", "f2"))
-    assert found.shows == messages.NOT_SHOWN.format(is_in("d1", "f2"))
-    assert [conflict.winner for conflict in found.conflicts] == [messages.CLOSED_BY.format("atlas", did("d1"))]
-    assert found.changes[0] == messages.CLOSE_OR_DETACH.format(did("d1"))
+    assert found.shows == f"nothing: {is_in('d1', 'f2')} is not shown"
+    assert [conflict.winner for conflict in found.conflicts] == [f"atlas: closed {did('d1')}"]
+    assert (
+        found.changes[0]
+        == f"the home of {did('d1')} closes it again, which accepts the attachment, or its author detaches it"
+    )
     assert found.text().splitlines() == [
         f"{is_in('d1', 'f2')}",
-        messages.NOT_SHOWN_LINE.format(is_in("d1", "f2")),
+        f"  shows: nothing: {is_in('d1', 'f2')} is not shown",
         "  statements:",
-        messages.STATEMENT_LINE.format("cms 1", "2023-11-14T22:13:23.000Z", "True"),
+        "    cms 1, 2023-11-14T22:13:23.000Z: True: stands, and is not shown",
         f"  conflict: {CLOSED_RULE}",
-        messages.CLOSE_IN_EFFECT_LINE.format("atlas", did("d1")),
-        messages.OVERRULED_LINE.format("cms", is_in("d1", "f2")),
-        messages.STAMPS_LINE.format("2023-11-14T22:13:22.000Z", "2023-11-14T22:13:23.000Z"),
-        messages.TO_CHANGE_IT_LINE,
-        messages.CLOSE_OR_DETACH_LINE.format(did("d1")),
-        messages.RETRACT_LINE.format("atlas", "cms"),
+        f"    in effect: atlas: closed {did('d1')}",
+        f"    overruled: cms: {is_in('d1', 'f2')}",
+        "    stamps: winner 2023-11-14T22:13:22.000Z, loser 2023-11-14T22:13:23.000Z",
+        "  to change it:",
+        f"    the home of {did('d1')} closes it again, which accepts the attachment, or its author detaches it",
+        "    the home atlas, or each author (cms), retracts it",
     ]
 
 
@@ -153,7 +155,7 @@ def test_what_waits_for_an_end_says_for_which() -> None:
     shared.cms.say(*attach("d1", "f1"))
     shared.sync()
     (found,) = explained(shared.atlas, is_in("d1", "f1"))
-    assert found.shows == messages.NOT_SHOWN_BECAUSE.format(is_in("d1", "f1"), did("f1"))
+    assert found.shows == f"nothing: {is_in('d1', 'f1')} is not shown, because {did('f1')} is not shown"
 
 
 def test_the_first_claim_of_an_identity_is_told() -> None:
@@ -165,12 +167,12 @@ def test_the_first_claim_of_an_identity_is_told() -> None:
     shared.cms.say(exists("f1", size=2))
     shared.sync()
     (found,) = explained(shared.atlas, did("f1"))
-    assert found.shows.startswith(messages.FILE_OF_BYTES.format(1))
+    assert found.shows.startswith("file of 1 bytes")
     assert found.rule == IDENTITY_RULE
     assert standings(found) == [
-        ("cms", 1, messages.SUPERSEDED_FIRST_CLAIM.format("cms 3")),
-        ("cms", 2, messages.SUPERSEDED_BY.format("cms 3")),
-        ("cms", 3, messages.STANDS_NOT_SHOWN),
+        ("cms", 1, "superseded by cms 3; its first claim of the identity, which is permanent"),
+        ("cms", 2, "superseded by cms 3"),
+        ("cms", 3, "stands, and is not shown"),
     ]
 
 
@@ -192,7 +194,7 @@ def test_an_explanation_agrees_with_the_catalogue(history: Any) -> None:
             if isinstance(found.key, Attribute) and isinstance(entry, DidEntry):
                 assert found.shows == shown_of(entry, found.key.field, found.shows)
             elif isinstance(found.key, (Attachment, Replica)) and entry is not None:
-                assert any(line.standing == messages.STANDS_SHOWN for line in found.lines)
+                assert any(line.standing == "stands, and is shown" for line in found.lines)
 
 
 def shown_of(entry: DidEntry, field: str, found: str) -> str:
@@ -208,7 +210,7 @@ def test_the_mark_of_a_scope_is_explained(is_attachable: bool) -> None:
     shared.begin()
     shared.atlas.say(Assert(key, is_attachable))
     (found,) = explained(shared.atlas, key)
-    assert found.shows == str(is_attachable) and found.lines[0].standing == messages.STANDS_SHOWN
+    assert found.shows == str(is_attachable) and found.lines[0].standing == "stands, and is shown"
 
 
 def test_a_state_that_the_home_has_removed_is_told_as_silenced() -> None:
@@ -220,7 +222,7 @@ def test_a_state_that_the_home_has_removed_is_told_as_silenced() -> None:
     (found,) = explained(shared.atlas, suspension.key)
     assert found.shows == "nothing" and found.rule == STANDS_RULE
     assert standings(found) == [
-        ("cms", 1, messages.SILENCED_BY.format("atlas 5")),
-        ("atlas", 5, messages.SILENCES.format("cms 1")),
+        ("cms", 1, "silenced by atlas 5"),
+        ("atlas", 5, "silences cms 1"),
     ]
     assert [line.outcome for line in found.lines] == [SUPERSEDED, EFFECTIVE]

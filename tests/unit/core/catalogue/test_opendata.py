@@ -10,7 +10,6 @@ from nsync.core.catalogue.opendata import CLOSE_RULE, STATE_RULE, UNIQUE_RULES, 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Scope
 from nsync.core.namespace.ops import Assert, Grant, Retract, encode_grant
-from tests.support import messages
 from tests.support.fixed_keys import NAMES
 from tests.support.stores.memory_federation import SHARED, Federation, attach, close, did, exists, field, publish
 
@@ -43,7 +42,7 @@ def test_a_doi_is_its_delegates_whoever_was_first() -> None:
     conflict = shared.conflict(did("d1", "belle2"))
     assert conflict is not None and conflict.rule == UNIQUE_RULES[fields.DOI]
     assert conflict.winner == f"cms: {CMS_DOI} is cms:d2"
-    assert conflict.resolve == messages.GIVE_OWN_DOI.format("belle2:d1")
+    assert conflict.resolve == "give belle2:d1 a DOI of its own"
 
 
 def test_a_doi_that_its_delegate_gave_a_did_is_taken_by_nobody() -> None:
@@ -143,7 +142,7 @@ def test_of_public_and_suspended_at_once_suspended_wins_and_it_is_told() -> None
                 STATE_RULE,
                 f"{suspender_name}: opendata SUSPENDED",
                 f"{publisher_name}: opendata PUBLIC",
-                messages.PUBLISH_AGAIN,
+                "an instance that may publish sets PUBLIC again, having seen the suspension",
                 f"winner 2023-11-14T22:13:{second}.000Z, loser 2023-11-14T22:13:30.000Z",
                 suspender_name,
                 publisher_name,

@@ -6,7 +6,6 @@ from itertools import permutations
 
 from nsync.core.catalogue.readings import SlotReader, shown
 from nsync.core.namespace.ops import Retract
-from tests.support import messages
 from tests.support.stores.memory_federation import Federation, field
 
 KEY = field("d1", "project", "").key
@@ -40,6 +39,6 @@ def test_an_own_statement_counts_until_another_has_seen_it() -> None:
 
 
 def test_a_value_is_shown_short_and_safe_for_a_terminal() -> None:
-    assert shown((3, b"\xab" * 16, b"\xcd" * 16, "")) == messages.INVENTORY_SHOWN.format(3, "abababab", "cdcdcdcd")
+    assert shown((3, b"\xab" * 16, b"\xcd" * 16, "")) == "3 files, digests abababab and cdcdcdcd"
     assert shown("x" * 120) == "x" * 120 and shown("x" * 121) == "'" + "x" * 116 + "..."
     assert shown("\x1b[2J") == "'\\x1b[2J'"

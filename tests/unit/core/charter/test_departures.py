@@ -7,7 +7,6 @@ import pytest
 from nsync.core.charter import amendments, departures, requests, splits
 from nsync.core.charter.documents import new_charter
 from nsync.core.charter.known_documents import KnownDocuments
-from tests.support import messages
 from tests.support.charters import after, key, listed, naming, signed
 
 NAMES = ("atlas", "belle2", "cms", "dune", "ska", "cta")
@@ -76,5 +75,5 @@ def test_nobody_signs_a_departure_that_ends_the_log_of_another_member():
     foreign = [{"key": key("atlas node").public.hex(), "ends": []}]
     members.learn(after(members.first, listed("dune", left=foreign), by=[key("dune")]))
     (request,) = requests.waiting(members.known)
-    assert request.obstacle == messages.DEPARTURE_ENDS_LOG.format("dune", "atlas")
+    assert request.obstacle == "the departure of dune would end a log of atlas"
     assert "dune" in departures.pending(members.known) and not requests.departures_to_sign(members.known)

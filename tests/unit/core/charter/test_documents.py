@@ -14,7 +14,6 @@ from nsync.core.charter.known_documents import MANIFESTS_BYTES_MAX, PROPOSALS_MA
 from nsync.core.charter.lines import Anchor
 from nsync.errors import ConfigError
 from nsync.signing import SigningKey, verify
-from tests.support import messages
 from tests.support.fixed_keys import KEYS, NAMES, ROOTS, charter_document, known, manifest
 
 FIRST = KnownDocuments.read(charter_document(), verify)
@@ -69,14 +68,14 @@ def test_half_is_not_enough_and_signatures_add_up() -> None:
     one, other = known([signed(version, "atlas")], FIRST), known([signed(version, "cms")], FIRST)
     assert one.charter().version == other.charter().version == 1
     (proposal,) = one.proposals
-    assert proposal.missing[0] == messages.SIGNATURES_MISSING.format(1, 2, 2)
+    assert proposal.missing[0] == "1 of the 2 organisations needed have signed version 2 of the charter"
     assert known(other, one).charter().version == 2 and known(one, other).digest == known(other, one).digest
 
 
 def test_what_only_a_newcomer_has_signed_is_not_kept() -> None:
     """Anybody can make keys, so outsiders could fill every database."""
     version = following(FIRST, entry()).with_signature(DUNE)
-    assert messages.NO_AUTHORISED_SIGNATURE in refusal(version)
+    assert "no authorised root key has signed it" in refusal(version)
     admitted = known([signed(version, "atlas", "cms")], FIRST)
     assert DUNE.public in admitted.document(version.hash).signatures
 
@@ -139,34 +138,34 @@ def test_nobody_goes_back_behind_the_version_by_which_he_joined() -> None:
         (following(FIRST, entry(scopes=["atlas.x"])), "scope prefix 'atlas.x' of dune lies within 'atlas' of atlas"),
         (
             following(FIRST, entry(dois=["10.5072/atlas.1"])),
-            messages.DOI_PREFIX_WITHIN_OTHER.format("10.5072/ATLAS.1", "dune"),
+            "DOI prefix '10.5072/ATLAS.1' of dune lies within",
         ),
-        (following(FIRST, entry("cms", scopes=["else"])), messages.LOSES_ITS_SCOPES.format("cms")),
-        (following(FIRST, entry("dune-1")), messages.INVALID_ORGANISATION_NAME.format("dune-1", 1, 19)),
-        (following(FIRST, entry(threshold=2)), messages.THRESHOLD_ABOVE_KEYS.format(2, 1)),
+        (following(FIRST, entry("cms", scopes=["else"])), "cms loses its scopes"),
+        (following(FIRST, entry("dune-1")), "organisation 'dune-1' is not 1 to 19 of"),
+        (following(FIRST, entry(threshold=2)), "has threshold 2 with 1 root keys"),
         (following(FIRST, organisations=[]), "names 0 organisations"),
-        (following(FIRST, version=3), messages.VERSION_CANNOT_FOLLOW.format(3, 1)),
-        (following(FIRST, previous="ab" * 16), messages.PREVIOUS_VERSION_UNKNOWN.format(2)),
+        (following(FIRST, version=3), "version 3 cannot follow version 1"),
+        (following(FIRST, previous="ab" * 16), "the version before version 2 is not known here"),
         (
             new_manifest(FEDERATION, "dune", 1, [instance("dune", key_entry(FEDERATION, "dune", DUNE))]),
-            messages.NOT_ADMITTED,
+            "have it admitted first",
         ),
         (
             new_manifest(FederationId(bytes(16)), "cms", 2, [instance("cms", key_entry(FEDERATION, "cms", DUNE))]),
-            messages.OF_ANOTHER_FEDERATION,
+            "is of another federation",
         ),
         (
             manifest_of_cms(key_entry(FEDERATION, "dune", DUNE), name="dune"),
-            messages.WRONG_INSTANCE_NAME.format("cms", "cms-"),
+            "should be called cms or cms-",
         ),
         (
             manifest_of_cms(key_entry(FEDERATION, "atlas", DUNE)),
-            messages.KEY_HAS_NOT_SIGNED.format("cms"),
+            "has not signed that it speaks for cms",
         ),
-        (manifest_of_cms(), messages.INSTANCE_WITHOUT_KEY.format("cms")),
+        (manifest_of_cms(), "instance 'cms' has no key"),
         (
             manifest_of_cms(key_entry(FEDERATION, "cms", DUNE), url="ftp://x"),
-            messages.URL_WITHOUT_HTTP,
+            "it must start with http",
         ),
     ],
 )
@@ -178,7 +177,7 @@ def test_nobody_revokes_anothers_key() -> None:
     """Only the organisation itself can revoke its key. If it names a later end, what the key signed
     until then is valid again."""
     stolen = {**key_entry(FEDERATION, "cms", KEYS["cms"]), "ends": []}
-    assert messages.NO_AUTHORISED_SIGNATURE in refusal(
+    assert "no authorised root key has signed it" in refusal(
         new_manifest(FEDERATION, "cms", 2, [instance("cms", stolen)]).with_signature(ROOTS["atlas"])
     )
     closed = known([manifest(FEDERATION, "cms", 2, [instance("cms", stolen)])], FIRST)
@@ -210,7 +209,7 @@ def test_what_nobody_agrees_to_is_bounded() -> None:
     for number in range(PROPOSALS_MAX):
         found = known([signed(following(FIRST, entry(), name=f"number {number}"), "atlas")], found)
     more = following(FIRST, entry(), name="one more")
-    assert messages.TOO_MANY_PROPOSALS.format(PROPOSALS_MAX) in refusal(signed(more, "atlas"), found)
+    assert f"those who signed it already have {PROPOSALS_MAX} proposals here" in refusal(signed(more, "atlas"), found)
     assert known([signed(more, "cms")], found).charter().version == 1, "others can still make proposals"
     assert known([signed(more, "atlas", "cms")], found).charter().version == 2, (
         "a proposal with enough signatures is still accepted"
@@ -221,7 +220,7 @@ def test_manifests_of_one_organisation_are_bounded(monkeypatch: pytest.MonkeyPat
     assert MANIFESTS_BYTES_MAX > 1 << 20
     monkeypatch.setattr("nsync.core.charter.known_documents.MANIFESTS_BYTES_MAX", 1000)
     large = instance("cms", key_entry(FEDERATION, "cms", DUNE), url=f"https://{'x' * 900}.org")
-    assert messages.MANIFESTS_TOO_LARGE.format("cms") in refusal(manifest(FEDERATION, "cms", 2, [large]))
+    assert "manifest of cms: its other manifests already take" in refusal(manifest(FEDERATION, "cms", 2, [large]))
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,6 @@ import pytest
 
 from nsync.core.charter.documents import new_charter
 from nsync.core.charter.votes import Votes
-from tests.support import messages
 from tests.support.charters import after, key, listed
 
 FIRST = new_charter("test", [*map(listed, ("atlas", "belle2", "cms", "ska")), listed("babar", heir="belle2")])
@@ -13,19 +12,19 @@ FIRST = new_charter("test", [*map(listed, ("atlas", "belle2", "cms", "ska")), li
 @pytest.mark.parametrize(
     ("entry", "proposer", "said"),
     [
-        (listed("cms", scopes=["cms.", "more."]), "cms", messages.WOULD_HAVE_VOTES.format("cms", 1, 5)),
-        (listed("cms", left=[]), "cms", messages.WOULD_HAVE_VOTES.format("cms", 0, 4)),
-        (listed("ska", key("cms")), "cms", messages.WOULD_VOTE_FOR.format("cms", "2 of 5", "ska")),
-        (listed("babar"), "cms", messages.WOULD_VOTE_FOR.format("belle2", "2 of 5", "babar")),
+        (listed("cms", scopes=["cms.", "more."]), "cms", "cms would hold 1 of 5 votes"),
+        (listed("cms", left=[]), "cms", "cms would hold 0 of 4 votes"),
+        (listed("ska", key("cms")), "cms", "cms would hold 2 of 5 votes: it votes for ska"),
+        (listed("babar"), "cms", "belle2 would hold 2 of 5 votes: it votes for babar"),
         (
             listed("dune"),
             "cms",
-            messages.WOULD_HAVE_VOTES_WITH_ROOTS.format("cms", "1 of 6", "dune", "2 of 6"),
+            "cms would hold 1 of 6 votes. If it holds the new root keys of dune, it has 2 of 6 votes",
         ),
         (
             listed("belle2", key("new"), heir="cms"),
             "atlas",
-            messages.WOULD_HAVE_MAJORITY.format("cms", "3 of 5", "belle2 and babar"),
+            "cms would hold 3 of 5 votes, which is A MAJORITY ON ITS OWN: it votes for belle2 and babar",
         ),
     ],
 )

@@ -17,7 +17,6 @@ from nsync.errors import RejectedSegment
 from nsync.signing import SigningKey, verify
 from nsync.store.logs.append import decode_batch
 from tests.conformance.make import NOW_MS, UNKNOWN_OP, changeset, sealed
-from tests.support import messages
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
 
 ATLAS, CMS = AUTHOR["atlas"], AUTHOR["cms"]
@@ -46,13 +45,13 @@ def test_a_segment_that_continues_the_log_is_its_new_end() -> None:
 @pytest.mark.parametrize(
     ("changes", "text"),
     [
-        ({"first": 9}, NAME + messages.GAP_IN_LOG.format("9-10", 7, 8)),
-        ({"first": 100}, NAME + messages.GAP.format("100-101")),
-        ({"first": 7}, NAME + messages.OTHER_SEGMENT_THERE.format("7-8", 7)),
-        ({"first": 1}, NAME + messages.OTHER_SEGMENT_THERE.format("1-2", 1)),
-        ({"prev": bytes(16)}, NAME + messages.DOES_NOT_CONTINUE.format("8-9", 7)),
-        ({"stamp": Stamp(NOW_MS, 4)}, NAME + messages.STAMP_NOT_LATER),
-        ({"stamp": Stamp(NOW_MS - 1, 99)}, NAME + messages.STAMP_NOT_LATER),
+        ({"first": 9}, NAME + "9-10: a gap: the log here ends at 7, so 8 must come next"),
+        ({"first": 100}, NAME + "100-101: a gap"),
+        ({"first": 7}, NAME + "7-8: the log here has another segment at 7"),
+        ({"first": 1}, NAME + "1-2: the log here has another segment at 1"),
+        ({"prev": bytes(16)}, NAME + "8-9: it does not continue the segment that ends at 7 here"),
+        ({"stamp": Stamp(NOW_MS, 4)}, NAME + "8-9: its stamp .* is not after its predecessor's"),
+        ({"stamp": Stamp(NOW_MS - 1, 99)}, NAME + "8-9: its stamp .* is not after its predecessor's"),
     ],
 )
 def test_what_does_not_continue_the_log_is_refused(changes: dict[str, Any], text: str) -> None:
@@ -63,20 +62,20 @@ def test_what_does_not_continue_the_log_is_refused(changes: dict[str, Any], text
 @pytest.mark.parametrize("commit", [True, False])
 def test_a_changeset_ends_within_its_limit(commit: bool) -> None:
     assert admit(after(commit=commit), TIP._replace(open_segments=CHANGESET_SEGMENTS_MAX - 1))
-    with pytest.raises(RejectedSegment, match=messages.TOO_MANY_SEGMENTS.format(CHANGESET_SEGMENTS_MAX)):
+    with pytest.raises(RejectedSegment, match=f"more than {CHANGESET_SEGMENTS_MAX} segments"):
         admit(after(commit=commit), TIP._replace(open_segments=CHANGESET_SEGMENTS_MAX))
 
 
 @pytest.mark.parametrize(
     ("segment", "text"),
     [
-        (after(federation=bytes(16)), NAME + messages.OTHER_FEDERATION),
-        (after(author=bytes(16)), messages.SEGMENT_OF_UNKNOWN_AUTHOR.format("000000000000", "8-9")),
-        (sealed("atlas", OPS, key=STRANGER), NAME + messages.RANGE_WRONGLY_SIGNED.format("1-2")),
-        (sealed("atlas", OPS, key=KEYS["cms"]), NAME + messages.RANGE_WRONGLY_SIGNED.format("1-2")),
-        (after(author=CMS), messages.SEGMENT_WRONGLY_SIGNED.format(CMS.hex()[:12], "8-9")),
-        (sealed("atlas", [OPS[0], b"\xc4"], first=8), NAME + messages.OP_NOT_MSGPACK.format("8-9", "atlas", 9)),
-        (sealed("atlas", [codec.encode((1,)), OPS[0]], first=8), NAME + messages.OP_WITHOUT_STATEMENTS),
+        (after(federation=bytes(16)), NAME + "8-9: it belongs to federation 0{32}, this is "),
+        (after(author=bytes(16)), "segment 000000000000 8-9: no manifest that is known here names its author"),
+        (sealed("atlas", OPS, key=STRANGER), NAME + "1-2: the signature is not its author's"),
+        (sealed("atlas", OPS, key=KEYS["cms"]), NAME + "1-2: the signature is not its author's"),
+        (after(author=CMS), f"segment {CMS.hex()[:12]} 8-9: the signature is not its author's"),
+        (sealed("atlas", [OPS[0], b"\xc4"], first=8), NAME + "8-9 of atlas: op 9: op is not canonical msgpack"),
+        (sealed("atlas", [codec.encode((1,)), OPS[0]], first=8), NAME + "8-9 of atlas: op 8: an op has 0 statements"),
     ],
 )
 def test_what_can_be_told_without_the_log_is_told_first(segment: Segment, text: str) -> None:
@@ -104,8 +103,8 @@ def test_who_leaves_out_cuts_or_alters_an_op_is_refused() -> None:
             header = segment.header._replace(n=len(ops), body=body_hash(ops))
             fitting = Segment(header, encode_header(header), segment.signature, ops)
             for made, why in (
-                (segment._replace(ops=ops), messages.OTHER_OPS),
-                (fitting, messages.WRONG_SIGNATURE),
+                (segment._replace(ops=ops), "its ops are not those"),
+                (fitting, "the signature is not its author's"),
             ):
                 taken, refused = decode_batch([made.frame], CHARTER, verify)
                 assert not taken and why in refused[0].text, f"op {index} of {segment} {how}"
@@ -119,10 +118,10 @@ def dep(author: bytes = CMS, seq: int = 5) -> Dep:
     ("named", "stamp", "seen", "text"),
     [
         (dep(ATLAS, 3), Stamp(1, 0), False, None),
-        (dep(), None, False, messages.DEP_INSIDE_CHANGESET),
-        (dep(), Stamp(1, 0), True, messages.DEP_ALREADY_SEEN),
-        (dep(), Stamp(NOW_MS, 5), False, messages.DEP_STAMPED_LATER),
-        (dep(), Stamp(NOW_MS + 1, 0), False, messages.DEP_STAMPED_LATER),
+        (dep(), None, False, "is not the end of a changeset that this instance has"),
+        (dep(), Stamp(1, 0), True, "was already in its author's causal history"),
+        (dep(), Stamp(NOW_MS, 5), False, "is stamped .*, not before the segment's"),
+        (dep(), Stamp(NOW_MS + 1, 0), False, "is stamped .*, not before the segment's"),
         (dep(), Stamp(NOW_MS, 4), False, None),
     ],
 )
@@ -136,5 +135,5 @@ def test_deps_that_no_honest_author_names(named: Dep, stamp: Optional[Stamp], se
     if text is None:
         check()
         return
-    with pytest.raises(RejectedSegment, match=messages.BAD_DEP.format(NAME, named.author.hex()[:12], named.seq, text)):
+    with pytest.raises(RejectedSegment, match=f"{NAME}8-9: its dep {named.author.hex()[:12]} {named.seq} {text}"):
         check()

@@ -31,7 +31,6 @@ from nsync.crdt.clock import STAMP_MAX, Stamp
 from nsync.errors import RejectedSegment
 from nsync.signing import SIGNATURE_BYTES, SigningKey, verify
 from tests.conformance.make import NOW_MS, UNKNOWN_OP, sealed
-from tests.support import messages
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
 
 GOOD = sealed("atlas", [UNKNOWN_OP])
@@ -57,34 +56,34 @@ def changeset(ops: list[bytes]) -> list[Segment]:
     ("field", "values", "text"),
     [
         (0, [0, 2, True, None, "1", "x" * 100_000], "format"),
-        (1, [b"", bytes(15), bytes(17), "x" * 16, None], messages.BAD_ID_OR_HASH),
-        (2, [b"", bytes(17), None], messages.BAD_ID_OR_HASH),
-        (3, [0, -1, SEQ_MAX + 1, None, True], messages.BAD_FIRST_SEQ),
-        (4, [0, -1, OPS_MAX + 1, None], messages.BAD_OP_COUNT),
-        (5, [b"", None, bytes(32)], messages.BAD_ID_OR_HASH),
+        (1, [b"", bytes(15), bytes(17), "x" * 16, None], "id or hash"),
+        (2, [b"", bytes(17), None], "id or hash"),
+        (3, [0, -1, SEQ_MAX + 1, None, True], "begins at no sequence number"),
+        (4, [0, -1, OPS_MAX + 1, None], "announces no op or more than"),
+        (5, [b"", None, bytes(32)], "id or hash"),
         (
             6,
             [None, (), (1,), (1, 2, 3), (-1, 0), (0, -1), (STAMP_MAX + 1, 0), (0, STAMP_MAX + 1), (True, 0), ("1", 0)],
-            messages.NO_STAMP,
+            "no stamp",
         ),
         (
             7,
             [None, 1, (1,), ((),), (DEP[:2],), ((*DEP, 1),), ((b"x", 1, bytes(16)),), ((DEP[0], 0, DEP[2]),)],
-            messages.MALFORMED_DEPS,
+            "malformed deps",
         ),
         (
             7,
             [((DEP[0], SEQ_MAX + 1, DEP[2]),), ((DEP[0], 1, b""),), ((DEP[0], True, DEP[2]),)],
-            messages.MALFORMED_DEPS,
+            "malformed deps",
         ),
-        (7, [tuple((i.to_bytes(16, "big"), 1, bytes(16)) for i in range(DEPS_MAX + 1))], messages.MALFORMED_DEPS),
+        (7, [tuple((i.to_bytes(16, "big"), 1, bytes(16)) for i in range(DEPS_MAX + 1))], "malformed deps"),
         (
             7,
             [(DEP, DEP), ((DEP[0], 2, DEP[2]), DEP), ((b"\xff" * 16, 1, bytes(16)), (bytes(16), 1, bytes(16)))],
-            messages.UNSORTED_DEPS,
+            "unsorted or named twice",
         ),
-        (8, [b"", bytes(15), None], messages.BAD_ID_OR_HASH),
-        (9, [0, 1, None, "yes"], messages.NO_COMMIT_FLAG),
+        (8, [b"", bytes(15), None], "id or hash"),
+        (9, [0, 1, None, "yes"], "no commit flag"),
     ],
 )
 def test_a_header_is_checked_field_by_field(field: int, values: list[Any], text: str) -> None:
@@ -97,7 +96,7 @@ def test_a_header_is_checked_field_by_field(field: int, values: list[Any], text:
 
 @pytest.mark.parametrize("parts", [(), FIELDS[:-1], (*FIELDS, 0), None, 1, "x"])
 def test_a_header_has_a_fixed_number_of_fields(parts: Any) -> None:
-    with pytest.raises(RejectedSegment, match=messages.WRONG_NUMBER_OF_FIELDS):
+    with pytest.raises(RejectedSegment, match="another number of fields"):
         decode_header(codec.encode(parts))
 
 
@@ -118,16 +117,16 @@ def test_the_most_deps_fit_a_frame() -> None:
         (codec.encode((GOOD.header_bytes, GOOD.signature)), "is not"),
         (codec.encode(("x", GOOD.signature, GOOD.ops)), "is not"),
         (codec.encode((GOOD.header_bytes, GOOD.signature, b"x")), "is not"),
-        (codec.encode((GOOD.header_bytes, None, GOOD.ops)), messages.NO_SIGNATURE),
-        (codec.encode((GOOD.header_bytes, bytes(SIGNATURE_BYTES + 1), GOOD.ops)), messages.NO_SIGNATURE),
-        (codec.encode((GOOD.header_bytes, GOOD.signature, (1,))), messages.OP_NOT_BYTES),
+        (codec.encode((GOOD.header_bytes, None, GOOD.ops)), "no signature"),
+        (codec.encode((GOOD.header_bytes, bytes(SIGNATURE_BYTES + 1), GOOD.ops)), "no signature"),
+        (codec.encode((GOOD.header_bytes, GOOD.signature, (1,))), "no byte string"),
         (
             codec.encode((GOOD.header_bytes, GOOD.signature, (bytes(OP_BYTES_MAX),) * 16 + (b"x",))),
-            messages.TOO_MANY_BYTES_OF_OPS.format(OPS_BYTES_MAX),
+            f"more than {OPS_BYTES_MAX} bytes of ops",
         ),
-        (codec.encode((GOOD.header_bytes, GOOD.signature, ())), messages.NOT_THE_SIGNED_OPS),
-        (codec.encode((GOOD.header_bytes, GOOD.signature, GOOD.ops * 2)), messages.NOT_THE_SIGNED_OPS),
-        (codec.encode((GOOD.header_bytes, GOOD.signature, (b"other",))), messages.NOT_THE_SIGNED_OPS),
+        (codec.encode((GOOD.header_bytes, GOOD.signature, ())), "not those that its header signs"),
+        (codec.encode((GOOD.header_bytes, GOOD.signature, GOOD.ops * 2)), "not those that its header signs"),
+        (codec.encode((GOOD.header_bytes, GOOD.signature, (b"other",))), "not those that its header signs"),
     ],
 )
 def test_a_frame_is_checked_part_by_part(frame: bytes, text: str) -> None:
@@ -152,7 +151,7 @@ def test_a_signature_is_its_authors_over_the_header() -> None:
         (other_purpose, KEYS["atlas"]),
     ):
         with pytest.raises(
-            RejectedSegment, match=messages.SEGMENT_WRONGLY_SIGNED.format(AUTHOR["atlas"].hex()[:12], "1-1")
+            RejectedSegment, match=f"segment {AUTHOR['atlas'].hex()[:12]} 1-1: the signature is not its author's"
         ):
             check_signature(segment, key.public, verify)
 

@@ -19,7 +19,6 @@ from nsync.core.namespace.canonical_json import (
 from nsync.errors import RejectedSegment
 from tests.conformance.vocabulary import REFUSED_JSON
 from tests.fuzz.oracle import is_json
-from tests.support import messages
 
 VALUES = st.recursive(
     st.none()
@@ -72,7 +71,7 @@ def test_limits_are_what_they_say() -> None:
 @pytest.mark.parametrize("text", ["[]", "null", '"{}"', "1"])
 def test_a_document_is_an_object(text: str) -> None:
     check_json(text)
-    with pytest.raises(RejectedSegment, match=messages.NOT_A_JSON_OBJECT):
+    with pytest.raises(RejectedSegment, match="is not a JSON object"):
         check_json_object(text)
     check_json_object('{"a":{}}')
 

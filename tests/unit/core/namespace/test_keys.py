@@ -33,7 +33,6 @@ from nsync.core.namespace.keys import (
 )
 from nsync.errors import RejectedSegment
 from tests.conformance.vocabulary import DATASET, DISK, FILE, KEY_ROWS, PROTOCOL
-from tests.support import messages
 
 CLOSED, OPEN_DATA, DOI = (Attribute(DATASET, field) for field in (keys.CLOSED, keys.OPENDATA, keys.DOI))
 PROTOCOLS, ATTRIBUTES = (Attribute(DISK, field) for field in (keys.PROTOCOLS, keys.ATTRIBUTES))
@@ -132,22 +131,22 @@ def test_keys_are_ordered_by_kind_and_parts() -> None:
 
 
 WIRE = {
-    "no tuple": (["x"], messages.NOT_A_KEY),
-    "empty": ((), messages.NOT_A_KEY),
-    "unknown tag": ((8, "a", "b", "c", "d"), messages.NOT_A_KEY),
-    "tag true": ((True, "a"), messages.NOT_A_KEY),
-    "tag as text": (("1", "a"), messages.NOT_A_KEY),
-    "a name too few": ((2, "a"), messages.KEY_NEEDS_NAMES.format(2)),
-    "a name too many": ((2, "a", "b", "c"), messages.KEY_NEEDS_NAMES.format(2)),
-    "attribute of nothing": ((7, "closed"), messages.NOT_A_KEY),
-    "attribute of an attribute": ((7, "x", 7, "closed", 2, "a", "b"), messages.NOT_A_KEY),
-    "field of 261 characters": ((7, "f" * 261, 1, "a"), messages.NOT_A_FIELD),
-    "empty field": ((7, "", 1, "a"), messages.NOT_A_FIELD),
-    "scope of 256 characters": ((1, "s" * 256), messages.NOT_A_NAME),
-    "name of 1025 characters": ((2, "a", "n" * 1025), messages.NOT_A_NAME),
-    "null": ((1, None), messages.NOT_A_NAME),
+    "no tuple": (["x"], "is no key"),
+    "empty": ((), "is no key"),
+    "unknown tag": ((8, "a", "b", "c", "d"), "is no key"),
+    "tag true": ((True, "a"), "is no key"),
+    "tag as text": (("1", "a"), "is no key"),
+    "a name too few": ((2, "a"), "it needs 2 names"),
+    "a name too many": ((2, "a", "b", "c"), "it needs 2 names"),
+    "attribute of nothing": ((7, "closed"), "is no key"),
+    "attribute of an attribute": ((7, "x", 7, "closed", 2, "a", "b"), "is no key"),
+    "field of 261 characters": ((7, "f" * 261, 1, "a"), "is no field"),
+    "empty field": ((7, "", 1, "a"), "is no field"),
+    "scope of 256 characters": ((1, "s" * 256), "is no name"),
+    "name of 1025 characters": ((2, "a", "n" * 1025), "is no name"),
+    "null": ((1, None), "is no name"),
     **{
-        f"U+{ord(c):04X}": ((2, "a", f"x{c}y"), messages.HAS_CONTROL_CHARACTER)
+        f"U+{ord(c):04X}": ((2, "a", f"x{c}y"), "has a control character")
         for c in "\x00\t\n\r\x1f\x7f\x80\x85\x9f\u2028\u2029"
     },
 }

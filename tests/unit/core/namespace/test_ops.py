@@ -26,7 +26,6 @@ from nsync.core.namespace.ops import (
 )
 from nsync.errors import RejectedSegment
 from tests.conformance.vocabulary import GRANT, LATER_ROWS, OP_ROWS, UNKNOWN_OP, encoded
-from tests.support import messages
 
 
 @pytest.mark.parametrize("said", [*OP_ROWS.values(), *LATER_ROWS.values()], ids=[*OP_ROWS.keys(), *LATER_ROWS.keys()])
@@ -92,7 +91,7 @@ def test_limits_are_what_they_say() -> None:
     filler = OP_BYTES_MAX - len(encode_op([Assert(Attribute(Scope("a"), "x"), b"x" * 256)])) + 256
     at_most = encode_op([Assert(Attribute(Scope("a"), "x"), b"x" * filler)])
     assert len(at_most) == OP_BYTES_MAX
-    with pytest.raises(RejectedSegment, match=messages.OP_TOO_LARGE.format(OP_BYTES_MAX + 1, OP_BYTES_MAX)):
+    with pytest.raises(RejectedSegment, match=f"an op has {OP_BYTES_MAX + 1} bytes; at most {OP_BYTES_MAX}"):
         encode_op([Assert(Attribute(Scope("a"), "x"), b"x" * (filler + 1))])
 
 
@@ -113,10 +112,10 @@ def test_what_no_peer_would_accept_is_not_encoded(statement: Statement) -> None:
 
 @pytest.mark.parametrize("wire", [(), ((1, "a"),) * 3, "x", None, 1, ((1, "a"), True, None)])
 def test_a_statement_is_key_and_value_or_key(wire: object) -> None:
-    with pytest.raises(RejectedSegment, match=messages.MALFORMED_STATEMENT):
+    with pytest.raises(RejectedSegment, match="a statement is"):
         decode_op(codec.encode((1, wire)))
 
 
 def test_a_key_is_said_something_about_once() -> None:
-    with pytest.raises(RejectedSegment, match=messages.KEY_TWICE_IN_OP):
+    with pytest.raises(RejectedSegment, match="two things about one key"):
         encode_op([Assert(Scope("a"), True), Retract(Scope("a"))])

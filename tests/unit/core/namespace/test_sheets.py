@@ -39,7 +39,6 @@ from nsync.crdt.clock import Stamp
 from nsync.errors import RejectedSegment
 from tests.conformance.make import NOW_MS, UNKNOWN_OP
 from tests.conformance.vocabulary import METADATA
-from tests.support import messages
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
 
 DATASET = SheetParent(fields.ATTACHMENT, "atlas", "d1")
@@ -154,7 +153,7 @@ def test_a_sheet_has_limits() -> None:
     assert len(decode_ops(largest)) == count_ops(largest) == FILES_MAX
     with pytest.raises(RejectedSegment, match="1 to 4096 files"):
         encode_sheet(sheet_of(FILES_MAX + 1))
-    with pytest.raises(RejectedSegment, match=messages.OP_TOO_LARGE.format(SHEET_BYTES_MAX + 1, SHEET_BYTES_MAX)):
+    with pytest.raises(RejectedSegment, match=f"an op has {SHEET_BYTES_MAX + 1} bytes; at most {SHEET_BYTES_MAX}"):
         checked_op(largest + bytes(SHEET_BYTES_MAX + 1 - len(largest)))
 
 

@@ -8,7 +8,6 @@ from sqlalchemy import make_url
 
 from nsync.errors import ConfigError
 from nsync.federation.sidecar.making import url_for_rucio
-from tests.support import messages
 
 
 @pytest.mark.parametrize(
@@ -35,6 +34,6 @@ def test_the_driver_gets_what_psql_reads(rest):
     "rest", ["me:a@s3cr@db/side", "me:s3cr/a@db/side", "me:s3cr%@db/side", "me:s3cr@db", "db/a?s3cr"]
 )
 def test_what_cannot_be_read_is_not_shown(rest):
-    with pytest.raises(ConfigError, match=messages.SHOULD_BE_POSTGRESQL_URL) as caught:
+    with pytest.raises(ConfigError, match="should be postgresql://USER") as caught:
         url_for_rucio(f"postgresql://{rest}")
     assert "s3cr" not in str(caught.value) and caught.value.__cause__ is None

@@ -20,7 +20,6 @@ from nsync.importing.records.locations import Locations
 from nsync.records import addresses
 from nsync.records.true_names import TrueNames, may_have_true_name
 from nsync.rucio_bridge.drain import withholding
-from tests.support import messages
 from tests.support.documentation import ROOT
 
 FILE = {"uri": "root://eos.example.org//open/a.root", "size": 7, "checksum": "adler32:0a1b2c3d"}
@@ -50,18 +49,18 @@ def test_a_checksum_is_written_as_rucio_has_it(checksum, adler32, md5, rules):
 @pytest.mark.parametrize(
     ("file", "said"),
     [
-        ({"checksum": "adler32:0a1b2c3d4"}, messages.ADLER32_LENGTH.format(8)),
-        ({"checksum": "adler:0a1b2c3d"}, messages.UNKNOWN_CHECKSUM_KIND.format("adler")),
+        ({"checksum": "adler32:0a1b2c3d4"}, "adler32 has 8 hexadecimal digits"),
+        ({"checksum": "adler:0a1b2c3d"}, "unknown kind 'adler'"),
         ({"checksum": "md5:0f"}, "md5 has 32"),
-        ({"checksum": "0a1b2c3d"}, messages.CHECKSUM_WITHOUT_KIND),
-        *(({"size": size}, messages.WHOLE_NUMBER) for size in (None, -1, 1.5, True, "1,024", "7 kB", 1 << 60)),
-        ({"uri": None}, messages.HAS_NO_KEY.format("uri")),
-        ({"uri": "/open/a.root"}, messages.SHOULD_BE_SCHEME_AND_HOST),
-        ({"uri": "https://me:secret@eos.example.org/a"}, messages.ADDRESS_WITH_USER),
-        ({"uri": "https://eos.example.org/a?token=1"}, messages.ADDRESS_WITH_QUERY),
+        ({"checksum": "0a1b2c3d"}, "write its kind before it"),
+        *(({"size": size}, "whole number") for size in (None, -1, 1.5, True, "1,024", "7 kB", 1 << 60)),
+        ({"uri": None}, "has no 'uri'"),
+        ({"uri": "/open/a.root"}, "should be SCHEME://HOST"),
+        ({"uri": "https://me:secret@eos.example.org/a"}, "https://…@eos.*without a user"),
+        ({"uri": "https://eos.example.org/a?token=1"}, r"a\?…' has a query"),
         ({"uri": "https://eos.example.org/a/%2e%2e/b"}, r"has '\.', '\.\.'"),
-        ({"uri": "https://eos.example.org/a/"}, messages.IS_A_FOLDER),
-        ({"uri": "ftp://eos.example.org/a"}, messages.NO_RSE_FOR_SCHEME.format("ftp:")),
+        ({"uri": "https://eos.example.org/a/"}, "is a folder"),
+        ({"uri": "ftp://eos.example.org/a"}, "no RSE is made for ftp:"),
     ],
 )
 def test_a_wrong_file_refuses_its_record(file, said):
@@ -71,7 +70,7 @@ def test_a_wrong_file_refuses_its_record(file, said):
 
 @pytest.mark.parametrize("title", ["a\0", "\ud800", float("inf"), "x" * (4 << 20)], ids=lambda one: ascii(one)[:9])
 def test_what_no_document_holds_refuses_its_record(title):
-    with pytest.raises(BadRecord, match=messages.VALUE_NOT_STORABLE):
+    with pytest.raises(BadRecord, match="which a document cannot store"):
         mapped(title=title)
 
 
@@ -85,7 +84,7 @@ def test_what_no_document_holds_refuses_its_record(title):
     ],
 )
 def test_a_mistyped_key_refuses_its_record(record):
-    with pytest.raises(BadRecord, match=messages.MISSPELT_KEY):
+    with pytest.raises(BadRecord, match=r"has the key '.*' and not"):
         mapping.mapped({"recid": 1, **record}, "ska", Locations({}, may_add=True), state=None)
 
 
@@ -120,7 +119,7 @@ def test_a_file_at_two_servers_has_two_replicas_and_one_content():
     other = {**FILE, "uri": "https://www.example.org/open/a.root"}
     (file,) = mapped(files=[FILE, FILE, other]).item.files
     assert [one.rse for one in file.replicas] == ["ROOT_EOS-EXAMPLE-ORG", "HTTPS_WWW-EXAMPLE-ORG"]
-    with pytest.raises(BadRecord, match=messages.FILE_TWICE):
+    with pytest.raises(BadRecord, match="twice, with different sizes"):
         mapped(files=[FILE, {**other, "size": 8}])
 
 
@@ -131,7 +130,7 @@ def test_a_file_lies_at_the_rse_with_the_longest_prefix_however_its_address_is_s
     )
     assert where.replica(addresses.parse("HTTPS://EOS.example.org//open/a%20b"))[:2] == ("OPEN", "a b")
     assert where.replica(addresses.parse("https://eos.example.org/opener/a"))[:2] == ("ALL", "opener/a")
-    with pytest.raises(BadRecord, match=messages.NOT_STORED_AT.format("ALL, OPEN")):
+    with pytest.raises(BadRecord, match="is not stored at the RSE ALL, OPEN"):
         mapped(where=where)
 
 
@@ -214,8 +213,8 @@ def test_a_corrected_file_with_a_stated_name_keeps_both_names_in_later_imports()
 @pytest.mark.parametrize(
     ("value", "said"),
     [
-        (json.loads("[" * 200 + "]" * 200), messages.TOO_MANY_LEVELS.format(200)),
-        (10**4000, messages.TOO_MANY_DIGITS.format(4000)),
+        (json.loads("[" * 200 + "]" * 200), "more than 200 levels"),
+        (10**4000, "more than 4000 digits"),
         ([1e300] * 10, None),
         (json.loads("[" * 199 + "]" * 199), None),
     ],

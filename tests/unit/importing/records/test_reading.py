@@ -8,7 +8,6 @@ import pytest
 
 from nsync.errors import ConfigError
 from nsync.importing.records.reading import UnreadableFile, files_in, records_in
-from tests.support import messages
 
 ONE, TWO = {"recid": "1", "title": "Zwei Myonen, μ⁺μ⁻"}, {"recid": "2", "hits": [], "metadata": {}}
 
@@ -35,14 +34,14 @@ def test_lines_lists_and_answers_of_the_portal_give_the_same_records(tmp_path, v
 @pytest.mark.parametrize(
     ("data", "said"),
     [
-        (b"", messages.NO_RECORD_IN_FILE),
-        (b"[]", messages.NO_RECORD_IN_FILE),
-        (b'[{"recid": "1"},\n{"recid": "2"', messages.INVALID_JSON_IN_LINE.format(2)),
-        (b'{"recid": "1"} and more', messages.INVALID_JSON_AT.format(1, 16)),
-        (b'{"title": "M\xfcller"}', messages.INVALID_BYTE.format(12)),
-        (b'{"recid": "1", "recid": "2"}', messages.KEY_OCCURS_TWICE.format("recid")),
-        (b'{"recid": NaN}', messages.NAN_IN_JSON),
-        (b"[" * 100_000, messages.NESTED_TOO_DEEPLY),
+        (b"", "it has no record"),
+        (b"[]", "it has no record"),
+        (b'[{"recid": "1"},\n{"recid": "2"', "not valid JSON in line 2"),
+        (b'{"recid": "1"} and more', "not valid JSON in line 1, column 16"),
+        (b'{"title": "M\xfcller"}', "byte 12 is not valid utf-8"),
+        (b'{"recid": "1", "recid": "2"}', "'recid' occurs twice"),
+        (b'{"recid": NaN}', "NaN is not a JSON value"),
+        (b"[" * 100_000, "nested too deeply"),
     ],
     ids=lambda one: str(one)[:20],
 )
@@ -59,5 +58,5 @@ def test_a_folder_is_read_at_any_depth_and_each_file_once(tmp_path):
     found = files_in([tmp_path, tmp_path / "b.json", tmp_path / "notes.txt"])
     assert [one.name for one in found] == ["b.json", "c.JSON", "d.jsonl", "notes.txt"]
     (tmp_path / "empty").mkdir()
-    with pytest.raises(ConfigError, match=messages.FOLDER_WITHOUT_JSON):
+    with pytest.raises(ConfigError, match=r"empty has no file that ends with \.json"):
         files_in([tmp_path / "empty"])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from nsync.monitoring.checks.installation import _why_not_used
-from tests.support import messages
 
 
 @pytest.mark.parametrize(
@@ -14,8 +13,8 @@ from tests.support import messages
         ("https://a.example.org", "http://b.example.org", None),
         ("http://a.example.org", "http://b.example.org", None),
         ("http://127.0.0.1:1", "http://localhost:2", None),
-        ("http://a.example.org", "https://b.example.org", messages.ADDRESS_WITHOUT_TLS),
-        ("https://localhost", "https://b.example.org", messages.ADDRESS_IS_LOCAL),
+        ("http://a.example.org", "https://b.example.org", "does not use TLS"),
+        ("https://localhost", "https://b.example.org", "is an address of this host only"),
     ],
 )
 def test_an_address_that_others_do_not_use_is_named(own: str, other: str, reason: str | None) -> None:

@@ -8,7 +8,6 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import checks
 from nsync.preservation.copies.tables import DISK, Holding, PublicDataset, RseHolding
-from tests.support import messages
 
 
 def test_the_grant_is_for_the_organisation_that_the_advice_names():
@@ -23,5 +22,5 @@ def test_the_grant_is_for_the_organisation_that_the_advice_names():
 
     advice = checks._advice(dataset, settings)
 
-    assert advice.startswith(messages.REPLICAS_WITHOUT_GRANT.format("belle2"))
+    assert advice.startswith("belle2 has replicas that do not count without a grant")
     assert advice.endswith("nsync grant add belle2 atlas.open replica")

@@ -34,7 +34,6 @@ from nsync.preservation.verify.probe import (
     Prober,
     why_unmounted,
 )
-from tests.support import messages
 from tests.support.web.recording_storage import WebDav, webdav
 
 DATA = next(one for n in count() if zlib.adler32(one := random.Random(n).randbytes(5000)) < 1 << 24)
@@ -311,7 +310,7 @@ def test_a_storage_that_cannot_prove_its_name_is_not_asked(dav: WebDav) -> None:
 
 def test_another_organisation_cannot_name_this_machine(server: Any, tmp_path: Path) -> None:
     found = play(server, has(Reply()), is_own=False, access=StorageAccess(own_url="https://nsync.example.org"))
-    assert (found.outcome, server.asked) == (DOWN, []) and messages.LOCAL_ADDRESS in found.text
+    assert (found.outcome, server.asked) == (DOWN, []) and "local address" in found.text
     (tmp_path / "f").write_bytes(DATA)
     assert probe(f"file://{tmp_path}/f", is_own=False).outcome == UNCHECKABLE
 
@@ -354,9 +353,9 @@ def test_a_missing_mount_is_no_missing_file(tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "nowhere")
     found = probe(f"file://{tmp_path}/link/scope/f")
-    assert found.outcome == DOWN and messages.BROKEN_LINK in found.text
+    assert found.outcome == DOWN and "is broken" in found.text
     (fstab := tmp_path / "fstab").write_text(f"# none\n/dev/a / ext4 defaults 0 1\nse:/x {tmp_path}/empty nfs ro 0 0\n")
-    assert messages.NOT_MOUNTED in why_unmounted(tmp_path / "empty/f", fstab)
+    assert "is not mounted" in why_unmounted(tmp_path / "empty/f", fstab)
     assert why_unmounted(tmp_path / "f", fstab) is None
 
 

@@ -14,7 +14,6 @@ import pytest
 import rucio
 
 from nsync.rucio_access.host import release
-from tests.support import messages
 from tests.support.programs import rucio_releases
 
 
@@ -35,7 +34,7 @@ def test_doctor_says_the_release_and_names_plugins_that_are_not_shared(tmp_path:
     (tmp_path / "site_policy" / "meta.py").write_text("class Catalogue: pass\n")
     lines = nsync(tmp_path, tmp_path, "doctor", more=f"[metadata]\nplugins = {plugins}\n").stdout.splitlines()
     assert {f"ok      rucio: release {release.installed()}", "ok      rucio packages"} <= set(lines)
-    (note,) = (line for line in lines if messages.METADATA_PLUGINS in line)
+    (note,) = (line for line in lines if "metadata plugins" in line)
     assert note.startswith("note ") and "site_policy.meta.Catalogue" in note and "JSONDidMeta" not in note
 
 
@@ -45,7 +44,7 @@ def test_a_newer_release_gets_a_note(tmp_path: Path) -> None:
     version = tmp_path / "rucio" / "vcsversion.py"
     version.write_text(version.read_text().replace(release.installed(), "42.0.0rc1"))
     (found,) = (one for one in json.loads(nsync(tmp_path, tmp_path, "doctor", "--json").stdout) if "release" in one)
-    assert found["release"] == "42.0.0rc1" and found["is_note"] and messages.RUCIO_NEWER_THAN_TESTED in found["problem"]
+    assert found["release"] == "42.0.0rc1" and found["is_note"] and "is newer than" in found["problem"]
 
 
 @pytest.mark.installation
@@ -53,11 +52,7 @@ def test_a_newer_release_gets_a_note(tmp_path: Path) -> None:
 @pytest.mark.parametrize("command", ["doctor", "status", "serve", "bridge install", "init --url https://localhost"])
 def test_a_release_without_open_data_is_refused(old: str, command: str, tmp_path: Path) -> None:
     done = nsync(tmp_path, rucio_releases.installed(old), *command.split())
-    assert (
-        done.returncode == 1
-        and messages.RUCIO_INSTALLED.format(old) in done.stderr
-        and messages.OR_LATER.format(38) in done.stderr
-    )
+    assert done.returncode == 1 and f"Rucio {old} is installed" in done.stderr and "38 or later" in done.stderr
 
 
 @pytest.mark.installation
@@ -66,7 +61,7 @@ def test_a_release_without_open_data_is_refused(old: str, command: str, tmp_path
 )
 def test_the_release_is_named_that_asks_who_may_publish(installed: str, fixed: Optional[str], tmp_path: Path) -> None:
     said = nsync(tmp_path, rucio_releases.installed(installed), "doctor").stdout
-    assert messages.FIXED_BY_RUCIO.format(fixed) in said if fixed else "ok      who may publish" in said
+    assert f"Rucio {fixed} fixes this" in said if fixed else "ok      who may publish" in said
 
 
 @pytest.mark.installation

@@ -9,7 +9,6 @@ import pytest
 
 from nsync.errors import ConfigError
 from nsync.rucio_access.host import server_file
-from tests.support import messages
 
 CONFIG = """\
 # of the operators of ska
@@ -25,8 +24,8 @@ endpoints_add = nsync"""
 @pytest.mark.parametrize(
     ("encoding", "cause"),
     [
-        ("utf-8-sig", messages.BYTE_ORDER_MARK),
-        ("utf-16", messages.IN_UTF_16),
+        ("utf-8-sig", "byte order mark"),
+        ("utf-16", "is in UTF-16"),
         ("utf-16-be", "UTF-16-BE"),
         ("cp1252", "line 3"),
     ],
@@ -75,7 +74,7 @@ def test_the_file_of_a_sidecar_is_found_again_and_no_other_is_taken(tmp_path, mo
 
     begin_command()
     if written is None:
-        with pytest.raises(ConfigError, match=messages.NOT_A_SIDECAR_CONFIGURATION):
+        with pytest.raises(ConfigError, match="is not the configuration of a sidecar"):
             server_file.for_sidecar()
         return
     path = server_file.for_sidecar()

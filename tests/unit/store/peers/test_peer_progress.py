@@ -21,7 +21,6 @@ from nsync.store.peers.peer_progress import PeerProgress, peer_progress
 from nsync.store.sql.stand_alone import create_tables
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction, decode_batch
-from tests.support import messages
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
 
 NOW_MS = 1_700_000_000_000
@@ -88,7 +87,7 @@ def test_a_newcomer_sees_its_share_of_what_its_peers_have(engine: Engine) -> Non
     with newcomer.connect() as connection:
         found = progress(connection, places(engine))
     assert (found.segments, found.stored, found.applied, found.known, found.behind) == (2, 4, 2, 6, True)
-    assert str(found) == messages.PEER_PROGRESS
+    assert str(found) == "2 segments, 4 of 6 ops stored (66.7 %), 2 applied (33.3 %)"
     assert str(found._replace(stored=8895, applied=8891, known=8895)).endswith("(100.0 %), 8891 applied (99.9 %)")
     newcomer.dispose()
 

@@ -18,7 +18,6 @@ from nsync.transport.http.quotas import (
     PeerQuotas,
     body_s_max,
 )
-from tests.support import messages
 
 NOW_MS = 1_700_000_000_000
 
@@ -31,7 +30,7 @@ def test_a_peer_may_ask_as_often_as_its_budget_says() -> None:
     peer_quotas = make()
     for _ in range(5):
         peer_quotas.admit("a", NOW_MS)
-    with pytest.raises(LimitReached, match=messages.REQUESTS_USED_UP.format("a", 1)) as raised:
+    with pytest.raises(LimitReached, match="a has used up its requests; it may retry in 1 s") as raised:
         peer_quotas.admit("a", NOW_MS)
     assert (raised.value.limit, raised.value.retry_s) == (REQUESTS, 1)
     peer_quotas.admit("b", NOW_MS)
@@ -97,7 +96,7 @@ def test_room_is_bounded_per_peer_and_in_all_and_given_back() -> None:
         one(half - 1)
         one(1)
         two(half)
-        with pytest.raises(LimitReached, match=messages.BYTES_IN_FLIGHT.format("a", 25165824)):
+        with pytest.raises(LimitReached, match="a has 25165824 bytes in flight"):
             two(1)
         with peer_quotas.reservation("b") as third:
             third(2 * half)
@@ -105,7 +104,7 @@ def test_room_is_bounded_per_peer_and_in_all_and_given_back() -> None:
             with peer_quotas.reservation("c") as fourth:
                 fourth(small - 1)
                 fourth(1)
-                with pytest.raises(LimitReached, match=messages.BUSY_WITH_ALL_PEERS.format(50397184)):
+                with pytest.raises(LimitReached, match="busy with 50397184 bytes of all peers"):
                     fourth(1)
         with peer_quotas.reservation("c") as fourth:
             fourth(small + 1)
@@ -120,7 +119,7 @@ def test_segments_under_way_are_counted() -> None:
     peer_quotas = PeerQuotas("ab", NOW_MS)
     with peer_quotas.reservation("a") as take:
         take(0, quotas.PEER_SEGMENTS_MAX)
-        with pytest.raises(LimitReached, match=messages.SEGMENTS_IN_FLIGHT.format("a", 32769)) as raised:
+        with pytest.raises(LimitReached, match="a has 32769 segments in flight") as raised:
             take(0, 1)
         assert raised.value.limit == quotas.SEGMENTS
         with peer_quotas.reservation("b") as other:

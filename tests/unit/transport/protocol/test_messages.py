@@ -21,7 +21,6 @@ from nsync.core.log.segment import FRAME_BYTES_MAX, SEQ_MAX
 from nsync.errors import ProtocolError
 from nsync.transport.protocol import frame_stream, messages, sync_plan
 from nsync.transport.protocol.messages import Roster
-from tests.support import messages as phrases
 from tests.support.simulator.federation import federation
 
 A, B, C = (bytes([i]) * 16 for i in (1, 2, 3))
@@ -66,7 +65,9 @@ def test_the_highest_common_version_is_picked(
     if picked is not None:
         assert messages.choose_version(messages.Versions(*theirs), messages.Versions(*mine)) == picked
     else:
-        with pytest.raises(ProtocolError, match=phrases.NO_COMMON_VERSION.format(theirs[0], theirs[1], 3, 5)):
+        with pytest.raises(
+            ProtocolError, match=f"versions {theirs[0]} to {theirs[1]}, this nsync speaks 3 to 5; upgrade the older one"
+        ):
             messages.choose_version(messages.Versions(*theirs), messages.Versions(*mine))
 
 
@@ -210,55 +211,55 @@ def refused_or_canonical(decode: Callable[[bytes], object], data: bytes) -> None
 @pytest.mark.parametrize(
     ("decode", "value", "text"),
     [
-        (messages.decode_hello, [2, 2, A, A, A], phrases.NO_COMMON_VERSION.format(2, 2, 3, 3)),
+        (messages.decode_hello, [2, 2, A, A, A], "versions 2 to 2, this nsync speaks 3 to 3; upgrade the older one"),
         (messages.decode_hello, [4, 5, A], "versions 4 to 5, this nsync speaks 3 to 3"),
         (messages.decode_hello, [3, 2, A, A, A], "versions 3 to 2"),
         (messages.decode_hello, [3], "2 fields"),
-        (messages.decode_hello, [True, 3, A, A, A], phrases.FIELD_NOT_A_NUMBER.format("version")),
+        (messages.decode_hello, [True, 3, A, A, A], "version: not a number"),
         (messages.decode_hello, [3, 3, A[:15], A, A], "digest: not 16 bytes"),
         (messages.decode_hello, [3, 3, A, None, A], "roster: not 16 bytes"),
-        (messages.decode_hello, [3, 3, A, A, 1], phrases.FIELD_NOT_BYTES.format("since", 16)),
+        (messages.decode_hello, [3, 3, A, A, 1], "since: not 16 bytes"),
         (messages.decode_hello, [3, 3, A, A, A, 1], "3 fields"),
         (messages.decode_hello, [3, 4, A, A], "3 fields"),
         (
             decode_reply,
             [2, None, False],
-            phrases.OTHER_PROTOCOL_VERSION.format(2, 3, 3),
+            "in version 2 of the protocol, this nsync speaks 3 to 3; upgrade the older one",
         ),
-        (decode_reply, [4, None, False], phrases.IN_PROTOCOL_VERSION.format(4)),
-        (decode_reply, [True, None, False], phrases.FIELD_NOT_A_NUMBER.format("version")),
-        (decode_reply, [[b"x"] * 999, None, False], phrases.VERSION_NOT_IN_RANGE),
-        (decode_reply, [3, [[B, 1, A], [A, 1, A]], False], phrases.NOT_ASCENDING),
-        (decode_reply, [3, [[A, 1, A]] * 2, False], phrases.NOT_ASCENDING),
-        (decode_reply, [3, [[2, 1, A], [1, 1, A]], False], phrases.NOT_ASCENDING),
-        (decode_reply, [3, [[7, 1, A]], False], phrases.AUTHOR_NUMBER_UNKNOWN.format(7, 7)),
-        (decode_reply, [3, [[-1, 1, A]], False], phrases.AUTHOR_NUMBER.format(-1, 7)),
+        (decode_reply, [4, None, False], "in version 4 of the protocol"),
+        (decode_reply, [True, None, False], "version: not a number"),
+        (decode_reply, [[b"x"] * 999, None, False], "^version: not a number from 0 to [0-9]*$"),
+        (decode_reply, [3, [[B, 1, A], [A, 1, A]], False], "not in ascending order"),
+        (decode_reply, [3, [[A, 1, A]] * 2, False], "not in ascending order"),
+        (decode_reply, [3, [[2, 1, A], [1, 1, A]], False], "not in ascending order"),
+        (decode_reply, [3, [[7, 1, A]], False], "author number 7 of 7; compare the charters"),
+        (decode_reply, [3, [[-1, 1, A]], False], f"author number {-1} of 7"),
         (decode_reply, [3, [[True, 1, A]], False], "author: not 16 bytes"),
-        (decode_reply, [3, [[A, -1, A]], False], phrases.FIELD_NOT_A_NUMBER.format("seq")),
-        (decode_reply, [3, [[A, 1 << 63, A]], False], phrases.FIELD_NOT_A_NUMBER.format("seq")),
-        (decode_reply, [3, [[A, 1.0, A]], False], phrases.FIELD_NOT_A_NUMBER.format("seq")),
-        (decode_reply, [3, [], 1], phrases.ALL_HEADS_FLAG),
-        (decode_reply, [3, None, True], phrases.ALL_HEADS_FLAG),
+        (decode_reply, [3, [[A, -1, A]], False], "seq: not a number"),
+        (decode_reply, [3, [[A, 1 << 63, A]], False], "seq: not a number"),
+        (decode_reply, [3, [[A, 1.0, A]], False], "seq: not a number"),
+        (decode_reply, [3, [], 1], "whether these are all heads"),
+        (decode_reply, [3, None, True], "whether these are all heads"),
         (messages.decode_tell, [3, [[2, 1, A]]], "author: not 16 bytes"),
-        (messages.decode_tell, [2, []], phrases.IN_VERSION.format(2)),
-        (messages.decode_tell_reply, 1, phrases.NOT_A_BOOLEAN),
-        (messages.decode_have, [2, []], phrases.IN_VERSION.format(2)),
-        (messages.decode_have, [3, [[A, []], [A, []]]], phrases.NOT_ASCENDING),
-        (messages.decode_have, [3, [[A, [[2, A], [1, A]]]]], phrases.FIELD_NOT_ASCENDING.format("places")),
-        (messages.decode_have, [3, [[A, [[1, A]] * 2]]], phrases.FIELD_NOT_ASCENDING.format("places")),
+        (messages.decode_tell, [2, []], "in version 2"),
+        (messages.decode_tell_reply, 1, "not a boolean"),
+        (messages.decode_have, [2, []], "in version 2"),
+        (messages.decode_have, [3, [[A, []], [A, []]]], "not in ascending order"),
+        (messages.decode_have, [3, [[A, [[2, A], [1, A]]]]], "places: not in ascending order"),
+        (messages.decode_have, [3, [[A, [[1, A]] * 2]]], "places: not in ascending order"),
         (
             messages.decode_have,
             [3, [[A, [[i, A] for i in range(messages.POSITIONS_MAX + 1)]]]],
-            phrases.FIELD_TOO_MANY_ENTRIES.format("places", 256),
+            "places: not a list of at most 256 entries",
         ),
-        (messages.decode_have, [3, [[A, [[1, A, 1]]]]], phrases.FIELD_WRONG_LENGTH.format("place", 2)),
-        (messages.decode_have, [3, [[A, [[-1, A]]]]], phrases.FIELD_NOT_A_NUMBER.format("seq")),
-        (messages.decode_have, [3, [[A, 1]]], phrases.FIELD_NOT_A_LIST.format("places")),
-        (messages.decode_have, {A: 1}, phrases.NOT_MSGPACK_WITHIN_LIMITS),
-        (messages.decode_have, [3, [[A, msgpack.Timestamp(1)]]], phrases.NOT_MSGPACK_WITHIN_LIMITS),
-        (messages.decode_receipt, [1, ["no"]], phrases.FIELD_WRONG_LENGTH.format("refusal", 2)),
-        (messages.decode_receipt, [1, [[0, 1]]], phrases.NOT_A_TEXT),
-        (messages.decode_receipt, [1, [[-1, "no"]]], phrases.FIELD_NOT_A_NUMBER.format("refusal code")),
+        (messages.decode_have, [3, [[A, [[1, A, 1]]]]], "place: not a list of 2 fields"),
+        (messages.decode_have, [3, [[A, [[-1, A]]]]], "seq: not a number"),
+        (messages.decode_have, [3, [[A, 1]]], "places: not a list"),
+        (messages.decode_have, {A: 1}, "not msgpack within limits"),
+        (messages.decode_have, [3, [[A, msgpack.Timestamp(1)]]], "not msgpack within limits"),
+        (messages.decode_receipt, [1, ["no"]], "refusal: not a list of 2 fields"),
+        (messages.decode_receipt, [1, [[0, 1]]], "not a text"),
+        (messages.decode_receipt, [1, [[-1, "no"]]], "refusal code: not a number"),
     ],
 )
 def test_what_is_not_a_message_is_named(decode: Callable[[bytes], object], value: object, text: str) -> None:
@@ -280,7 +281,7 @@ def test_lengths_are_bounded_before_they_are_allocated() -> None:
         b"\xdc\xff\xff" * 20,
     ):
         assert peak_bytes(lambda huge=huge: refuse(lambda: messages.decode_hello(huge))) < MIB  # type: ignore[misc]
-    with pytest.raises(ProtocolError, match=phrases.AT_MOST.format(128)):
+    with pytest.raises(ProtocolError, match="at most 128"):
         messages.decode_hello(bytes(129))
 
 
@@ -355,7 +356,7 @@ def test_a_length_beyond_the_limit_is_refused_before_its_frame(length: int) -> N
     assert (
         peak_bytes(
             lambda: refuse(
-                lambda: frame_stream.decode_frames(body, messages.PULL_BYTES_MAX), phrases.FRAME_OF_BYTES.format(length)
+                lambda: frame_stream.decode_frames(body, messages.PULL_BYTES_MAX), f"a frame of {length} bytes"
             )
         )
         < MIB
@@ -373,10 +374,10 @@ def test_a_whole_stream_with_part_of_a_frame_is_told(rest: bytes) -> None:
 def test_bytes_after_the_stream_are_refused() -> None:
     body = frame_stream.encode_frames([bytes(64)])
     for tail in (b"x", body):
-        refuse(lambda tail=tail: frame_stream.decode_frames(body + tail, MIB), phrases.AFTER_THE_END)  # type: ignore[misc]
+        refuse(lambda tail=tail: frame_stream.decode_frames(body + tail, MIB), "after the end")  # type: ignore[misc]
     reader = frame_stream.FrameReader(MIB)
     assert list(reader.feed(body)) == [bytes(64)]
-    refuse(lambda: list(reader.feed(b"x")), phrases.AFTER_THE_END)
+    refuse(lambda: list(reader.feed(b"x")), "after the end")
 
 
 def test_a_great_window_is_refused() -> None:
@@ -392,9 +393,7 @@ def test_a_bomb_is_refused_in_bounded_memory() -> None:
     assert len(zeros) < 40_000
     assert (
         peak_bytes(
-            lambda: refuse(
-                lambda: frame_stream.decode_frames(zeros, messages.BODY_BYTES_MAX), phrases.FRAME_OF_BYTES.format(0)
-            )
+            lambda: refuse(lambda: frame_stream.decode_frames(zeros, messages.BODY_BYTES_MAX), "a frame of 0 bytes")
         )
         < 6 * MIB
     )
@@ -405,7 +404,7 @@ def test_a_bomb_is_refused_in_bounded_memory() -> None:
         for frame in reader.feed(whole):
             assert len(frame) == MIB
 
-    assert peak_bytes(lambda: refuse(take_all, phrases.MORE_THAN_BYTES.format(messages.PULL_BYTES_MAX))) < 8 * MIB
+    assert peak_bytes(lambda: refuse(take_all, f"more than {messages.PULL_BYTES_MAX} bytes")) < 8 * MIB
 
 
 def bomb(content: bytes, times: int) -> bytes:

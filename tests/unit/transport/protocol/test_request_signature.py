@@ -22,7 +22,6 @@ from nsync.transport.protocol.request_signature import (
     authorization,
     body_digest,
 )
-from tests.support import messages
 from tests.support.simulator.federation import bare, instance
 
 KEYS = {name: SigningKey(bytes([i]) * 32) for i, name in enumerate("abx", 1)}
@@ -70,10 +69,10 @@ def test_a_good_request_names_its_caller() -> None:
 def test_a_retired_instance_and_a_revoked_key_are_refused() -> None:
     end = Place(7, b"h" * 16)
     ended = InstanceKey(A.author, A.key, (end,))
-    refuse(messages.CALLER_REVOKED, header(), RequestVerifier(bare([replace(A, keys=(ended,)), B]), B))
+    refuse("whose key is revoked", header(), RequestVerifier(bare([replace(A, keys=(ended,)), B]), B))
     anew = instance("a", KEYS["x"].public, A.url, ended)
     follows = RequestVerifier(bare([anew, B]), B)
-    refuse(messages.CALLER_REVOKED, header(), follows)
+    refuse("whose key is revoked", header(), follows)
     assert check(header(author=anew.author, signer=KEYS["x"]), follows).instance == anew
 
 
@@ -88,16 +87,16 @@ def test_the_header_is_pinned() -> None:
 @pytest.mark.parametrize(
     ("changes", "text"),
     [
-        ({"author": STRANGER.author, "signer": KEYS["x"]}, messages.CALLER_UNKNOWN),
-        ({"signer": KEYS["x"]}, messages.INVALID_REQUEST_SIGNATURE),
-        ({"signer": KEYS["b"]}, messages.INVALID_REQUEST_SIGNATURE),
-        ({"author": B.author}, messages.INVALID_REQUEST_SIGNATURE),
-        ({"audience": A.author}, messages.WRONG_RECIPIENT),
-        ({"federation": FederationId(b"g" * 16)}, messages.INVALID_REQUEST_SIGNATURE),
-        ({"method": "GET"}, messages.INVALID_REQUEST_SIGNATURE),
-        ({"path": "/nsync/v1/push"}, messages.INVALID_REQUEST_SIGNATURE),
-        ({"now_ms": NOW_MS - WINDOW_MS - 1}, messages.SIGNED_MS_AGO.format(60001)),
-        ({"now_ms": NOW_MS + WINDOW_MS + 1}, messages.SIGNED_MS_AGO.format(-60001)),
+        ({"author": STRANGER.author, "signer": KEYS["x"]}, "no manifest that is known here names author"),
+        ({"signer": KEYS["x"]}, "signature is not valid"),
+        ({"signer": KEYS["b"]}, "signature is not valid"),
+        ({"author": B.author}, "signature is not valid"),
+        ({"audience": A.author}, "this is"),
+        ({"federation": FederationId(b"g" * 16)}, "signature is not valid"),
+        ({"method": "GET"}, "signature is not valid"),
+        ({"path": "/nsync/v1/push"}, "signature is not valid"),
+        ({"now_ms": NOW_MS - WINDOW_MS - 1}, "60001 ms ago"),
+        ({"now_ms": NOW_MS + WINDOW_MS + 1}, f"{-60001} ms ago"),
     ],
 )
 def test_a_request_signed_for_something_else_is_refused(changes: dict[str, Any], text: str) -> None:
@@ -143,7 +142,7 @@ def test_anything_else_is_refused(text: str) -> None:
     "text", ["", "Bearer x", header() + " ", " " + header(), header() + "\n", header().upper(), header() * 2]
 )
 def test_malformed_headers_are_refused(text: str) -> None:
-    refuse(messages.NO_AUTHORIZATION, text)
+    refuse("no nsync Authorization header", text)
 
 
 def test_method_and_path_are_the_servers() -> None:
@@ -181,7 +180,7 @@ def test_the_nonces_of_a_peer_are_bounded_and_expire(monkeypatch: pytest.MonkeyP
     for n in range(NONCES_PER_PEER_MAX):
         check(header(nonce=n.to_bytes(16, "big"), signer=signer), verifier)
     one_more = NONCES_PER_PEER_MAX.to_bytes(16, "big")
-    refuse(messages.TOO_MANY_REQUESTS.format(10000), header(nonce=one_more, signer=signer), verifier)
+    refuse("more than 10000 requests", header(nonce=one_more, signer=signer), verifier)
     later_ms = NOW_MS + 2 * WINDOW_MS + 1
     check(header(nonce=one_more, signer=signer, now_ms=later_ms), verifier, now_ms=later_ms)
 
@@ -194,4 +193,4 @@ class Unsigned:
 def test_another_key_is_another_author() -> None:
     moved = instance("b", bytes(32), B.url)
     assert moved.author != B.author
-    refuse(messages.WRONG_RECIPIENT, header(), RequestVerifier(bare([A, moved]), moved))
+    refuse("this is", header(), RequestVerifier(bare([A, moved]), moved))

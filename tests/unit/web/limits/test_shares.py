@@ -12,7 +12,6 @@ from nsync.errors import ConfigError
 from nsync.instance import server_limits
 from nsync.web.limits import shares
 from nsync.web.limits.shares import BURST_S, GuestName, OverLimit, ThreadShares
-from tests.support import messages
 
 LIMITS, RATE = server_limits.defaults(4), server_limits.REQUESTS_PER_S
 ALICE, BOB, FAR = GuestName("cms", "alice"), GuestName("cms", "bob"), GuestName("dune", "alice")
@@ -96,5 +95,5 @@ def test_the_options_are_checked_and_mod_wsgi_tells_its_threads(monkeypatch: pyt
     assert read(server_threads="6", guest_requests_per_s="50") == (6, 50, 3, 10, 3)
     for name in server_limits.OPTIONS:
         for text in ("0", "-1", "1.5", "many", "²", "9" * 5000):
-            with pytest.raises(ConfigError, match=messages.OPTION_NOT_A_WHOLE_NUMBER.format(name)):
+            with pytest.raises(ConfigError, match=f"{name} is .* whole number"):
                 read(**{name: text})

@@ -18,7 +18,6 @@ from nsync.web.limits import silence
 from nsync.web.limits.silence import SilentServers
 from nsync.web.query import other_instances
 from nsync.web.query.other_instances import ANSWER_S_MAX, Question, ask
-from tests.support import messages
 from tests.support.waiting import WAIT_S_MAX, wait_until
 
 GOOD = b'{"scope": "atlas.open", "name": "d1"}\n'
@@ -47,9 +46,9 @@ WAYS: dict[str, tuple[Callable[[Handler], None], str]] = {
     "never-ends": (lambda it: it.send(*[b" " * (1 << 20)] * ((ANSWER_BYTES_MAX >> 20) + 2)), "more than"),
     "redirects": (lambda it: it.send(status=302, Location="/good"), "HTTP 302"),
     "refuses": (lambda it: it.send(status=403, ExceptionMessage="no" * 999), "HTTP 403: nono"),
-    "sends-html": (lambda it: it.send(b"<html>"), messages.CANNOT_BE_READ),
-    "nests": (lambda it: it.send(b"[" * 100_000), messages.CANNOT_BE_READ),
-    "compresses": (lambda it: it.send(b"\x1f\x8b", **{"Content-Encoding": "gzip"}), messages.CANNOT_BE_READ),
+    "sends-html": (lambda it: it.send(b"<html>"), "cannot be read"),
+    "nests": (lambda it: it.send(b"[" * 100_000), "cannot be read"),
+    "compresses": (lambda it: it.send(b"\x1f\x8b", **{"Content-Encoding": "gzip"}), "cannot be read"),
 }
 
 
@@ -84,8 +83,8 @@ def test_the_others_answer_in_time(url: str, monkeypatch: pytest.MonkeyPatch) ->
         while not has_returned.wait(ANSWER_S_MAX / 10):
             handler.wfile.write(b" ")
 
-    monkeypatch.setitem(WAYS, "hangs", (lambda _: has_returned.wait(), messages.NO_ANSWER_IN))
-    monkeypatch.setitem(WAYS, "drips", (drip, messages.NO_ANSWER_IN))
+    monkeypatch.setitem(WAYS, "hangs", (lambda _: has_returned.wait(), "no answer in"))
+    monkeypatch.setitem(WAYS, "drips", (drip, "no answer in"))
     monkeypatch.setitem(WAYS, "good", (lambda it: it.send(GOOD), ""))
     monkeypatch.setitem(WAYS, "has-none", (lambda it: it.send(status=404, ExceptionClass="DataIdentifierNotFound"), ""))
     with socket.socket() as closed:
@@ -96,7 +95,7 @@ def test_the_others_answer_in_time(url: str, monkeypatch: pytest.MonkeyPatch) ->
     has_returned.set()
     assert [line["name"] for line in replies["good"].lines] == ["d1"]
     assert replies["has-none"].is_absent and replies["has-none"].problem is None
-    assert messages.CANNOT_BE_REACHED in str(replies["is-down"].problem)
+    assert "cannot be reached" in str(replies["is-down"].problem)
     for name, (_, problem) in WAYS.items():
         assert problem in (replies[name].problem or ""), name
         assert problem == "" or not replies[name].lines
@@ -116,9 +115,9 @@ def test_a_silent_instance_is_waited_for_once(url: str, monkeypatch: pytest.Monk
 
     monkeypatch.setitem(WAYS, "ill", (answer, ""))
     asked = {"ill": question(f"{url}/ill")}
-    assert messages.NO_ANSWER in str(ask(asked)["ill"].problem)
+    assert "no answer" in str(ask(asked)["ill"].problem)
     for _ in range(20):
-        assert messages.QUERIED_AGAIN_LATER in str(ask(asked)["ill"].problem)
+        assert "queried again when its server answers" in str(ask(asked)["ill"].problem)
         assert other_instances.ask_instances(f"{url}/ill").problem is not None, "a login does not wait either"
         time.sleep(0.05)
     assert tokens.count("token") == 1
