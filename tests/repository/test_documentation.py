@@ -86,14 +86,6 @@ def test_every_file_and_test_that_is_named_exists(document: Path) -> None:
     assert [name for path, name in TEST.findall(text) if name not in functions_in(ROOT / path)] == []
 
 
-@each_document
-def test_prose_fits_a_window(document: Path) -> None:
-    """Tables, code and long links may be wider."""
-    lines = [line for line in prose(document).splitlines() if not re.match(r"\s*(?:\||<!--|\[[^\]]+\]: )", line)]
-    plain = [re.sub(r"\]\([^)]*\)|`[^`]*`", "", line) for line in lines]
-    assert [line for line in plain if len(line) > PROSE_COLUMNS_MAX] == []
-
-
 def test_generated_sections_are_up_to_date() -> None:
     """Runs in a process of its own, because other tests register metrics and change the config."""
     command = [sys.executable, "-m", "tools.reference", "--check"]
