@@ -250,7 +250,10 @@ def exit_codes(command: click.Command) -> list[int]:
 
 
 def command_holds(line: str, present: set[str]) -> bool:
-    """Tells whether a line of `command_lines` holds. A command may need less than before."""
+    """Tells whether a line of `command_lines` holds. A command may need less than before, and an
+    argument may take several values where it took one."""
+    if line.replace(" is a value", " has values") in present and " #" in line:
+        return True
     name, needs, before = line.removesuffix("]").partition(" needs [")
     now = [one.removeprefix(name + needs)[:-1] for one in present if needs and one.startswith(name + needs)]
     return line in present or any(set(one.split()) <= set(before.split()) for one in now)

@@ -178,7 +178,7 @@ def test_a_program_votes_for_another_one_which_is_restored_and_rotates_its_key(b
 
     def request_after_the_last_vote(admission, theirs, entry, url):
         lab.approve(proposal)  # two of three
-        admission.wait(theirs, entry, 60)
+        admission.wait(theirs, entry)
         request(admission, theirs, entry, url)
 
     with monkeypatch.context() as patch:

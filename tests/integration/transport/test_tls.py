@@ -212,7 +212,7 @@ def test_a_pin_is_what_openssl_computes(tmp_path: Path) -> None:
 def test_a_key_is_never_overwritten(tmp_path: Path) -> None:
     made = Identity(tmp_path / "made")
     before = made.key.read_bytes()
-    with pytest.raises(ConfigError, match=r"tls\.key cannot be written: File exists; a key is never overwritten"):
+    with pytest.raises(ConfigError, match=r"tls\.key exists already; a key is never overwritten"):
         tls.make_certificate(tmp_path / "made", NOW)
     assert made.key.read_bytes() == before
 
