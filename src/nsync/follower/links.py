@@ -15,7 +15,7 @@ from rucio.core.did import detach_dids, list_one_did_childs_stmt
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDReEvaluation, DIDType
 from rucio.db.sqla.models import ConstituentAssociation, DataIdentifier, DataIdentifierAssociation
-from sqlalchemy import ColumnElement, and_, delete, exists, func, insert, select, true, update
+from sqlalchemy import ColumnElement, and_, delete, func, insert, select, true, update
 
 from nsync import Did, DidDetails
 from nsync.follower.site import PAGE_DIDS, Followed, Note, Site, at, child_of, did_of, pages
@@ -72,10 +72,9 @@ def with_own_children(site: Site, dids: list[Did]) -> list[Did]:
     """Returns those of `dids` that directly contain a DID of this site, in the same order."""
     parents: set[Did] = set()
     for link in _TABLES:
-        of_row = (link.scope == DataIdentifier.scope, link.name == DataIdentifier.name)
-        own_link = exists().where(*of_row, _has_own_child(site, link))
-        query = select(DataIdentifier.scope, DataIdentifier.name).where(own_link)
-        parents.update(map(did_of, site.rows(query, DataIdentifier.scope, DataIdentifier.name, dids)))
+        # Not EXISTS: by the statistics most links match, so the planner would scan for each DID.
+        query = select(link.scope, link.name).where(_has_own_child(site, link)).distinct()
+        parents.update(map(did_of, site.rows(query, link.scope, link.name, dids)))
     return [did for did in dids if did in parents]
 
 
