@@ -21,14 +21,14 @@ from typing import Any, Optional
 import requests
 from sqlalchemy.orm import sessionmaker
 
-from nsync.testbed import instance, layout, stock
+from nsync.testbed import fork_server, instance, layout, stock
 from nsync.testbed.site import ACCOUNTS, PASSWORD, disk_protocol, rse
 from tests.sites import servers
 from tests.sites.servers import Certificates
 from tests.support.databases import rucio_postgres
 from tests.support.databases.instances import Instance
 from tests.support.nodes import LOOPBACK
-from tests.support.programs import fork_server, memcached
+from tests.support.programs import memcached
 from tests.support.programs.postgres import SCHEMA, Server
 from tests.support.waiting import wait_until
 

@@ -28,11 +28,11 @@ from nsync.core.log.segment import decode_frame
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.signing import verify
 from nsync.store.sql import named_values
+from nsync.testbed import fork_server
 from nsync.testbed.layout import free_ports
 from nsync.transport.http.client import PeerClient, open_session
 from tests.support.databases.instances import Instance
 from tests.support.fixed_keys import KEYS, NAMES, charter_document, keys_of, load
-from tests.support.programs import fork_server
 from tests.support.waiting import wait_until
 
 LOOPBACK = "127.0.0.1"
@@ -153,7 +153,7 @@ class Site(Instance):
     @property
     def starts_warm(self) -> bool:
         """Tells whether a process of this instance can be forked from a warm one
-        (tests.support.programs.fork_server). Its configuration must have nothing that Rucio reads
+        (nsync.testbed.fork_server). Its configuration must have nothing that Rucio reads
         while it is imported."""
         return not (self.common or self.monitor or self.cache)
 

@@ -1,30 +1,19 @@
-"""Runs a testbed fast, and the commands of its users and operators.
-
-The programs and their configuration are those of `nsync testbed up`. But they are forked from warm
-processes (tests.support.programs.fork_server), which saves two seconds of processor time for each
-one.
-"""
+"""Runs a testbed, and the commands of its users and operators, forked from warm processes."""
 
 from __future__ import annotations
 
-import asyncio
 import subprocess
 import sys
 import tempfile
-import threading
-import time
 from collections.abc import Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Optional, cast
+from typing import Optional
 
-from nsync.testbed import layout, stock
+from nsync.testbed import embedded, fork_server, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import Child, spawn
-from nsync.testbed.supervisor import POLL_S, Supervisor
-from tests.support.programs import fork_server
 
 NSYNC = (sys.executable, "-m", "nsync")
 
@@ -37,18 +26,8 @@ Rucios = Mapping[str, Path]
 def running(planned: Layout, with_nodes: bool = True, rucios: Optional[Rucios] = None) -> Iterator[Layout]:
     """Makes the testbed `planned`, and runs it. It ends with the block."""
     planned.directory.mkdir(parents=True, exist_ok=True)
-    ended = threading.Event()
-    with ThreadPoolExecutor(1) as pool:
-        life = pool.submit(asyncio.run, _live(WarmSupervisor(planned, with_nodes, rucios), ended))
-        try:
-            while not _is_ready(planned):
-                if life.done():
-                    life.result()  # raises StartFailed
-                time.sleep(POLL_S)
-            yield layout.load(planned.directory)
-        finally:
-            ended.set()
-            life.result()
+    with embedded.running(MixedSupervisor(planned, with_nodes, rucios)):
+        yield layout.load(planned.directory)
 
 
 @contextmanager
@@ -59,21 +38,7 @@ def open_directory() -> Iterator[Path]:
         yield Path(name)
 
 
-async def _live(supervisor: Supervisor, ended: threading.Event) -> None:
-    life = asyncio.create_task(supervisor.live())
-    while not ended.is_set() and not life.done():
-        await asyncio.sleep(POLL_S)
-    life.cancel()
-    with suppress(asyncio.CancelledError):
-        await life
-
-
-def _is_ready(planned: Layout) -> bool:
-    run = layout.load(planned.directory).run if layout.exists(planned.directory) else None
-    return run is not None and run.ready
-
-
-class WarmSupervisor(Supervisor):
+class MixedSupervisor(embedded.WarmSupervisor):
     """Forks the processes of a testbed from warm ones, except those of another Rucio."""
 
     def __init__(self, planned: Layout, with_nodes: bool, rucios: Optional[Rucios]) -> None:
@@ -86,13 +51,7 @@ class WarmSupervisor(Supervisor):
             environment = {**server_environment(instance), "PYTHONPATH": str(self._rucios[instance.name])}
             self._children.append(spawn(instance.name, role, log, [sys.executable, *arguments], environment))
             return self._children[-1]
-        with log.open("ab") as output:
-            process = fork_server.WarmProcess(
-                [sys.executable, *arguments], server_environment(instance), output, output
-            )
-        child = Child(instance.name, role, log, cast("subprocess.Popen[bytes]", process), process.id)
-        self._children.append(child)
-        return child
+        return super()._spawn(role, instance, arguments)
 
 
 def run(environment: Mapping[str, str], *command: str) -> subprocess.CompletedProcess[str]:

@@ -8,6 +8,8 @@ import shutil
 import signal
 import stat
 import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import asdict
 from pathlib import Path
 from typing import Optional
@@ -16,14 +18,16 @@ import click
 from click.core import ParameterSource
 from rich.box import SIMPLE
 from rich.console import Console
+from rich.progress import SpinnerColumn, TextColumn, TimeElapsedColumn
 from rich.table import Table
 
+from nsync.cli import progress
 from nsync.cli.options import examples, json_option
 from nsync.cli.testbed import program
 from nsync.errors import NsyncError
-from nsync.testbed import control, layout, preflight, status
+from nsync.testbed import control, embedded, layout, preflight, status
 from nsync.testbed.demo import story as demonstration
-from nsync.testbed.supervisor import Say
+from nsync.testbed.supervisor import Plan, Say, locked, open_layout
 
 
 @click.command(epilog=examples("nsync demo", "nsync demo --instances 2 --keep"))
@@ -49,10 +53,9 @@ from nsync.testbed.supervisor import Say
 def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, json_: bool) -> None:
     """Show on a new testbed how instances share open data.
 
-    Each instance publishes a dataset with the stock client. All instances must show the same rows,
-    and serve each other's files. Then one instance is cut off while both sides change, and all must
-    agree again. A reader without an account finds and opens a record whose home is down. Finally,
-    one instance mirrors a release of another, which loses two files and gets them back.
+    The chapters are instances, generated data, synchronisation, authorisation, query, upload and
+    download, readers, and copies. Each result is checked in the instances' databases or on their
+    disks.
 
     If --dir names the testbed of deploy/compose, this happens in its containers, and they keep
     running.
@@ -78,31 +81,67 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
     testbed_dir.chmod(testbed_dir.stat().st_mode | stat.S_IXGRP | stat.S_IXOTH)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the testbed is always stopped
     _print(_run_demo(testbed_dir, count, file_count, keep, say), json_)
+    nsync = program()
     if keep:
-        nsync, where = program(), shlex.quote(str(testbed_dir))
-        say(
-            f'the testbed is still running; to use it: eval "$({nsync} testbed env --dir {where} atlas)" && rucio'
-            " opendata did list"
-        )
-        say(f"the page for readers: {layout.load(testbed_dir).instances[0].page_url}")
-        say(f"stop it: {nsync} testbed down --dir {where}")
-    elif directory is None:
+        where = shlex.quote(str(testbed_dir))
+        say(f"The testbed is still running. Its page for readers: {layout.load(testbed_dir).instances[0].page_url}")
+        say(f'  to use it:  eval "$({nsync} testbed env --dir {where} atlas)" && rucio opendata did list')
+        say(f"  to stop it: {nsync} testbed down --dir {where}")
+        return
+    if directory is None:
         shutil.rmtree(testbed_dir)
+    say(f"For a testbed with these data to play in, run: {nsync} demo --keep")
 
 
 def _run_demo(testbed_dir: Path, count: int, file_count: int, keep: bool, say: Say) -> demonstration.Report:
     """Starts the testbed and runs the demonstration. Stops the testbed, unless all went well and
     `keep` is set."""
-    control.start_detached(testbed_dir, [f"--instances={count}", f"--share={demonstration.SHARE}", "--daemons"], say)
+    start = _lasting_testbed if keep else _passing_testbed
+    planned = open_layout(testbed_dir, Plan(count), say)
+    say(f"Starting {count} Rucio instances in {testbed_dir}")
     try:
-        report = demonstration.run(layout.load(testbed_dir), file_count, say)
+        with ExitStack() as stack:
+            with _start_progress() as report_step:
+                stack.enter_context(start(planned, report_step))
+            return demonstration.run(layout.load(testbed_dir), file_count, say)
     except BaseException:
-        control.down(layout.load(testbed_dir))
         say(f"data and logs are in {testbed_dir}")
         raise
-    if not keep:
-        control.down(layout.load(testbed_dir))
-    return report
+
+
+@contextmanager
+def _start_progress() -> Iterator[Say]:
+    """Yields a function that shows the last step of the start in one line."""
+    columns = SpinnerColumn(), TimeElapsedColumn(), TextColumn("{task.description}", markup=False)
+    with progress.shown(lambda task: task.description, *columns) as bar:
+        task = bar.add_task("loading Rucio")
+        yield lambda step: bar.update(task, description=step)
+
+
+@contextmanager
+def _passing_testbed(planned: layout.Layout, say: Say) -> Iterator[None]:
+    """Runs a testbed that ends with the block."""
+    planned = planned.sharing({"atlas": (demonstration.SCOPE,)}).with_daemons()
+    with locked(planned.directory), (planned.directory / "supervisor.log").open("w", encoding="utf-8") as log:
+
+        def say_and_log(line: str) -> None:
+            print(line, file=log, flush=True)
+            say(line)
+
+        with embedded.running(embedded.WarmSupervisor(planned, True, say_and_log)):
+            yield
+
+
+@contextmanager
+def _lasting_testbed(planned: layout.Layout, say: Say) -> Iterator[None]:
+    """Starts a testbed in the background. It is stopped only if the block fails."""
+    options = [f"--instances={len(planned.instances)}", f"--share={demonstration.SHARE}", "--daemons"]
+    control.start_detached(planned.directory, options, say)
+    try:
+        yield
+    except BaseException:
+        control.down(layout.load(planned.directory))
+        raise
 
 
 def _run_in_containers(testbed: layout.Layout, file_count: int, say: Say) -> demonstration.Report:
@@ -127,8 +166,17 @@ def _run_in_containers(testbed: layout.Layout, file_count: int, say: Say) -> dem
 def _print(report: demonstration.Report, json_: bool) -> None:
     if json_:
         click.echo(json.dumps(asdict(report), indent=2))
-    else:
-        Console().print(_table(report))
+        return
+    Console().print(_table(report))
+    click.echo(
+        "All checks have passed:\n"
+        "  - The shared rows were equal in all databases, also after a cut network.\n"
+        "  - A user of another instance could upload after a grant, and not before.\n"
+        "  - One query found the public records of all instances.\n"
+        f"  - {report.downloaded_files} files of other instances arrived with the right SHA-256.\n"
+        f"  - A reader without an account found a record, and read {report.streamed_events} events.\n"
+        "  - What was damaged or lost on a disk came back from a mirror.\n"
+    )
 
 
 def _table(report: demonstration.Report) -> Table:

@@ -81,7 +81,7 @@ def gunicorn_config(instance: RucioInstance) -> Path:
 def server_environment(instance: RucioInstance) -> dict[str, str]:
     """Returns the environment of the server, the daemons and the node."""
     unbuffered = {"PYTHONUNBUFFERED": "1"}  # so that the log of a killed process is complete
-    return {**_clean_environment(), **server_variables(instance), **unbuffered}
+    return {**clean_environment(), **server_variables(instance), **unbuffered}
 
 
 def server_variables(instance: RucioInstance) -> dict[str, str]:
@@ -91,13 +91,13 @@ def server_variables(instance: RucioInstance) -> dict[str, str]:
 
 def client_environment(instance: RucioInstance, account: str = "root") -> dict[str, str]:
     """Returns the environment in which the stock client talks to `instance` as `account`."""
-    return {**_clean_environment(), **client_variables(instance, account)}
+    return {**clean_environment(), **client_variables(instance, account)}
 
 
 def reader_environment(instance: RucioInstance, home: Path) -> dict[str, str]:
     """Returns the environment of somebody who asks `instance` without an account, and has nothing
     but the directory `home`."""
-    own = {name: value for name, value in _clean_environment().items() if not name.startswith(("XDG_", "X509_"))}
+    own = {name: value for name, value in clean_environment().items() if not name.startswith(("XDG_", "X509_"))}
     return {**own, **reader_variables(instance), "HOME": str(home)}
 
 
@@ -126,7 +126,7 @@ def _variables(instance: RucioInstance, config: Path) -> dict[str, str]:
     return {"RUCIO_HOME": str(instance.home), "RUCIO_CONFIG": str(config), "NO_PROXY": LOOPBACK, "no_proxy": LOOPBACK}
 
 
-def _clean_environment() -> dict[str, str]:
+def clean_environment() -> dict[str, str]:
     """Returns the user's environment without the variables that would lead Rucio or nsync
     elsewhere."""
     return {name: value for name, value in os.environ.items() if not name.startswith(("RUCIO_", READER_VARIABLE))}

@@ -11,8 +11,10 @@ import ctypes
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Optional
 
@@ -36,10 +38,12 @@ class ProcessId:
 
     pid: int
     created: float
+    """Seconds since the boot, which stay the same when the clock is set. Up to 0.5.0: since
+    1970."""
 
     @classmethod
     def of(cls, pid: int) -> ProcessId:
-        return cls(pid, psutil.Process(pid).create_time())
+        return cls(pid, psutil.Process(pid).create_time() - psutil.boot_time())
 
     def alive(self) -> bool:
         """Tells whether exactly this process is still running."""
@@ -47,7 +51,8 @@ class ProcessId:
             process = psutil.Process(self.pid)
             if process.status() == psutil.STATUS_ZOMBIE:
                 return False
-            return bool(abs(process.create_time() - self.created) < CREATION_TOLERANCE_S)
+            times = (process.create_time() - psutil.boot_time(), process.create_time())
+            return any(abs(created - self.created) < CREATION_TOLERANCE_S for created in times)
         except psutil.NoSuchProcess:
             return False
 
@@ -74,13 +79,6 @@ class Child:
 
 def spawn(instance: str, role: str, log: Path, command: Sequence[str], environment: Mapping[str, str]) -> Child:
     """Starts `command`, and appends its output to `log`."""
-    parent = os.getpid()
-
-    def die_with_parent() -> None:
-        _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
-        if os.getppid() != parent:  # the parent died before the call above
-            os._exit(1)
-
     with log.open("ab") as output:
         popen = subprocess.Popen(
             command,
@@ -90,9 +88,16 @@ def spawn(instance: str, role: str, log: Path, command: Sequence[str], environme
             env=dict(environment),
             cwd=log.parent,
             start_new_session=True,
-            preexec_fn=die_with_parent,
+            preexec_fn=partial(die_with, os.getpid()),
         )
     return Child(instance, role, log, popen, ProcessId.of(popen.pid))
+
+
+def die_with(parent: int) -> None:
+    """Lets the kernel terminate this process when its parent ends."""
+    _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
+    if os.getppid() != parent:  # the parent died before the call above
+        os._exit(1)
 
 
 def stop(children: Iterable[Child]) -> None:
@@ -101,11 +106,13 @@ def stop(children: Iterable[Child]) -> None:
     running = [child.popen for child in children if child.exit_code is None]
     for popen in running:
         popen.terminate()
-    _, stubborn = psutil.wait_procs([psutil.Process(popen.pid) for popen in running], timeout=STOP_GRACE_S)
-    for process in stubborn:
-        os.killpg(process.pid, signal.SIGKILL)
+    deadline = time.monotonic() + STOP_GRACE_S
     for popen in running:
-        popen.wait()
+        try:
+            popen.wait(max(0, deadline - time.monotonic()))
+        except subprocess.TimeoutExpired:
+            os.killpg(popen.pid, signal.SIGKILL)
+            popen.wait()
 
 
 def last_lines(path: Path, count: int) -> str:

@@ -13,6 +13,7 @@ from typing import Optional
 
 from nsync.errors import NsyncError
 from nsync.producer.profiles import Release
+from nsync.testbed import fork_server
 from nsync.testbed.instance import client_environment, reader_environment, server_environment
 from nsync.testbed.layout import RucioInstance
 from nsync.testbed.site import lent_rse
@@ -38,16 +39,20 @@ def nsync(instance: RucioInstance, account: Optional[str], *arguments: str) -> s
 
     Returns its output. Raises CommandFailed.
     """
-    own = {"XDG_CONFIG_HOME": str(instance.home)}  # where `nsync login` writes
-    environment = server_environment(instance) if account is None else {**client_environment(instance, account), **own}
-    return _run(instance, environment, sys.executable, "-m", "nsync", *arguments)
+    return _run(instance, _environment(instance, account), sys.executable, "-m", "nsync", *arguments)
 
 
-def shown(instance: RucioInstance, *arguments: str, code: int = 0) -> str:
-    """Runs `nsync ARGUMENTS` as the operator of `instance`, and returns all that a terminal shows.
-    Raises CommandFailed unless its exit code is `code`."""
+def shown(instance: RucioInstance, *arguments: str, account: Optional[str] = None, code: int = 0) -> str:
+    """Runs `nsync ARGUMENTS` as `nsync` does, and returns all that a terminal shows. Raises
+    CommandFailed unless its exit code is `code`."""
     command = (sys.executable, "-m", "nsync", *arguments)
-    return _run(instance, server_environment(instance), *command, code=code, stderr=subprocess.STDOUT)
+    return _run(instance, _environment(instance, account), *command, code=code, stderr=subprocess.STDOUT)
+
+
+def _environment(instance: RucioInstance, account: Optional[str]) -> dict[str, str]:
+    if account is None:
+        return server_environment(instance)
+    return {**client_environment(instance, account), "XDG_CONFIG_HOME": str(instance.home)}  # for `nsync login`
 
 
 def reader(instance: RucioInstance, home: Path, *arguments: str) -> str:
@@ -60,15 +65,12 @@ def _run(
     instance: RucioInstance, environment: dict[str, str], *command: str, code: int = 0, stderr: int = subprocess.PIPE
 ) -> str:
     """Runs a command, and returns its output. Raises CommandFailed unless it exits with `code`."""
-    done = subprocess.run(
-        command,
-        env=environment,
-        stdout=subprocess.PIPE,
-        stderr=stderr,
-        text=True,
-        timeout=COMMAND_TIMEOUT_S,
-        check=False,
-    )
+    if instance.in_containers or "RUCIO_CONFIG" not in environment:  # a reader must work without any
+        done = subprocess.run(
+            command, env=environment, stdout=subprocess.PIPE, stderr=stderr, text=True, timeout=COMMAND_TIMEOUT_S
+        )
+    else:
+        done = fork_server.run(command, environment, stderr, COMMAND_TIMEOUT_S)
     if done.returncode != code:
         what = " ".join(command).replace(f"{sys.executable} -m ", "").replace(RUCIO, "rucio")
         output = done.stdout + (done.stderr or "")

@@ -15,6 +15,7 @@ import json
 import os
 import signal
 import sys
+import threading
 import time
 from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -85,7 +86,7 @@ def run(
     there is none. If `daemons` is None, they run as at the last start. Raises StartFailed."""
     directory.mkdir(parents=True, exist_ok=True)
     with locked(directory):
-        layout = _open(directory, plan, say).sharing(shares)
+        layout = open_layout(directory, plan, say).sharing(shares)
         if daemons is not None:
             layout = layout.with_daemons(daemons)
         asyncio.run(until_signalled(Supervisor(layout, with_nodes, say)))
@@ -100,6 +101,7 @@ class Supervisor:
         self._say = say
         self._children: list[Child] = []
         self._network = Network(layout.instances, layout.partition)
+        self.ready = threading.Event()
 
     async def live(self) -> None:
         """Starts everything, and watches it until the task is cancelled. Stops everything in any
@@ -130,6 +132,7 @@ class Supervisor:
             self._say(f"the page for readers: {self._layout.instances[0].page_url}")
         self._say(f"ready: {len(self._layout.instances)} instances in {self._layout.directory}")
         self._record(ready=True)
+        self.ready.set()
 
     async def _start_postgresql(self) -> None:
         """Starts the server of all databases, unless they are on SQLite."""
@@ -143,7 +146,7 @@ class Supervisor:
             if child.exit_code is not None:
                 raise _failed(child, f"ended with exit code {child.exit_code}")
             await self._wait(child, started)
-        self._say(f"PostgreSQL answers in {directory} after {time.monotonic() - started:.1f} s")
+        self._say(f"PostgreSQL ready in {directory} after {time.monotonic() - started:.1f} s")
 
     async def _make_databases(self) -> None:
         missing = [i for i in self._layout.instances if not i.initialised]
@@ -260,7 +263,7 @@ class Supervisor:
             if child.exit_code is not None:
                 raise _failed(child, f"ended with exit code {child.exit_code}")
             await self._wait(child, started)
-        self._say(f"{child.instance}: {child.role} answers at {url} after {time.monotonic() - started:.1f} s")
+        self._say(f"{child.instance}: {child.role} ready at {url} after {time.monotonic() - started:.1f} s")
 
     async def _wait(self, child: Child, started: float) -> None:
         if time.monotonic() - started > STEP_TIMEOUT_S:
@@ -318,7 +321,7 @@ def _failed(child: Child, what: str) -> StartFailed:
     return StartFailed(f"{child.instance}: {child.role} {what}; its log {child.log} ends with\n{lines or '  nothing'}")
 
 
-def _open(directory: Path, plan: Plan, say: Say) -> Layout:
+def open_layout(directory: Path, plan: Plan, say: Say) -> Layout:
     """Returns the testbed in `directory`, or a new one. Raises StartFailed if the plan asks for
     another kind than the existing one."""
     if not layouts.exists(directory):

@@ -23,6 +23,7 @@ from rucio.core.account import add_account
 from rucio.core.identity import add_account_identity
 from rucio.db.sqla.constants import AccountType, IdentityType
 
+from nsync.testbed.fork_server import WarmProcess
 from tests.support.bridge.remote import SourceServer, protocol
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
@@ -31,7 +32,6 @@ from tests.support.importing.flaky_proxy import MISHAPS, FlakyProxy, Mishap
 from tests.support.importing.oracle import PeerOracle, Seen, has_files, seen_at
 from tests.support.network.postgres_nodes import PostgresSite, places
 from tests.support.nodes import Federation
-from tests.support.programs.fork_server import WarmProcess
 from tests.support.programs.postgres import Server
 from tests.support.waiting import wait_until
 

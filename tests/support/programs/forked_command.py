@@ -1,4 +1,4 @@
-"""Runs a command in a warm process (tests.support.programs.fork_server), for people who type it
+"""Runs a command in a warm process (nsync.testbed.fork_server), for people who type it
 into a shell.
 
 The arguments are the socket of the warm process and the command. This program starts within some

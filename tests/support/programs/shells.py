@@ -1,7 +1,7 @@
 """Types commands into a shell, as the users and operators of a testbed do.
 
 The shell is real, with its variables and quotes. Only `nsync` and `rucio` are forked from warm
-processes (tests.support.programs.fork_server), which saves two seconds of processor time for each
+processes (nsync.testbed.fork_server), which saves two seconds of processor time for each
 command.
 """
 
@@ -14,7 +14,8 @@ from pathlib import Path
 from types import TracebackType
 
 from nsync.cli.main import COMMANDS
-from tests.support.programs import fork_server, forked_command
+from nsync.testbed import fork_server
+from tests.support.programs import forked_command
 
 END = "--- exit code "
 

@@ -1,11 +1,8 @@
 """Runs the demonstration: independent Rucio instances publish open data, and each shows and serves
 the data of all.
 
-Stock clients publish and download, and the result is read from the instances' own databases. This
-is done three times: with the whole network, with one instance cut off while both sides change, and
-after the network is healed. Then a user of one instance queries all of them, and adds a file
-to a dataset of another one. And a reader without an account opens a record whose home is down. At
-last one instance mirrors a release of another, which loses two files and gets them back.
+It has one chapter for each thing that nsync is for. Stock clients and the command `nsync` do the
+work, and each result is checked in the instances' own databases, or on the disk.
 """
 
 from __future__ import annotations
@@ -13,28 +10,38 @@ from __future__ import annotations
 import json
 import shlex
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable
 from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from multiprocessing import get_context
-from typing import NamedTuple
+from pathlib import Path
 
 from sqlalchemy import Engine, create_engine, func, select, text
 
 from nsync import exit_codes
-from nsync.core.namespace.keys import Did
-from nsync.preservation.copies import tables as copies
 from nsync.producer.profiles import Release, profile_of
 from nsync.producer.release import Made, ReleaseOrder, make, prepare
 from nsync.store.schema import conflict
 from nsync.testbed import control, stock
+from nsync.testbed.demo.preservation import Preservation
 from nsync.testbed.demo.waiting import PUBLIC, DemoFailed, ReleaseWatch, agree, open_files, wait
 from nsync.testbed.instance import producer_site
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.site import lent_rse
 from nsync.testbed.supervisor import Say
+
+CHAPTERS = (
+    "Instances",
+    "Generated data",
+    "Synchronisation",
+    "Authorisation",
+    "Query",
+    "Upload and download",
+    "Readers",
+    "Copies",
+)
 
 EVENTS_A_FILE = 1000
 
@@ -64,6 +71,7 @@ with uproot.open(url) as file:
 """The reader's analysis. It reads one branch of the first file of a DOI."""
 
 SCOPE = "atlas.common"
+TOGETHER = f"{SCOPE}:together"
 SHARE = f"atlas={SCOPE}"
 """The scope that the testbed must share, in the form of 'nsync testbed up --share'."""
 
@@ -105,7 +113,7 @@ def run(layout: Layout, file_count: int, say: Say) -> Report:
         engines = {i.name: create_engine(i.database_url) for i in layout.instances}
         for engine in engines.values():
             opened.callback(engine.dispose)
-        pool = opened.enter_context(ProcessPoolExecutor(len(layout.instances), get_context("spawn")))
+        pool = opened.enter_context(ProcessPoolExecutor(1, get_context("spawn")))
         return _Demonstration(layout, engines, pool, file_count, say).run()
 
 
@@ -118,29 +126,60 @@ class _Demonstration:
         self._engines = engines
         self._producer = producer
         self._file_count = file_count
-        self._say = say
+        self._print = say
         self._visible_s = dict.fromkeys(engines, 0.0)
 
     def run(self) -> Report:
-        """Plays the steps in the order of the header. Each works on the data of those before it."""
-        everybody = [list(self._instances)]
+        """Plays the chapters. Each works on the data of those before it."""
+        self._begin("Instances")
+        self._introduce()
+
+        self._begin("Generated data")
         self._say(f"each instance publishes a release of {self._file_count} files, named as its experiment does")
         for ready in [self._producer.submit(prepare, producer_site(i), profile_of(i.name)) for i in self._instances]:
             ready.result()
-        first = self._publish(1, everybody)
+        first = self._publish(1, [list(self._instances)])
+
+        self._begin("Synchronisation")
         agree(self._engines, first)
         self._say("the shared rows are equal at all instances")
-        downloaded = self._download_foreign(first)
-        self._say(f"{downloaded} foreign files downloaded with the stock client; every SHA-256 is right")
-        self._show_z_peak(first)
         second = self._diverge(first)
         healed_s = self._heal(first, second)
         self._say(f"healed: the shared rows are equal at all instances after {healed_s:.1f} s")
-        self._work_together()
+
+        self._begin("Authorisation")
+        result = self._instances[1].home / "result.txt"
+        result.write_text(f"a result of alice at {self._instances[1].name}\n")
+        self._authorise(result)
+
+        self._begin("Query")
+        self._query(first[1:] + second)
+
+        self._begin("Upload and download")
+        self._work_together(result)
+        downloaded = self._download_foreign(second)
+        self._say(f"{downloaded} foreign files downloaded with the stock client; every SHA-256 is right")
+        self._show_z_peak(second)
+
+        self._begin("Readers")
         events = self._read_without_account(first[1])
+
+        self._begin("Copies")
         home, mirror, *_ = self._instances
         recovery = Preservation(home, mirror, second[0], self._engines, self._say).run()
         return Report(tuple(self._count(i) for i in self._instances), downloaded, healed_s, events, *recovery)
+
+    def _begin(self, chapter: str) -> None:
+        self._print(f"\n{CHAPTERS.index(chapter) + 1}/{len(CHAPTERS)} {chapter}")
+
+    def _say(self, line: str) -> None:
+        self._print(f"  {line}".rstrip())
+
+    def _introduce(self) -> None:
+        database = "SQLite" if self._layout.db == "sqlite" else "PostgreSQL"
+        self._say(f"each has its own Rucio server, daemons, storage, {database} database and nsync node")
+        for instance in self._instances:
+            self._say(f"{instance.name:7} {instance.server_url}  open data at {lent_rse(instance)}")
 
     def _publish(self, number: int, sides: list[list[RucioInstance]]) -> list[Release]:
         """Publishes one release at each instance, and waits until each is complete everywhere on
@@ -202,31 +241,50 @@ class _Demonstration:
         agree(self._engines, first[1:] + second, suspended=first[:1])
         return round(time.monotonic() - started, 3)
 
-    def _work_together(self) -> None:
-        """Lets alice, who has an account at the second instance only, query all instances, and
-        upload into a dataset of the first one. Somebody at the last instance downloads the file."""
-        host, home, last = self._instances[0], self._instances[1], self._instances[-1]
-        guest, rse = f"guest-{home.name}", lent_rse(host)
-        asked = ("query", "*opendata-*", "--type", "container", "--instance", "all", "--json")
-        answer = json.loads(stock.nsync(home, "alice", *asked))
-        self._say(
-            f"alice of {home.name} queries {', '.join(answer['instances'])} for *opendata-*:"
-            f" {len(answer['dids'])} records"
-        )
+    def _authorise(self, file: Path) -> None:
+        """Shows that alice, who has an account at the second instance only, may not write at the
+        first one. Then its operator allows it."""
+        host, home, *_ = self._instances
         stock.rucio(host, "scope", "add", SCOPE, "--account", "root")
-        stock.rucio(host, "did", "add", "--type", "dataset", f"{SCOPE}:together")
-        stock.nsync(host, None, "grant", "add", home.name, SCOPE, "write")
-        stock.rucio(host, "account", "limit", "set", guest, "--rse", rse, "--bytes", "1000000")
-        file = home.home / "result.txt"
-        file.write_text(f"a result of alice at {home.name}\n")
-        where = ("--rse", rse, "--instance", host.name, f"{SCOPE}:together")
-        stock.nsync(home, "alice", "upload", *where, str(file))
+        stock.rucio(host, "did", "add", "--type", "dataset", TOGETHER)
+        self._say(f"alice has an account at {home.name} only, and tries to upload into {TOGETHER} of {host.name}")
+        refusal = stock.shown(home, *self._upload(file), account="alice", code=exit_codes.FAILED)
+        if "grant" not in refusal:
+            raise DemoFailed(f"her upload has failed, but not for lack of a grant:\n{refusal}")
+        for line in refusal.splitlines():
+            self._say(f"  {line}")
+        grant = ("grant", "add", home.name, SCOPE, "write")
+        quota = ("account", "limit", "set", f"guest-{home.name}", "--rse", lent_rse(host), "--bytes", "1000000")
+        self._say(f"{host.name}$ nsync {shlex.join(grant)}")
+        stock.nsync(host, None, *grant)
+        self._say(f"{host.name}$ rucio {shlex.join(quota)}")
+        stock.rucio(host, *quota)
+
+    def _upload(self, file: Path) -> list[str]:
+        host = self._instances[0]
+        return ["upload", "--rse", lent_rse(host), "--instance", host.name, TOGETHER, str(file)]
+
+    def _query(self, public: list[Release]) -> None:
+        """Lets alice ask all instances with one command."""
+        home = self._instances[1]
+        asked = ("query", "*opendata-*", "--type", "container", "--instance", "all", "--json")
+        self._say(f"alice@{home.name}$ nsync {shlex.join(asked)}")
+        answer = json.loads(stock.nsync(home, "alice", *asked))
+        records = {f"{did['scope']}:{did['name']}" for did in answer["dids"]}
+        if missed := [release.did for release in public if release.did not in records]:
+            raise DemoFailed(f"her query does not find {', '.join(missed)}")
+        self._say(f"  {len(records)} records from {', '.join(answer['instances'])}")
+
+    def _work_together(self, file: Path) -> None:
+        """Lets alice upload her file. Somebody at the last instance downloads it."""
+        host, home, last = self._instances[0], self._instances[1], self._instances[-1]
+        stock.nsync(home, "alice", *self._upload(file))
         query = partial(stock.nsync, last, "root", "query", f"{SCOPE}:{file.name}", "--json")
         wait(lambda: [] if json.loads(query())["dids"] else [f"{last.name} does not see {SCOPE}:{file.name}"])
-        stock.nsync(last, "root", "download", f"{SCOPE}:together", "--dir", str(last.home / "downloaded"))
+        stock.nsync(last, "root", "download", TOGETHER, "--dir", str(last.home / "downloaded"))
         if (last.home / "downloaded" / "together" / file.name).read_text() != file.read_text():
             raise DemoFailed(f"{last.name} has downloaded another {file.name} than alice has uploaded")
-        self._say(f"she uploads {file.name} into {SCOPE}:together of {host.name}, and {last.name} downloads it")
+        self._say(f"now alice uploads {file.name} into {TOGETHER} of {host.name}, and {last.name} downloads it")
 
     def _read_without_account(self, release: Release) -> int:
         """Lets a reader who knows only the second instance find its record and read a file, after
@@ -288,89 +346,3 @@ def _raise_failures(futures: Iterable[Future[Made]]) -> None:
     for future in futures:
         if future.done():
             future.result()
-
-
-# ---- Shows that a release outlives a loss at its home: another instance mirrors it, `nsync verify`
-# finds a damaged and a deleted file, and Rucio's daemons fetch both from the mirror.
-#
-# The operators' commands are shown with their own output. The bytes on the disks are the judge.
-
-
-class Recovery(NamedTuple):
-    files: int
-    seconds: float
-    """The time from the end of `nsync verify` until the files are right again."""
-
-
-@dataclass(frozen=True)
-class Preservation:
-    """Plays the story with a release of `home`, of which nobody else has a copy yet."""
-
-    home: RucioInstance
-    mirror: RucioInstance
-    release: Release
-    engines: Mapping[str, Engine]
-    say: Say
-
-    def run(self) -> Recovery:
-        """Raises DemoFailed or CommandFailed."""
-        home, mirror, doi = self.home, self.mirror, self.release.doi
-        right = stock.stored(home, self.release)
-        self.say(f"only {home.name} holds {self.release.did}, so {mirror.name} mirrors it")
-        self._type(mirror, "mirror", "add", doi, "--rse", lent_rse(mirror), "--yes")
-        self._wait_for_both(right)
-        self._type(home, "copies", doi)
-        lost = self._lose_files()
-        output = self._type(home, "verify", doi, code=exit_codes.ATTENTION)
-        if missed := [name for name in lost if name not in output]:
-            raise DemoFailed(f"'nsync verify' has not named {' and '.join(missed)}")
-        started = time.monotonic()
-        wait(lambda: self._wrong_files(home, right))
-        recovery = Recovery(len(lost), round(time.monotonic() - started, 3))
-        self.say(
-            f"after {recovery.seconds:.1f} s Rucio's daemons have fetched from {mirror.name} what was lost;"
-            " every SHA-256 is right"
-        )
-        self._wait_for_both(right)
-        self._type(home, "verify", doi)
-        self._wait_for_both(right)
-        self._type(home, "copies", doi)
-        return recovery
-
-    def _type(self, at: RucioInstance, *arguments: str, code: int = 0) -> str:
-        """Runs a command of the operator, who expects the exit code `code`. Shows and returns its
-        output."""
-        self.say(f"{at.name}$ {shlex.join(['nsync', *arguments])}")
-        output = stock.shown(at, *arguments, code=code)
-        for line in output.splitlines():
-            self.say(f"  {line}".rstrip())
-        return output
-
-    def _lose_files(self) -> list[str]:
-        """Damages the first file at its home, and deletes the second one, if there is one. Returns
-        their names."""
-        damaged, *others = sorted(stock.on_disk(self.home, self.release), key=lambda path: path.name)
-        content = bytearray(damaged.read_bytes())
-        content[len(content) // 2] ^= 1
-        damaged.write_bytes(content)
-        self.say(f"on the disk of {self.home.name}, one bit of {damaged.name} is flipped")
-        for deleted in others[:1]:
-            deleted.unlink()
-            self.say(f"and {deleted.name} is deleted; Rucio knows of neither")
-        return [path.name for path in (damaged, *others[:1])]
-
-    def _wait_for_both(self, right: Mapping[str, str]) -> None:
-        """Waits until both have the right bytes, and everybody counts two copies."""
-        wait(lambda: [*self._wrong_files(self.home, right), *self._wrong_files(self.mirror, right), *self._counts()])
-
-    def _wrong_files(self, at: RucioInstance, right: Mapping[str, str]) -> Iterator[str]:
-        stored = stock.stored(at, self.release)
-        return (f"{name} is missing or differs at {at.name}" for name in right if stored.get(name) != right[name])
-
-    def _counts(self) -> Iterator[str]:
-        dataset = Did(self.release.scope, self.release.dataset)
-        for name, engine in self.engines.items():
-            with engine.connect() as connection:
-                count = copies.of(connection, [dataset]).get(dataset)
-            if count is None or count.is_due or count.copies != 2:
-                yield f"{name} has not counted two copies of {dataset}"

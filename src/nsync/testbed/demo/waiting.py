@@ -17,7 +17,7 @@ VISIBLE_TIMEOUT_S = 300
 """How long the demonstration waits for the instances to agree. Usually they need some seconds, but
 containers on a busy machine have needed more than 90."""
 
-POLL_S = 0.1
+POLL_S = 0.2
 
 DIFFERENCES_SHOWN = 5
 
