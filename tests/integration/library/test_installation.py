@@ -129,7 +129,8 @@ WITH_FLOORS = (
 
 def test_the_oldest_dependencies_that_are_allowed_work(tmp_path: Path) -> None:
     listed = (ROOT / "pyproject.toml").read_text().partition("\ndependencies = [")[2].partition("\n]")[0]
-    floors = [f"{name}=={floor}" for name, floor in re.findall(r'^ +"([\w-]+)>=([\d.]+)', listed, re.M)]
+    needed = re.findall(r'^ +"([\w-]+)>=([\d.]+)[^";]*(;[^"]+)?"', listed, re.M)
+    floors = [f"{name}=={floor}{marker}" for name, floor, marker in needed]
     assert len(floors) == len(listed.strip().splitlines())
     tools = ("pytest", "hypothesis", "pytest-timeout", "psutil", "gunicorn")
     python = fresh(

@@ -380,6 +380,26 @@ async def test_heads_have_bounded_lines_and_numbers_of_lines(request_: bytes, st
         writer.close()
 
 
+@pytest.mark.parametrize(("size", "is_answered"), [(1900, True), (2200, False), (20_000, False)])
+@pytest.mark.parametrize(
+    "head", [b"/ping?%s HTTP/1.1", b"/ping HTTP/1.1\r\nX: %s", b"/ping HTTP/1.1\r\n%s: y"], ids=["url", "value", "name"]
+)
+@on_a_loop
+async def test_a_line_is_bounded_when_it_arrives_in_pieces(head: bytes, size: int, is_answered: bool) -> None:
+    """`make test-oldest` runs this with the aiohttp that measures only each piece."""
+    request, answer = b"GET " + head % (b"y" * size) + b"\r\nHost: b\r\n\r\n", b""
+    async with federation("ab", gossip=False) as (_, b):
+        reader, writer = await dial(b)
+        with suppress(ConnectionError):
+            for start in range(0, len(request), 500):
+                await asyncio.sleep(0.01)
+                writer.write(request[start : start + 500])
+                await writer.drain()
+            answer = await asyncio.wait_for(reader.readline(), WAIT_S_MAX)
+        writer.close()
+    assert answer.startswith(b"HTTP/1.1 200") == is_answered
+
+
 @on_a_loop
 async def test_behind_a_proxy_the_source_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener, "SOURCE_CONNECTIONS_MAX", 3)

@@ -25,6 +25,7 @@ import logging
 import socket
 import ssl
 from collections import Counter, OrderedDict
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Optional
@@ -106,6 +107,39 @@ _LOGGER.addFilter(_is_worth_logging)
 _NO_RESOURCES = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 
 
+class _LineMeter:
+    """Measures the lines of heads and trailers that arrive in pieces. Before 3.14, aiohttp applies
+    its limit only to each piece, and Python 3.9 gets no later one."""
+
+    IS_NEEDED = aiohttp.__version__.startswith("3.13.")
+    FRAME_BYTES = 32
+    """Room for the method and the version, which aiohttp's limit does not count."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max + self.FRAME_BYTES
+        self._unfinished_bytes = 0
+        self._body: Any = None
+        self._body_bytes = 0
+
+    def is_too_long(self, data: bytes) -> bool:
+        """Tells whether `data` continue a line beyond the limit."""
+        if not self._unfinished_bytes:
+            return False
+        return self._unfinished_bytes + len(data.partition(b"\n")[0]) > self._bytes_max
+
+    def note(self, data: bytes, new_requests: Sequence[tuple[Any, Any]]) -> None:
+        """Counts `data` as part of a line, unless aiohttp has made a request or a body of them."""
+        if new_requests:
+            _, self._body = new_requests[-1]
+        body_bytes_before, self._body_bytes = self._body_bytes, getattr(self._body, "total_bytes", 0)
+        if new_requests or self._body_bytes != body_bytes_before:
+            self._unfinished_bytes = 0
+        elif b"\n" in data:
+            self._unfinished_bytes = len(data.rpartition(b"\n")[2])
+        else:
+            self._unfinished_bytes += len(data)
+
+
 class _Connection(asyncio.Protocol):
     """Watches one connection, and passes all its events on to aiohttp."""
 
@@ -123,6 +157,7 @@ class _Connection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self.closed = self._loop.create_future()
         self._stuck_since: Optional[float] = None
+        self._lines = _LineMeter(listener.line_bytes_max)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -130,8 +165,14 @@ class _Connection(asyncio.Protocol):
         self.handler.connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
-        self.handler.data_received(data)
+        if self._lines.is_too_long(data):
+            self.end("malformed")
+            return
         waiting_requests = getattr(self.handler, _WAITING_REQUESTS, ())
+        waiting_before = len(waiting_requests)
+        self.handler.data_received(data)
+        if _LineMeter.IS_NEEDED:
+            self._lines.note(data, list(waiting_requests)[waiting_before:])
         if len(waiting_requests) > AHEAD_MAX:  # before 3.14 aiohttp takes any number of them into memory
             self.end("requests_ahead")
 
@@ -189,6 +230,7 @@ class Listener:
         line_bytes_max: int = HEADER_BYTES_MAX,
     ) -> None:
         app.middlewares.insert(0, self._answer)
+        self.line_bytes_max = line_bytes_max
         self._header_s_max = header_s_max
         self._connections_max = connections_max
         self._by_source = not behind_proxy
