@@ -18,8 +18,6 @@ from nsync import daemon, exit_codes
 from tests.compatibility import curating, declared, make, observed
 from tests.support import json_page
 
-pytestmark = pytest.mark.quick
-
 ROOT = Path(__file__).parents[2]
 
 

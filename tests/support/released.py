@@ -99,6 +99,8 @@ class ReleaseSite(Site):
     """
 
     schema = SCHEMA
+    packages: Sequence[Path] = ()
+    """Folders with changed copies of the present nsync or Rucio, which its processes import."""
 
     def __init__(self, federation: Federation, url: str, name: str, commit: Optional[str]) -> None:
         me = federation.charter.by_name(name)
@@ -130,10 +132,12 @@ class ReleaseSite(Site):
 
     @property
     def starts_warm(self) -> bool:
-        return self.commit is None and super().starts_warm
+        return self.commit is None and not self.packages and super().starts_warm
 
     def environment(self, failpoint: str = "") -> dict[str, str]:
         present = super().environment(failpoint)
+        if self.packages:
+            return {**present, "PYTHONPATH": os.pathsep.join(map(str, self.packages))}
         return present if self.commit is None else environment_of(self.commit, present)
 
     def serve(self, failpoint: str = "") -> Process:
@@ -162,18 +166,18 @@ class ReleaseSite(Site):
 @contextmanager
 def mixed(
     server: Server, template: str, directory: Path, commits: Sequence[Optional[str]] = (RELEASED, None)
-) -> Iterator[tuple[ReleaseSite, ReleaseSite]]:
+) -> Iterator[tuple[ReleaseSite, ...]]:
     """Yields atlas with release 0.2.0, and cms with the present code, or both with `commits`. No
-    node runs yet, and belle2, the third member, never answers. `template` is the fixture
-    `rucio_on_postgres`."""
+    node runs yet, and belle2, the third member, exists only with a third commit. `template` is the
+    fixture `rucio_on_postgres`."""
     federation = Federation(Path(), directory)
     with ExitStack() as opened:
         sites = []
-        for name, commit in zip(("atlas", "cms"), commits):
+        for name, commit in zip(("atlas", "cms", "belle2"), commits):
             sites.append(ReleaseSite(federation, opened.enter_context(server.database(template)), name, commit))
             opened.callback(sites[-1].close)
         opened.callback(federation.close)
-        yield sites[0], sites[1]
+        yield tuple(sites)
 
 
 def wait_for(holds: Callable[[], Any], *sites: ReleaseSite) -> None:

@@ -17,7 +17,7 @@ from rucio.core.opendata import add_opendata_dids
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.db.sqla.models import OpenDataDid, OpenDataMeta
-from sqlalchemy import JSON, ColumnElement, Dialect, bindparam, delete, insert, select, update
+from sqlalchemy import JSON, ColumnElement, Dialect, bindparam, case, delete, insert, literal, select, update
 
 from nsync import Did, DidEntry
 from nsync.follower.site import UNTOUCHED, Followed, Note, Site, at, did_of, refusal_of
@@ -25,12 +25,19 @@ from nsync.follower.state import Code
 
 PUBLIC, SUSPENDED = OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED
 
-_BY_OPERATOR = (OpenDataDid.state == SUSPENDED) & (OpenDataDid.updated_at != UNTOUCHED)
+_KNOWN = (OpenDataDIDState.DRAFT, PUBLIC, SUSPENDED)
+_BY_OPERATOR = OpenDataDid.state.not_in(_KNOWN) | (
+    (OpenDataDid.state == SUSPENDED) & (OpenDataDid.updated_at != UNTOUCHED)
+)
+"""A state of a later Rucio, such as an embargo, counts as a suspension by the operator."""
+_STATE = case(
+    (OpenDataDid.state.not_in(_KNOWN), literal(SUSPENDED, OpenDataDid.state.type)), else_=OpenDataDid.state
+).label("state")
 
 
 def states(site: Site, dids: Iterable[Did]) -> dict[Did, OpenDataDIDState]:
     """Returns the states of those DIDs that are open data here."""
-    query = select(OpenDataDid.scope, OpenDataDid.name, OpenDataDid.state)
+    query = select(OpenDataDid.scope, OpenDataDid.name, _STATE)
     return {did_of(row): row.state for row in site.rows(query, OpenDataDid.scope, OpenDataDid.name, dids)}
 
 

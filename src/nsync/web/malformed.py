@@ -24,7 +24,7 @@ from sqlalchemy.engine import ExceptionContext
 from sqlalchemy.exc import DataError, StatementError
 
 from nsync.core.namespace.canonical_json import json_problem, written
-from nsync.rucio_access.tables.metadata import COLUMNS
+from nsync.rucio_access.tables.metadata import SHARED_COLUMNS
 
 BODY_BYTES_MAX = 10 << 20
 """How long the body of a request may be. 1000 files fit, which is Rucio's own limit."""
@@ -95,7 +95,7 @@ def _is_lifetime(value: Any) -> bool:
 
 
 def _is_metadata(value: Any) -> bool:
-    return isinstance(value, dict) and all(is_plain(value[key]) for key in value.keys() & COLUMNS)
+    return isinstance(value, dict) and all(is_plain(value[key]) for key in value.keys() & SHARED_COLUMNS)
 
 
 def _list_of(kind: type) -> Callable[[Any], bool]:

@@ -11,9 +11,11 @@ from rucio.core import opendata, rule
 from rucio.db.sqla.constants import DIDType
 from werkzeug.wrappers import Request, Response
 
+from nsync.core.namespace.keys import Did
 from nsync.importing.remote import reading
 from nsync.instance import config
 from tests.support import cli
+from tests.support.bridge.curating import set_open_data
 from tests.support.bridge.remote import RemoteSite, cut, protocol
 from tests.support.databases.instances import everything
 
@@ -27,7 +29,6 @@ def set_metadata(site: RemoteSite, name: str, **values: object) -> None:
             core_did.set_metadata(InternalScope(site.scope), name, key, value, session=session)
 
 
-@pytest.mark.quick
 def test_public_data_reach_a_peer_with_the_addresses_of_the_source(
     site: RemoteSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -273,3 +274,29 @@ def test_what_is_attached_to_reopened_data_waits_until_they_are_closed(site: Rem
     assert site.results() == {"d": "skipped"} and "late" not in site.home.names(site.scope)
     site.close("d", None)
     assert site.results() == {"d": "changed"} and "late" in site.at_peer()
+
+
+def test_an_unknown_state_is_never_public_hides_a_record_and_is_reported(site: RemoteSite) -> None:
+    def as_the_next_rucio(_: Request, answer: Response) -> Response:
+        answer.data = answer.data.replace(b'"SUSPENDED"', b'"EMBARGOED"')
+        return answer
+
+    site.dataset("old", 1)
+    site.dataset("other", 1)
+    set_open_data(site.source, Did(site.scope, "old"), meta={"title": "open"}, doi="10.5072/ATLAS.EMBARGO")
+    site.run()
+    assert site.readable() == {"old", "old.f0", "other", "other.f0"}
+
+    site.server.fault = as_the_next_rucio
+    site.set_state("old", "SUSPENDED")
+    set_open_data(site.source, Did(site.scope, "old"), meta={"title": "secret"})
+    site.dataset("new", 1, "SUSPENDED")
+    assert f"{site.scope}:old (EMBARGOED)" in str(site.run()["warnings"])
+    assert site.readable() == {"other", "other.f0"}
+    assert "new" not in site.at_peer()
+    assert "secret" not in str(site.column(site.peer, "dids_opendata_meta", "meta"))
+
+    site.set_state("old", "PUBLIC")
+    site.run()
+    assert site.readable() == {"old", "old.f0", "other", "other.f0"}
+    assert site.column(site.peer, "dids_opendata_doi", "doi") == {"old": "10.5072/ATLAS.EMBARGO"}

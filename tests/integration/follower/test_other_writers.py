@@ -9,7 +9,7 @@ import pytest
 from rucio.common.types import InternalAccount, InternalScope
 from rucio.core import did, distance, replica, rse, rule, scope
 from rucio.db.sqla import models
-from sqlalchemy import delete, select, update
+from sqlalchemy import delete, select, text, update
 from sqlalchemy.dialects.oracle import dialect as oracle_dialect
 
 import nsync
@@ -77,6 +77,23 @@ def test_the_suspension_of_an_operator_stands(site, name):
     assert site.state(name) == "SUSPENDED"
     site.set_state(name, "PUBLIC")
     assert (site.follow(retry=True), site.state(name)) == ({}, "PUBLIC")
+
+
+def test_a_state_of_a_later_rucio_stands_like_a_suspension(site):
+    table = models.OpenDataDid.__table__.fullname
+    site.follow(public("a"))
+    with site.session() as session:
+        if session.get_bind().dialect.name == "postgresql":
+            session.execute(text("""ALTER TYPE "DID_OPENDATA_STATE_CHK" ADD VALUE IF NOT EXISTS 'E'"""))
+        else:
+            session.execute(text(f"ALTER TABLE {table} MODIFY state ENUM('D', 'P', 'S', 'E')"))
+    with site.session() as session:
+        session.execute(text(f"UPDATE {table} SET state = 'E'"))
+    for at_home in ("SUSPENDED", "PUBLIC"):
+        assert site.follow(nsync.opendata("atlas.open:a", at_home)) == {"atlas.open:a": "suspended-here"}
+    site.follow(compare=True)
+    with site.session() as session:
+        assert session.scalars(text(f"SELECT state FROM {table}")).all() == ["E"]
 
 
 def test_transfers_follow_the_options_and_leave_what_the_operator_has_set(site, monkeypatch):

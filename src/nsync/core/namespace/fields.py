@@ -307,7 +307,10 @@ METADATA: Mapping[str, Check] = {
     "phys_group": _text(),
     "transient": _flag(),
 }
-"""The metadata columns of Rucio's `dids` that are shared, by their names there.
+"""The metadata columns of Rucio's `dids` that have fields of their own, by their names there.
+
+This list is part of log 1, and never changes: a released node refuses a sheet with another column,
+and all that follows it. Further columns are shared by `rucio_access.tables.later_columns`.
 
 Some columns are not shared, since they follow from shared facts: bytes, adler32, md5 (identity);
 length, and bytes and events of collections (content); is_archive, constituent (constituents);

@@ -35,7 +35,8 @@ from nsync.importing.remote.connection import (
     UnsureAnswer,
 )
 from nsync.importing.writer.items import OpenDataValues
-from nsync.rucio_access.host import release
+from nsync.rucio_access.host import open_states, release
+from nsync.rucio_access.tables import later_columns
 
 DIDS_MAX = 1000
 """Limits the DIDs in one request, as Rucio's schemas do."""
@@ -80,6 +81,8 @@ class RucioCalls:
     def __init__(self, connection: SourceConnection) -> None:
         self.connection = connection
         self.release = ""
+        self.unknown_states: dict[Did, str] = {}
+        """The DIDs of the last list whose states nsync does not know."""
         self._rules: dict[str, Did] = {}
 
     def ping(self) -> None:
@@ -223,8 +226,12 @@ class RucioCalls:
         """Returns the states that Rucio lists for each name. The list has those of all VOs, and its
         pages are in no fixed order, so it is asked for at once."""
         states: dict[Did, list[str]] = {}
+        self.unknown_states = {}
         for line in self.connection.document("/opendata/dids", {"state": state} if state else None, "dids")["dids"]:
-            states.setdefault(did_of(line), []).append(str(line["state"]))
+            name = str(line["state"])
+            states.setdefault(did_of(line), []).append(open_states.of_name(name))
+            if name not in open_states.LETTERS:
+                self.unknown_states[did_of(line)] = name
         return states
 
     def entry(self, did: Did) -> Optional[OpenDataValues]:
@@ -241,6 +248,8 @@ class RucioCalls:
                     " has no open-data states, give --no-states"
                 ) from error
             raise
+        if (name := str(answer["state"])) not in open_states.LETTERS:
+            return OpenDataValues(open_states.of_name(name))
         return OpenDataValues(
             answer["state"], _document(answer.get("meta")), answer.get("doi"), answer.get("record_id")
         )
@@ -415,7 +424,8 @@ def _path(did: Did) -> str:
 
 def _row(line: Any) -> SourceRow:
     did_type = line["did_type"][0]
-    columns = {key: line[key] for key in (*fields.METADATA, *_FLAGS) if line.get(key) is not None}
+    shared = (*fields.METADATA, *later_columns.NAMES, *_FLAGS)
+    columns = {key: line[key] for key in shared if line.get(key) is not None}
     columns = {key: value for key, value in columns.items() if value is not False}
     if did_type != fields.FILE:
         columns.pop("events", None)  # they follow from the content

@@ -25,7 +25,7 @@ from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import name_problem
-from nsync.rucio_access.tables import metadata
+from nsync.rucio_access.tables import later_columns, metadata
 from nsync.rucio_access.tables.rows import foreign_state
 
 AT = "at:"
@@ -40,7 +40,7 @@ RECORD_MAX = (1 << 31) - 1
 Values = dict[str, Any]
 
 _NOT_IN_JSONB = re.compile(r"(?<!\\)(?:\\\\)*\\u0000|[\ud800-\udfff]")
-_DID_COLUMNS = frozenset(metadata.DIDS.columns.keys())
+_DID_COLUMNS = frozenset(metadata.DIDS.columns.keys()).difference(later_columns.HERE)
 
 
 class DesiredState(NamedTuple):

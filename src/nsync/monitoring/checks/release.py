@@ -7,9 +7,10 @@ from collections.abc import Iterator
 from rucio.common.config import config_has_section
 from sqlalchemy.orm import Session
 
-from nsync.instance.checks import Fault, Needs, Subject
+from nsync.instance.checks import NAMED_MAX, Fault, Needs, Subject
 from nsync.instance.config import rucio_option
 from nsync.rucio_access.host import release
+from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_access.tables.rse_rows import with_wan_priority_zero, without_null
 
@@ -45,6 +46,15 @@ def installed_release(subject: Subject) -> Iterator[Fault]:
         yield Fault(f"{name} has no record ids; those of other instances are filled in after Rucio is upgraded")
     if subject.has(Needs.KNOWN_RUCIO):
         yield from _priorities(Rows(Session(bind=subject.connection), subject.settings.me.name))
+
+
+def unknown_states(subject: Subject) -> Iterator[Fault]:
+    """Finds open data in a state of a later Rucio."""
+    for did, letter in opendata.with_unknown_state(subject.connection, NAMED_MAX):
+        yield Fault(
+            f"{did} has the open-data state {letter!r}, which nsync does not know; it counts as SUSPENDED, and its"
+            " document, DOI and record id are not shared"
+        )
 
 
 def _priorities(rows: Rows) -> Iterator[Fault]:

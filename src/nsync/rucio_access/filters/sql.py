@@ -13,12 +13,13 @@ from typing import Any, Callable, NamedTuple, Union
 
 from rucio.common.exception import DIDFilterSyntaxError, UnsupportedOperation
 from rucio.db.sqla.constants import DIDType
-from sqlalchemy import ColumnElement, Text, and_, cast, false, func, or_, select, true
+from sqlalchemy import ColumnElement, Text, and_, cast, false, func, null, or_, select, true
 
 from nsync.rucio_access.filters import json_keys
 from nsync.rucio_access.filters.json_keys import COMPARE, values_of
 from nsync.rucio_access.filters.parse import DATE_FORMS, Condition, Groups, parse, parse_arguments
-from nsync.rucio_access.tables.metadata import COLUMNS, DID_META, DIDS
+from nsync.rucio_access.tables import later_columns
+from nsync.rucio_access.tables.metadata import DID_META, DIDS, SHARED_COLUMNS
 from nsync.rucio_access.tables.private_values import PRIVATE_COLUMNS, PrivateKeys
 from nsync.store import schema
 from nsync.store.records.rows import index_key
@@ -102,7 +103,9 @@ def _record_column(key: str) -> ColumnElement[Any]:
     if key in _OF_RECORDS:
         column: ColumnElement[Any] = DIDS.c[key]
         return column
-    if key not in COLUMNS:
+    if key in later_columns.HERE:  # a record has it as a JSON key, of any type
+        return cast(null(), DIDS.c[key].type)
+    if key not in SHARED_COLUMNS:
         others = ", ".join(_OF_RECORDS)
         raise DIDFilterSyntaxError(f"records cannot be filtered by {key}; use {others}, or a key of their metadata")
     text = json_keys.text_of(_RECORD.metadata, key)
@@ -142,7 +145,7 @@ def _meets(condition: Condition, keys: _KeySources) -> _Test:
         return and_(json_keys.has_any(values), ~is_met) if is_denied else is_met
     column = keys.column(key)
     is_met = column.is_(None) if asked.is_none else and_(column.is_not(None), _column_meets(column, asked))
-    if key in COLUMNS and not asked.is_none:  # a document can have a key of the same name, such as version
+    if key in SHARED_COLUMNS and not asked.is_none:  # a document can have a key of the same name, such as version
         is_met = or_(is_met, and_(column.is_(None), json_keys.meets(values, asked)))
     return ~is_met if is_denied else is_met
 

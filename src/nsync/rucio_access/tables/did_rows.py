@@ -17,11 +17,12 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import normal_json
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
-from nsync.rucio_access.host import release
-from nsync.rucio_access.tables import metadata
+from nsync.rucio_access.host import open_states, release
+from nsync.rucio_access.tables import later_columns, metadata
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.metadata import DID_META, DIDS, NoJsonEntry, supports_json
-from nsync.rucio_access.tables.opendata import DOCUMENTS, DOIS, OPEN, STATES
+from nsync.rucio_access.tables.opendata import DOCUMENTS, DOIS, OPEN
+from nsync.rucio_access.tables.private_values import UnknownStateEntry
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 
 AT_DID = ("d.scope", "d.name")
@@ -48,9 +49,13 @@ _PLAIN = 13
 """How many columns come before those of the metadata."""
 _JSON_AT = _PLAIN + len(metadata.COLUMNS)
 _COLUMNS = ", ".join((_STATE, *(f"d.{name}" for name in (*metadata.FLAGS, *metadata.COLUMNS))))
-_JSON_COLUMNS = ", CAST(w.meta AS text) AS document, CAST(m.meta AS text) AS keys"
+_JSON_COLUMNS = f", CAST(w.meta AS text) AS document, CAST({later_columns.keys_sql('d', 'm.meta')} AS text) AS keys"
 _OPEN_DATA = _left_join(OPEN.name, "o", "d") + _left_join(DOIS.name, "n", "o") + _RECORDS
 _JSON = _left_join(DOCUMENTS.name, "w", "o") + _left_join(DID_META.name, "m", "d")
+
+
+class _UnknownStateNoJsonEntry(UnknownStateEntry, NoJsonEntry):  # type: ignore[misc]
+    __slots__ = ()
 
 
 class DidState(NamedTuple):
@@ -88,7 +93,7 @@ class DidRows:
         for row in rows:
             scope, name, kind, is_open, *_ = row
             closed = None if kind == fields.FILE else not is_open
-            states[Did(external(scope), name)] = DidState(closed, STATES.get(row[_STATE_AT]))
+            states[Did(external(scope), name)] = DidState(closed, open_states.of_letter(row[_STATE_AT]))
         return states
 
     def _entry(self, row: Sequence[Any]) -> tuple[Did, DidEntry]:
@@ -109,6 +114,8 @@ class DidRows:
         closed = None if is_file else not is_open
         flags = (bool(monotonic), bool(hidden), bool(obsolete))
         make = DidEntry if self._has_json else NoJsonEntry
+        if open_states.is_unknown(state):
+            make = UnknownStateEntry if self._has_json else _UnknownStateNoJsonEntry
         return Did(external(scope), name), make(
-            identity, "", closed, STATES.get(state), doi, record, document, *flags, meta
+            identity, "", closed, open_states.of_letter(state), doi, record, document, *flags, meta
         )

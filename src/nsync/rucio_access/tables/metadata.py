@@ -24,6 +24,7 @@ from nsync.core.namespace import fields, keys
 from nsync.core.namespace.canonical_json import normal_json, read_as_stored, written
 from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.core.namespace.large_values import large_field
+from nsync.rucio_access.tables import later_columns
 from nsync.rucio_access.tables.lookup import Names, external, look_up, names_of
 from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, same
 
@@ -33,6 +34,8 @@ DID_META = models.DidMeta.__table__
 
 COLUMNS = tuple(sorted(fields.METADATA))
 """The metadata columns of `dids`, in the order of an entry's metadata."""
+SHARED_COLUMNS = frozenset((*COLUMNS, *later_columns.HERE))
+"""These, and those that travel as JSON keys."""
 _TRANSIENT = COLUMNS.index("transient")
 FLAGS = (fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)
 _CHECKSUMS = {"adler32": fields.ADLER32_BYTES, "md5": fields.MD5_BYTES}
@@ -249,9 +252,27 @@ def _write_columns(session: Session, changes: Sequence[_ColumnChange]) -> None:
 def write_json(session: Session, changed: Mapping[Did, Mapping[str, Any]]) -> None:
     """Writes the JSON keys among the changed fields of DIDs. None removes a key."""
     if changed and supports_json(session):
+        for name in later_columns.HERE:
+            changed = _write_later_column(session, name, changed)
         documents = [_document(did, values) for did, values in changed.items()]
         _REPLACE_JSON.run(session.connection(), documents)
         _ADD_JSON.run(session.connection(), documents)
+
+
+def _write_later_column(
+    session: Session, name: str, changed: Mapping[Did, Mapping[str, Any]]
+) -> Mapping[Did, Mapping[str, Any]]:
+    """Writes a changed JSON key into the column of its name. Returns what is left to change in the
+    JSON, which loses the key wherever the column has taken it."""
+    field, rows, left = fields.JSON_PREFIX + name, [], dict(changed)
+    for did, values in changed.items():
+        if field in values:
+            value = later_columns.column_value(name, values[field])
+            rows.append((*names_of(did), value))
+            if value is not None:
+                left[did] = {**values, field: None}
+    _changing((name,)).run(session.connection(), rows)
+    return left
 
 
 def add_up_events(session: Session, files: Collection[Names]) -> None:

@@ -20,7 +20,7 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.opendata import UniqueName, unique_name
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Did, Fact
-from nsync.rucio_access.host import release
+from nsync.rucio_access.host import open_states, release
 from nsync.rucio_access.tables.lookup import external, names_of
 from nsync.rucio_access.tables.metadata import differences, supports_json
 from nsync.store.sql import lock_waits
@@ -33,11 +33,6 @@ DOCUMENTS = models.OpenDataMeta.__table__
 
 DOCUMENTS_MAX = 50
 """How many documents one statement writes. Each can have megabytes."""
-
-STATES = {OpenDataDIDState.PUBLIC.value: keys.PUBLIC, OpenDataDIDState.SUSPENDED.value: keys.SUSPENDED}
-"""The states of the catalogue by the values of Rucio's column. A draft counts as no state."""
-_LETTERS = {state: letter for letter, state in STATES.items()}
-
 
 _EntriesWithRows = Collection[tuple[Did, DidEntry, DidEntry]]
 """DIDs, each with the entry that is to be written and with its present row."""
@@ -67,6 +62,18 @@ def public_dids(connection: Connection) -> dict[Did, str]:
 def count_marked_datasets(connection: Connection) -> int:
     """Returns how many datasets have the state PUBLIC themselves in this Rucio."""
     return int(connection.execute(text(f"SELECT count(*) FROM ({_PUBLIC}) p WHERE kind = 'D'")).scalar_one())
+
+
+def with_unknown_state(connection: Connection, most: int) -> list[tuple[Did, str]]:
+    """Returns some DIDs whose state nsync does not know, each with the value of the column."""
+    unknown = []
+    # Each step finds the next value in the index, so the rows with known states are not read.
+    first = f"SELECT scope, name, state FROM {OPEN.name} WHERE state {{}} ORDER BY state LIMIT {most}"
+    rows = connection.execute(text(first.format("IS NOT NULL"))).all()
+    while rows:
+        unknown += [(Did(external(scope), name), state) for scope, name, state in rows if open_states.is_unknown(state)]
+        rows = connection.execute(text(first.format("> :last")), {"last": rows[-1].state}).all()
+    return unknown[:most]
 
 
 class UniqueColumn(NamedTuple):
@@ -145,7 +152,7 @@ def _put_states(session: Session, shown: _EntriesWithRows) -> None:
     for did, entry, row in shown:
         if entry.opendata is not None:
             if entry.opendata != row.opendata:
-                letters[did] = _LETTERS[entry.opendata]
+                letters[did] = open_states.LETTERS[entry.opendata]
             continue
         # A DID that was removed and made again is no longer PUBLIC, though its row has stayed.
         if row.opendata == fields.PUBLIC:

@@ -16,6 +16,8 @@ Each reader leaves out further files, for its own reason:
                  a file with JSON metadata    the columns of a sheet have none
     runs         nothing                      they carry JSON keys, and check each op themselves
 
+A value in one of `later_columns` counts as JSON metadata.
+
 Sheets and `nsync diff` read the other tables apart, by ranges of names, and so they get lists of
 tables here. Runs join them to the outbox.
 """
@@ -27,6 +29,7 @@ from typing import Any
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.large_values import TEXT_COLUMNS
+from nsync.rucio_access.tables import later_columns
 from nsync.rucio_access.tables.archives import ARCHIVES
 from nsync.rucio_access.tables.metadata import COLUMNS, DID_META, FLAGS, shared_values
 from nsync.rucio_access.tables.opendata import OPEN
@@ -50,12 +53,14 @@ def selected_columns(row: str) -> list[str]:
 
 def fits_a_new_sheet(row: str) -> str:
     """Returns the condition on `row` for a file that may be published in a sheet."""
-    return _is_plain(row, *(f"({row}.{column} = '') IS NOT TRUE" for column in TEXT_COLUMNS))
+    return _is_plain(
+        row, *(f"({row}.{column} = '') IS NOT TRUE" for column in TEXT_COLUMNS), *later_columns.are_empty(row)
+    )
 
 
 def is_compared_by_columns(row: str) -> str:
     """Returns the condition on `row` for a file that `nsync diff` may compare with its sheet."""
-    return _is_plain(row, f"({row}.availability = 'L') IS NOT TRUE")
+    return _is_plain(row, f"({row}.availability = 'L') IS NOT TRUE", *later_columns.are_empty(row))
 
 
 def fits_a_run(row: str, is_its_row: str) -> str:

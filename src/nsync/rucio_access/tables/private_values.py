@@ -18,7 +18,7 @@ from sqlalchemy import Connection
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import written
-from nsync.rucio_access.tables.metadata import COLUMNS, DIDS, FLAGS
+from nsync.rucio_access.tables.metadata import DIDS, FLAGS, SHARED_COLUMNS
 from nsync.store.sql import named_values
 
 IDENTITY_COLUMNS = {
@@ -33,7 +33,7 @@ IDENTITY_COLUMNS = {
     "closed_at",
     "is_archive",
 }
-PRIVATE_COLUMNS = {column.name for column in DIDS.c} - IDENTITY_COLUMNS - {*COLUMNS, *FLAGS, *fields.METADATA}
+PRIVATE_COLUMNS = {column.name for column in DIDS.c} - IDENTITY_COLUMNS - {*SHARED_COLUMNS, *FLAGS}
 """The columns of a DID that concern only this instance, such as the account and the expiry
 date."""
 
@@ -41,6 +41,12 @@ OF_DRAFTS = (fields.DOI, fields.RECORD, fields.OPENDATA_META)
 """The fields that wait until a DID is PUBLIC."""
 
 _STORED = "private metadata"
+
+
+class UnknownStateEntry(DidEntry):
+    """Describes the row of a DID whose state only counts as SUSPENDED (`open_states`)."""
+
+    __slots__ = ()
 
 
 class PrivateKeys(NamedTuple):
@@ -65,7 +71,8 @@ class PrivateKeys(NamedTuple):
                 document = self._without_private_keys(row.opendata_meta)
                 if document != row.opendata_meta:
                     public[fields.OPENDATA_META] = document
-        if row.opendata is None:  # last, since nothing of a draft's document may leave
+        # Last, since nothing of a draft's document may leave.
+        if row.opendata is None or isinstance(row, UnknownStateEntry):
             public.update((field, None) for field in OF_DRAFTS if getattr(row, field) is not None)
         return public
 

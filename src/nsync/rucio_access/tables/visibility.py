@@ -30,6 +30,7 @@ from sqlalchemy.orm import Session
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.fields import DATASET, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Attachment, Did, did_of
+from nsync.rucio_access.host import open_states
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_access.tables.scope_names import swapped_sql
 from nsync.store import schema
@@ -158,11 +159,9 @@ class Visibility:
         entries = catalogue.entries([did for did, row in shared.items() if row.row_state == "P"])
         states = {}
         for did, row in shared.items():
-            state = None
-            if row.row_state == "S":
-                state = SUSPENDED
-            elif row.row_state == "P" and isinstance(entry := entries.get(did), DidEntry):
-                state = entry.opendata
+            state = open_states.of_letter(row.row_state)
+            if state == PUBLIC:
+                state = entry.opendata if isinstance(entry := entries.get(did), DidEntry) else None
             states[did] = Located(did, row.did_type, state, [])
         return states
 
@@ -176,7 +175,7 @@ class Visibility:
             return f"CAST({signed} AS TEXT)"
         if_public = signed if self.policy.source is StateSource.BOTH else f"'{PUBLIC}'"
         row_state = _row_state_sql(scope, name)
-        return f"CAST(CASE {row_state} WHEN 'S' THEN '{SUSPENDED}' WHEN 'P' THEN {if_public} END AS TEXT)"
+        return f"CAST({open_states.state_sql(row_state, if_public)} AS TEXT)"
 
     # ---- above
 
@@ -323,7 +322,7 @@ class Visibility:
         if self.policy.hides_private:
             conditions.append(is_shared_sql(self._session, scope, name))
         if self.policy.hides_suspended:
-            conditions.append(f"coalesce({_row_state_sql(scope, name)}, '') <> 'S'")
+            conditions.append(f"({open_states.is_suspended_sql(_row_state_sql(scope, name))}) IS NOT TRUE")
         return f"({' AND '.join(conditions)})" if conditions else "1 = 1"
 
     def _walk_down_sql(self, roots: str, has_many_roots: bool = False) -> str:

@@ -20,6 +20,7 @@ from sqlalchemy import Connection, text
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Scope
 from nsync.rucio_access.host import release
+from nsync.rucio_access.tables import later_columns
 from nsync.rucio_access.tables.replica_marks import is_protected_sql
 from nsync.rucio_access.tables.rse_names import FORMER
 from nsync.rucio_access.tables.scope_names import swapped
@@ -151,7 +152,7 @@ _ALL = "1 = 1"
 
 _TABLES = (
     CapturedTable("scopes", SCOPE, ("scope",), (), _IN_SHARED_SCOPE),
-    CapturedTable("dids", DID, _DID, (*_IDENTITY, *_FLAGS, *fields.METADATA), _SHARED),
+    CapturedTable("dids", DID, _DID, (*_IDENTITY, *_FLAGS, *fields.METADATA, *later_columns.HERE), _SHARED),
     CapturedTable("did_meta", DID, _DID, ("meta",), _SHARED),
     CapturedTable("contents", ATTACHMENT, _EDGE, (), _SHARED),
     CapturedTable("archive_contents", CONSTITUENT, _EDGE, (), _SHARED),

@@ -21,6 +21,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Key, did_of
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import later_columns
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes
@@ -36,7 +37,7 @@ _IS_BY_USER = """
     AND child.expired_at IS NULL AND child.updated_at <= h.deleted_at
     """
 """A child that has changed since the detach may have been lost or expired at that time."""
-_COLUMNS = fields.METADATA.keys() - {"events"}
+_COLUMNS = {*fields.METADATA, *(fields.JSON_PREFIX + name for name in later_columns.HERE)} - {"events"}
 """The columns that only users clear. Rucio computes `events` itself."""
 
 

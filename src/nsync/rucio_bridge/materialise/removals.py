@@ -26,6 +26,7 @@ from nsync.core.namespace.fields import PUBLIC
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, child_of, did_of, ends_of
 from nsync.crdt import Slot
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import open_states
 from nsync.rucio_access.tables import metadata, opendata
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
@@ -329,7 +330,11 @@ _SUSPENDED = f"'{OpenDataDIDState.SUSPENDED.value}'"
 _SUSPEND = BoundQuery(
     _DID,
     lambda sql: (
-        sql.update(OPEN.name, f"state = {_SUSPENDED}, updated_at = :now", f"{_AT_DID} AND t.state <> {_SUSPENDED}")
+        sql.update(
+            OPEN.name,
+            f"state = {_SUSPENDED}, updated_at = :now",
+            f"{_AT_DID} AND NOT ({open_states.is_suspended_sql('t.state')})",
+        )
         + f" RETURNING {OPEN.name}.scope, {OPEN.name}.name"
     ),
 )

@@ -11,7 +11,7 @@ from sqlalchemy import Connection, delete, text
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields, runs
-from nsync.rucio_access.tables import plain_files
+from nsync.rucio_access.tables import later_columns, plain_files
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.rows import RSE_ID
 from nsync.rucio_bridge.capture.captured_tables import DID, REPLICA
@@ -124,7 +124,8 @@ class OutboxReader:
         if group.rse_id is None:
             source.append(join("dids", "d", _of_file("d")))
             source.append(join("did_meta", "m", _of_file("m"), is_outer=True))
-            columns = [*plain_files.selected_columns("d"), "CAST(m.meta AS text)"]
+            json_keys = later_columns.keys_sql("d", "m.meta") if self._is_postgresql else "m.meta"
+            columns = [*plain_files.selected_columns("d"), f"CAST({json_keys} AS text)"]
             conditions.append(plain_files.fits_a_run("d", is_its_row=_of_file("x")))
         else:
             # Outer joins, since a replica may be gone. One of another size than its file gets no

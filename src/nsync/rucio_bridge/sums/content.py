@@ -24,6 +24,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields, holds
 from nsync.core.namespace.keys import Attachment, Did, Replica
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import open_states
 from nsync.rucio_access.tables.did_rows import DidRows
 from nsync.rucio_access.tables.lookup import Names, external, look_up, names_of
 from nsync.rucio_access.tables.replica_marks import is_about, is_protected_sql
@@ -235,7 +236,8 @@ class ContentReader:
 
     def _visibility(self, did: str, state: str) -> str:
         is_shared = is_shared_sql(self._tx.session, f"{did}.scope", f"{did}.name")
-        return f"CASE WHEN NOT {is_shared} THEN '{PRIVATE}' WHEN {state} = 'S' THEN '{SUSPENDED}' ELSE '{SHOWN}' END"
+        is_hidden = open_states.is_suspended_sql(state)
+        return f"CASE WHEN NOT {is_shared} THEN '{PRIVATE}' WHEN {is_hidden} THEN '{SUSPENDED}' ELSE '{SHOWN}' END"
 
 
 def _placement(

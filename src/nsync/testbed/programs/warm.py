@@ -145,11 +145,11 @@ def _run(program: Callable[[], object]) -> None:
     one by one, this takes longer than most commands do."""
     try:
         program()
-        code: object = 0
+        code = 0
     except SystemExit as ended:
-        code = ended.code or 0
-        if not isinstance(code, int):
+        if ended.code and not isinstance(ended.code, int):
             raise  # Python prints it
+        code = int(ended.code or 0)
     threading._shutdown()  # type: ignore[attr-defined]  # this waits for the other threads
     atexit._run_exitfuncs()
     for stream in (sys.stdout, sys.stderr):
@@ -173,10 +173,9 @@ def _begin(command: Sequence[str]) -> Callable[[], object]:
         stream.reconfigure(line_buffering=True)  # type: ignore[union-attr]
     if command[0] == sys.executable:
         sys.argv = [command[1], *command[3:]]
-        return {
-            "-c": partial(exec, command[2], {"__name__": "__main__"}),
-            "-m": partial(runpy.run_module, command[2], run_name="__main__", alter_sys=True),
-        }[command[1]]
+        if command[1] == "-c":
+            return partial(exec, command[2], {"__name__": "__main__"})
+        return partial(runpy.run_module, command[2], run_name="__main__", alter_sys=True)
     program = shutil.which(command[0], path=Path(sys.executable).parent) or shutil.which(command[0]) or command[0]
     sys.argv = [program, *command[1:]]
     return partial(runpy.run_path, program, run_name="__main__")

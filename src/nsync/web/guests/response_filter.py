@@ -14,7 +14,7 @@ from typing import Any, Callable
 from xml.sax.saxutils import unescape
 
 from nsync.rucio_access.tables import private_values
-from nsync.rucio_access.tables.metadata import COLUMNS, DIDS
+from nsync.rucio_access.tables.metadata import DIDS, SHARED_COLUMNS
 from nsync.rucio_access.tables.private_values import IDENTITY_COLUMNS, PRIVATE_COLUMNS, PrivateKeys
 from nsync.web.guests.accounts import Guest, reading
 from nsync.web.guests.rights import DidName, Rights
@@ -86,7 +86,7 @@ def metalink(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
 def _without_private(item: dict[str, Any], seen: set[DidName], private: PrivateKeys) -> dict[str, Any]:
     """Returns a line as a guest may see it. Rucio 38 adds a protocol's space token to replicas."""
     shown = {key: None if key in PRIVATE_COLUMNS else value for key, value in item.items() if key != "space_token"}
-    for key in filter(private.has, item.keys() & set(COLUMNS)):
+    for key in filter(private.has, item.keys() & SHARED_COLUMNS):
         shown[key] = None
     parents = shown.get("parents")
     if parents:

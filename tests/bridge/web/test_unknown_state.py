@@ -1,0 +1,99 @@
+"""Tests what nsync makes of an open-data state of a later Rucio, here an embargo (R7.11)."""
+
+from __future__ import annotations
+
+import pytest
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
+
+from nsync.core.namespace.keys import Did
+from tests.bridge.whole.conftest import pair, prepared_pair  # noqa: F401 - fixtures
+from tests.support.bridge.curating import causes, record_of, set_open_data, settle_and_compare, signed, status
+from tests.support.web.guest_server import serving
+
+pytestmark = pytest.mark.postgres
+
+SCOPE = "atlas.private"
+RUN, DOI = Did(SCOPE, "run"), "10.5072/ATLAS.RUN"
+
+
+@pytest.fixture
+def members(pair):  # noqa: F811
+    for member in pair:
+        member.edit("""ALTER TYPE "DID_OPENDATA_STATE_CHK" ADD VALUE 'E'""")
+    return pair
+
+
+def set_letter(at, letter, name="run"):
+    at.edit(f"UPDATE dids_opendata SET state = '{letter}' WHERE name = :name", name=name)
+
+
+def read(at, route="record", name="run"):
+    with serving(at) as server:
+        return server.get(f"/nsync/public/{route}?scope={SCOPE}&name={name}")
+
+
+def publish_container(at, *children):
+    at.add_did(SCOPE, "all", DIDType.CONTAINER)
+    at.attach(SCOPE, "all", [(SCOPE, name) for name in children])
+    at.set_open(SCOPE, "all", False)
+    at.add_open_data(SCOPE, "all")
+    at.set_open_data(SCOPE, "all", OpenDataDIDState.PUBLIC)
+
+
+def test_it_hides_a_public_record_everywhere_and_is_reported(members):
+    home, peer = members
+    home.publish_dataset(SCOPE, "run", files=1, doi=DOI)
+    settle_and_compare(members)
+    assert read(peer).status_code == 200
+
+    set_letter(home, "E")
+    assert read(home).status_code == 404, "before the node has run"
+    settle_and_compare(members)
+    assert read(peer).status_code == 404
+    assert peer.query("SELECT state FROM dids_opendata WHERE name = 'run'") == [("S",)]
+    assert home.query("SELECT state, doi FROM dids_opendata JOIN dids_opendata_doi USING (name)") == [("E", DOI)]
+    assert "atlas.private:run has the open-data state 'E'" in str(status(home, members).notes)
+
+    set_letter(home, "P")
+    settle_and_compare(members)
+    assert read(peer).status_code == 200
+    assert record_of(peer, RUN)["doi"] == DOI
+    assert "open-data state" not in str(status(home, members).notes)
+
+
+def test_a_record_that_never_was_public_does_not_leave(members):
+    home, peer = members
+    home.publish_dataset(SCOPE, "run", files=1)
+    set_letter(home, "E")
+    settle_and_compare(members)
+    assert peer.names(SCOPE) == set()
+
+
+def test_in_a_public_container_it_is_hidden_and_its_document_stays_at_home(members):
+    home, peer = members
+    for name in ("run", "other"):
+        home.publish_dataset(SCOPE, name, files=1)
+    set_open_data(home, RUN, meta={"title": "secret", "tombstone": "secret"}, doi="10.5072/ATLAS.secret")
+    set_letter(home, "E")
+    publish_container(home, "run", "other")
+    settle_and_compare(members)
+    for member in members:
+        files = read(member, "files", "all").text
+        assert "other.f0" in files
+        assert "run.f0" not in files
+        assert read(member).status_code == 404
+        assert read(member, name="run.f0").status_code == 404
+    assert "secret" not in str(signed(peer))
+    assert "other.f0" in str(signed(peer))
+    assert causes(members, Did(SCOPE, "all")) == ["", ""], "it is complete"
+
+
+def test_a_peer_that_gives_it_to_a_foreign_record_hides_only_its_own_rows(members):
+    home, peer = members
+    home.publish_dataset(SCOPE, "run", files=1, doi=DOI)
+    publish_container(home, "run")
+    settle_and_compare(members)
+    set_letter(peer, "E")
+    settle_and_compare(members)
+    assert [read(member).status_code for member in members] == [200, 404]
+    assert record_of(home, RUN)["doi"] == DOI
