@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from benchmarks import age, copies, crdt, diff, following, importing, library, live, locks, verify
+from benchmarks import age, copies, crdt, diff, following, importing, library, live, locks, steady, verify
 from benchmarks.life import family as life
 from benchmarks.life import first_share, stock_client, triggers
 from benchmarks.memory import ROOT
@@ -34,8 +34,10 @@ class Family(NamedTuple):
 FAMILIES: Mapping[str, Family] = {
     "life": Family(life.NAMES, life.measure, life.GOALS),
     "life.attachments": Family(life.NAMES_ATTACHMENTS, life.measure_attachments, {}),
+    "life.single": Family(life.NAMES_SINGLE, life.measure_single, life.GOALS),
     "real_size": Family(real_size.NAMES, real_size.measure, real_size.GOALS),
     "live": Family(live.NAMES, live.measure, live.GOALS),
+    "steady": Family(steady.NAMES, steady.measure, steady.GOALS),
     "locks": Family(locks.NAMES, locks.measure, locks.GOALS),
     "age": Family(age.NAMES, age.measure, age.GOALS),
     "first_share": Family(first_share.NAMES, first_share.measure, first_share.GOALS),

@@ -71,7 +71,9 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
     size = FULL if entries > 100_000 else QUICK
     with server_with_rucio() as (server, template):
         yield from _latency(server, template, directory, size)
-        with _federation(server, template, directory / "eight", EIGHT, FILES + CHANGES_PER_S * size.writing_s) as eight:
+        with federation_of(
+            server, template, directory / "eight", EIGHT, FILES + CHANGES_PER_S * size.writing_s
+        ) as eight:
             yield _idle(server, eight, size.idle_s)
             yield from _lag(server, eight, size.writing_s)
 
@@ -93,7 +95,7 @@ def server_with_rucio() -> Iterator[tuple[Any, str]]:
 
 
 @contextmanager
-def _federation(
+def federation_of(
     server: Any, template: str, directory: Path, names: Sequence[str], files: int, commit: Optional[str] = None
 ) -> Iterator[list[Member]]:
     """Runs a node of `commit`, or of the present code, for each of `names`. Each member shares the
@@ -137,7 +139,7 @@ def _wait(connection: Connection, condition: str, *values: object) -> float:
     return time.perf_counter() - began
 
 
-def _publish(source: Member, targets: Sequence[Member], turn: int) -> float:
+def publish(source: Member, targets: Sequence[Member], turn: int) -> float:
     """Returns the seconds from the COMMIT of a public dataset until all `targets` show it."""
     name = f"record.{turn}"
     source.connection.execute(rows.dataset(source.scope, name, RSE, range(FILES * turn, FILES * (turn + 1))).encode())
@@ -155,14 +157,14 @@ def _latency(server: Any, template: str, directory: Path, size: Size) -> Iterato
     files, rng = FILES * (WARM_TURNS + size.turns), random.Random(1)
     with ExitStack() as opened:
         pairs = [
-            opened.enter_context(_federation(server, template, directory / name, EIGHT[:2], files, commit))
+            opened.enter_context(federation_of(server, template, directory / name, EIGHT[:2], files, commit))
             for name, commit in (("present", None), ("released", RELEASED))
         ]
         pairs.append(opened.enter_context(_replicated(server, pairs[0][0])))
         spent: list[list[float]] = [[] for _ in pairs]
         for turn in range(WARM_TURNS + size.turns):
             for (source, target), its in zip(pairs, spent):
-                its.append(_publish(source, [target], turn) * 1000)
+                its.append(publish(source, [target], turn) * 1000)
                 time.sleep(rng.uniform(*PAUSE_S))
     ours, released, rival = (statistics.median(its[WARM_TURNS:]) for its in spent)
     slowest = max(spent[0][WARM_TURNS:])
@@ -194,7 +196,7 @@ def _replicated(server: Any, like: Member) -> Iterator[list[Member]]:
 def _idle(server: Any, members: Sequence[Member], seconds: int) -> Row:
     """Counts the statements in the server's log, after each member has published a dataset."""
     for one in members:
-        _publish(one, members, 0)
+        publish(one, members, 0)
     time.sleep(SETTLE_S)
     log = Path(server.plan.directory, "log")
     _log_statements(members[0].connection, "all")
@@ -218,7 +220,7 @@ def _log_statements(connection: Connection, which: str) -> None:
 _NEWEST = "SELECT s, (SELECT max(child_name) FROM contents WHERE child_scope = s) FROM unnest(%s::text[]) s"
 """Asks for the newest file of each scope by an index, so that looking costs the same all the
 time."""
-_SHOWN = "SELECT count(*) FROM contents WHERE name LIKE 'steady%'"
+SHOWN = "SELECT count(*) FROM contents WHERE name LIKE 'steady%'"
 
 
 def _lag(server: Any, members: Sequence[Member], seconds: int) -> Iterator[Row]:
@@ -232,19 +234,19 @@ def _lag(server: Any, members: Sequence[Member], seconds: int) -> Iterator[Row]:
         try:
             while not all(one.done() for one in writing):
                 time.sleep(1)
-                lags.append(_lag_s(members, commits))
+                lags.append(oldest_unshown_s(members, commits))
         finally:
             stop.set()
     for one in writing:
         one.result()
     ended, rate = max(its[-1] for its in commits.values()), sum(map(len, commits.values())) / len(members) / seconds
-    while _lag_s(members, commits):
+    while oldest_unshown_s(members, commits):
         assert time.monotonic() - ended < ARRIVAL_S_MAX, "a node does not catch up"
         time.sleep(0.2)
     after_s, made = time.monotonic() - ended, _changesets(members[0]) - changesets
     share = (_cpu_s(server, members) - cpu_s) / len(members) / (seconds + after_s)
     for one in members:
-        assert one.connection.execute(_SHOWN).fetchall() == [(sum(map(len, commits.values())),)], "a file is missing"
+        assert one.connection.execute(SHOWN).fetchall() == [(sum(map(len, commits.values())),)], "a file is missing"
     say(f"lag in each second: {' '.join(f'{one:.1f}' for one in lags)}")
     quarters = [statistics.median(lags[len(lags) * at // 4 : len(lags) * (at + 1) // 4]) for at in range(4)]
     what = f"s, the longest lag of a node while {len(members)} members each commit {rate:.0f} small changes a second"
@@ -262,18 +264,21 @@ def _write(member: Member, seconds: int, commits: list[float], stop: threading.E
         for number in range(CHANGES_PER_S * seconds):
             if stop.wait(began + number / CHANGES_PER_S - time.monotonic()) or time.monotonic() > began + seconds:
                 return
-            numbers = range(FILES + number, FILES + number + 1)
-            if number % PUBLIC_EACH == PUBLIC_EACH - 1:
-                change = rows.dataset(member.scope, f"steady.{number}", RSE, numbers)
-            elif number:
-                change = rows.files(member.scope, "steady", RSE, numbers)
-            else:
-                change = rows.dataset(member.scope, "steady", RSE, numbers, closed=False, public=False)
-            connection.execute(change.encode())
+            connection.execute(small_change(member.scope, number))
             commits.append(time.monotonic())
 
 
-def _lag_s(members: Sequence[Member], commits: dict[str, list[float]]) -> float:
+def small_change(scope: str, number: int) -> bytes:
+    """Returns the SQL of a member's change with this number. Each adds one file."""
+    numbers = range(FILES + number, FILES + number + 1)
+    if number % PUBLIC_EACH == PUBLIC_EACH - 1:
+        return rows.dataset(scope, f"steady.{number}", RSE, numbers).encode()
+    if number:
+        return rows.files(scope, "steady", RSE, numbers).encode()
+    return rows.dataset(scope, "steady", RSE, numbers, closed=False, public=False).encode()
+
+
+def oldest_unshown_s(members: Sequence[Member], commits: dict[str, list[float]]) -> float:
     """Returns the age of the oldest commit that some node does not show, or 0."""
     lag_s = 0.0
     for one in members:

@@ -1,7 +1,7 @@
 """Runs the workloads of the family `life`, and makes its rows.
 
-The bulk workloads run twice, first with a tenth of the files. Single changesets run in new
-databases, in turn with release 0.2.0. Attaching and detaching are slow, so they are the family
+The bulk workloads run twice, first with a tenth of the files. Single changesets are the family
+`life.single`, in turn with release 0.2.0. Attaching and detaching are slow, so they are the family
 `life.attachments`, with fewer files.
 """
 
@@ -29,8 +29,8 @@ NAMES = (
     "life_time_growth",
     "life_memory_mib",
     "life_memory_growth",
-    *(f"life_{name}{end}" for name in SINGLE for end in ("", "_statements", "_vs_released")),
 )
+NAMES_SINGLE = tuple(f"life_{name}{end}" for name in SINGLE for end in ("", "_statements", "_vs_released"))
 NAMES_ATTACHMENTS = tuple(f"life_{name}" for name in ATTACHMENTS)
 GOALS = {
     **{f"life_{name}": Goal(most=workload.goal) for name, workload in BULK.items() if workload.goal},
@@ -67,7 +67,11 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
         yield _row(name, cost, growth=cost.nsync.cpu_s / tenth.costs[name].nsync.cpu_s, **sizes)
     yield from _sizes(whole, files)
     yield from _growth(tenth, whole, files)
-    yield from _single(max(CHANGESETS_MIN, min(files // 1000, CHANGESETS_MAX)))
+
+
+def measure_single(directory: Path, entries: int) -> Iterator[Row]:
+    del directory  # the servers have their own
+    yield from _single(max(CHANGESETS_MIN, min(entries // 100_000, CHANGESETS_MAX)))
 
 
 def measure_attachments(directory: Path, entries: int) -> Iterator[Row]:
@@ -202,23 +206,25 @@ def _single(count: int) -> Iterator[Row]:
 
 
 def _in_turn(lab: Lab, old: Federation, change: Change) -> tuple[Cost, list[Work], list[Work]]:
-    """Lets the nodes of both versions wake up after each transaction. Returns the whole cost, and
-    the work of each version for each changeset."""
+    """Lets the nodes of both versions wake up after each transaction. Returns the whole cost with
+    comparing and counting, and the work of each version for each changeset without them."""
     ours: list[Work] = []
     theirs: list[Work] = []
+    checks_s: list[float] = []
 
     def with_nsync() -> tuple[float, Work]:
         writer_s = 0.0
         for sql in change.transactions:
             writer_s += lab.write_s(lab.atlas.user, [sql])
             ours.append(exchange(lab.atlas, lab.cms))
+            checks_s.append(lab.check())
             write(old.atlas.user, [sql])
             theirs.append(exchange(old.atlas, old.cms))
         return writer_s, total(ours)
 
     cost = lab.beside_rivals(change, with_nsync)
     lab.require_equal([], [old.atlas, old.cms])
-    return cost, ours, theirs
+    return cost._replace(checks_s=sum(checks_s)), ours, theirs
 
 
 def _beside_release(name: str, ours: list[Work], theirs: list[Work]) -> Iterator[Row]:

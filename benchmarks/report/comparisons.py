@@ -1,7 +1,6 @@
 """Lists the lines of the benchmark page, each with nsync's figure beside a rival or a baseline.
 
-A recorded row that no line names only detects regressions. It appears on the page if it misses its
-goal (`benchmarks.report.misses`).
+A recorded row that no line names only detects regressions.
 """
 
 from __future__ import annotations
@@ -31,6 +30,7 @@ TABLES: Mapping[str, Sequence[Line]] = {
         Line("commit_to_visible_ms", "a public dataset of 5 files appears at an idle peer, median (the slowest took {slowest} ms)", "ms", "logical replication"),
         Line("locks_hidden_later_s", "a peer hides a suspended record, behind a changeset whose row a user holds", "s", "an idle peer"),
         Line("locks_parked_mib", "the memory for {units} files that are parked for a lock (parking them took {wall_s} s)", "MiB", None),
+        Line("steady_vs_core", "one member publishes small changes for {seconds} s without a growing delay (at most {lag} s), with one core for each member", "changes/s", "Rucio's core makes them on one core"),
         Line("eight_members_lag_s", "the longest delay while 8 members on one machine each commit {rate} changes a second", "s", None),
         Line("release_vs_client", "{units} new files are registered at a peer", "files/s", "copying with `rucio.client`"),
         Line("age_old_cpu_ms", "a new member joins after {units} small changesets, at round trips of 200 ms to its peer and 1 ms to its database", "s", "the same data in one changeset", ("wall_s", "at_once_wall_s")),

@@ -5,13 +5,12 @@ A sentence whose rows are not measured is left out, or says so.
 
 from __future__ import annotations
 
-import math
 import textwrap
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Optional
 
-from benchmarks.life.family import times_logical
-from benchmarks.life.workloads import ATTACHMENTS, BULK, SINGLE
+from benchmarks.life.family import times_logical, whole_us
+from benchmarks.life.workloads import ATTACHMENTS, BULK, WORKLOADS
 from benchmarks.report.recorded import Result
 from benchmarks.results import Row
 
@@ -47,66 +46,31 @@ def _about(value: float) -> str:
 
 
 def readme(results: Results) -> Iterator[str]:
-    """Each figure is the worst of the cases that its sentence covers, or the sentence names the
-    case."""
-    rows = by_name(results)
-    if "life" in results:
-        texts = [_new_files(rows), _other_changes(rows), _disk(rows)]
-    else:
-        texts = [f"The speed from Rucio to Rucio is {NOT_MEASURED}."]
-    if "live" in results:
-        texts.append(_delay(rows))
-    for text in texts:
-        yield from fill(text, "- ")
+    """Yields what a user compares, each with its case, and the worst workload beside logical
+    replication."""
+    rows, lines = by_name(results), []
+    for name, case, rival in (
+        ("release_vs_client", "{units:,.0f} new files are registered at another Rucio", "a script with `rucio.client`"),
+        ("download_vs_rucio_reader", "a reader downloads {units:,.0f} files of 1 MB", "`rucio download`"),
+    ):
+        if name in rows:
+            figures = rows[name].figures
+            ours, theirs = (f"{_about(figures[side])} files/s" for side in ("ours", "rival"))
+            lines.append((case.format(**figures), ours, f"{rival}: {theirs}"))
+    if load := rows.get("real_load_minutes"):
+        case = f"{load.figures['units']:,.0f} files, the size of CERN's Open Data portal, reach a second member"
+        lines.append((case, f"{_about(load.value)} CPU minutes", ""))
+    if delay := rows.get("commit_to_visible_ms"):
+        lines.append(("an idle peer shows a new dataset of five files (median)", f"after {_about(delay.value)} ms", ""))
+    if workloads := {name: rows[f"life_{name}"].figures for name in WORKLOADS if f"life_{name}" in rows}:
+        name, worst = max(workloads.items(), key=lambda item: times_logical(item[1]))
+        ours, theirs = (f"{_about(us / 1000)} CPU ms" for us in (whole_us(worst), worst["logical"]))
+        rival = "PostgreSQL's logical replication, which signs and merges nothing"
+        lines.append((f"the worst case: {WORKLOADS[name].title}", ours, f"{rival}: {theirs}"))
+    yield from table(("case", "nsync", "compared with"), lines) if lines else [f"This is {NOT_MEASURED}."]
 
 
-def _times_logical(rows: Mapping[str, Row], workload: str) -> str:
-    return _about(times_logical(rows[f"life_{workload}"].figures))
-
-
-def _worst_times_logical(rows: Mapping[str, Row], workloads: Iterable[str]) -> int:
-    """Returns the factor of the worst of these workloads, rounded up."""
-    return math.ceil(max(times_logical(rows[f"life_{name}"].figures) for name in workloads))
-
-
-def _new_files(rows: Mapping[str, Row]) -> str:
-    files = rows["life_release"].figures["units"]
-    return (
-        f"**New files:** sharing a release of {files:,.0f} files takes {_times_logical(rows, 'release')} times the CPU"
-        " of PostgreSQL's logical replication, which signs and merges nothing. This includes the triggers, both nodes"
-        " and their databases, comparing the result and counting copies, but not HTTP, TLS or compression."
-    )
-
-
-def _other_changes(rows: Mapping[str, Row]) -> str:
-    sentences = [
-        "**Other changes:** adding or deleting a replica of each of these files, or changing a column, takes up to"
-        f" {_worst_times_logical(rows, CHANGES)} times its CPU."
-    ]
-    if "life_attached" in rows:
-        sentences.append(
-            f"Attaching {rows['life_attached'].figures['units']:,.0f} known files to a second dataset takes"
-            f" {_times_logical(rows, 'attached')} times, and detaching them {_times_logical(rows, 'detached')} times."
-        )
-    sentences.append(
-        f"A changeset of one file or one small dataset takes up to {_worst_times_logical(rows, SINGLE)} times,"
-        " without comparing and counting."
-    )
-    if "real_withdraw" in rows:
-        withdrawal = rows["real_withdraw"].figures
-        sentences.append(
-            f"Withdrawing {withdrawal['units']:,.0f} files takes {_about(withdrawal['ours'])} CPU seconds."
-        )
-    return " ".join(sentences)
-
-
-def _disk(rows: Mapping[str, Row]) -> str:
-    new, changed = (sum(_bytes_per_file(rows, workload)) for workload in ("release", CHANGES[-1]))
-    return (
-        f"**Disk:** at every member, a file of that release takes {_about(new)} bytes with Rucio's rows and all"
-        f" indexes, and {_about(changed)} after four bulk changes. A public dataset of 1 to 10 files takes"
-        f" {_about(sum(_small_dataset_kb(rows)))} kB."
-    )
+# ---- capacity
 
 
 def _bytes_per_file(rows: Mapping[str, Row], workload: str) -> tuple[float, float]:
@@ -121,19 +85,6 @@ def _small_dataset_kb(rows: Mapping[str, Row]) -> list[float]:
     files, datasets = rows["life_release"].figures["units"], rows["life_datasets_public"].figures["units"]
     sizes = zip(_bytes_per_file(rows, CHANGES[-1]), _bytes_per_file(rows, "datasets_public"))
     return [(after - before) * files / datasets / 1000 for before, after in sizes]
-
-
-def _delay(rows: Mapping[str, Row]) -> str:
-    idle = rows["commit_to_visible_ms"]
-    return (
-        f"**Delay:** an idle peer shows a dataset of five files {_about(idle.value)} ms after its commit (median; the"
-        f" slowest took {math.ceil(idle.figures['slowest'])} ms). The delay reached"
-        f" {math.ceil(rows['eight_members_lag_s'].value)} s when eight members shared the machine and all wrote"
-        " continuously."
-    )
-
-
-# ---- capacity
 
 
 def portal(results: Results) -> Iterator[str]:

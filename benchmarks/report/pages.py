@@ -11,7 +11,7 @@ from pathlib import Path
 from benchmarks.families import FAMILIES
 from benchmarks.life.family import times_logical, whole_us
 from benchmarks.life.workloads import WORKLOADS
-from benchmarks.report import comparisons, headlines, misses, picture, recorded
+from benchmarks.report import comparisons, headlines, picture, recorded
 from benchmarks.report.headlines import Results, fill, table
 from benchmarks.results import Row, number
 
@@ -27,7 +27,7 @@ def made(root: Path) -> dict[str, str]:
     def replaced(block: re.Match[str]) -> str:
         return block[1] + "".join(f"{line}\n" for line in _BLOCKS[block[2]](results)) + block[3]
 
-    paths = (PAGE, "README.md", "docs/operator/capacity.md")
+    paths = (PAGE, "README.md", "docs/README.md", "docs/operator/capacity.md")
     texts = {path: _BLOCK.sub(replaced, (root / path).read_text(encoding="utf-8")) for path in paths}
     if "life" in results:
         texts[PICTURE] = picture.draw([_line(name, row) for name, row in _workload_rows(results).items()])
@@ -85,7 +85,6 @@ def _run(results: Results) -> Iterator[str]:
 _BLOCKS: Mapping[str, Callable[[Results], Iterator[str]]] = {
     "workloads": _workloads,
     **{mark: partial(comparisons.compared, lines) for mark, lines in comparisons.TABLES.items()},
-    "misses": misses.missed,
     "run": _run,
     "headlines": headlines.readme,
     "portal": headlines.portal,

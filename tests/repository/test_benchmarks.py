@@ -13,7 +13,7 @@ import pytest
 from benchmarks.__main__ import main
 from benchmarks.families import FAMILIES, GOALS
 from benchmarks.life.workloads import WORKLOADS
-from benchmarks.report import comparisons, headlines, misses, pages, recorded
+from benchmarks.report import comparisons, headlines, pages, recorded
 from benchmarks.results import Row
 
 ROOT = Path(__file__).parents[2]
@@ -30,7 +30,7 @@ def test_the_pages_and_the_picture_are_those_of_the_recorded_results() -> None:
 def test_each_recorded_row_and_each_goal_is_still_measured() -> None:
     for family, result in recorded.read(ROOT).items():
         assert [row.name for row in result.rows] == list(FAMILIES[family].names)
-    assert {*GOALS, *misses.ABANDONED} <= {name for family in FAMILIES.values() for name in family.names}
+    assert set(GOALS) <= {name for family in FAMILIES.values() for name in family.names}
 
 
 def test_each_line_of_the_page_names_a_row_that_is_measured() -> None:
@@ -55,35 +55,16 @@ def test_a_table_shows_the_lines_that_are_recorded() -> None:
     ]
 
 
-def test_a_miss_is_shown_even_if_no_table_has_its_row() -> None:
-    met = (Row("copies_growth", 2, "times"), Row("real_undo", 3, "times"))
-    assert list(misses.missed(results_of(*met))) == ["No recorded result misses its goal."]
-    results = results_of(*met, Row("status_growth", 2.5, "times as long"), Row("life_disk_bytes", 251, "bytes"))
-    assert list(misses.missed(results))[2:] == [
-        "| `status_growth`: times as long | 2.5 | ≤ 2 |",
-        "| bytes in nsync's tables for a new file | 251 | ≤ 250, abandoned |",
-    ]
-
-
-def test_a_narrow_miss_is_not_rounded_to_its_goal() -> None:
-    results = results_of(Row("status_growth", 2.004, "times as long"))
-    assert list(misses.missed(results))[2:] == ["| `status_growth`: times as long | 2.004 | ≤ 2 |"]
-
-
-def test_each_recorded_miss_has_plain_words() -> None:
-    assert [line for line in misses.missed(recorded.read(ROOT)) if line.startswith("| `")] == []
-
-
 @pytest.mark.parametrize("workload", [*headlines.CHANGES, "one_file", "one_dataset"])
-def test_the_readme_gives_the_worst_workload_that_a_sentence_covers(workload: str) -> None:
+def test_the_readme_gives_the_worst_workload(workload: str) -> None:
     results = recorded.read(ROOT)
-    slow = {"sender": 990, "receiver": 0, "checks": 0, "writer": 0, "logical": 1}
+    slow = {"sender": 990_000, "receiver": 0, "checks": 0, "writer": 0, "logical": 1}
     rows = [
         row._replace(figures={**row.figures, **slow}) if row.name == f"life_{workload}" else row
-        for row in results["life"].rows
+        for row in headlines.by_name(results).values()
     ]
-    lines = headlines.readme({**results, "life": results["life"]._replace(rows=rows)})
-    assert "up to 990 times" in " ".join(line.strip() for line in lines)
+    *_, worst = headlines.readme(results_of(*rows))
+    assert worst.startswith(f"| the worst case: {WORKLOADS[workload].title} | 990 CPU ms |")
 
 
 class Checkout:
@@ -148,8 +129,7 @@ def test_a_whole_run_gives_one_commit_all_results_and_the_picture(checkout: Chec
     assert "| a release of new files | 10 files | **80 µs** | 14 µs | 5.71 |" in checkout.text()
     assert "| download 10 files of 1 MB, without an account | **10 files/s** | `rucio download` |" in checkout.text()
     assert "not yet measured" not in checkout.text() + checkout.text("README.md")
-    assert "a release of 10 files takes 5.7 times the CPU" in checkout.text("README.md")
-    assert "a second dataset takes 5.7 times, and detaching them 5.7 times" in checkout.text("README.md")
+    assert "| the worst case: a release of new files |" in checkout.text("README.md")
     assert "| publishing ten million new files | 8.3 minutes |" in checkout.text("docs/operator/capacity.md")
     labels = set(ElementTree.parse(checkout.root / pages.PICTURE).getroot().itertext())
     assert {workload.title for workload in WORKLOADS.values()} <= labels
