@@ -15,8 +15,13 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import event
 
 import nsync
+from nsync.clocks import wall_ms
+from nsync.core.charter.charter import author_id
+from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import encode_grant
+from nsync.library import database
+from nsync.library.packing import encode
 from nsync.signing import verify
 from nsync.store.peer_log import PeerLog
 from tests.support.bridge import held_copies, storage
@@ -180,3 +185,27 @@ def test_no_count_grows_with_unrelated_things(prepared_sqlite, tmp_path, things)
     _, few, many = measured
     grown = {cell: round(many[cell] / few[cell], 1) for cell in few if many[cell] > GROWTH_MAX * few[cell]}
     assert grown == {}
+
+
+def backlog_costs(members, rounds):
+    """Returns the counts for each changeset of a backlog, in which all members write at once."""
+    keys = {f"m{number:02}": nsync.SigningKey(bytes([number]) * 32) for number in range(members)}
+    charter = nsync.trial_charter(keys)
+    with nsync.Namespace.open("sqlite://", charter) as source, nsync.Namespace.open("sqlite://", charter) as reader:
+        with source._database.writing() as tx:
+            for number in range(rounds):
+                round_before = [LogPosition(branch, head.applied) for branch, head in tx.heads().items()]
+                for name, key in keys.items():
+                    ops = [encode(nsync.dataset(f"{name}:d{number}"))]
+                    tx.publish_seeing(round_before, ops, author_id(key.public), key.sign, wall_ms(), catalogue=False)
+        counts = counted(reader.log.engine, partial(reader.pull, source))
+        assert len(list(reader.dids())) == members * rounds
+    return {unit: count / members / rounds for unit, count in counts.items()}
+
+
+def test_ten_times_the_members_cost_what_the_capacity_page_says(monkeypatch):
+    """Each changeset names what its author has seen of all others, so this count must grow."""
+    monkeypatch.setattr(database, "APPLY_MS_MAX", 10**7)  # so that the load does not decide on the transactions
+    backlog_costs(members=2, rounds=2)  # compiles SQL
+    few, many = backlog_costs(members=3, rounds=10), backlog_costs(members=30, rounds=3)
+    assert many["calls"] / few["calls"] < 2.5

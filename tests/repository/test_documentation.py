@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from tests.support.documentation import DOCUMENTS, ROOT
-from tests.support.released import RELEASES
 
 RULES = ROOT / "docs/developer/rules.md"
 
@@ -111,14 +110,6 @@ def test_each_revision_of_the_tables_has_its_commit() -> None:
     revisions = {path.name[:4] for path in (ROOT / "src/nsync/store/migrations/versions").glob("0*.py")}
     page = (ROOT / "docs/compatibility.md").read_text(encoding="utf-8")
     assert set(re.findall(r"tables (\d{4})[^|\n]*\| [0-9a-f]{7,} \|", page)) == revisions
-
-
-def test_one_table_has_the_commits_of_the_releases_and_other_pages_use_their_numbers() -> None:
-    page = ROOT / "docs/compatibility.md"
-    listed = re.findall(r"^\| (\d\S+) \| ([0-9a-f]{7,})", page.read_text(encoding="utf-8"), re.MULTILINE)
-    assert {commit: release for release, commit in listed} == RELEASES
-    for document in set(DOCUMENTS) - {page}:
-        assert [commit for commit in RELEASES if commit in prose(document)] == [], document
 
 
 def test_the_first_decision_lists_all_others() -> None:

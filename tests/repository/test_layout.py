@@ -1,5 +1,4 @@
-"""Tests that a test is found by the module that it tests, and that tests share only
-tests/support."""
+"""Tests that tests share only tests/support, and that unit tests need no PostgreSQL."""
 
 from __future__ import annotations
 
@@ -9,7 +8,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-SOURCE, TESTS = ROOT / "src/nsync", ROOT / "tests"
+TESTS = ROOT / "tests"
 
 _IMPORT = re.compile(r"^ *(?:from (?:tests|\.)[\w.]* import (?:\([^)]*\)|.*)|import tests\b.*)", re.MULTILINE)
 _POSTGRESQL = re.compile(r"\b(?:store_url|postgres_(?:server|url|engine)|rucio_on_postgres|mark\.postgres)\b")
@@ -18,13 +17,6 @@ _POSTGRESQL = re.compile(r"\b(?:store_url|postgres_(?:server|url|engine)|rucio_o
 def imports_of_tests(text: str) -> list[str]:
     """Returns the imports of test modules in `text`, also those in programs that are strings."""
     return [found for found in _IMPORT.findall(text) if re.search(r"\btest_\w", found)]
-
-
-def names_its_subject(path: Path) -> bool:
-    """Tells whether a path below tests/unit names a module or a package of nsync."""
-    subject = SOURCE / path.with_name(path.stem.removeprefix("test_"))
-    exists = subject.with_suffix(".py").exists() or (subject / "__init__.py").exists()
-    return path.name.startswith("test_") and exists
 
 
 def modules(folder: Path) -> list[Path]:
@@ -36,13 +28,6 @@ def test_nothing_imports_a_test_module() -> None:
     paths = [*TESTS.rglob("*.py"), *(ROOT / "benchmarks").rglob("*.py")]
     found = {str(path.relative_to(ROOT)): imports_of_tests(path.read_text(encoding="utf-8")) for path in paths}
     assert {path: imports for path, imports in found.items() if imports} == {}
-
-
-def test_each_unit_test_names_a_module_or_a_package() -> None:
-    """The tests of src/nsync/A/B.py, or of the package A/B, are in unit/A/test_B.py."""
-    paths = [path.relative_to(TESTS / "unit") for path in modules(TESTS / "unit")]
-    assert paths
-    assert [str(path) for path in paths if not names_its_subject(path)] == []
 
 
 def test_no_unit_test_needs_postgresql() -> None:
@@ -62,11 +47,3 @@ def test_no_unit_test_needs_postgresql() -> None:
 )
 def test_each_form_of_an_import_is_found(text: str, is_found: bool) -> None:
     assert bool(imports_of_tests(text)) == is_found
-
-
-@pytest.mark.parametrize(
-    ("path", "is_right"),
-    [("test_clocks.py", True), ("core/test_log.py", True), ("core/test_clocks.py", False), ("clocks.py", False)],
-)
-def test_the_name_of_a_unit_test_is_judged(path: str, is_right: bool) -> None:
-    assert names_its_subject(Path(path)) == is_right

@@ -47,7 +47,6 @@ def test_all_is_sorted_complete_and_there() -> None:
     assert declared | {"__version__"} == set(names), "type checkers see exactly the exported names"
 
 
-@pytest.mark.quick
 def test_every_type_in_a_public_signature_is_in_the_reference() -> None:
     page = (SOURCE.parents[1] / "docs/reference/api.md").read_text(encoding="utf-8")
     signatures = re.findall(r"```python\n(.*?)```", page, re.DOTALL) + re.findall(r"^\| `\w+` \| `(.*?)`", page, re.M)

@@ -9,9 +9,8 @@ import sys
 
 import pytest
 
-from tests.support.plugins.tiers import ROOT, SYSTEM_FOLDERS, TIERS, tier_of
+from tests.support.plugins.tiers import QUICK_PATHS, ROOT, TIERS, tier_of
 
-NAMED_BY_A_RULE = "test_who_was_granted_a_scope_writes_in_it_until_it_is_revoked"
 WITH_ANY_MARKERS = f"""
 import itertools, pytest
 markers = [getattr(pytest.mark, tier) for tier in {TIERS}]
@@ -22,26 +21,25 @@ def test_marked(case): pass
 
 
 @pytest.mark.parametrize(
-    ("folder", "function", "markers", "tier"),
+    ("path", "shows_a_rule", "markers", "tier"),
     [
-        ("property", "test_any", [], "quick"),
-        ("a_new_folder", "test_any", ["postgres"], "quick"),
-        ("integration", "test_any", [], "system"),
-        ("integration", "test_any", ["quick"], "quick"),
-        ("unit", "test_any", ["system"], "system"),
-        ("bridge", "test_any", ["quick", "system"], "quick"),
-        ("integration", NAMED_BY_A_RULE, ["system"], "quick"),
-        ("bridge", NAMED_BY_A_RULE, ["quick", "long"], "long"),
-        ("unit", "test_any", ["long", "installation"], "installation"),
-        ("containers", "test_any", ["long"], "containers"),
+        ("property/test_a.py", False, [], "quick"),
+        ("a_new_folder/test_a.py", False, ["postgres"], "system"),
+        ("integration/test_a.py", False, ["quick"], "quick"),
+        ("unit/core/test_a.py", False, ["system"], "system"),
+        ("bridge/test_a.py", False, ["quick", "system"], "quick"),
+        ("integration/test_a.py", True, ["system"], "quick"),
+        ("bridge/test_a.py", True, ["quick", "long"], "long"),
+        ("unit/test_a.py", False, ["long", "installation"], "installation"),
+        ("containers/test_a.py", False, ["long"], "containers"),
     ],
 )
-def test_folder_name_and_markers_decide_the_tier(folder, function, markers, tier):
-    assert tier_of(folder, function, markers) == tier
+def test_path_rules_and_markers_decide_the_tier(path, shows_a_rule, markers, tier):
+    assert tier_of(path, shows_a_rule, markers) == tier
 
 
-def test_the_system_folders_exist():
-    assert [folder for folder in SYSTEM_FOLDERS if not (ROOT / "tests" / folder).is_dir()] == []
+def test_the_quick_paths_exist():
+    assert [path for path in QUICK_PATHS if not (ROOT / "tests" / path).exists()] == []
 
 
 def passed(directory, *options, **variables):
@@ -55,13 +53,13 @@ def passed(directory, *options, **variables):
 
 @pytest.mark.system
 def test_the_tiers_together_run_each_test_once(tmp_path):
-    for folder in ("unit", "integration"):
+    for folder in ("property", "integration"):
         (tmp_path / folder).mkdir()
         (tmp_path / folder / "test_some.py").write_text(WITH_ANY_MARKERS)
     plugin = ("-p", "tests.support.plugins.tiers")
     quick, system, long, installation, containers = (passed(tmp_path, *plugin, f"--tier={tier}") for tier in TIERS)
     assert sorted(quick + system + long + installation + containers) == passed(tmp_path)
-    assert "unit/test_some.py::test_marked[0]" in quick and "integration/test_some.py::test_marked[0]" in system
+    assert "property/test_some.py::test_marked[0]" in quick and "integration/test_some.py::test_marked[0]" in system
     assert passed(tmp_path, *plugin, NSYNC_LONG="1") == sorted(quick + system + long)
 
 

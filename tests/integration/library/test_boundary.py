@@ -23,7 +23,6 @@ from nsync.testbed.layout import free_ports
 from tests.support.waiting import wait_until
 
 pytestmark = [
-    pytest.mark.quick,
     pytest.mark.usefixtures("collecting_sockets"),
     pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"),
 ]

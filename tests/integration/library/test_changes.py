@@ -14,8 +14,6 @@ from nsync import Did, Namespace, SigningKey, attach, dataset, file, grant, revo
 from nsync.store import feed
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.quick
-
 KEYS = {name: SigningKey(name.encode().ljust(32)) for name in ("atlas", "cms")}
 CHARTER = trial_charter(KEYS)
 

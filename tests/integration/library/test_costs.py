@@ -11,8 +11,6 @@ from nsync import Namespace, SigningKey, attach, dataset, detach, file, set_meta
 from nsync.library import content, duties, inventories, reading
 from nsync.store.catalogue.catalogue import Catalogue
 
-pytestmark = pytest.mark.quick
-
 KEYS = {name: SigningKey.generate() for name in ("atlas", "cms")}
 CHARTER = nsync.trial_charter(KEYS)
 C, D, E, F = "atlas.o:c", "atlas.o:d", "atlas.o:e", "atlas.o:f0"

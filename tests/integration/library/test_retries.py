@@ -26,7 +26,7 @@ from tests.support.stores.two_programs import (
 from tests.support.stores.two_programs import atlas as atlas
 from tests.support.stores.two_programs import cms as cms
 
-pytestmark = [pytest.mark.quick, pytest.mark.filterwarnings("error::nsync.NoEffectWarning")]
+pytestmark = [pytest.mark.filterwarnings("error::nsync.NoEffectWarning")]
 
 
 def settle(atlas, cms):

@@ -12,7 +12,7 @@ from nsync import NoEffectWarning, attach, close, container, dataset, detach, fi
 from tests.support.stores.two_programs import C, D, E, F, atlas, cms, content, quietly, release, shown
 
 __all__ = ["atlas", "cms"]
-pytestmark = [pytest.mark.quick, pytest.mark.filterwarnings("error::nsync.NoEffectWarning")]
+pytestmark = [pytest.mark.filterwarnings("error::nsync.NoEffectWarning")]
 
 NEW, INNER = "atlas.o:new", "atlas.o:inner"
 TREE = [container(C), container(INNER), attach(C, INNER)]

@@ -18,7 +18,6 @@ from tests.support.fixed_keys import KEYS, NAMES, ROOTS, charter_document, learn
 from tests.support.waiting import wait_until
 
 pytestmark = [
-    pytest.mark.quick,
     pytest.mark.usefixtures("collecting_sockets"),
     pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning"),
 ]

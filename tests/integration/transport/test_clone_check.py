@@ -18,8 +18,6 @@ from nsync.testbed.layout import free_ports
 from nsync.transport import clone_check
 from nsync.transport.clone_check import CloneCheck
 
-pytestmark = pytest.mark.quick
-
 Backend = Callable[[str], Awaitable[Mapping[str, object]]]
 
 
