@@ -4,7 +4,9 @@ OLDEST_PYTHON ?= python3.9
 BIN := .venv/bin
 OLDEST := .venv/oldest
 PROGRAMS := .venv/cluster
-PYTEST := $(BIN)/python -m pytest --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
+READER := .venv/readers/$(if $(filter Windows_NT,$(OS)),Scripts,bin)/python
+PYTEST_OPTIONS := --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
+PYTEST := $(BIN)/python -m pytest $(PYTEST_OPTIONS)
 # Folders or files below tests/, as in: make test-long PART="planted bridge/web"
 PART ?=
 TESTS = $(addprefix tests/,$(PART))
@@ -12,12 +14,12 @@ TESTS = $(addprefix tests/,$(PART))
 # The tests start hundreds of processes. Each would compile every module again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: demo test test-system test-oldest test-long test-installation test-containers test-random check docs bench bench-quick constraints clean
+.PHONY: demo test test-system test-oldest test-long test-installation test-containers test-random test-readers test-newest-rucio coverage audit dist ci check docs bench bench-quick constraints clean
 
 demo: .venv/testbed.stamp  ## three Rucio instances that share open data, start to end
 	$(BIN)/nsync demo
 
-test: .venv/dev.stamp  ## the property suite, each promise once, and the demonstration; its last line names the programs that are missing
+test: .venv/dev.stamp  ## the property suite, one test of each rule, and the demonstration; its last line names the programs that are missing
 	$(PYTEST) --tier=quick $(TESTS)
 
 test-system: .venv/dev.stamp  ## the other tests that each change must pass: processes, servers, sites and older releases
@@ -25,7 +27,7 @@ test-system: .venv/dev.stamp  ## the other tests that each change must pass: pro
 
 test-oldest: $(OLDEST)/stamp  ## the library and the daemon on Python 3.9, which Rucio's images have
 	$(OLDEST)/bin/python -m pytest --numprocesses 2 --dist loadfile -rfE tests/conformance tests/integration/library \
-		tests/integration/documentation/test_examples.py tests/integration/node/test_daemon.py
+		tests/integration/documentation/test_examples.py tests/integration/node/test_daemon.py tests/integration/transport/test_limits.py
 
 test-long: .venv/dev.stamp  ## both tiers with full numbers, and the long tests, such as planted faults; always the same cases
 	NSYNC_LONG=1 $(PYTEST) $(TESTS)
@@ -38,6 +40,39 @@ test-containers: .venv/dev.stamp $(PROGRAMS)/stamp  ## as root: builds the image
 
 test-random: .venv/dev.stamp  ## new random examples; add each one that fails as a fixed case
 	NSYNC_RANDOM=1 $(PYTEST) -m hypothesis $(TESTS)
+
+# tests/conftest.py prepares Rucio's server, which needs Linux.
+test-readers:  ## the client alone, also on Windows and macOS
+	$(PYTHON) -m venv .venv/readers
+	$(READER) -m pip install --quiet ".[client]" pytest pytest-timeout hypothesis
+	NSYNC_PATIENCE=0 $(READER) -m pytest --noconftest tests/unit/client/download tests/unit/client/test_local_names.py tests/unit/cli/test_files.py
+
+test-newest-rucio: .venv/dev.stamp  ## both tiers with Rucio's newest release or candidate; the next target installs the usual one again
+	rm .venv/dev.stamp
+	$(BIN)/python -m pip install --quiet --pre --upgrade 'rucio[postgresql]'
+	$(PYTEST) $(TESTS)
+
+coverage: export CHECKOUT = $(CURDIR)
+coverage: .venv/dev.stamp  ## the branches that both tiers and their child processes run; Python 3.14 measures them fastest
+	$(BIN)/python -m pip install --quiet 'coverage>=7.10.3'
+	rm -rf .venv/coverage
+	status=0; $(BIN)/coverage run -m pytest $(PYTEST_OPTIONS) --numprocesses 3 $(TESTS) || status=$$?; \
+		$(BIN)/coverage combine --quiet && $(BIN)/coverage json -o .venv/coverage/report.json && \
+		$(BIN)/python -m tools.coverage_by_package .venv/coverage/report.json && exit $$status
+
+audit:  ## fails if constraints.txt gives this Python a version with a known vulnerability
+	$(PYTHON) -m venv .venv/audit
+	.venv/audit/bin/python -m pip install --quiet --upgrade pip-audit
+	.venv/audit/bin/pip-audit --strict --no-deps --disable-pip --requirement constraints.txt
+
+dist:  ## the wheel and the source archive, in dist/; it checks and installs them
+	rm -rf dist && $(PYTHON) -m venv --clear .venv/dist
+	.venv/dist/bin/python -m pip install --quiet build twine
+	.venv/dist/bin/python -m build && .venv/dist/bin/twine check --strict dist/*
+	.venv/dist/bin/python -m pip install --quiet dist/*.whl && .venv/dist/bin/nsync --version
+
+ci:  ## all that a change must pass; on Debian 12, as root or with sudo
+	.ci/run
 
 check: .venv/dev.stamp  ## the checks that every commit passes
 	$(BIN)/ruff check src tests benchmarks examples tools
@@ -61,7 +96,7 @@ constraints: .venv/dev.stamp  ## the newest versions of everything, for each Pyt
 	$(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.9 --no-annotate --upgrade --quiet --output-file constraints.txt
 
 clean:  ## what the other targets made; testbeds stay
-	rm -rf site .venv .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
+	rm -rf dist site .venv .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
 
 # A stamp is renewed when one of these two files changes; the package is installed editable, so a change of a source needs nothing.
 .venv/%.stamp: pyproject.toml constraints.txt

@@ -111,6 +111,7 @@ nav:
       - started/glossary.md
       - compatibility.md
       - repository/CHANGELOG.md
+      - repository/SECURITY.md
   - Development:
       - repository/CONTRIBUTING.md
       - developer/architecture.md

@@ -1,4 +1,5 @@
 # The checks and the whole suite, on each Python and each PostgreSQL that nsync supports.
+# A job prepares its machine, and then calls only targets of the Makefile.
 name: tests
 on:
   push:
@@ -47,9 +48,7 @@ jobs:
       - uses: actions/setup-python@v5
         with: {python-version: "3.12"}
       - run: sudo apt-get update && sudo apt-get install --yes postgresql memcached nginx-light pgbouncer tinyproxy-bin
-      - run: make .venv/dev.stamp
-      - run: .venv/bin/python -m pip install --pre --upgrade 'rucio[postgresql]'
-      - run: make --keep-going test test-system
+      - run: make test-newest-rucio
         env: {CI: ""}
 
   whole:
@@ -61,7 +60,7 @@ jobs:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}
       - uses: mamba-org/setup-micromamba@v2
-      - run: git config --global safe.directory "$PWD" && .ci/run
+      - run: git config --global safe.directory "$PWD" && make ci
 
   containers:  # the only run on Rucio's real images
     runs-on: ubuntu-24.04
@@ -87,12 +86,8 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with: {python-version: "3.12"}
-      - run: python -m pip install ".[client]" pytest pytest-timeout hypothesis
-      # tests/conftest.py prepares Rucio's server, which needs Linux.
-      - run: >-
-          python -m pytest --noconftest tests/unit/client/download tests/unit/client/test_local_names.py
-          tests/unit/client/storage/test_patience.py tests/unit/cli/test_files.py
-        env: {NSYNC_PATIENCE: "0"}
+      - run: make test-readers PYTHON=python
+        shell: bash
 
   docs:
     runs-on: ubuntu-24.04
@@ -111,7 +106,6 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with: {python-version: "3.11"}
-      - run: pipx run build && pipx run twine check --strict dist/*
-      - run: python -m pip install dist/*.whl && nsync --version
+      - run: make dist
       - uses: actions/upload-artifact@v4
         with: {name: dist, path: dist}

@@ -77,7 +77,7 @@ def check_alerts(deploy: Path) -> None:
 
 
 def check_workflow(deploy: Path) -> None:
-    output("actionlint", deploy / "workflows/tests.yml")
+    output("actionlint", *(deploy / "workflows").iterdir())
 
 
 def check_unit(deploy: Path) -> None:

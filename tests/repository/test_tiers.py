@@ -80,3 +80,13 @@ def test_a_target_runs_each_tier(target, words):
 def test_continuous_integration_requires_both_tiers_and_the_oldest_python():
     targets = re.findall(r"^make (\S+)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
     assert {"test", "test-system", "test-oldest"} <= set(targets)
+
+
+def test_workflows_call_only_targets_and_these_name_files_that_exist():
+    workflows = "".join(path.read_text() for path in ROOT.glob(".github/workflows/*.yml"))
+    assert re.findall(r"run:.*\b(?:pytest|pipx?|python -m)\b.*", workflows) == []
+    calls = " ".join(re.findall(r'(?:run:|&&|") make (.*)', workflows))
+    targets = set(re.findall(r"(?<![\w.=/-])[a-z][a-z-]+(?![\w.-])", calls)) - {"schedule"}
+    assert {"audit", "ci", "test-long", "test-readers"} <= targets
+    commands = subprocess.run(["make", "--dry-run", *targets], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert [path for path in re.findall(r"\btests/[\w/.]+", commands.stdout) if not (ROOT / path).exists()] == []

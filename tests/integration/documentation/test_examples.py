@@ -116,3 +116,9 @@ def test_the_nightly_job_keeps_a_dataset_equal_to_a_folder(tmp_path):
         (tmp_path / "empty").mkdir()
         with pytest.raises(SystemExit, match="is it mounted"):
             update(lab, tmp_path / "empty")
+
+
+def test_the_program_of_the_readme_runs_as_it_stands(tmp_path: Path) -> None:
+    (program,) = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    (tmp_path / "readme.py").write_text(program)
+    assert run(tmp_path / "readme.py", tmp_path) == "PUBLIC\n"

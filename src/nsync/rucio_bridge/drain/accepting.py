@@ -69,7 +69,12 @@ class HiddenLinks:
 def closes(tx: RucioTransaction, asserted: Sequence[Key]) -> list[Statement]:
     """Returns a close for each closed collection to which `asserted` attaches something, and for
     each open one that it makes open data. For reopened open data, the home repeats the
-    reopening."""
+    reopening.
+
+    A user reopens the dataset d, attaches f and closes d, all between two drains. The row is closed
+    as before, so it shows no difference. But peers hide what a close has not seen (R6.2), so f
+    needs a new one.
+    """
     parents = {key.parent for key in asserted if isinstance(key, Attachment)}
     records = _with_field(asserted, fields.OPENDATA)
     new_records = records - shown_records(tx, records)

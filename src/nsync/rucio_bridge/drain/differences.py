@@ -50,7 +50,11 @@ def _disappears(fact: Fact, me: str) -> bool:
 
 def _removal(fact: Fact, shown: Entry) -> list[Statement]:
     """Retracts a fact with all that was stated about it, so that a new one of the same name
-    inherits nothing."""
+    inherits nothing.
+
+    A PUBLIC dataset is erased, and a draft gets its name. If only the DID were retracted, the old
+    state would still stand, and peers would show the draft as PUBLIC.
+    """
     retracts: list[Statement] = [Retract(fact)]
     if isinstance(fact, Did):
         # A field can be stated without being shown, as a DOI that another DID has won. Each field

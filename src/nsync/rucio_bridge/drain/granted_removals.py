@@ -43,7 +43,11 @@ _COLUMNS = {*fields.METADATA, *(fields.JSON_PREFIX + name for name in later_colu
 
 def made_by_users(tx: RucioTransaction, removed: Collection[Key]) -> set[Key]:
     """Returns those of `removed` that users have detached, or have cleared of a DID's metadata.
-    Nothing counts as a user's in a DID on which a daemon may have worked."""
+    Nothing counts as a user's in a DID on which a daemon may have worked.
+
+    A user at a grantee gives a foreign dataset a lifetime, and the undertaker empties it. Its links
+    are gone as after a detachment, but nobody has meant to empty it at its home.
+    """
     links = [key for key in removed if isinstance(key, Attachment)]
     attributes = [key for key in removed if isinstance(key, Attribute) and isinstance(key.fact, Did)]
     if not links and not attributes:

@@ -107,7 +107,13 @@ class Sharing:
 
     def unshared(self, facts: Collection[Fact], rows: Collection[Fact], shown: Collection[Fact]) -> Unshared:
         """Judges a part of the facts to compare. `rows` and `shown` say which have a row and an
-        entry."""
+        entry.
+
+        A user attaches the private file f to a reopened record. The link has a row but is late, so
+        it is compared as if it had none, until the close. If this instance has signed it already,
+        the catalogue hides it, and no comparison would find it. So it is named among the keys to
+        retract; else the close would show it, even after a detachment.
+        """
         out = self._out(named_dids(facts))
         leaving = {fact for fact in facts if fact in out or not out.isdisjoint(ends_of(fact))} if out else set()
         unshown = [link for link in links_among(facts) if link not in shown]
@@ -282,7 +288,12 @@ class Sharing:
     # ---- what leaves
 
     def add_leaving(self, facts: FactSet, is_audit: bool) -> None:
-        """Finds what leaves because of the `facts` to compare, and adds it to them."""
+        """Finds what leaves because of the `facts` to compare, and adds it to them.
+
+        A curator detaches the dataset d from the record r, and only that link is in the outbox.
+        Nothing else holds d, so it leaves. Then its files are judged: f1 leaves with its replicas,
+        and f2 stays, because another record has it too.
+        """
         dropped = FactSet([*self._plan.hidden_links, *self._plan.emptied])
         candidates = FactSet(link.child for link in self._plan.hidden_links)
         for part in facts.parts():

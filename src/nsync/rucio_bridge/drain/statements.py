@@ -159,7 +159,11 @@ class StatementMaker:
                 values[key.field] = shown_value
 
     def _retyped(self, rows: Entries, shown: Entries) -> set[Did]:
-        """Returns the collections whose names this instance has shared with another type (R3.6)."""
+        """Returns the collections whose names this instance has shared with another type (R3.6).
+
+        The shared dataset x is erased, and a container x is made. The first type of a name holds
+        for ever, so peers would show x as an empty dataset. It is withheld instead.
+        """
         types = {}
         for did, row in rows.items():
             if isinstance(did, Did) and isinstance(row, DidEntry) and row.identity.type != fields.FILE:
@@ -211,7 +215,11 @@ class StatementMaker:
 
     def _replicas_of_other_files(self, statements: Sequence[Statement], rows: Entries, shown: Entries) -> set[Key]:
         """Returns the new replicas in foreign scopes whose file here only has the name of the
-        shared one: it has another checksum, or is private and keeps the shared one parked."""
+        shared one: it has another checksum, or is private and keeps the shared one parked.
+
+        cms has uploaded a file as atlas:f, and atlas publishes other bytes under that name. If cms
+        stated its replica, readers would get the wrong bytes, and atlas would count a second copy.
+        """
         stated_keys = {statement.key for statement in statements}
         new_replicas = [
             key
@@ -278,7 +286,12 @@ class StatementMaker:
 
     def _restored_identities(self, rows: Entries, shown: Entries) -> list[Statement]:
         """Returns the identities that rows have again, after this instance had stated others.
-        Stating them ends the conflict, and shows this instance's replicas again (R3.6)."""
+        Stating them ends the conflict, and shows this instance's replicas again (R3.6).
+
+        A user changes the adler32 of a shared file from A to B, which is stated and loses, and then
+        back to A. Row and entry are equal again, so no comparison states anything, but the last
+        statement of this instance is still B.
+        """
         agreeing = {}
         for did, row in rows.items():
             if did not in self._disputed or not isinstance(row, DidEntry):
@@ -370,6 +383,9 @@ class StatementMaker:
         It does not repeat one even if the catalogue shows another value. Otherwise each drain would
         state again what has lost against another instance's statement. The facts in `leaving` are
         retracted even if they are parked.
+
+        cms has stated a DOI that another DID has won, so its row differs from the entry for good.
+        The next drain finds that difference again, and here it is dropped.
         """
         allowed = self.catalogue.allowed_statements(self.me, statements)
         allowed_keys = [statement.key for statement in allowed]
@@ -406,7 +422,12 @@ class StatementMaker:
 
     def _removable(self, missing: Collection[Key], slots: Mapping[Key, Sequence[Slot]]) -> set[Key]:
         """Returns those of the `missing` keys that this instance retracts (R3.4). A grantee cancels
-        the statements of others only with the verb `remove`, and only for what its users did."""
+        the statements of others only with the verb `remove`, and only for what its users did.
+
+        A link of atlas has no row at cms any more, and cms may `remove`. If a user of cms has
+        detached it, it is retracted for all. If the reaper of cms has deleted it with a local copy,
+        atlas keeps it.
+        """
         reader = SlotReader(self.catalogue.rulings)
         removable, only_if_by_users = set[Key](), set[Key]()
         for key in missing:
@@ -463,7 +484,12 @@ def _withheld_listing(
     statements: Sequence[Statement], rows: Entries, refused: Mapping[Key, Withheld], unshared_dids: dict[Fact, Withheld]
 ) -> list[Withheld]:
     """Returns the rows that tell the operator about refused keys, unshared DIDs and withheld links.
-    A DID that is not shared is listed without its fields."""
+    A DID that is not shared is listed without its fields.
+
+    A file whose name peers would refuse is attached to the record r. It is listed once, under the
+    link from r: if the curator detaches it, a trigger reports that link, and the row ends. No
+    trigger would report the file itself, and a row under its name would stay for ever.
+    """
     of_fields: list[Withheld] = []
     of_other_facts: dict[Fact, Withheld] = {}
     for key, refusal in refused.items():

@@ -92,7 +92,11 @@ class LocalChanges:
                     yield file
 
     def _in_part(self, part: ChangedEntries) -> Iterator[Fact]:
-        """Yields the facts of one part whose rows users may have changed, added or deleted."""
+        """Yields the facts of one part whose rows users may have changed, added or deleted.
+
+        A user of the home has just set `campaign` of d, and a grantee's change of d arrives before
+        the next drain. Writing it could overwrite a value that no log has, so d is yielded.
+        """
         # A parked row is older than the last entry, so the batch writes more than has just changed.
         waiting = self._parked([did for did in part.before if part[did] is not None], had_row=True)
         before = {did: was for did, was in part.before.items() if did not in waiting}

@@ -200,7 +200,12 @@ class Materialise:
     def _park_after_error(self, error: Exception) -> bool:
         """Parks all that differs, while an error of Rucio or the database is being handled. Returns
         False if another attempt must come first. Raises if the whole transaction is to be
-        repeated."""
+        repeated.
+
+        An INSERT violates a key, because a user has committed the same DID after this snapshot
+        began. A new transaction sees that row and can judge it, so this is raised. An error of a
+        site's own trigger would come again each time, so its changeset is parked.
+        """
         if lock_waits.is_lock_timeout(error) and (lock_waits.present().has_waited_long or not self.patience.may_wait):
             self.patience.give_up(f"EXISTS ({lock_waits.LOCKED_TABLES})")
             raise _StaysInUse

@@ -134,6 +134,9 @@ class Parking:
         A batch that does not fit does not block an RSE that does. So the RSE of a replica does not
         count as needed here. Nor does a new inventory join a batch: it changes no row, and one
         changeset has those of many unrelated collections.
+
+        A changeset with the dataset d is parked, and a later one attaches d to a container. That
+        link cannot have a row without d, so both are written, or both wait.
         """
         if not self._has_parked:
             return
@@ -158,6 +161,9 @@ class Parking:
 
         A fact that was parked all the time never got a row. So a row with its name is a different
         one, made by local users, unless its account shows that nsync wrote it.
+
+        atlas:f is parked at cms, because a user of cms has a private file of that name. When atlas
+        erases its file, that of cms must stay.
         """
         if not self._has_parked or not gone:
             return gone
@@ -196,7 +202,12 @@ class Parking:
 
     def leave_out(self) -> bool:
         """Lets refused facts wait alone, so that the next try leaves them out. Returns False if
-        they may not: then the whole batch must be parked."""
+        they may not: then the whole batch must be parked.
+
+        One changeset has a record and a new RSE whose name is taken here. The RSE and its replicas
+        wait alone, and the record is written. If a file of the record is refused instead, all
+        waits, since nobody may see half a record.
+        """
         refused = self.reasons.keys() - self._waiting_alone.keys()
         if not refused or len(self._waiting_alone) >= ALONE_MAX:
             return False

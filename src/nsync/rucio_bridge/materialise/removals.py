@@ -130,6 +130,9 @@ class Removal:
 
         These are the links that users made here and have not taken back. With `is_captured`, the
         links of a DID that this instance is taking out of the namespace stay too (R7.10).
+
+        A curator withdraws the dataset d. Its links leave the catalogue, and peers delete their
+        rows. Here d must keep its files, as a private dataset.
         """
         in_own_scopes = [link for link in gone if self.is_own(did_of(link))]
         with_rows = self.rows.read(in_own_scopes).keys()

@@ -216,6 +216,10 @@ class RunFinder:
 
         Rights differ only between Asserts and Retracts, and by the prefixes of grants. So the files
         are sorted into kinds by these, and the rules are asked for one file of each kind.
+
+        cms has a grant for the replicas of `atlas:run1*`, and has copied 10,000 files of run1 and
+        of run2. That makes two kinds, so the rules are asked twice, and the files of run2 are
+        returned.
         """
         rulings, me = self._tx.catalogue.rulings, self._tx.me
         prefixes = sorted({grant.grant.prefix for grant in rulings.grants_to(me, topic.scope)} - {""})
