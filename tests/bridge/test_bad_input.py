@@ -193,7 +193,8 @@ def test_what_no_honest_author_could_send_is_refused(
     frames: list[bytes], text: str, atlas: Instance, caplog: Any
 ) -> None:
     refusals = deliver(atlas, *frames)
-    assert len(refusals) == 1 and refusals[0].text.startswith(text), refusals
+    assert len(refusals) == 1, refusals
+    assert refusals[0].text.startswith(text), refusals
     assert f"refused a segment that cms sent: {text}" in caplog.text
     assert {name for scope, name in names(atlas) if scope == "cms"} <= {"d1"}
 
@@ -205,7 +206,8 @@ def test_who_sends_much_that_is_refused_fills_no_log(atlas: Instance, caplog: An
     refusals = deliver(atlas, *frames * 50)
     assert len(refusals) == 50
     told = [record for record in caplog.records if "refused" in record.getMessage()]
-    assert len(told) == REFUSALS_LOGGED_MAX + 1 and f"refused {50 - REFUSALS_LOGGED_MAX} more" in told[-1].getMessage()
+    assert len(told) == REFUSALS_LOGGED_MAX + 1
+    assert f"refused {50 - REFUSALS_LOGGED_MAX} more" in told[-1].getMessage()
 
 
 def test_who_comes_again_with_what_is_refused_fills_no_log(
@@ -313,7 +315,8 @@ def test_deps_that_no_honest_author_names_stop_their_log_with_a_reason(
     atlas.work()
     with atlas.engine.connect() as connection:
         log = next(log for log in status(connection).logs if log.author == AUTHOR["cms"])
-    assert log.applied == 0 and log.refused is not None
+    assert log.applied == 0
+    assert log.refused is not None
     assert log.refused.startswith(f"segment {CMS} 1-1: its dep {dep.author.hex()[:12]} {dep.seq} {text}")
     assert not any(scope == "cms" for scope, _ in names(atlas))
 
@@ -415,7 +418,8 @@ def test_an_rse_that_does_not_fit_waits_alone(statements: Sequence[Statement], r
     deliver(atlas, from_cms(a_dataset("innocent"), *statements).frame)
     atlas.bridge.retry_parked(atlas.now_ms)
     assert [text.startswith(reason) for text in reasons(atlas)] == [True], reasons(atlas)
-    assert atlas.query("SELECT rse FROM rses WHERE rse LIKE 'CMS%'") == [] and ("cms", "innocent") in names(atlas)
+    assert atlas.query("SELECT rse FROM rses WHERE rse LIKE 'CMS%'") == []
+    assert ("cms", "innocent") in names(atlas)
 
 
 @pytest.mark.parametrize(("statements", "reason"), PARKED.values(), ids=PARKED.keys())
@@ -464,7 +468,8 @@ def test_sizes_whose_sum_overflows_do_not_stop_the_bridge(what: str, atlas: Inst
     too_much = after(edges, *(close if what == "dataset" else replicas), a_dataset("with-it"))
     atlas.bridge.peer_log.receive([too_much.frame, after(too_much, a_dataset("later")).frame], "cms")
     atlas.work()
-    assert ("cms", "later") in names(atlas) and ("cms", "with-it") not in names(atlas)
+    assert ("cms", "later") in names(atlas)
+    assert ("cms", "with-it") not in names(atlas)
     assert any(reason.startswith("Rucio refused the rows: ") for reason in reasons(atlas))
 
 

@@ -147,7 +147,8 @@ def test_a_member_that_catches_up_shows_the_present_and_ends_like_one_that_appli
                     assert public_names(cms) <= allowed
             twin.fetch(atlas)
             twin.work()
-            assert result(cms) == result(twin) and public_names(cms) == for_readers(atlas)
+            assert result(cms) == result(twin)
+            assert public_names(cms) == for_readers(atlas)
             for at in (cms, twin):
                 work_locally(at, seed * 10 + number, number)
         cms.work()

@@ -77,11 +77,14 @@ def test_a_withdrawn_record_is_never_public_while_its_log_arrives_in_pieces(eith
     for frame in pieces:
         receive(cms, [frame])
         cms.work()
-        assert "P" not in states(cms).values() and read(cms, "records")["records"] == []
+        assert "P" not in states(cms).values()
+        assert read(cms, "records")["records"] == []
     assert "good" in cms.names(SCOPE)
     receive(cms, [last])
     cms.work()
-    assert states(cms) == {"good": "P"} and common_rows(atlas, cms) and stored_backlog(cms).is_empty
+    assert states(cms) == {"good": "P"}
+    assert common_rows(atlas, cms)
+    assert stored_backlog(cms).is_empty
 
 
 def test_the_rows_of_many_changesets_are_written_once(either):
@@ -95,9 +98,11 @@ def test_the_rows_of_many_changesets_are_written_once(either):
     cms.fetch(atlas)
     assert cms.work() == 8
     (message,) = messages(cms)[before:]
-    assert message["changeset"] == feed_names(cms)[-1] and message["removed"] == {}
+    assert message["changeset"] == feed_names(cms)[-1]
+    assert message["removed"] == {}
     assert (message["added"]["dids"], message["added"]["replicas"]) == (3, 2)
-    assert feed_names(cms)[-8:] == feed_names(atlas)[-8:] and columns_of(cms, GOOD)["run_number"] == 4
+    assert feed_names(cms)[-8:] == feed_names(atlas)[-8:]
+    assert columns_of(cms, GOOD)["run_number"] == 4
 
 
 def test_only_the_changeset_that_does_not_fit_is_parked(federation):
@@ -121,7 +126,8 @@ def test_a_local_did_survives_a_shared_one_of_its_name_that_has_come_and_gone(fe
     atlas.work()
     cms.fetch(atlas)
     cms.work()
-    assert cms.names("atlas") == {"taken"} and cms.parked() == {}
+    assert cms.names("atlas") == {"taken"}
+    assert cms.parked() == {}
 
 
 def test_a_value_that_was_changed_and_changed_back_replaces_a_local_one(federation):
@@ -182,7 +188,8 @@ def test_a_peer_that_announces_more_than_it_delivers_delays_states_for_a_stated_
             cms.fetch(atlas)
         cms.work()
     stated_ms = catching_up.WAITED_MS_MAX if trickles else catching_up.STALLED_MS_MAX
-    assert stated_ms - 5000 <= cms.now_ms - began_ms <= stated_ms * 1.2 and states(cms) == {"good": "P"}
+    assert stated_ms - 5000 <= cms.now_ms - began_ms <= stated_ms * 1.2
+    assert states(cms) == {"good": "P"}
 
 
 @pytest.mark.parametrize("cause", ["an error", "no database", "a full disk"])
@@ -228,10 +235,12 @@ def test_states_wait_across_a_restart_and_are_written_in_parts(federation, monke
     receive(cms, pieces[3:])
     cms.work()
     with cms.engine.connect() as connection:
-        assert states(cms) == {} and waiting_states.count(connection) == 5
+        assert states(cms) == {}
+        assert waiting_states.count(connection) == 5
     receive(cms, [last])
     cms.work()
-    assert list(states(cms).values()) == ["P"] * 6 and stored_backlog(cms).is_empty
+    assert list(states(cms).values()) == ["P"] * 6
+    assert stored_backlog(cms).is_empty
 
 
 def test_a_grantee_does_not_take_a_waiting_state_for_a_change_of_its_users(either):
@@ -253,8 +262,10 @@ def test_a_grantee_does_not_take_a_waiting_state_for_a_change_of_its_users(eithe
     audit(cms)
     assert states(cms) == {"again": "S"}
     settle_and_compare(either)
-    assert states(atlas) == states(cms) == {"again": "P", "new": "P", "good": "P"} and common_rows(atlas, cms)
-    assert columns_of(atlas, new)["project"] == "edited" and "Retract(key=Attribute" not in signed(cms)
+    assert states(atlas) == states(cms) == {"again": "P", "new": "P", "good": "P"}
+    assert common_rows(atlas, cms)
+    assert columns_of(atlas, new)["project"] == "edited"
+    assert "Retract(key=Attribute" not in signed(cms)
 
 
 def test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a_lagging_log(either):
@@ -268,7 +279,8 @@ def test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a
     announce(cms, atlas)
     receive(cms, lacking_frames(cms, atlas)[:-1])
     cms.work()
-    assert cms.children(*TOP.names) == {"good", "mistake"} and read(cms, "record", MISTAKE) is None
+    assert cms.children(*TOP.names) == {"good", "mistake"}
+    assert read(cms, "record", MISTAKE) is None
     with serving(cms) as client:
         assert codes(client, TOP) == {503}
     assert dids_in(read(cms, "files", GOOD)["files"]) == {Did(SCOPE, "good.f")}
@@ -296,9 +308,11 @@ def test_a_rule_does_not_copy_what_a_lagging_log_attaches_and_detaches(either):
 
     assert locked() == {"first"}
     receive(cms, pieces)
-    assert locked() == {"first"} and "mistake" in cms.children(*GOOD.names)
+    assert locked() == {"first"}
+    assert "mistake" in cms.children(*GOOD.names)
     receive(cms, [last])
-    assert locked() == {"first", "second"} and stored_backlog(cms).is_empty
+    assert locked() == {"first", "second"}
+    assert stored_backlog(cms).is_empty
 
 
 def test_a_small_changeset_of_a_net_result_takes_few_statements(either):
@@ -319,4 +333,5 @@ def test_a_small_changeset_of_a_net_result_takes_few_statements(either):
         assert len(cms.bridge.work(cms.now_ms).applied) == 40
     finally:
         event.remove(cms.engine, "before_cursor_execute", note)
-    assert len(sent) <= 6 * 40 and columns_of(cms, file)["run_number"] == 39
+    assert len(sent) <= 6 * 40
+    assert columns_of(cms, file)["run_number"] == 39

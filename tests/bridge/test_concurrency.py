@@ -412,7 +412,8 @@ def test_a_grantees_retract_silences_only_its_own(federation: list[Instance]) ->
     cms.publish(Retract(edge("d1", "f1")))
     belle2.delete_did(SHARED, "d1")
     settle(federation)
-    assert content(atlas, "d1") == {"f1"} and edge("d1", "f1") in atlas.catalogue()
+    assert content(atlas, "d1") == {"f1"}
+    assert edge("d1", "f1") in atlas.catalogue()
 
 
 def test_a_grantees_retract_waits_for_the_home(federation: list[Instance]) -> None:
@@ -441,7 +442,8 @@ def test_a_grantees_close_takes_effect_once_the_home_acknowledged_it(federation:
     settle(federation)
     cms.set_open(SHARED, "d1", False)
     settle([cms, belle2])
-    assert is_open(belle2, "d1") and not is_open(cms, "d1")
+    assert is_open(belle2, "d1")
+    assert not is_open(cms, "d1")
     assert [entry(instance, "d1").closed for instance in (cms, belle2)] == [False] * 2
     settle(federation)
     assert [is_open(instance, "d1") for instance in federation] == [False] * 3
@@ -481,16 +483,17 @@ def test_what_a_grantee_closed_stays_closed_at_the_grantee_while_the_home_is_sil
     _, cms, belle2 = federation
     cms.publish_dataset(SHARED, "d1")
     settle([cms, belle2])
-    assert not is_open(cms, "d1") and state(cms, "d1") == "P"
+    assert not is_open(cms, "d1")
+    assert state(cms, "d1") == "P"
     belle2.add_files(SHARED, ["f9"])
     belle2.attach(SHARED, "d1", [(SHARED, "f9")])
     settle([cms, belle2])
-    assert not is_open(cms, "d1") and state(cms, "d1") == "P"
+    assert not is_open(cms, "d1")
+    assert state(cms, "d1") == "P"
     settle(federation)
     assert [is_open(instance, "d1") for instance in federation] == [False] * 3
-    assert contents_everywhere(federation, "d1") == [content(cms, "d1")] * 3 and "f9" in content(cms, "d1"), (
-        "the home has closed the dataset with all that it has seen"
-    )
+    assert contents_everywhere(federation, "d1") == [content(cms, "d1")] * 3
+    assert "f9" in content(cms, "d1"), "the home has closed the dataset with all that it has seen"
 
 
 def test_what_a_grantee_closed_has_its_size_whatever_came_before_the_home_answered(federation: list[Instance]) -> None:
@@ -591,7 +594,8 @@ def test_a_row_is_not_public_after_its_did_was_made_again_in_one_changeset(feder
     atlas.publish(Assert(d1, Identity("D")), Retract(Attribute(d1, "opendata")), Retract(Attribute(d1, "closed")))
     cms.fetch(atlas)
     cms.work()
-    assert entry(cms, "d1").opendata is None and state(cms, "d1") != "P"
+    assert entry(cms, "d1").opendata is None
+    assert state(cms, "d1") != "P"
 
 
 def test_a_grantee_takes_back_a_close_that_the_home_has_not_acknowledged(federation: list[Instance]) -> None:

@@ -205,7 +205,8 @@ def test_a_did_of_the_same_name_parks_the_changeset_until_it_is_renamed(federati
     atlas.attach("atlas", "d1", [("atlas", "f1")])
     settle(federation)
     assert "exists here as file of 7 bytes" in cms.parked()[Did("atlas", "f1")]
-    assert Did("atlas", "d1") in cms.parked() and names_in(cms, "atlas") == {"f1"}
+    assert Did("atlas", "d1") in cms.parked()
+    assert names_in(cms, "atlas") == {"f1"}
     assert sizes(federation, "f1", "atlas") == [[1], [7], [1]]
     cms.delete_replicas("atlas", ["f1"])
     assert cms.bridge.retry_parked(cms.now_ms).released == 1
@@ -218,14 +219,16 @@ def test_a_conflict_of_types_ends_when_the_loser_erases_its_did(federation: list
     atlas.add_did(SHARED, "clash")
     cms.add_did(SHARED, "clash", DIDType.CONTAINER)
     settle(federation)
-    assert cms.conflicts() and cms.parked()
+    assert cms.conflicts()
+    assert cms.parked()
     cms.delete_did(SHARED, "clash")
     cms.work()
     cms.bridge.retry_parked(cms.now_ms)
     settle(federation)
     for instance in federation:
         assert instance.query("SELECT did_type FROM dids WHERE name = 'clash'") == [("D",)]
-        assert not instance.conflicts() and not instance.parked()
+        assert not instance.conflicts()
+        assert not instance.parked()
 
 
 # ---- what local users depend on
@@ -298,7 +301,8 @@ def test_what_a_local_user_follows_stays_for_them(federation: list[Instance]) ->
         core_did.add_did_to_followed(InternalScope("cms"), "d1", ROOT, session=session)
     cms.delete_did("cms", "d1")
     settle(federation)
-    assert "d1" not in names_in(atlas, "cms") and "d1" in names_in(belle2, "cms")
+    assert "d1" not in names_in(atlas, "cms")
+    assert "d1" in names_in(belle2, "cms")
     assert "local followers hold it" in belle2.parked()[Did("cms", "d1")]
     assert belle2.query("SELECT state FROM dids_opendata WHERE name = 'd1'") == [("S",)]
 

@@ -40,7 +40,8 @@ def test_a_rule_is_stuck_without_a_distance_and_copies_with_one(either: list[Ins
         rule.update_rule(made, {"lifetime": -1}, session=session)
     daemons.judge_cleaner(cms)
     assert daemons.reaper(cms) == [("DISK", "atlas", "d.f0"), ("DISK", "atlas", "d.f1")]
-    assert cms.query(STATES) == [] and len(atlas.query(STATES)) == 2
+    assert cms.query(STATES) == []
+    assert len(atlas.query(STATES)) == 2
 
 
 def test_a_file_whose_only_copy_is_declared_bad_by_its_address_is_lost(either: list[Instance]) -> None:

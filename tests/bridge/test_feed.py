@@ -19,10 +19,12 @@ def test_unparking_is_a_change_and_a_futile_retry_is_none(instances):
     namespace._database.rucio_instance = "cms"
     cursor = namespace.cursor()
     cms.bridge.retry_parked(cms.now_ms)
-    assert namespace.cursor() == cursor and namespace.in_rucio(f"{SHARED}:d1") is None
+    assert namespace.cursor() == cursor
+    assert namespace.in_rucio(f"{SHARED}:d1") is None
     accept(cms, batch)
     assert told(namespace, cursor) >= {"d1", "f2", "f3"}
-    assert namespace.in_rucio(f"{SHARED}:d1") == Did(SHARED, "d1") and namespace.in_rucio(f"{SHARED}:f1") is None
+    assert namespace.in_rucio(f"{SHARED}:d1") == Did(SHARED, "d1")
+    assert namespace.in_rucio(f"{SHARED}:f1") is None
 
 
 def test_runs_are_told_at_both_ends_and_a_rebuild_says_read_all(instances):

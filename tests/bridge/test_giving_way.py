@@ -83,7 +83,8 @@ def test_a_changeset_gives_way(members, held):
     with crossed(cms, HELD[held]):
         cms.work()
     assert cms.query("SELECT length FROM dids WHERE name = 'record'") == [(4,)]
-    assert diff(cms).differences == [] and cms.parked() == {}
+    assert diff(cms).differences == []
+    assert cms.parked() == {}
 
 
 @pytest.mark.parametrize("is_together", [True, False], ids=["as a net result", "one after the other"])
@@ -160,9 +161,11 @@ def test_a_changeset_whose_rows_are_never_free_together_arrives(members, caplog,
 
     with never_free_together(cms, take), watched(look):
         cms.work()
-        assert cms.parked() and "Rucio's writes to dids wait" not in caplog.text
+        assert cms.parked()
+        assert "Rucio's writes to dids wait" not in caplog.text
         wait_until(lambda: cms.bridge.retry_parked(cms.now_ms).released, "a retry")
-    assert len(corrected(cms)) == len(FILES) and "Rucio's writes to dids wait" in caplog.text
+    assert len(corrected(cms)) == len(FILES)
+    assert "Rucio's writes to dids wait" in caplog.text
     assert bool(while_writing) == keeps_table
 
 
@@ -241,7 +244,8 @@ def test_only_work_that_is_lost_over_no_row_lets_a_writer_wait_longer(members, m
     with cms.engine.connect() as user:
         user.execute(text(held))
         retry_conflicts(write)
-    assert limits[0] == "5ms" and (limits[1] != "5ms") == waits_longer
+    assert limits[0] == "5ms"
+    assert (limits[1] != "5ms") == waits_longer
 
 
 def test_the_long_wait_for_the_write_lock_is_not_repeated(members, monkeypatch):
@@ -277,4 +281,5 @@ def test_a_changeset_locks_only_the_tables_that_it_uses(members):
 
     event.listen(cms.engine, "commit", note)
     cms.work()
-    assert "dids" in locked and locked.isdisjoint({"requests", "sources", "locks", "bad_replicas"})
+    assert "dids" in locked
+    assert locked.isdisjoint({"requests", "sources", "locks", "bad_replicas"})

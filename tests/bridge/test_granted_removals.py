@@ -58,7 +58,8 @@ def test_a_rule_of_the_home_keeps_the_file_that_a_grantee_detaches(pair):
     cms.detach(SCOPE, "d", [(SCOPE, "f1")])
     settle(pair)
     daemons.judge_evaluator(atlas)
-    assert atlas.children(SCOPE, "d") == {"f2"} and str(FILE) in kept(atlas)
+    assert atlas.children(SCOPE, "d") == {"f2"}
+    assert str(FILE) in kept(atlas)
     assert atlas.query("SELECT lock_cnt FROM replicas WHERE name = 'f1'") == [(1,)]
 
 
@@ -66,7 +67,8 @@ def test_the_prefix_of_the_grant_limits_it(federation):
     atlas, cms = fill(federation, prefix="c")
     cms.detach(SCOPE, "d", [(SCOPE, "f1")])
     settle([atlas, cms])
-    assert atlas.children(SCOPE, "d") == {"f1", "f2"} and diff(cms).counts[DRIFT]
+    assert atlas.children(SCOPE, "d") == {"f1", "f2"}
+    assert diff(cms).counts[DRIFT]
 
 
 def test_users_clear_the_metadata_of_the_home(pair):
@@ -75,7 +77,8 @@ def test_users_clear_the_metadata_of_the_home(pair):
         delete_meta(cms, did, "contact")
         set_meta(cms, did, {"project": None})
         settle(pair)
-        assert keys_of(atlas, did) == {} and columns_of(atlas, did)["project"] is None
+        assert keys_of(atlas, did) == {}
+        assert columns_of(atlas, did)["project"] is None
 
 
 def hold_the_last_replica(atlas, cms):
@@ -157,5 +160,6 @@ def test_a_grantee_reopens_open_data_changes_them_and_closes_them_again(federati
     settle(pair)
     cms.set_open(*record.names, False)
     settle(pair)
-    assert atlas.children(*record.names) == {"f2"} and not atlas.query("SELECT rule FROM nsync_conflict")
+    assert atlas.children(*record.names) == {"f2"}
+    assert not atlas.query("SELECT rule FROM nsync_conflict")
     assert causes(pair, record) == ["", ""]

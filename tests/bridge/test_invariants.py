@@ -78,8 +78,10 @@ def test_invariant_01_a_name_has_one_type(either: list[Instance]) -> None:
     settle(either)
     for instance in either:
         entry = instance.catalogue()[x]
-        assert isinstance(entry, DidEntry) and entry.identity.type == "D"
-        assert rules(instance, x) == [IDENTITY_RULE] and rules(instance, Attachment(x, y)) == [TYPES_RULE]
+        assert isinstance(entry, DidEntry)
+        assert entry.identity.type == "D"
+        assert rules(instance, x) == [IDENTITY_RULE]
+        assert rules(instance, Attachment(x, y)) == [TYPES_RULE]
         assert Attachment(x, y) not in instance.catalogue()
     assert belle2.query("SELECT did_type FROM dids WHERE name = 'x'") == [("C",)]
     assert "exists here as container" in belle2.parked()[x]
@@ -184,7 +186,8 @@ def test_invariant_04_a_file_holds_nothing_and_what_lacks_an_end_waits(either: l
     settle(either)
     for instance in either:
         assert instance.query("SELECT * FROM contents") == []
-    assert same_rows(either) and atlas.parked() == belle2.parked() == {}
+    assert same_rows(either)
+    assert atlas.parked() == belle2.parked() == {}
 
 
 def test_invariant_05_nothing_is_attached_after_a_close(either: list[Instance]) -> None:
@@ -358,7 +361,9 @@ def test_invariant_10_what_is_local_is_untouched(either: list[Instance]) -> None
         )
     belle2.work()
     before, rules_before = local_rows(belle2), rules_without_their_dids(belle2)
-    assert before["rules"] and before["locks"] and before["expiry"]
+    assert before["rules"]
+    assert before["locks"]
+    assert before["expiry"]
     cms.detach("cms", "d1", [("cms", "f0")])
     cms.set_open("cms", "d1", False)
     cms.delete_replicas("cms", ["f1"])
@@ -367,7 +372,8 @@ def test_invariant_10_what_is_local_is_untouched(either: list[Instance]) -> None
     there = before["expiry"].keys() & after["expiry"].keys()
     assert {**after, "expiry": None, "rules": None} == {**before, "expiry": None, "rules": None}
     assert rules_without_their_dids(belle2) == rules_before
-    assert there and all(after["expiry"][did] == before["expiry"][did] for did in there)
+    assert there
+    assert all(after["expiry"][did] == before["expiry"][did] for did in there)
     assert local_rows(atlas)["rules"] == frozenset()
 
 
@@ -388,7 +394,8 @@ def test_invariant_11_what_is_held_here_stays_when_its_last_foreign_replica_goes
     assert cms.names("cms") == atlas.names("cms") == {"d1"}
     assert belle2.names("cms") == {"d1", "f0", "f1"}, "nothing here needs f2"
     assert belle2.children("belle2.private", "mine") == {"f0"}
-    assert belle2.query("SELECT name FROM locks") == [("f1",)] and foreign_replicas(belle2) == []
+    assert belle2.query("SELECT name FROM locks") == [("f1",)]
+    assert foreign_replicas(belle2) == []
     assert {fact.name for fact in belle2.parked() if isinstance(fact, Did)} >= {"f0", "f1"}
 
 

@@ -98,7 +98,8 @@ def test_a_file_that_the_holder_attaches_arrives(members):
     assert RECORD in atlas.parked()
     set_meta(cms, RECORD, {"run_number": 1})
     settle(members)
-    assert "new" in cms.children(*RECORD.names) and atlas.parked() == {}
+    assert "new" in cms.children(*RECORD.names)
+    assert atlas.parked() == {}
 
 
 def test_a_lock_is_waited_for_once_and_each_batch_has_its_turn_afterwards(members, monkeypatch):
@@ -112,7 +113,8 @@ def test_a_lock_is_waited_for_once_and_each_batch_has_its_turn_afterwards(member
         user.execute(text("UPDATE dids SET accessed_at = now()"))
         settle(members)
         cms.bridge.retry_parked(cms.now_ms)
-        assert len(cms.parked()) == 3 and wait.call_count <= 1
+        assert len(cms.parked()) == 3
+        assert wait.call_count <= 1
     report = cms.bridge.retry_parked(cms.now_ms, ms_max=0)
     while report.is_behind:
         report = cms.bridge.retry_rest(cms.now_ms, ms_max=0)

@@ -44,9 +44,11 @@ def test_peers_lose_an_address_that_only_a_copy_has(federation: list[Instance], 
     settle([atlas, clone])
     assert is_staged(atlas)
     settle([atlas, cms])
-    assert not is_staged(atlas) and not is_staged(cms)
+    assert not is_staged(atlas)
+    assert not is_staged(cms)
     (branch,) = described(cms)
-    assert "set protocols of RSE DISK of cms to" in branch and "/staging" in branch
+    assert "set protocols of RSE DISK of cms to" in branch
+    assert "/staging" in branch
 
     settle([atlas, cms, clone])  # it ends, although both correct each other
     cms.now_ms += audit.OWN_BRANCH_PAUSE_MS
@@ -72,7 +74,8 @@ def test_a_copy_that_only_continues_the_log_is_shown_and_can_be_voided(
     settle(federation)
     assert public(atlas) == public(cms) == {"trial"}
     (branch,) = described(cms)
-    assert "set opendata of cms:x1 to SUSPENDED" in branch and "added cms:trial;" in branch
+    assert "set opendata of cms:x1 to SUSPENDED" in branch
+    assert "added cms:trial;" in branch
     assert branch.endswith("and more")
 
     with cms.engine.connect() as connection:
@@ -80,7 +83,8 @@ def test_a_copy_that_only_continues_the_log_is_shown_and_can_be_voided(
     adopt(federation, amended(Head(CMS, end.seq, end.hash)))
     audit_everything(cms)
     settle(federation)
-    assert public(atlas) == {"x1", "x2"} <= public(cms) and described(cms) == []
+    assert public(atlas) == {"x1", "x2"} <= public(cms)
+    assert described(cms) == []
 
 
 def audit_everything(instance: Instance) -> None:

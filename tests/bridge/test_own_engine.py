@@ -70,7 +70,8 @@ def listeners_of(engine: Engine) -> dict[str, list[Any]]:
 def test_the_pools_have_rucios_options(configure: Configure, options: dict[str, str]) -> None:
     rucios = configure(**options)
     for engine in (host.get_engine(), host.server_engine()):
-        assert engine.pool is not rucios.pool and options_of(engine) == options_of(rucios)
+        assert engine.pool is not rucios.pool
+        assert options_of(engine) == options_of(rucios)
 
 
 def test_rucio_has_no_option_and_no_listener_that_nsync_lacks(configure: Configure, monkeypatch) -> None:

@@ -56,7 +56,8 @@ def add_bulk_forms(cms: Instance) -> None:
         bulk.set_column(cms, "datatype", value, "cms", [f"bulk.f{number}" for number in range(20)])
         cms.work()
     settle_and_compare([cms])
-    assert bulk.packed(cms) >= 40 and bulk.ops_in_runs(cms) > 0
+    assert bulk.packed(cms) >= 40
+    assert bulk.ops_in_runs(cms) > 0
 
 
 def erase_public_dataset(cms: Instance) -> None:
@@ -129,7 +130,8 @@ def test_an_upgraded_database_goes_on(old: Instance, template_database: Path, tm
     assert old.names("atlas") == belle2.names("atlas") != set()
     old.publish_dataset("cms", "after-the-upgrade")
     settle([old, belle2])
-    assert "after-the-upgrade" in belle2.names("cms") and "withdrawn" not in belle2.names("cms")
+    assert "after-the-upgrade" in belle2.names("cms")
+    assert "withdrawn" not in belle2.names("cms")
     assert common_rows(old, belle2)
     assert old.parked() == belle2.parked() == {}
     assert old.bridge.rebuild(old.now_ms) == 0, "the stored catalogue is the one that the logs give"

@@ -78,11 +78,14 @@ def test_what_a_restored_instance_had_published_comes_back_and_nothing_vanishes(
     assert again.children("cms", "x2") == {"x2.f0", "x2.f1", "x2.f2"}
     assert common_rows(*federation)
     own = set(again.query(OWN))
-    assert before < own and len(own) == 9 and {row[4:] for row in own} == {(0, None)}, "the reaper deletes none of them"
+    assert before < own
+    assert len(own) == 9
+    assert {row[4:] for row in own} == {(0, None)}, "the reaper deletes none of them"
     assert again.query("SELECT DISTINCT account FROM dids WHERE scope = 'cms'") == [("root",)], (
         "the rows belong to the account of the scope"
     )
-    assert returning(again) == [("cms:x2", "DISK", 3)] and returning(atlas) == []
+    assert returning(again) == [("cms:x2", "DISK", 3)]
+    assert returning(atlas) == []
     again.add_rule("cms", "x2")
     assert returning(again) == []
     for instance in federation:
@@ -166,7 +169,8 @@ def test_what_arrives_deletes_nothing_that_was_made_here(either: list[Instance],
         (batch,) = {one.batch for one in parked.leftovers(session)}
     assert cms.bridge.publish_again(batch) == 5
     settle([atlas, cms])
-    assert names([atlas, cms]) == [{"d1", "d2", "d3"}] * 2 and atlas.children("cms", "d2") == {"f1", "f2"}
+    assert names([atlas, cms]) == [{"d1", "d2", "d3"}] * 2
+    assert atlas.children("cms", "d2") == {"f1", "f2"}
     assert atlas.query(archived) == [("a.zip", "f1")]
     assert cms.parked() == {}
 

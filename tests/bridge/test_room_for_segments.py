@@ -39,13 +39,17 @@ def test_a_batch_that_waits_for_room_is_verified_once(
     me = CHARTER.by_name("cms")
     bridge = Bridge(cms.engine, CHARTER, me, KEYS["cms"].sign, counted, EXPRESSION)
     first = bridge.peer_log.receive(frames, "atlas")
-    assert first.lacks_room and first.stored == ROOM and len(checked) == len(frames)
+    assert first.lacks_room
+    assert first.stored == ROOM
+    assert len(checked) == len(frames)
     again = bridge.peer_log.receive(frames, "atlas")
-    assert again.lacks_room and again.refusals == first.refusals and again.stored == 0
+    assert again.lacks_room
+    assert again.refusals == first.refusals
+    assert again.stored == 0
     assert len(checked) == len(frames), "no signature was checked twice"
     cms.work()
     last = bridge.peer_log.receive(frames, "atlas")
-    assert (last.stored, last.refusals) == (MORE, ()) and len(checked) == len(frames)
-    assert bridge.peer_log.receive(frames, "atlas").stored == 0 and len(checked) == 2 * len(frames), (
-        "a batch is forgotten once all of it is stored"
-    )
+    assert (last.stored, last.refusals) == (MORE, ())
+    assert len(checked) == len(frames)
+    assert bridge.peer_log.receive(frames, "atlas").stored == 0
+    assert len(checked) == 2 * len(frames), "a batch is forgotten once all of it is stored"

@@ -91,7 +91,8 @@ def being_read(instance):
 
     with watched(read):
         yield
-    assert passed["rows-replicas"] and passed["work-locked"] == passed["work-before-commit"]
+    assert passed["rows-replicas"]
+    assert passed["work-locked"] == passed["work-before-commit"]
 
 
 @contextmanager
@@ -132,7 +133,8 @@ def test_reading_never_makes_a_node_start_again(members):
             send(atlas, cms)
         with being_read(cms):
             assert cms.work()
-        assert diff(cms).differences == [] and cms.parked() == atlas.parked() == {}
+        assert diff(cms).differences == []
+        assert cms.parked() == atlas.parked() == {}
     assert cms.query("SELECT name FROM dids_opendata") == []
 
 
@@ -185,7 +187,8 @@ def test_rows_that_a_snapshot_cannot_write_are_left_to_the_next_retry(members):
     retry_conflicts(apply_in_snapshot)
     assert list(cms.parked().values()) == [materialise.IN_USE.text]
     cms.bridge.retry_parked(cms.now_ms)
-    assert value(cms, FILES[0], "project") == "theirs" and cms.parked() == {}
+    assert value(cms, FILES[0], "project") == "theirs"
+    assert cms.parked() == {}
 
 
 @with_triggers
@@ -275,7 +278,8 @@ def test_a_change_amid_a_changeset_is_published_before_it(members, which):
         cms.work()
     settle([atlas, cms])
     assert value(atlas, FILES[0], "project") == value(cms, FILES[0], "project") == "ours"
-    assert len(atlas.conflicts()) == 1 and diff(cms).differences == []
+    assert len(atlas.conflicts()) == 1
+    assert diff(cms).differences == []
 
 
 def test_a_user_who_waited_with_an_old_json_document_does_not_undo_a_changeset(members):
@@ -332,7 +336,8 @@ def test_a_changeset_passes_an_audit_and_overwrites_nothing_that_it_would_find(m
     cms.bridge.publisher._audit_rows = 1
     ask_for_audit(cms)
     cms.bridge.work(atlas.now_ms + 1000)
-    assert cms.query("SELECT state FROM dids_opendata") == [("S",)] and cms.query("SELECT * FROM nsync_audit")
+    assert cms.query("SELECT state FROM dids_opendata") == [("S",)]
+    assert cms.query("SELECT * FROM nsync_audit")
     assert cms.catalogue()[FILES[7]].meta == (("project", "ours"),)
 
 
@@ -345,10 +350,12 @@ def test_a_change_that_cannot_be_signed_yet_is_not_overwritten(members):
     cms.bridge.publisher.why_blocked = "the clock is wrong"
     cms.work()
     cms.bridge.retry_parked(cms.now_ms)
-    assert value(cms, FILES[0], "project") == "cms" and cms.parked().keys() == {FILES[0]}
+    assert value(cms, FILES[0], "project") == "cms"
+    assert cms.parked().keys() == {FILES[0]}
     cms.bridge.publisher.why_blocked = None
     settle([atlas, cms])
-    assert value(atlas, FILES[0], "project") == value(cms, FILES[0], "project") == "cms" and cms.parked() == {}
+    assert value(atlas, FILES[0], "project") == value(cms, FILES[0], "project") == "cms"
+    assert cms.parked() == {}
 
 
 @with_triggers
@@ -375,7 +382,8 @@ def test_a_changeset_whose_rows_stay_in_use_is_parked_and_others_go_on(members, 
         assert cms.names("belle2") == {"other"}
         assert materialise.IN_USE.text in cms.parked().values()
     cms.bridge.retry_parked(cms.now_ms)
-    assert value(cms, FILES[-1], "project") == "theirs" and cms.parked() == {}
+    assert value(cms, FILES[-1], "project") == "theirs"
+    assert cms.parked() == {}
 
 
 @with_triggers
@@ -496,4 +504,5 @@ def test_any_history_arrives_while_users_and_daemons_go_on(members, seed):
     for member in (atlas, cms):
         assert {(file, name): value(member, file, name) for file, name in users.written} == users.written
         assert member.children(SCOPE, "open") >= users.attached
-        assert diff(member).differences == [] and member.parked() == {}
+        assert diff(member).differences == []
+        assert member.parked() == {}

@@ -79,13 +79,13 @@ def play(story: Story, tmp_path: Path) -> None:
     users("cms", "expire", "d2")
     daemons("cms", "judge-cleaner", "undertaker", "reaper", "abacus-rse")
     daemons("atlas", "undertaker", "reaper")
-    assert "d2" in atlas.names("atlas.shared") and "d1" not in atlas.names("atlas.shared"), (
-        "the undertaker deletes d1, which has expired, and keeps d2"
-    )
+    assert "d2" in atlas.names("atlas.shared")
+    assert "d1" not in atlas.names("atlas.shared"), "the undertaker deletes d1, which has expired, and keeps d2"
     at = "SELECT s.rse FROM replicas r JOIN rses s ON s.id = r.rse_id WHERE r.name = 'f3' ORDER BY s.rse"
     assert atlas.query(at) == [("CMS_DISK",)], "the reaper deletes the replica of atlas, and keeps the one of cms"
     check_promises(story)
-    assert cms.query(at) == [("DISK",)] and belle2.query(at) == [("CMS_DISK",)]
+    assert cms.query(at) == [("DISK",)]
+    assert belle2.query(at) == [("CMS_DISK",)]
     assert "d1" not in cms.names("atlas.shared") | belle2.names("atlas.shared"), (
         "what the home removed is gone at all instances"
     )

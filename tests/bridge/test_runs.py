@@ -56,14 +56,17 @@ def test_files_stay_packed_through_their_whole_life(sites: list[Instance]) -> No
         listed = ops_in_runs(belle2)
         change()
         settle(sites)
-        assert ops_in_runs(belle2) == listed + 1 and common_rows(*sites)
-    assert [packed(one) for one in sites] == [len(NAMES)] * 3 and entries(belle2) == before
+        assert ops_in_runs(belle2) == listed + 1
+        assert common_rows(*sites)
+    assert [packed(one) for one in sites] == [len(NAMES)] * 3
+    assert entries(belle2) == before
     published = signed(atlas), signed(cms)
     for one in sites:
         bulk.request_audit(one)
         assert one.bridge.rebuild(one.now_ms) == 0
     settle(sites)
-    assert (signed(atlas), signed(cms)) == published and packed(belle2) == len(NAMES)
+    assert (signed(atlas), signed(cms)) == published
+    assert packed(belle2) == len(NAMES)
     assert not any(diff(one).differences for one in sites)
 
 
@@ -76,7 +79,8 @@ def test_json_keys_come_and_go_as_runs_and_local_and_private_ones_stay(sites: li
         bulk.set_json(atlas, json.dumps(keys), SCOPE)
         settle(pair)
         assert cms.query("SELECT DISTINCT meta FROM did_meta") == [({"local": 1, **keys},)]
-    assert packed(atlas) == packed(cms) == len(NAMES) and ops_in_runs(cms) == 4
+    assert packed(atlas) == packed(cms) == len(NAMES)
+    assert ops_in_runs(cms) == 4
     keep_private(atlas, "secret")
     settle(pair)
     bulk.set_json(atlas, '{"secret": 1}', SCOPE)
@@ -91,7 +95,8 @@ def test_a_run_of_json_fits_a_rucio_without_json_and_a_long_value_needs_the_rule
         atlas.bridge.publish_ops([run], atlas.now_ms)
         settle([atlas, cms])
         assert cms.catalogue()[FIRST].meta == (("json.a", value),)
-        assert packed(cms) == still_packed and not cms.parked()
+        assert packed(cms) == still_packed
+        assert not cms.parked()
 
 
 def test_an_audit_finds_a_change_back_and_the_lost_replicas_of_a_mirror(sites: list[Instance]) -> None:
@@ -105,7 +110,8 @@ def test_an_audit_finds_a_change_back_and_the_lost_replicas_of_a_mirror(sites: l
     bulk.request_audit(atlas), bulk.request_audit(cms)
     settle(sites)
     assert not belle2.query("SELECT name FROM dids WHERE datatype IS NOT NULL")
-    assert Replica(FIRST, Rse("cms", "DISK")) not in belle2.catalogue() and common_rows(*sites)
+    assert Replica(FIRST, Rse("cms", "DISK")) not in belle2.catalogue()
+    assert common_rows(*sites)
 
 
 def test_nothing_is_said_of_a_file_that_leaves_in_the_same_drain(sites: list[Instance]) -> None:
@@ -119,7 +125,8 @@ def test_nothing_is_said_of_a_file_that_leaves_in_the_same_drain(sites: list[Ins
         assert all(
             slot.retract for its in tx.catalogue.slots([Replica(FIRST, Rse("atlas", TAPE))]).values() for slot in its
         )
-    assert packed(belle2) == len(NAMES) - 1 and common_rows(*sites)
+    assert packed(belle2) == len(NAMES) - 1
+    assert common_rows(*sites)
 
 
 def test_a_value_that_no_peer_accepts_is_withheld_and_the_others_come(sites: list[Instance]) -> None:
@@ -154,7 +161,8 @@ def test_a_column_and_a_later_flag_of_one_changeset_are_both_written(
     flag = encode_op([Assert(Attribute(FIRST, "hidden"), True)])
     atlas.bridge.publish_ops([run, flag], atlas.now_ms)
     settle(sites)
-    assert belle2.query("SELECT datatype FROM dids WHERE hidden") == [("AOD",)] and common_rows(*sites)
+    assert belle2.query("SELECT datatype FROM dids WHERE hidden") == [("AOD",)]
+    assert common_rows(*sites)
     assert packed(belle2) == len(NAMES) - 1
 
 
@@ -164,14 +172,17 @@ def test_a_rebuild_writes_nothing_of_files_that_stay_packed(sites: list[Instance
     settle(sites)
     bulk.set_column(atlas, "adler32", "00000002", SCOPE, NAMES[-1:])
     settle(sites)
-    assert atlas.conflicts() and packed(atlas) == len(NAMES)
-    assert atlas.bridge.rebuild(atlas.now_ms) == 0 and not atlas.parked()
+    assert atlas.conflicts()
+    assert packed(atlas) == len(NAMES)
+    assert atlas.bridge.rebuild(atlas.now_ms) == 0
+    assert not atlas.parked()
 
 
 def test_a_rebuild_writes_only_what_changes_of_a_file_that_it_unpacks(sites: list[Instance]) -> None:
     atlas = sites[0]
     bulk.set_column(atlas, "datatype", "AOD", SCOPE, NAMES[:1])
-    assert atlas.bridge.rebuild(atlas.now_ms) == 1 and packed(atlas) == len(NAMES) - 1
+    assert atlas.bridge.rebuild(atlas.now_ms) == 1
+    assert packed(atlas) == len(NAMES) - 1
 
 
 def test_no_column_of_a_run_is_written_if_one_file_does_not_fit(sites: list[Instance]) -> None:
@@ -179,7 +190,8 @@ def test_no_column_of_a_run_is_written_if_one_file_does_not_fit(sites: list[Inst
     bulk.set_column(belle2, "adler32", "00000003", SCOPE, NAMES[:1], True)
     bulk.set_column(atlas, "datatype", "AOD", SCOPE)
     settle(sites)
-    assert len(belle2.parked()) == len(NAMES) and not belle2.query("SELECT name FROM dids WHERE datatype = 'AOD'")
+    assert len(belle2.parked()) == len(NAMES)
+    assert not belle2.query("SELECT name FROM dids WHERE datatype = 'AOD'")
 
 
 def test_an_audit_finds_that_a_single_replica_of_a_packed_file_is_no_longer_available(sites: list[Instance]) -> None:
@@ -202,7 +214,8 @@ def test_the_home_does_not_derive_the_replicas_of_a_mirror_again(
     monkeypatch.setattr(deriver, "derive", lambda *given: derived.extend(given[2]) or derive(*given))
     atlas.add_did("atlas", "later")
     settle(sites)
-    assert derived and not [key for key in derived if isinstance(key, Replica)]
+    assert derived
+    assert not [key for key in derived if isinstance(key, Replica)]
 
 
 @pytest.mark.parametrize(

@@ -208,7 +208,8 @@ def test_sheets_that_are_written_together_keep_what_each_says(
     atlas.attach("atlas", "Z", [("atlas", "z.zip")])
     monkeypatch.setattr(Materialise, "_take_sheets_apart", lambda _: pytest.fail("all these files fit"))
     settle([atlas, cms])
-    assert (sheets(cms), packed(cms)) == (4, 8) and cms.rows() == atlas.rows()
+    assert (sheets(cms), packed(cms)) == (4, 8)
+    assert cms.rows() == atlas.rows()
     for query in (
         "SELECT name, bytes, length, datatype, events, guid, transient, is_archive FROM dids",
         "SELECT name, child_name, bytes, adler32, events, guid FROM contents",
@@ -239,7 +240,8 @@ def test_a_dataset_that_becomes_public_takes_its_files_along(
     assert not sheets(belle2), "it is private"
     make_public(belle2, "belle2.private", "data")
     settle(federation)
-    assert packed(cms) == packed(belle2) == len(NAMES) and cms.rows() == belle2.rows()
+    assert packed(cms) == packed(belle2) == len(NAMES)
+    assert cms.rows() == belle2.rows()
     assert cms.query("SELECT name FROM dids WHERE scope = 'belle2.private' AND did_type <> 'F'") == [("data",)]
 
     compared, shared = list[int](), Sharing.shared
@@ -265,7 +267,8 @@ def test_an_archive_among_public_files_takes_its_files_along(either: list[Instan
     put_into_archive(belle2, "belle2.private", "b.zip", [("belle2.private", "log")])
     make_public(belle2, "belle2.private", "data")
     settle([cms, belle2])
-    assert packed(cms) and cms.query("SELECT name, child_name FROM archive_contents") == [("b.zip", "log")]
+    assert packed(cms)
+    assert cms.query("SELECT name, child_name FROM archive_contents") == [("b.zip", "log")]
 
 
 def test_an_audit_of_packed_files_finds_only_what_has_changed(
@@ -289,7 +292,8 @@ def test_an_audit_of_packed_files_finds_only_what_has_changed(
     settle(federation)
     assert cms.query("SELECT datatype FROM dids WHERE name = 'f03'") == [("RAW",)]
     assert cms.query("SELECT child_name FROM contents WHERE name = 'more'") == []
-    assert packed(atlas) < before[0] and cms.rows() == atlas.rows()
+    assert packed(atlas) < before[0]
+    assert cms.rows() == atlas.rows()
 
 
 def test_a_first_publication_in_parts_leaves_nothing_out(either: list[Instance]) -> None:
@@ -300,7 +304,8 @@ def test_a_first_publication_in_parts_leaves_nothing_out(either: list[Instance])
     atlas.bridge.share(["atlas", "atlas.shared", "atlas.private"])
     settle([atlas, cms])
     assert cms.names("atlas.private") == {"data", *NAMES[:10]}
-    assert packed(cms) == 8 and cms.rows() == atlas.rows()
+    assert packed(cms) == 8
+    assert cms.rows() == atlas.rows()
 
 
 def edit_unseen(instance: Instance, *statements: str) -> None:
@@ -328,8 +333,10 @@ def test_files_at_several_rses_and_in_an_archive(federation: list[Instance], mon
         )
     atlas.bridge.share(["atlas", "atlas.shared"])
     settle(federation)
-    assert sheets(cms) and cms.rows() == atlas.rows()
-    assert len(cms.query("SELECT 1 FROM archive_contents")) == 3 and len(cms.query("SELECT 1 FROM replicas")) == 6
+    assert sheets(cms)
+    assert cms.rows() == atlas.rows()
+    assert len(cms.query("SELECT 1 FROM archive_contents")) == 3
+    assert len(cms.query("SELECT 1 FROM replicas")) == 6
     assert {path for (path,) in cms.query("SELECT path FROM replicas") if path.startswith("t/")} == {"t/x", "t/y"}
 
 
@@ -341,7 +348,8 @@ def test_private_files_between_the_names_of_public_ones_stay_private(either: lis
     make_public(belle2, "belle2.private", "data")
     settle([cms, belle2])
     assert cms.names("belle2.private") == {"data", *public}
-    assert packed(cms) == len(public) and cms.rows() == belle2.rows()
+    assert packed(cms) == len(public)
+    assert cms.rows() == belle2.rows()
 
 
 @pytest.mark.parametrize("algorithm", ["of the RSE", "of rucio.cfg", "of the policy package", "registered as hash"])
@@ -363,7 +371,8 @@ def test_paths_in_a_sheet_follow_the_algorithm(
         monkeypatch.setitem(RSEDeterministicTranslation._ALGORITHMS["lfn2pfn"], "hash", plain)
     atlas.add_files("atlas", ["x", "y"])
     settle([atlas, cms])
-    assert packed(cms) == 2 and sorted(cms.query("SELECT path FROM replicas")) == [("atlas/x",), ("atlas/y",)]
+    assert packed(cms) == 2
+    assert sorted(cms.query("SELECT path FROM replicas")) == [("atlas/x",), ("atlas/y",)]
 
 
 def test_what_a_changeset_says_beside_a_sheet_takes_effect(federation: list[Instance]) -> None:
@@ -412,4 +421,5 @@ def test_if_one_file_does_not_fit_all_wait_with_its_reason(
     assert cms.query("SELECT name FROM dids WHERE scope = 'atlas'") == [("f07",)]
     cms.delete_replicas("atlas", ["f07"])
     cms.bridge.retry_parked(cms.now_ms + 60_000)
-    assert cms.parked() == {} and cms.rows() == atlas.rows()
+    assert cms.parked() == {}
+    assert cms.rows() == atlas.rows()

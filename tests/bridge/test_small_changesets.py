@@ -37,7 +37,9 @@ def statements_until_settled(sender: Instance, receiver: Instance) -> list[str]:
             *((psycopg.ServerCursor, name) for name in ("execute", "fetchmany")),
         ):
             patch.setattr(kind, name, noting(getattr(kind, name)))
-        assert sender.work() == 1 and not receiver.fetch(sender) and receiver.work() == 1
+        assert sender.work() == 1
+        assert not receiver.fetch(sender)
+        assert receiver.work() == 1
     return [one for one in sent if "search_path" not in one]
 
 
@@ -53,6 +55,7 @@ def test_a_file_or_a_small_dataset_takes_few_statements(prepared_postgresql: Pre
         of_a_file = statements_until_settled(atlas, cms)
         atlas.publish_dataset("atlas", "small")
         of_a_dataset = statements_until_settled(atlas, cms)
-        assert cms.children("atlas", "open") == {"one"} and cms.rows() == atlas.rows()
+        assert cms.children("atlas", "open") == {"one"}
+        assert cms.rows() == atlas.rows()
     for sent in (of_a_file, of_a_dataset):
         assert len(sent) <= STATEMENTS_MAX, f"{len(sent)} statements:\n" + "\n".join(sent)

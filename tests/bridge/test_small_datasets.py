@@ -57,7 +57,8 @@ def test_small_datasets_end_the_same_with_sheets_and_without(
             settle([atlas, cms])
             files = {name for number in range(0 if scope == SHARED else 1, 9) for name in files_of(number)}
             assert packed(cms) == (files - {"d006.f0", "d008.f1"} if least == 10 else set())
-            assert ("d000" in cms.names(scope)) is (scope == SHARED) and "withdrawn" not in cms.names(scope)
+            assert ("d000" in cms.names(scope)) is (scope == SHARED)
+            assert "withdrawn" not in cms.names(scope)
             withheld = sorted(atlas.query("SELECT code, reason FROM nsync_withheld"))
             found.append((cms.rows(), cms.parked(), cms.conflicts().keys(), withheld))
     assert found[0] == found[1]
@@ -97,7 +98,8 @@ def test_shared_files_in_a_dataset_that_becomes_public_are_stated_once(federatio
     stated = [
         one.key for (raw,) in cms.query("SELECT raw FROM nsync_op") for one in decode_op(raw) if hasattr(one, "key")
     ]
-    assert stated.count(Did(SHARED, "f1")) == 1 and packed(cms) == cms.children(UNSHARED, "data") == {"f1", "f2"}
+    assert stated.count(Did(SHARED, "f1")) == 1
+    assert packed(cms) == cms.children(UNSHARED, "data") == {"f1", "f2"}
 
 
 def test_one_misfit_among_many_small_datasets_is_named(federation: list[Instance]) -> None:
@@ -106,10 +108,12 @@ def test_one_misfit_among_many_small_datasets_is_named(federation: list[Instance
     add_small_datasets(atlas, SHARED, 8)
     settle([atlas, cms])
     causes = [str(fact) for fact, reason in cms.parked().items() if "exists here as file of 1 bytes" in reason]
-    assert causes == ["atlas:d004.f1"] and cms.names(SHARED) == {"d004.f1"}
+    assert causes == ["atlas:d004.f1"]
+    assert cms.names(SHARED) == {"d004.f1"}
     cms.delete_replicas(SHARED, ["d004.f1"])
     cms.bridge.retry_parked(cms.now_ms + 60_000)
-    assert cms.parked() == {} and cms.rows() == atlas.rows()
+    assert cms.parked() == {}
+    assert cms.rows() == atlas.rows()
 
 
 def test_a_value_that_does_not_fit_is_found_in_any_of_many_sheets(federation: list[Instance]) -> None:

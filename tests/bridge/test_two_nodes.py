@@ -93,7 +93,9 @@ def test_a_rehearsal_leaves_nothing_behind(nodes: list[PostgresInstance]) -> Non
     nodes[0].add_did(ONE, "d1")
     before = nodes[0].query("SELECT kind, a, b FROM nsync_outbox"), nodes[0].query("SELECT last FROM nsync_branch")
     found = dry_run(nodes[1].bridge, [ONE], {}, nodes[1].now_ms)
-    assert found.published == {"did": 1} and found.is_all and not found.parked
+    assert found.published == {"did": 1}
+    assert found.is_all
+    assert not found.parked
     assert (
         nodes[0].query("SELECT kind, a, b FROM nsync_outbox"),
         nodes[0].query("SELECT last FROM nsync_branch"),
@@ -136,7 +138,8 @@ def test_two_at_work_at_once_make_one_log_and_write_every_row_once(
             thread.join()
     nodes[1].work()
     nodes[1].bridge.retry_parked(nodes[1].now_ms)
-    assert nodes[0].parked() == {} and nodes[0].query("SELECT count(*) FROM nsync_outbox") == [(0,)]
+    assert nodes[0].parked() == {}
+    assert nodes[0].query("SELECT count(*) FROM nsync_outbox") == [(0,)]
     author = nodes[0].bridge.me.author
     assert nodes[0].query("SELECT count(*) FROM nsync_branch WHERE author = :author", author=author) == [(1,)]
     other.now_ms = nodes[1].now_ms

@@ -90,8 +90,10 @@ def assert_all_is_well(federation: Sequence[Instance]) -> None:
     assert common_rows(*federation)
     for one in federation:
         with one.engine.connect() as connection:
-            assert not progress.has_work(connection) and not progress.progress(connection, []).behind, one.name
-        assert not problems(one) and one.catalogue() == federation[0].catalogue()
+            assert not progress.has_work(connection), one.name
+            assert not progress.progress(connection, []).behind, one.name
+        assert not problems(one)
+        assert one.catalogue() == federation[0].catalogue()
 
 
 @pytest.mark.parametrize("error_ms", [YEAR_MS, -YEAR_MS])
@@ -125,13 +127,17 @@ def test_the_way_back_changes_no_row_and_states_everything_again(either):
     settle(either)
     assert "later" not in atlas.names("cms")
     (own,), (theirs,) = problems(cms), problems(atlas)
-    assert own.instance == theirs.instance == "cms" and "the cure" in own.text and "stamped 2024-11-" in theirs.text
+    assert own.instance == theirs.instance == "cms"
+    assert "the cure" in own.text
+    assert "stamped 2024-11-" in theirs.text
 
     rows, catalogue = rucio_rows(cms), cms.catalogue()
     go_back(either, cms)
-    assert rucio_rows(cms) == rows and cms.catalogue() == catalogue
+    assert rucio_rows(cms) == rows
+    assert cms.catalogue() == catalogue
     assert_all_is_well(either)
-    assert cms.catalogue() == catalogue and len(atlas.children("cms", "later")) == FILES_MIN + 1
+    assert cms.catalogue() == catalogue
+    assert len(atlas.children("cms", "later")) == FILES_MIN + 1
     for one in either:
         assert granted(one) == {"cms.new"}
         with one.bridge.database.reading() as tx:
@@ -140,7 +146,8 @@ def test_the_way_back_changes_no_row_and_states_everything_again(either):
     withdraw(cms, Did("cms", "withdrawn"), undo=True)
     belle2.publish_dataset("belle2", "afterwards")
     assert_all_is_well(either)
-    assert len(atlas.children("cms", "withdrawn")) == 3 and "afterwards" in atlas.names("belle2")
+    assert len(atlas.children("cms", "withdrawn")) == 3
+    assert "afterwards" in atlas.names("belle2")
     assert max(map(last_stamp_ms, either)) <= max(one.now_ms for one in either)
 
 
@@ -162,7 +169,8 @@ def test_what_is_stated_again_overrules_nothing_that_it_had_not_seen(federation)
     atlas.add_did("cms", "too-late")
     settle(federation)
     before = cms.catalogue()
-    assert before[Did("cms", "d")].opendata == "SUSPENDED" and Did("cms", "too-late") not in before
+    assert before[Did("cms", "d")].opendata == "SUSPENDED"
+    assert Did("cms", "too-late") not in before
 
     go_back(federation, cms)
     settle(federation)
@@ -179,7 +187,8 @@ def test_more_void_segments_than_may_wait_are_no_backlog(federation, monkeypatch
     assert atlas.segments(CMS) == cms.segments(CMS) - 5
     go_back(federation, cms)
     assert_all_is_well(federation)
-    assert atlas.segments(CMS) == cms.segments(CMS) and len(granted(atlas)) == 8
+    assert atlas.segments(CMS) == cms.segments(CMS)
+    assert len(granted(atlas)) == 8
 
 
 def test_a_void_stamp_that_becomes_valid_again_does_not_spread(federation):
@@ -211,7 +220,9 @@ def test_a_restored_instance_goes_back_from_a_stamp_that_only_its_peers_had(fede
     go_back(members, again)
     settle(members)
     for one in members:
-        assert {"d1", "d2", "d3"} <= one.names("cms") and granted(one) == {"cms.x"} and not problems(one)
+        assert {"d1", "d2", "d3"} <= one.names("cms")
+        assert granted(one) == {"cms.x"}
+        assert not problems(one)
         assert len(one.children("cms", "d2")) == FILES_MIN + 1
 
 
@@ -227,7 +238,8 @@ def test_a_clock_that_is_behind_is_reported_as_such_and_voids_nothing(federation
     settle(federation)
     assert atlas.catalogue()[Did("cms", "d1")] == cms.catalogue()[Did("cms", "d1")]
     assert "waits" not in cms.names("atlas")
-    assert problems(cms) and all(problem.instance is None for problem in problems(cms)), "the clock here is wrong"
+    assert problems(cms)
+    assert all(problem.instance is None for problem in problems(cms)), "the clock here is wrong"
     with cms.bridge.database.reading() as tx:
         assert restating.plan(tx, cms.bridge.me, cms.now_ms) is None
     cms.now_ms = right_ms + 10_000

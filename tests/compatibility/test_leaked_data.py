@@ -36,8 +36,10 @@ def test_status_names_the_private_file_that_release_0_4_has_shared(postgres_serv
         attach(atlas, work, files(atlas, "atlas.private", "after"))
         wait_for(leaks, *sites)
         (problem,) = leaks()
-        assert problem["text"].startswith("atlas.private:before: ") and "cms:mix" in problem["text"]
+        assert problem["text"].startswith("atlas.private:before: ")
+        assert "cms:mix" in problem["text"]
 
         atlas.says(*shlex.split(problem["command"])[1:])
         wait_for(lambda: cms.names("atlas.private") == set(), *sites)
-        assert leaks() == [] and atlas.children("atlas", "work") == {"shared", "before", "after"}
+        assert leaks() == []
+        assert atlas.children("atlas", "work") == {"shared", "before", "after"}

@@ -88,7 +88,8 @@ def test_each_released_output_of_json_is_pinned() -> None:
     # It needs a Rucio of its own, so integration/follower/test_daemon.py compares all its keys.
     commands.remove("rucio-nsync-follow")
     lines = [line for section in ("operators", "users", "curators", "demo") for line in pinned(section)]
-    assert len(commands) > 30 and commands - {line[5:].partition(": ")[0] for line in lines} == set()
+    assert len(commands) > 30
+    assert commands - {line[5:].partition(": ")[0] for line in lines} == set()
 
 
 def test_the_types_that_are_handed_out_can_be_imported_where_they_are_used() -> None:
@@ -97,7 +98,8 @@ def test_the_types_that_are_handed_out_can_be_imported_where_they_are_used() -> 
     assert [name for module in (client, daemon) for name in module.__all__ if not hasattr(module, name)] == []
     assert {"Found", "Settings", "SyncReport"} <= {*client.__all__, *daemon.__all__}
     errors = {line.split(".")[-1] for line in declared.python_lines(ROOT) if line.startswith("python nsync.errors.")}
-    assert "ConfigError" in errors and errors <= set(nsync.__all__)
+    assert "ConfigError" in errors
+    assert errors <= set(nsync.__all__)
 
 
 # ---- the checks can fail, and additions pass

@@ -77,7 +77,8 @@ def test_an_upgrade_stops_at_a_forged_line_until_it_is_dropped(member: Callable[
     assert shown(cms)
     cms.says(*way.split())
     run_node(cms)
-    assert not shown(cms) and charter(cms)["anchor"] == TWO.hash.hex()
+    assert not shown(cms)
+    assert charter(cms)["anchor"] == TWO.hash.hex()
     cms.says(*way.split())
 
 

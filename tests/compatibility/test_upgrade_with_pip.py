@@ -217,7 +217,8 @@ class Holdings:
         atlas, cms, belle2 = world.instances
         assert mistake.did in world.type(atlas, "did", "withdrawn").stdout
         world.wait(lambda: "withdrawn-copy" in world.type(belle2, "status", "--json").stdout)
-        assert mistake.is_whole(belle2) and world.rows(cms, mistake) == []
+        assert mistake.is_whole(belle2)
+        assert world.rows(cms, mistake) == []
 
         mirrored.damage(atlas, next(iter(mirrored.files)))
         world.type(atlas, "verify", "--read", mirrored.did)

@@ -30,7 +30,8 @@ def test_a_released_node_drops_the_did_and_cannot_tell_until_its_upgrade(
         new.json("did", "withdraw", "cms:mistake", "--reason", "stated after the DID has left")
         new.publish_dataset("cms", "later", 1)
         wait_for(lambda: "later" in old.names("cms"), *sites)
-        assert "mistake" not in old.names("cms") and old.json("conflict", "list") == {"parked": [], "conflicts": []}
+        assert "mistake" not in old.names("cms")
+        assert old.json("conflict", "list") == {"parked": [], "conflicts": []}
         assert old_holds() == "cannot tell"
 
         old_node.stop()

@@ -33,6 +33,8 @@ def test_init_and_rucios_server_ask_for_the_upgrade(
             config.write("[api]\nendpoints = ping, nsync\n")
         answer = subprocess.run([sys.executable, "-c", ASK], env=environment, capture_output=True, text=True)
         done = nodes.nsync(old, "init", "--url", old.url, "--scope", "atlas", "--yes")
-        assert done.returncode == 1 and "run 'nsync bridge install'" in done.stderr, done.stderr[-300:] + answer.stdout
+        assert done.returncode == 1, done.stderr[-300:] + answer.stdout
+        assert "run 'nsync bridge install'" in done.stderr, done.stderr[-300:] + answer.stdout
         assert everything(old) == before
-        assert "503 " in answer.stdout and "nsync bridge install" in answer.stdout, answer.stdout + answer.stderr
+        assert "503 " in answer.stdout, answer.stdout + answer.stderr
+        assert "nsync bridge install" in answer.stdout, answer.stdout + answer.stderr

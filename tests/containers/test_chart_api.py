@@ -92,7 +92,8 @@ def test_a_job_follows_the_values_until_it_has_succeeded(namespace: Namespace, a
 
     install(namespace, {"jobs": {"join": JOIN}, "image": {"tag": "corrected"}}, applying)
     corrected = jobs(namespace)
-    assert corrected != waiting and len(namespace.objects("jobs")) == 1
+    assert corrected != waiting
+    assert len(namespace.objects("jobs")) == 1
 
     wait_until(lambda: len(namespace.objects("pods", "job=join")) == 1, "the pod of the first Job goes")
     let_succeed(namespace, "join")

@@ -62,7 +62,8 @@ def rotates(site: Site, federation: Federation) -> None:
     site.follow("Rotating the key")
     publishes_from_a_new_pod(site, federation, "rotated")
     is_valid = {key["key"]: key["ends"] is None for key in keys(site, federation)}
-    assert is_valid.pop(old["key"]) is False and list(is_valid.values()) == [True]
+    assert is_valid.pop(old["key"]) is False
+    assert list(is_valid.values()) == [True]
 
 
 def join_with_the_last_release(site: Site, federation: Federation) -> None:

@@ -66,7 +66,8 @@ def test_each_pod_gets_what_is_passed_through(everything: dict[str, Any]) -> Non
             assert spec[name] == EVERYTHING[name]
         assert (spec["priorityClassName"], spec["serviceAccountName"]) == ("data", "nsync")
         assert spec["securityContext"] == {**DEFAULTS["podSecurityContext"], **EVERYTHING["podSecurityContext"]}
-        assert pod["metadata"]["labels"]["team"] == "ddm" and pod["metadata"]["annotations"]["example.org/pod"] == "c"
+        assert pod["metadata"]["labels"]["team"] == "ddm"
+        assert pod["metadata"]["annotations"]["example.org/pod"] == "c"
         assert EVERYTHING["volumes"][0] in spec["volumes"]
         for container in containers(pod).values():
             assert container["securityContext"] == {**DEFAULTS["securityContext"], **EVERYTHING["securityContext"]}

@@ -166,7 +166,8 @@ def named(pattern: str) -> set[str]:
 
 def test_metrics_exist() -> None:
     suffixes = {"counter": ["_total"], "histogram": ["_bucket", "_count", "_sum"], "gauge": [""]}
-    assert metrics.LIMIT_HITS and database_metrics.PARKED_FACTS, "all metrics are registered by these two modules"
+    assert metrics.LIMIT_HITS
+    assert database_metrics.PARKED_FACTS, "all metrics are registered by these two modules"
     families = [one for one in REGISTRY.collect() if one.name.startswith("nsync_")]
     assert named(r"\bnsync_[a-z_]+") <= {f"{one.name}{suffix}" for one in families for suffix in suffixes[one.type]}
 
@@ -192,7 +193,8 @@ def test_the_follower_can_run_among_the_daemons_of_rucio():
 def test_the_chart_can_run_verify_beside_the_node() -> None:
     made = rendered({"verify": {"enabled": True, "replicas": 3}})
     assert made["ska-verify"]["spec"]["replicas"] == 3
-    assert made["Deployment"] == rendered({})["Deployment"] and "ska-verify" not in rendered({})
+    assert made["Deployment"] == rendered({})["Deployment"]
+    assert "ska-verify" not in rendered({})
     pod = made["ska-verify"]["spec"]["template"]
     assert not made["Service"]["spec"]["selector"].items() <= pod["metadata"]["labels"].items()
     variables = {one["name"]: one["value"] for one in pod["spec"]["containers"][0]["env"]}
@@ -218,7 +220,9 @@ def test_systemd_reads_the_unit_of_verify(tmp_path: Path, monkeypatch: pytest.Mo
     text = systemd.verify_unit_text(tmp_path / "rucio.cfg", key, ["--max-bad=5%", "a:$b"])
     (tmp_path / systemd.NAME).write_text(text)
     check_unit(tmp_path)
-    assert 'verify "--max-bad=5%%" "a:$$b"' in text and "/run/proxy" in text and "secret" not in text
+    assert 'verify "--max-bad=5%%" "a:$$b"' in text
+    assert "/run/proxy" in text
+    assert "secret" not in text
 
 
 def test_the_chart_installs_this_release() -> None:

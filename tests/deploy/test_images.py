@@ -84,10 +84,13 @@ def test_the_images_keep_their_rucio_and_have_nsync(release: str, tmp_path: Path
     first = rendered({"policyPackages": policy})["Deployment"]["spec"]["template"]["spec"]["initContainers"][0]
     image.run(*first["command"])
     packages = tmp_path / "opt/policy_packages"
-    assert (packages / "atlas_rucio_policy_package").is_dir() and not (packages / "dogpile").exists()
+    assert (packages / "atlas_rucio_policy_package").is_dir()
+    assert not (packages / "dogpile").exists()
 
     image.variables.update(RUCIO_CONFIG=f"{tmp_path}/tmp/rucio.config.default.cfg", PYTHONPATH=str(packages))
     served = image.run("python3", "-c", SERVER)
-    assert "/nsync/instances" in served and "NsyncDidMeta" in served and "('cms', '/store/a')" in served
+    assert "/nsync/instances" in served
+    assert "NsyncDidMeta" in served
+    assert "('cms', '/store/a')" in served
     assert "Run the node" in image.run("python3", f"/usr/local/bin/rucio-{image.variables['RUCIO_DAEMON']}", "--help")
     assert release in image.run("rucio", "--version")

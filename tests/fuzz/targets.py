@@ -29,7 +29,8 @@ def tried(decode: Callable[[bytes], Any], raw: bytes) -> Optional[Any]:
     try:
         return (decode(raw),)
     except RejectedSegment as error:
-        assert 0 < len(str(error)) < 300 and "\n" not in str(error), error
+        assert 0 < len(str(error)) < 300, error
+        assert "\n" not in str(error), error
         return None
 
 
@@ -40,7 +41,8 @@ def check_value(raw: bytes) -> None:
     except oracle.NotCanonical:
         assert found is None, found
         return
-    assert found is not None and repr(found[0]) == repr(expected)  # as texts: 1 is equal to True
+    assert found is not None
+    assert repr(found[0]) == repr(expected)  # as texts: 1 is equal to True
     assert codec.encode(found[0]) == raw
 
 
@@ -59,9 +61,8 @@ def check_op(raw: bytes) -> None:
     assert not said or encoded(said) == raw
     for one, at in zip(said, op[1:]) if op[0] == STATEMENTS_KIND else ():
         assert one.key == from_wire(at[0]) == key_of(at[0]) == from_key_bytes(key_bytes(at[0]))
-        assert type(one.key) is type(key_of(at[0])) and scope_of(one.key) == scope_of(at[0]) == scope_of(
-            fact_of(one.key)
-        )
+        assert type(one.key) is type(key_of(at[0]))
+        assert scope_of(one.key) == scope_of(at[0]) == scope_of(fact_of(one.key))
         assert anchor_of(at[0]) == anchor_of(one.key) == anchor_of(anchor_of(one.key))
 
 

@@ -82,7 +82,8 @@ def test_the_greatest_frame_costs_a_few_times_its_size() -> None:
     frame = codec.encode((segment.header_bytes, segment.signature, (bytes(256),) * 4096))
     assert peak_bytes(TARGETS["frame"].decode, frame) < 4 * len(frame)
     arrays = b"\x93\xc4\x00\xc4\x00\xdc\x01\x00" + (b"\xdc\x01\x00" + b"\x91\xc0" * 256) * 256
-    assert len(arrays) < FRAME_BYTES_MAX and peak_bytes(TARGETS["frame"].decode, arrays) < 60 * len(arrays)
+    assert len(arrays) < FRAME_BYTES_MAX
+    assert peak_bytes(TARGETS["frame"].decode, arrays) < 60 * len(arrays)
 
 
 def test_the_oracle_knows_the_vectors() -> None:

@@ -112,7 +112,8 @@ def test_a_time_out_is_no_caught_fault() -> None:
     def fails() -> None:
         raise AssertionError
 
-    assert is_caught(fails) and not is_caught(lambda: None)
+    assert is_caught(fails)
+    assert not is_caught(lambda: None)
     with pytest.raises(TimedOut):
         is_caught(times_out)
     with pytest.raises(AssertionError, match="a step"):

@@ -76,9 +76,11 @@ def texts_in(value):
 def test_the_words_have_every_member_key_and_prefix_that_changes(proposal):
     known = learned(proposal)
     for request in requests.waiting(known):
-        assert request.document.hash == proposal.hash and request.description == requests.describe(known, proposal, ())
+        assert request.document.hash == proposal.hash
+        assert request.description == requests.describe(known, proposal, ())
         lines = request.text().split("\n  ")
-        assert all(line.isascii() and line.isprintable() for line in lines[:-1]) and lines[-1].isprintable()
+        assert all(line.isascii() and line.isprintable() for line in lines[:-1])
+        assert lines[-1].isprintable()
         for name, field, value in facts(proposal) ^ facts(FIRST):
             if (name, field, value) in facts(proposal) or field in ("scopes", "dois", "roots"):
                 wanted = [name or "", *texts_in(json.loads(value))]
@@ -120,4 +122,5 @@ def test_what_is_signed_is_what_was_listed(proposed, is_overtaken, data):
     for request in waiting:
         for name in request.entries.keys() & {name for name, _, _ in changed}:
             shown = {fact for fact in facts(request.document) ^ facts(current) if fact[0] == name}
-            assert shown == {fact for fact in changed if fact[0] == name} and request.obstacle is None
+            assert shown == {fact for fact in changed if fact[0] == name}
+            assert request.obstacle is None

@@ -63,7 +63,8 @@ def test_1_an_attachment_survives_a_detachment_that_had_not_seen_it(meeting: Mee
     meeting.begin([exists("d1"), exists("f1")], attach("d1", "f1"))
     meeting.change([detach("d1", "f1")], attach("d1", "f1"))
     end = meeting.confirm()
-    assert F1_IN_D1 in end.shown and losers(end) == []
+    assert F1_IN_D1 in end.shown
+    assert losers(end) == []
 
 
 @ANY_TWO
@@ -71,7 +72,8 @@ def test_2_a_did_survives_a_deletion_that_had_not_seen_it(meeting: Meeting) -> N
     meeting.begin([], [exists("d1")])
     meeting.change([Retract(D1)], [exists("d1")])
     end = meeting.confirm()
-    assert D1 in end.shown and losers(end) == []
+    assert D1 in end.shown
+    assert losers(end) == []
 
 
 @HOME_AND_GRANTEE
@@ -79,10 +81,13 @@ def test_3_and_4_a_late_file_is_left_out_until_the_home_closes_again(meeting: Me
     meeting.begin([exists("d1"), exists("f1")])
     meeting.change([close("d1")], attach("d1", "f1"))
     end = meeting.confirm()
-    assert end.shown[D1]["closed"] and F1_IN_D1 not in end.shown
+    assert end.shown[D1]["closed"]
+    assert F1_IN_D1 not in end.shown
     assert losers(end) == [(F1_IN_D1, "closed", order.other)]
     end = meeting.confirm([close("d1", False), *attach("d1", "f1"), close("d1")])
-    assert end.shown[D1]["closed"] and F1_IN_D1 in end.shown and losers(end) == []
+    assert end.shown[D1]["closed"]
+    assert F1_IN_D1 in end.shown
+    assert losers(end) == []
 
 
 @HOME_AND_GRANTEE
@@ -90,7 +95,8 @@ def test_5_the_content_that_the_home_registered_wins(meeting: Meeting, order: Or
     meeting.begin([])
     meeting.change([exists("f1", size=1)], [exists("f1", size=2)])
     end = meeting.confirm()
-    assert end.shown[F1]["identity"].size == 1 and losers(end) == [(F1, "content", order.other)]
+    assert end.shown[F1]["identity"].size == 1
+    assert losers(end) == [(F1, "content", order.other)]
 
 
 @TWO_GRANTEES
@@ -100,7 +106,8 @@ def test_5_the_content_that_the_home_received_first_wins_permanently(meeting: Me
     meeting.home.fetch(meeting.one)
     meeting.home.publish([ACKNOWLEDGE])
     end = meeting.confirm()
-    assert end.shown[F1]["identity"].size == 1 and losers(end) == [(F1, "content", order.other)]
+    assert end.shown[F1]["identity"].size == 1
+    assert losers(end) == [(F1, "content", order.other)]
     assert meeting.confirm([Retract(F1), exists("f1", size=2)]).shown[F1]["identity"].size == 1
 
 
@@ -122,7 +129,9 @@ def test_7_of_a_cycle_the_older_attachment_is_shown(meeting: Meeting, order: Ord
     made = [(is_in("c1", "c2"), order.one), (is_in("c2", "c1"), order.other)]
     (older, _), (newer, loser) = made if order.is_one_older else reversed(made)
     end = meeting.confirm()
-    assert older in end.shown and newer not in end.shown and losers(end) == [(newer, "cycle", loser)]
+    assert older in end.shown
+    assert newer not in end.shown
+    assert losers(end) == [(newer, "cycle", loser)]
 
 
 @ANY_TWO
@@ -130,7 +139,8 @@ def test_7_of_a_cycle_the_older_attachment_is_shown(meeting: Meeting, order: Ord
 def test_8_an_attachment_waits_for_both_ends(meeting: Meeting, early: str, late: str) -> None:
     meeting.begin([exists(early)])
     meeting.change(attach("d1", "f1"), [exists(late)])
-    assert F1_IN_D1 not in meeting.one.state.catalogue and meeting.one.state.conflicts == {}
+    assert F1_IN_D1 not in meeting.one.state.catalogue
+    assert meeting.one.state.conflicts == {}
     assert F1_IN_D1 in meeting.exchange().shown
 
 
@@ -140,7 +150,8 @@ def test_9_the_later_value_is_shown(meeting: Meeting, order: Order) -> None:
     meeting.change([field("d1", "project", order.one)], [field("d1", "project", order.other)])
     older, later = (order.one, order.other) if order.is_one_older else (order.other, order.one)
     end = meeting.confirm()
-    assert end.shown[D1]["meta"] == (("project", later),) and losers(end) == [(D1, "newest", older)]
+    assert end.shown[D1]["meta"] == (("project", later),)
+    assert losers(end) == [(D1, "newest", older)]
 
 
 def test_the_author_decides_between_equal_stamps() -> None:
@@ -160,10 +171,12 @@ def test_10_suspended_wins_until_a_publication_has_seen_it(meeting: Meeting, ord
     meeting.begin([exists("d1"), close("d1")])
     meeting.change([publish("d1")], [SUSPEND])
     end = meeting.confirm()
-    assert end.shown[D1]["opendata"] == fields.SUSPENDED and losers(end) == [(D1, "suspended", order.one)]
+    assert end.shown[D1]["opendata"] == fields.SUSPENDED
+    assert losers(end) == [(D1, "suspended", order.one)]
     meeting.one.say(publish("d1"))
     end = meeting.confirm()
-    assert end.shown[D1]["opendata"] == fields.PUBLIC and losers(end) == []
+    assert end.shown[D1]["opendata"] == fields.PUBLIC
+    assert losers(end) == []
 
 
 @ANY_TWO
@@ -172,10 +185,12 @@ def test_11_open_data_stay_closed(meeting: Meeting, order: Order, state: str) ->
     meeting.begin([exists("d1"), exists("f1"), close("d1"), publish("d1", state)])
     meeting.change([close("d1", False)], attach("d1", "f1"))
     end = meeting.confirm()
-    assert end.shown[D1]["closed"] and F1_IN_D1 not in end.shown
+    assert end.shown[D1]["closed"]
+    assert F1_IN_D1 not in end.shown
     assert set(losers(end)) == {(D1, "reopened", order.one), (F1_IN_D1, "closed", order.other)}
     end = meeting.confirm([close("d1")])
-    assert F1_IN_D1 in end.shown and losers(end) == []
+    assert F1_IN_D1 in end.shown
+    assert losers(end) == []
 
 
 @ANY_TWO
@@ -184,7 +199,8 @@ def test_12_a_doi_goes_to_the_claim_of_the_owner_of_its_prefix(meeting: Meeting,
     meeting.begin([exists("d1"), exists("d2")])
     meeting.change([field("d1", fields.DOI, doi)], [field("d2", fields.DOI, doi)])
     end = meeting.confirm()
-    assert (end.shown[D1]["doi"], end.shown[D2]["doi"]) == (doi, None) and losers(end) == [(D2, "doi", order.other)]
+    assert (end.shown[D1]["doi"], end.shown[D2]["doi"]) == (doi, None)
+    assert losers(end) == [(D2, "doi", order.other)]
 
 
 @TWO_GRANTEES
@@ -195,7 +211,8 @@ def test_12_or_else_to_the_claim_that_the_owner_received_first(meeting: Meeting,
     meeting.home.fetch(meeting.one)
     meeting.home.publish([ACKNOWLEDGE])
     end = meeting.confirm()
-    assert (end.shown[D1]["doi"], end.shown[D2]["doi"]) == (doi, None) and losers(end) == [(D2, "doi", order.other)]
+    assert (end.shown[D1]["doi"], end.shown[D2]["doi"]) == (doi, None)
+    assert losers(end) == [(D2, "doi", order.other)]
 
 
 # ---- writing in the scope of another organisation
@@ -247,7 +264,8 @@ def test_17_without_a_grant_nothing_changes(meeting: Meeting, order: Order) -> N
     meeting.begin([], [exists("d1", own)])
     meeting.change([field("d1", "project", own, own)], [field("d1", "project", "mc", own), Retract(did("d1", own))])
     end = meeting.confirm()
-    assert end.shown[did("d1", own)]["meta"] == (("project", own),) and losers(end) == []
+    assert end.shown[did("d1", own)]["meta"] == (("project", own),)
+    assert losers(end) == []
 
 
 @between((name, name) for name in NAMES)

@@ -198,7 +198,8 @@ def test_small_sheets_are_read_together_in_any_order(kept: int, monkeypatch: pyt
             for name, branch, seq in files:
                 stored = reader.sheet_with(LogPosition(branch, seq))
                 assert stored.sheet.names[seq - stored.first] == name
-    assert len(files) == 173 and (len(statements) <= 3 * 4 or kept == 10_000)
+    assert len(files) == 173
+    assert len(statements) <= 3 * 4 or kept == 10_000
 
 
 @pytest.mark.parametrize("newest", [1, 2, 50])
@@ -213,7 +214,8 @@ def test_the_log_of_a_did_tells_nothing_of_sheets(newest: int) -> None:
                 state = Transaction(connection, story.charters[-1]).catalogue
                 histories = [did_history(state, did, newest) for did in (D1, F1, F3)]
                 told.append([(statement_reports(state, one), one.cut) for one in histories])
-    assert told[0] == told[1] and all(reports for reports, _ in told[0])
+    assert told[0] == told[1]
+    assert all(reports for reports, _ in told[0])
 
 
 def test_files_may_be_derived_before_the_closed_dataset_that_goes_with_them(monkeypatch: pytest.MonkeyPatch) -> None:

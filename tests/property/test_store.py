@@ -109,7 +109,8 @@ def test_the_longest_keys_are_stored_and_applied(store_url: str) -> None:
         Attachment,
         Rse,
         Replica,
-    } and writer.state.conflicts
+    }
+    assert writer.state.conflicts
     with disposed(open_store(store_url)) as engine:
         create_tables(engine)
         for segment in writer.log:
@@ -130,7 +131,5 @@ def test_long_keys_that_begin_alike_are_told_apart() -> None:
     assert len({long_keys.key_column(fact) for fact in facts}) == len(facts)
     assert max(len(long_keys.key_column(fact)) for fact in facts) == long_keys.KEY_BYTES_MAX + 1
     short = Did("a", "x" * (long_keys.KEY_BYTES_MAX - len(keys.key_bytes(Did("a", ""))) - 2))
-    assert (
-        long_keys.key_columns(short) == (keys.key_bytes(short), None)
-        and len(long_keys.key_column(short)) == long_keys.KEY_BYTES_MAX
-    )
+    assert long_keys.key_columns(short) == (keys.key_bytes(short), None)
+    assert len(long_keys.key_column(short)) == long_keys.KEY_BYTES_MAX

@@ -75,7 +75,8 @@ def test_every_short_link_is_defined(document: Path) -> None:
     text = re.sub(r"`[^`\n]*`", "", prose(document))
     defined = set(re.findall(r"^\[([^\]]+)\]: ", text, re.MULTILINE))
     used = set(re.findall(r"\[(R\d+\.\d+|[\w/]+\.py)\](?![(:\[])", text))
-    assert used - defined == set() and {name for name in defined if RULE.fullmatch(name)} <= used
+    assert used - defined == set()
+    assert {name for name in defined if RULE.fullmatch(name)} <= used
 
 
 @each_document
@@ -98,7 +99,8 @@ def test_every_rule_that_is_cited_has_its_text() -> None:
     code = [path for folder in ("src", "tests", "benchmarks", "examples") for path in (ROOT / folder).rglob("*.py")]
     cited = {path: set(RULE.findall(path.read_text(encoding="utf-8"))) for path in [*code, *DOCUMENTS]}
     missing = {str(path.relative_to(ROOT)): rules - written for path, rules in cited.items() if rules - written}
-    assert missing == {} and written
+    assert missing == {}
+    assert written
 
 
 def test_every_rule_names_a_test() -> None:

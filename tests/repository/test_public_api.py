@@ -39,7 +39,8 @@ def test_importing_it_loads_none_of_the_heavy_libraries(module: str) -> None:
 def test_all_is_sorted_complete_and_there() -> None:
     """That no released name is lost is tested in tests/compatibility/test_surface.py."""
     names = list(nsync.__all__)
-    assert names == sorted(set(names)) and dir(nsync) == names
+    assert names == sorted(set(names))
+    assert dir(nsync) == names
     assert [name for name in names if not hasattr(nsync, name)] == []
     module = ast.parse(Path(nsync.__file__).read_text(encoding="utf-8"))
     known = next(node for node in module.body if isinstance(node, ast.If))
@@ -54,7 +55,8 @@ def test_every_type_in_a_public_signature_is_in_the_reference() -> None:
     used = set(re.findall(r"\b_?[A-Z]\w+", without_values))
     described = set(re.findall(r"^### `(\w+)`", page, re.M))
     of_others = {"Path", "PathLike", "Row", "SSLContext", "Session", *dir(builtins), *dir(typing)}
-    assert len(used) > 60 and used - described - of_others == set()
+    assert len(used) > 60
+    assert used - described - of_others == set()
 
 
 PROGRAM = """

@@ -59,7 +59,8 @@ def test_the_tiers_together_run_each_test_once(tmp_path):
     plugin = ("-p", "tests.support.plugins.tiers")
     quick, system, long, installation, containers = (passed(tmp_path, *plugin, f"--tier={tier}") for tier in TIERS)
     assert sorted(quick + system + long + installation + containers) == passed(tmp_path)
-    assert "property/test_some.py::test_marked[0]" in quick and "integration/test_some.py::test_marked[0]" in system
+    assert "property/test_some.py::test_marked[0]" in quick
+    assert "integration/test_some.py::test_marked[0]" in system
     assert passed(tmp_path, *plugin, NSYNC_LONG="1") == sorted(quick + system + long)
 
 

@@ -30,7 +30,8 @@ def run(directory: Path, tests: str, conftest: str = "", ci: str = ""):
 
 def test_the_last_line_says_how_to_get_what_is_missing(tmp_path):
     done = run(tmp_path, MISSING)
-    assert done.returncode == 0 and done.stdout.splitlines()[-1] == (
+    assert done.returncode == 0
+    assert done.stdout.splitlines()[-1] == (
         "3 tests were left out: get their programs with 'apt install nginx-light postgresql' and"
         " 'micromamba install -c conda-forge kubernetes-helm'"
     )
@@ -38,7 +39,8 @@ def test_the_last_line_says_how_to_get_what_is_missing(tmp_path):
 
 def test_in_ci_nothing_is_left_out(tmp_path):
     done = run(tmp_path, MISSING, ci="1")
-    assert done.returncode == 1 and "3 failed, 1 passed" in done.stdout
+    assert done.returncode == 1
+    assert "3 failed, 1 passed" in done.stdout
 
 
 def test_tests_with_one_id_are_refused(tmp_path):
@@ -48,10 +50,12 @@ def pytest_pycollect_makeitem(collector, name):
     return [pytest.Function.from_parent(collector, name=name) for _ in "ab"] if name == "test_one" else None
 """
     done = run(tmp_path, "def test_one(): pass", twice)
-    assert done.returncode and "several tests have the id test_some.py::test_one" in done.stderr
+    assert done.returncode
+    assert "several tests have the id test_some.py::test_one" in done.stderr
 
 
 def test_a_run_fails_if_a_test_did_not_run(tmp_path):
     drops = "def pytest_runtest_protocol(item): return item.name == 'test_two' or None"
     done = run(tmp_path, "def test_one(): pass\ndef test_two(): pass", drops)
-    assert done.returncode == 1 and "only 1 of the 2 collected tests have run" in done.stdout
+    assert done.returncode == 1
+    assert "only 1 of the 2 collected tests have run" in done.stdout

@@ -30,7 +30,8 @@ def test_what_is_new_is_everywhere_within_a_second(peers: int) -> None:
 
 def test_each_of_thirty_far_members_gets_one_push_over_an_open_connection() -> None:
     found = spread(30, seed=0)
-    assert found.requests["push"] == 29 and found.handshakes == 0
+    assert found.requests["push"] == 29
+    assert found.handshakes == 0
     assert found.requests["tell"] == found.requests["pull"] == 0
 
 

@@ -154,9 +154,8 @@ def test_nobody_holds_up_anothers_log_by_filling_the_room_for_his_documents(monk
     monkeypatch.setattr("nsync.core.charter.known_documents.MANIFESTS_BYTES_MAX", 1)
     texts = {document.digest: document.text() for document in later.documents}
     ((unknown, manifest),) = ((digest, text) for digest, text in texts.items() if digest not in peer.documents())
-    assert not peer.learn([manifest]) and peer.documents()[unknown] == "", (
-        "its digest is known here, so no peer sends it again"
-    )
+    assert not peer.learn([manifest])
+    assert peer.documents()[unknown] == "", "its digest is known here, so no peer sends it again"
 
     (said,) = build_changeset(
         [encode_op([Assert(Did("cms", "c1"), Identity(fields.CONTAINER))])],
@@ -169,7 +168,8 @@ def test_nobody_holds_up_anothers_log_by_filling_the_room_for_his_documents(monk
     )
     heard, end = a_segment("atlas", EMPTY, 2, [Dep(said.header.author, 1, said.hash)])
     take(peer, heard)
-    assert peer.learn([manifest]) and peer.documents()[unknown] == manifest
+    assert peer.learn([manifest])
+    assert peer.documents()[unknown] == manifest
     peer.restart_as("belle2", peer.author, MEMBERS.keys["belle2"].sign)
     take(peer, said.frame)
     assert (end.seq, end.hash) in [head[1:] for head in peer.applied_heads()]

@@ -237,7 +237,8 @@ class ProductionSite(Instance):
     ) -> subprocess.CompletedProcess[str]:
         done = fork_server.run(command, environment)
         said = f"{self.name}: {command}: {done.returncode}\n{done.stdout}{done.stderr}"
-        assert done.returncode in codes and "Traceback" not in done.stderr, said + self.logs()
+        assert done.returncode in codes, said + self.logs()
+        assert "Traceback" not in done.stderr, said + self.logs()
         return done
 
 

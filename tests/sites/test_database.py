@@ -52,14 +52,17 @@ def test_each_missing_right_is_named_and_the_printed_sql_grants_it(new_site):
         site.as_owner(f"REVOKE {right} FROM {ROLE}")
         for command in (["doctor"], ["serve", "--run-once"]):
             said = " ".join(site.says(*command, codes=(1, 4)).split())
-            assert f"role {ROLE} lacks rights on" in said and named in said
+            assert f"role {ROLE} lacks rights on" in said
+            assert named in said
         site.install()
     site.publish_dataset(site.scope, "d1")
     site.says("serve", "--run-once")
     assert site.shares("d1")
     configure(site.config, nsync={"shared_scopes": "ska.opne", "guest_requests_per_s": "5"})
     said = " ".join(site.says("doctor", codes=(1, *ANY_STATE)).split())
-    assert "[pooler]" in said and "[absent-scope]" in said and "ska.opne" in said
+    assert "[pooler]" in said
+    assert "[absent-scope]" in said
+    assert "ska.opne" in said
     assert "unknown options" not in said
     assert "remove --dry-run" in site.says("bridge", "remove", "--yes", codes=(1,))
 

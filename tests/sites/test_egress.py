@@ -51,7 +51,8 @@ def test_joining_and_gossip_go_through_the_proxy(new_site):
         dune.says("peer", "ping", "ska")
         configure(dune.config, nsync={"egress_proxy": f"http://site:mistyped@127.0.0.1:{port}"})
         said = dune.says("peer", "ping", "ska", codes=(5,))
-        assert "egress_proxy answers 40" in said and "mistyped" not in said
+        assert "egress_proxy answers 40" in said
+        assert "mistyped" not in said
     assert "egress_proxy cannot be reached" in dune.says("peer", "ping", "ska", codes=(5,))
 
 

@@ -73,7 +73,8 @@ def test_a_reader_gets_public_data_through_apache_and_its_cache(sites, tmp_path)
     path = f"/nsync/public/record?{urlencode({'scope': ska.scope, 'name': name})}"
     first, again = dune.get(path), dune.get(path)
     assert (first.json()["length"], first.json()["home"]) == (2, "ska")
-    assert again.content == first.content and "Age" in again.headers, "mod_cache has answered"
+    assert again.content == first.content
+    assert "Age" in again.headers, "mod_cache has answered"
     assert ska.get(f"/nsync/public/record?scope={ska.scope}&name=draft").status_code == 404
     assert dune.get("/nsync/public/").headers["Content-Type"].startswith("text/html")
     reader = reader_environment(dune.planned, tmp_path)

@@ -127,7 +127,8 @@ def outcomes(stored: StoredFiles, by_reading: bool) -> dict[str, str]:
     ):
         for name, url in stored.urls.items():
             probed = pool.answer(pool.ask(rse, replica(name, url), by_reading))
-            assert probed.text.isprintable() and "Signature" not in probed.text
+            assert probed.text.isprintable()
+            assert "Signature" not in probed.text
             found[name] = probed.outcome
     return found
 

@@ -280,7 +280,8 @@ class Peer:
 
     def __init__(self, federation: Federation, name: str, to: str) -> None:
         me, peer = federation.charter.by_name(name), federation.charter.by_name(to)
-        assert me is not None and peer is not None
+        assert me is not None
+        assert peer is not None
         self._federation, self._me, self._peer, self._key = federation, me, peer, KEYS[name]
         self.acknowledged: set[tuple[bytes, int, bytes]] = set()
         """(author, first, hash) of each segment that the node has acknowledged."""

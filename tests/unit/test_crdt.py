@@ -78,7 +78,8 @@ def test_a_clone_is_another_author(clone):
     twin = clone(files)
     files.add(1)
     twin.add(2)
-    assert files.merge(twin) == {2} and twin.merge(files) == {1}
+    assert files.merge(twin) == {2}
+    assert twin.merge(files) == {1}
 
 
 def test_a_forked_process_is_another_author(monkeypatch):
@@ -102,7 +103,8 @@ def test_a_delta_holds_only_the_change_and_needs_what_came_before():
     for _ in range(100):
         files.add(5)
     delta = files.delta(version)
-    assert len(delta) == 1 and len(bytes(delta)) < 64
+    assert len(delta) == 1
+    assert len(bytes(delta)) < 64
     with pytest.raises(MissingChanges, match="follows change 1000"):
         ORSet().merge(delta)
 
@@ -110,7 +112,8 @@ def test_a_delta_holds_only_the_change_and_needs_what_came_before():
 def test_the_format_stays():
     metadata = LWWMap()
     metadata.merge(sealed(CONTENT))
-    assert metadata == {"k": 7} and metadata.delta().to_bytes() == sealed(CONTENT)
+    assert metadata == {"k": 7}
+    assert metadata.delta().to_bytes() == sealed(CONTENT)
 
 
 def test_cut_and_damaged_bytes_are_refused():

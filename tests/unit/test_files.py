@@ -38,7 +38,8 @@ def test_a_replaced_file_keeps_its_links_owner_and_mode(link: Callable[[Path, Pa
     link(managed, path)
     add_options(path, WANTED)
     after = managed.stat()
-    assert path.samefile(managed) and "instance = ska" in managed.read_text()
+    assert path.samefile(managed)
+    assert "instance = ska" in managed.read_text()
     assert (after.st_uid, after.st_gid, after.st_mode) == (before.st_uid, before.st_gid, before.st_mode)
     assert sorted(tmp_path.iterdir()) == [managed, path]
 

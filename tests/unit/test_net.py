@@ -53,7 +53,8 @@ def test_doctor_ignores_the_proxy_of_the_shell_and_tells_who_refuses(members, mo
     for name in ("http_proxy", "all_proxy"):
         monkeypatch.setenv(name, members.cms.url)
     monkeypatch.setenv("no_proxy", "a.invalid")
-    assert ask_server(members.atlas.url, net.DIRECT).instance == "atlas" and not members.cms.requests
+    assert ask_server(members.atlas.url, net.DIRECT).instance == "atlas"
+    assert not members.cms.requests
     members.atlas.fault = lambda route, asked: refusal(403, "AccessDenied", "off")
     assert ask_server(members.atlas.url, net.DIRECT).is_off
     members.atlas.fault = lambda route, asked: Said(403)

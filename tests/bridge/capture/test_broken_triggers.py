@@ -107,7 +107,8 @@ def test_a_broken_nsync_fails_no_write_and_misses_none_for_ever(atlas: PostgresI
     atlas.attach("atlas", "d1", [("atlas", "f1")])
     atlas.publish_dataset("atlas", "d2", doi="10.5072/D2")
     said = run_as_client(atlas, "UPDATE dev.dids SET project = 'x' WHERE name = 'd1'")
-    assert len(said) == 1 and said[0].startswith("WARNING: nsync: a change of dev.dids was not captured"), said
+    assert len(said) == 1, said
+    assert said[0].startswith("WARNING: nsync: a change of dev.dids was not captured"), said
     assert dict(atlas.query("SELECT name, project FROM dids WHERE name = 'd1'")) == {"d1": "x"}
     marks = {reason.split(":")[0] for (reason,) in atlas.query("SELECT reason FROM nsync_audit")}
     assert marks >= {f"{triggers.PREFIX}{table}_insert" for table in ("dids", "contents", "replicas")}
@@ -123,7 +124,8 @@ def test_a_broken_nsync_fails_no_write_and_misses_none_for_ever(atlas: PostgresI
     assert {Did("atlas", "d2"), Attachment(Did("atlas", "d1"), Did("atlas", "f1"))} < found.keys()
     assert dict(found[Did("atlas", "d1")].meta)["project"] == "x"  # type: ignore[union-attr]
     assert found[Did("atlas", "d2")].doi == "10.5072/D2"  # type: ignore[union-attr]
-    assert atlas.query("SELECT reason FROM nsync_audit") == [] and outbox(atlas) == []
+    assert atlas.query("SELECT reason FROM nsync_audit") == []
+    assert outbox(atlas) == []
 
 
 def test_without_any_table_of_nsync_rucio_goes_on(atlas: PostgresInstance) -> None:
@@ -179,7 +181,8 @@ def test_what_is_changed_early_and_committed_late_is_not_lost(atlas: PostgresIns
             atlas.add_did("atlas", name)
             assert atlas.work() == 1
     assert outbox(atlas) == [("did", "atlas", "d1", None, None)]
-    assert atlas.work() == 1 and atlas.catalogue()[Did("atlas", "d1")].closed  # type: ignore[union-attr]
+    assert atlas.work() == 1
+    assert atlas.catalogue()[Did("atlas", "d1")].closed  # type: ignore[union-attr]
 
 
 def test_what_goes_by_cascade_is_captured(atlas: PostgresInstance) -> None:
@@ -208,7 +211,8 @@ def test_what_daemons_note_makes_no_op(atlas: PostgresInstance) -> None:
         session.execute(text("UPDATE dids SET accessed_at = now(), access_cnt = 7, updated_at = now()"))
         set_new_dids([{"scope": InternalScope("atlas"), "name": "d1"}], None, session=session)
     assert atlas.query("SELECT DISTINCT lock_cnt FROM replicas") == [(1,)]
-    assert outbox(atlas) == [] and atlas.work() == 0
+    assert outbox(atlas) == []
+    assert atlas.work() == 0
 
 
 PASSING = [state for state in ReplicaState if state.name not in fields.STATES]
@@ -226,9 +230,11 @@ def test_a_replica_that_was_never_available_is_not_shared(atlas: PostgresInstanc
     with atlas.session() as session:
         session.execute(update(table).values(state=state))
     atlas.work()
-    assert Did("atlas", "f1") in atlas.catalogue() and replica not in atlas.catalogue()
+    assert Did("atlas", "f1") in atlas.catalogue()
+    assert replica not in atlas.catalogue()
     assert diff(atlas).differences == []
     with atlas.session() as session:
         session.execute(update(table).values(state=ReplicaState.AVAILABLE))
     atlas.work()
-    assert replica in atlas.catalogue() and not any(isinstance(key, Attribute) for key in atlas.catalogue())
+    assert replica in atlas.catalogue()
+    assert not any(isinstance(key, Attribute) for key in atlas.catalogue())

@@ -65,7 +65,9 @@ def test_neither_side_holds_all_files_at_once(either: list[Instance], monkeypatc
     assert cms.children(PRIVATE, "release") == set(NAMES)
     atlas.edit(*(f"DELETE FROM {table} WHERE name = 'release'" for table in ("contents", "dids_opendata", "dids")))
     settle([atlas, cms])
-    assert max(held) < len(NAMES) and cms.names(PRIVATE) == set() and atlas.names(PRIVATE) == set(NAMES)
+    assert max(held) < len(NAMES)
+    assert cms.names(PRIVATE) == set()
+    assert atlas.names(PRIVATE) == set(NAMES)
 
 
 def test_what_is_too_much_for_one_changeset_makes_several(
@@ -77,7 +79,8 @@ def test_what_is_too_much_for_one_changeset_makes_several(
     make_public(atlas)
     assert atlas.work() > 1
     settle([atlas, cms])
-    assert cms.children(PRIVATE, "release") == set(NAMES) and cms.rows() == atlas.rows()
+    assert cms.children(PRIVATE, "release") == set(NAMES)
+    assert cms.rows() == atlas.rows()
 
 
 def test_a_full_temporary_directory_is_named() -> None:

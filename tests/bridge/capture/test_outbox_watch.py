@@ -62,7 +62,8 @@ async def _broken(atlas: Instance, caplog: pytest.LogCaptureFixture) -> None:
         await in_thread(lambda: rename(atlas.engine, "away", "nsync_outbox"))
         await in_thread(lambda: atlas.add_did("atlas", "d1"))
         assert await news.comes(), "the watch works again"
-        assert "watches Rucio's tables again" in caplog.text and caplog.text.count("finds changes later") == 1
+        assert "watches Rucio's tables again" in caplog.text
+        assert caplog.text.count("finds changes later") == 1
 
 
 def test_it_looks_more_often_only_for_a_while_after_a_change() -> None:

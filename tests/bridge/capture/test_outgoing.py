@@ -25,8 +25,10 @@ def test_public_files_that_nobody_else_can_read_are_counted(
         with atlas.session() as session:
             found = count_outgoing(session, ["atlas"], EXPRESSION)
             assert (found.collections, found.files, found.scopes) == (1, 3, ("atlas",))
-            assert found.shared_at == ("DISK",) and found.not_shared == ()
+            assert found.shared_at == ("DISK",)
+            assert found.not_shared == ()
             assert count_outgoing(session, ["cms"], EXPRESSION).files == 0
             del_rse_attribute(get_rse_id("DISK", session=session), "OpenData", session=session)
             found = count_outgoing(session, ["atlas"], EXPRESSION)
-            assert found.shared_at == () and found.not_shared == (NotShared("DISK", 3),)
+            assert found.shared_at == ()
+            assert found.not_shared == (NotShared("DISK", 3),)

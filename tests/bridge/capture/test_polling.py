@@ -84,7 +84,8 @@ def test_what_users_do_is_found_and_published_once(atlas: Instance) -> None:
         Did("atlas", "d2.f0"),
         Attachment(Did("atlas", "d2"), Did("atlas", "d2.f0")),
     } < found.keys()
-    assert found[Did("atlas", "d2")].opendata == "PUBLIC" and found[Did("atlas", "d2")].doi == "10.5072/D2"  # type: ignore[union-attr]
+    assert found[Did("atlas", "d2")].opendata == "PUBLIC"
+    assert found[Did("atlas", "d2")].doi == "10.5072/D2"  # type: ignore[union-attr]
     assert published(work(atlas)) == 0, "what is found again is not published again"
     atlas.set_open_data("atlas", "d2", state=OpenDataDIDState.SUSPENDED)
     assert published(work(atlas)) == 1
@@ -94,20 +95,23 @@ def test_what_users_do_is_found_and_published_once(atlas: Instance) -> None:
 
 def test_what_is_not_shared_stays_here(atlas: Instance) -> None:
     atlas.add_did("private", "d1")
-    assert published(work(atlas)) == 0 and Did("private", "d1") not in atlas.catalogue()
+    assert published(work(atlas)) == 0
+    assert Did("private", "d1") not in atlas.catalogue()
     atlas.add_open_data("private", "d1")
     assert published(work(atlas)) == 0
 
 
 def test_a_slow_commit_within_the_overlap_is_published_by_the_poll(atlas: Instance) -> None:
     insert_late(atlas, OVERLAP_S / 2, "late")
-    assert published(work(atlas)) == 1 and Did("atlas", "late") in atlas.catalogue()
+    assert published(work(atlas)) == 1
+    assert Did("atlas", "late") in atlas.catalogue()
 
 
 def test_a_slower_commit_is_published_by_the_next_audit(atlas: Instance) -> None:
     insert_late(atlas, OVERLAP_S + 10, "late")
     assert published(work(atlas)) == 0
-    assert published(work_with_audit(atlas)) == 1 and Did("atlas", "late") in atlas.catalogue()
+    assert published(work_with_audit(atlas)) == 1
+    assert Did("atlas", "late") in atlas.catalogue()
 
 
 @pytest.mark.postgres
@@ -136,7 +140,8 @@ def test_a_transaction_that_commits_within_the_overlap(atlas: Instance) -> None:
         )
         atlas.add_did("atlas", "d2")
         assert published(work(atlas)) == 1
-    assert published(work(atlas)) == 1 and atlas.catalogue()[Did("atlas", "d1")].closed  # type: ignore[union-attr]
+    assert published(work(atlas)) == 1
+    assert atlas.catalogue()[Did("atlas", "d1")].closed  # type: ignore[union-attr]
 
 
 def test_what_is_deleted_is_found_by_an_audit(atlas: Instance) -> None:
@@ -162,7 +167,8 @@ def test_a_sweep_goes_on_where_it_was(atlas: Instance, monkeypatch: pytest.Monke
     monkeypatch.setattr(polls, "ROWS_MAX", 7)
     atlas.add_files("atlas", [f"g{i:02d}" for i in range(40)])
     first = atlas.bridge.work(wall_ms())
-    assert first.published and not first.idle
+    assert first.published
+    assert not first.idle
     poll(atlas, OVERLAP_S)
     done = work(atlas)
     assert len([worked for worked in done if worked.published]) > 3

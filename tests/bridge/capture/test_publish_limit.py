@@ -89,10 +89,12 @@ def test_no_op_names_a_large_publication_until_it_is_allowed_and_all_else_goes_o
     with atlas.bridge.database.reading() as tx:
         assert "too-many" in {kind.code for kind in overview.group_problems(tx, summary).groups}
     assert "secret" not in repr(status(cms, pair))
-    assert not atlas.query("SELECT * FROM nsync_withdrawn") and not diff(atlas).drifts
+    assert not atlas.query("SELECT * FROM nsync_withdrawn")
+    assert not diff(atlas).drifts
 
     allow(pair, SECRET)
-    assert causes(pair, SECRET) == ["", ""] and cms.names(SCOPE) == atlas.names(SCOPE)
+    assert causes(pair, SECRET) == ["", ""]
+    assert cms.names(SCOPE) == atlas.names(SCOPE)
     log = signed(atlas)
     restart(atlas, limit=0)
     audited(pair)
@@ -127,7 +129,8 @@ def test_a_container_counts_all_its_files_and_one_command_lets_them_pass(pair):
     settle(pair)
     assert_held(pair, SECRET, BOX)
     allow(pair, BOX)
-    assert causes(pair, BOX) == ["", ""] and cms.names(SCOPE) == atlas.names(SCOPE)
+    assert causes(pair, BOX) == ["", ""]
+    assert cms.names(SCOPE) == atlas.names(SCOPE)
 
 
 @pytest.mark.parametrize(("sizes", "held"), [({"secret": 5, "small": 1}, SECRET), ({"secret": 3, "secret2": 3}, BOX)])
@@ -148,7 +151,8 @@ def test_datasets_that_are_attached_to_a_public_container_are_counted(pair, size
     assert cms.children(SCOPE, BOX.name) == {"open", *sizes} - {"secret", "secret2"}
     assert causes(pair, BOX) == ["withheld", "withheld"]
     allow(pair, held)
-    assert causes(pair, BOX) == ["", ""] and cms.names(SCOPE) == atlas.names(SCOPE)
+    assert causes(pair, BOX) == ["", ""]
+    assert cms.names(SCOPE) == atlas.names(SCOPE)
 
 
 @pytest.mark.parametrize(
@@ -185,7 +189,8 @@ def test_files_that_are_attached_within_open_data_are_counted_whole(pair, found_
     assert_held(pair, OPEN)
     assert cms.names(SCOPE) == {"box", "open", "open.f0"}
     allow(pair, OPEN)
-    assert causes(pair, BOX) == ["", ""] and len(cms.children(SCOPE, "open")) == 1 + count
+    assert causes(pair, BOX) == ["", ""]
+    assert len(cms.children(SCOPE, "open")) == 1 + count
 
 
 def test_a_hold_ends_with_its_cause_and_shared_files_do_not_count(pair):
@@ -200,7 +205,8 @@ def test_a_hold_ends_with_its_cause_and_shared_files_do_not_count(pair):
     settle(pair)
     restart(atlas)
     publish_box(atlas, "open")
-    assert causes(pair, BOX) == ["", ""] and len(cms.children(SCOPE, "open")) == LIMIT + 1
+    assert causes(pair, BOX) == ["", ""]
+    assert len(cms.children(SCOPE, "open")) == LIMIT + 1
     assert_held(pair)
 
 

@@ -23,7 +23,8 @@ def test_a_shared_scope_reaches_every_instance(instances: list[Instance]) -> Non
     settle(instances)
     rows = atlas.rows()
     assert {(name, is_open) for _, name, _, is_open, *_ in rows["dids"]} == {("f1", None), ("f2", None), ("d1", 1)}
-    assert len(rows["contents"]) == 2 and len(rows["replicas"]) == 2
+    assert len(rows["contents"]) == 2
+    assert len(rows["replicas"]) == 2
     assert cms.rows() == belle2.rows() == rows
 
 
@@ -135,7 +136,8 @@ def test_what_is_added_to_public_data_costs_what_is_added(
     assert max(sizes) < 10
     monkeypatch.undo()
     settle(instances)
-    assert instances[0].rows() == belle2.rows() and len(belle2.rows()["replicas"]) == 41
+    assert instances[0].rows() == belle2.rows()
+    assert len(belle2.rows()["replicas"]) == 41
 
 
 def test_a_did_made_again_inherits_nothing(instances: list[Instance]) -> None:

@@ -87,7 +87,8 @@ def test_an_rse_whose_name_is_not_allowed_is_not_shared_until_it_is_renamed(
     atlas.edit("UPDATE rses SET rse = 'my tape' WHERE rse = 'TAPE'")
     settle([atlas, cms])
     assert {fact.rse for fact in atlas.catalogue() if isinstance(fact, Replica)} == {Rse("atlas", "DISK")}
-    assert "selects 'my tape'; Rucio's schema does not allow this name" in caplog.text and cms.parked() == {}
+    assert "selects 'my tape'; Rucio's schema does not allow this name" in caplog.text
+    assert cms.parked() == {}
     with atlas.session() as session:
         assert "rename it: 'rucio rse update" in str(misnamed(selected(session, EXPRESSION)))
     atlas.edit("UPDATE rses SET rse = 'TAPE' WHERE rse = 'my tape'")
@@ -116,7 +117,8 @@ def test_a_drain_reads_only_the_rses_that_it_needs(federation: list[Instance], m
     read, local_rse = set[str](), Rows._local_rse
     monkeypatch.setattr(Rows, "_local_rse", lambda self, row, more: read.add(row.rse) or local_rse(self, row, more))
     atlas.publish_dataset("atlas", "d1")
-    assert atlas.work() and read == {"DISK"}
+    assert atlas.work()
+    assert read == {"DISK"}
 
 
 def test_an_rse_that_is_younger_than_rucios_cached_answer(either: list[Instance]) -> None:

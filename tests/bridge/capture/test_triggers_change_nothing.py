@@ -51,7 +51,8 @@ def test_stock_calls_have_the_same_results(request: pytest.FixtureRequest, back_
             instance.add_rule("atlas", "d3")
             ends.append((rows(instance), instance.query("SELECT count(*) FROM nsync_outbox")[0][0]))
     (with_triggers, told), (without, untold) = ends
-    assert told > 20 and untold == 0
+    assert told > 20
+    assert untold == 0
     for table, found in without.items():
         assert with_triggers[table] == found, table
     assert sum(map(len, without.values())) > 50

@@ -66,12 +66,15 @@ def test_what_users_do_is_captured_and_published(atlas: PostgresInstance) -> Non
         ("replica", "atlas", "d1.f0"),
         ("attachment", "atlas", "d1"),
     }
-    assert atlas.work() == 1 and outbox(atlas) == []
+    assert atlas.work() == 1
+    assert outbox(atlas) == []
     rows = atlas.rows()
-    assert {row[1] for row in rows["dids"]} == {"d1", "d1.f0", "d1.f1", "d1.f2"} and len(rows["replicas"]) == 3
+    assert {row[1] for row in rows["dids"]} == {"d1", "d1.f0", "d1.f1", "d1.f2"}
+    assert len(rows["replicas"]) == 3
     atlas.set_open_data("atlas", "d1", state=OpenDataDIDState.SUSPENDED)
     assert outbox(atlas) == [("did", "atlas", "d1", None, None)]
-    assert atlas.work() == 1 and atlas.work() == 0
+    assert atlas.work() == 1
+    assert atlas.work() == 0
 
 
 def test_an_update_that_says_nothing_and_what_is_not_shared_are_not_captured(atlas: PostgresInstance) -> None:
@@ -94,8 +97,10 @@ def test_what_changed_while_data_became_public_is_published_too(atlas: PostgresI
         assert atlas.work() == 1
         with atlas.engine.begin() as quick:
             quick.execute(text("UPDATE dids SET project = 'shown' WHERE name = 'd1.f1'"))
-        assert atlas.work() == 1 and ("project", "late") not in atlas.catalogue()[Did("atlas.open", "d1.f0")].meta  # type: ignore[union-attr]
-    assert atlas.work() == 1 and atlas.work() == 0
+        assert atlas.work() == 1
+        assert ("project", "late") not in atlas.catalogue()[Did("atlas.open", "d1.f0")].meta  # type: ignore[union-attr]
+    assert atlas.work() == 1
+    assert atlas.work() == 0
     found = atlas.catalogue()
     assert [found[Did("atlas.open", f"d1.f{n}")].meta for n in (0, 1, 2)] == [  # type: ignore[union-attr]
         (("project", "late"),),
@@ -176,7 +181,8 @@ def test_a_row_that_is_committed_beside_a_changeset_is_looked_at(
     with at(atlas.engine, failpoint("apply-state-moved"), meanwhile):
         atlas.work()
     if adler32 == "00000001":
-        assert atlas.parked() == {} and atlas.query("SELECT count(*) FROM dids WHERE scope = 'cms'") == [(5,)]
+        assert atlas.parked() == {}
+        assert atlas.query("SELECT count(*) FROM dids WHERE scope = 'cms'") == [(5,)]
     else:
         reasons = set(atlas.parked().values())
         assert any("00000002" in reason for reason in reasons)
@@ -235,7 +241,8 @@ def test_a_transaction_that_commits_amid_a_drain_is_not_torn(
         monkeypatch.setattr(NewFiles, "take_captured", meanwhile)
         published = [applied.changed for _ in range(2) for applied in atlas.bridge.work(atlas.now_ms).applied]
     assert published in ([2], [1, 2])
-    assert outbox(atlas) == [] and set(atlas.query("SELECT name, is_open FROM dids")) == {("d1", False), ("d2", False)}
+    assert outbox(atlas) == []
+    assert set(atlas.query("SELECT name, is_open FROM dids")) == {("d1", False), ("d2", False)}
 
 
 def test_what_rucio_changes_amid_an_application_is_not_overwritten(
@@ -257,17 +264,16 @@ def test_what_rucio_changes_amid_an_application_is_not_overwritten(
         monkeypatch.setattr(Materialise, "run", meanwhile)
         assert atlas.bridge.work(atlas.now_ms).published
         atlas.work()
-    assert set(atlas.query("SELECT name, is_open FROM dids")) == {("d1", False)} and outbox(atlas) == []
+    assert set(atlas.query("SELECT name, is_open FROM dids")) == {("d1", False)}
+    assert outbox(atlas) == []
 
 
 def test_triggers_are_removed_with_their_functions(atlas: PostgresInstance) -> None:
     with writing(atlas.engine) as connection:
         assert triggers.missing(connection) == []
         triggers.remove(connection)
-        assert (
-            not triggers.installed(connection)
-            and len(triggers.missing(connection)) == len(triggers.wanted(connection)) > 40
-        )
+        assert not triggers.installed(connection)
+        assert len(triggers.missing(connection)) == len(triggers.wanted(connection)) > 40
     assert atlas.query("SELECT proname FROM pg_proc WHERE starts_with(proname, :prefix)", prefix=triggers.PREFIX) == []
     atlas.add_did("atlas", "d1")
     assert outbox(atlas) == []
@@ -277,7 +283,8 @@ def test_a_trigger_that_was_dropped_without_its_function_is_made_anew(atlas: Pos
     name = f"{triggers.PREFIX}dids_insert"
     with writing(atlas.engine) as connection:
         connection.execute(text(f"DROP TRIGGER {name} ON dids"))
-        assert triggers.missing(connection) == [name] and triggers.outdated(connection) == []
+        assert triggers.missing(connection) == [name]
+        assert triggers.outdated(connection) == []
     assert triggers.install_live(atlas.engine) == 1
     with writing(atlas.engine) as connection:
         assert triggers.missing(connection) == []
@@ -310,7 +317,8 @@ def test_a_watch_whose_connection_was_ended_looks_again(
 ) -> None:
     caplog.set_level("INFO", "nsync.rucio_bridge.capture.outbox_watch")
     asyncio.run(_killed(atlas))
-    assert caplog.text.count("finds changes later") == 1 and "watches Rucio's tables again" in caplog.text
+    assert caplog.text.count("finds changes later") == 1
+    assert "watches Rucio's tables again" in caplog.text
 
 
 async def _killed(atlas: PostgresInstance) -> None:
@@ -376,7 +384,9 @@ def test_what_is_accepted_partially_is_written_but_for_what_does_not_fit(
     ((batch,),) = atlas.query("SELECT DISTINCT batch FROM nsync_parked")
     accept(atlas, str(batch))
     assert atlas.query("SELECT child_name FROM contents WHERE scope = 'cms'") == [("f2",)]
-    assert len(atlas.parked()) == 3 and not atlas.bridge.retry_parked(atlas.now_ms).released
+    assert len(atlas.parked()) == 3
+    assert not atlas.bridge.retry_parked(atlas.now_ms).released
     atlas.delete_replicas("cms", ["f1"])
     atlas.bridge.retry_parked(atlas.now_ms)
-    assert atlas.parked() == {} and atlas.rows().items() >= cms.rows().items()
+    assert atlas.parked() == {}
+    assert atlas.rows().items() >= cms.rows().items()

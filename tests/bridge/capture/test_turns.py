@@ -38,10 +38,13 @@ def test_in_a_pause_changesets_are_applied_and_the_changes_of_users_gather(eithe
     cms.add_did("cms", "mine")
 
     paused = cms.bridge.work(atlas.now_ms, turn=Turn.PAUSED)
-    assert paused.left_captured and not paused.published
+    assert paused.left_captured
+    assert not paused.published
     assert "d0" in cms.names("atlas")
     worked = cms.bridge.work(atlas.now_ms, turn=Turn.LONG)
-    assert worked.published and worked.found_captured and not worked.left_captured
+    assert worked.published
+    assert worked.found_captured
+    assert not worked.left_captured
 
 
 def gathers(at: Instance) -> None:
@@ -59,13 +62,16 @@ def test_gathered_replicas_stay_while_changesets_are_applied_and_collections_com
     waiting(cms, atlas, 1)
 
     worked = atlas.bridge.work(max(atlas.now_ms, cms.now_ms), turn=Turn.LONG)
-    assert worked.applied and not worked.published and worked.only_replicas
+    assert worked.applied
+    assert not worked.published
+    assert worked.only_replicas
     assert compare(atlas)
     assert atlas.bridge.work(atlas.now_ms).left_captured
 
     atlas.bridge.publisher.gathers_replicas = False
     worked = atlas.bridge.work(atlas.now_ms)
-    assert worked.published and worked.only_replicas
+    assert worked.published
+    assert worked.only_replicas
     assert counted(atlas)["d"].is_due, "what was counted meanwhile is counted again"
 
 
@@ -92,7 +98,8 @@ def test_nothing_else_waits_behind_replicas(either: list[Instance], cause: Calla
     gathers(atlas)
     cause(atlas)
     worked = atlas.bridge.work(atlas.now_ms)
-    assert worked.published and not worked.left_captured
+    assert worked.published
+    assert not worked.left_captured
 
 
 def test_many_replicas_do_not_wait_for_more(federation: list[Instance]) -> None:
@@ -127,12 +134,15 @@ def rests(one: Instance, after_ms: int = 0) -> bool:
 
 def test_a_node_rests_only_while_nothing_comes_due(federation: list[Instance]) -> None:
     atlas, cms, _ = federation
-    assert rests(atlas) and not rests(atlas, REST_MS_MAX) and not rests(atlas, -1)
+    assert rests(atlas)
+    assert not rests(atlas, REST_MS_MAX)
+    assert not rests(atlas, -1)
     cms.bridge.publisher.audit_interval_ms = REST_MS_MAX
     assert not rests(cms)
     grant = Grant("cms", "atlas", "", ("replica",), atlas.now_ms + 30_000)
     atlas.bridge.publish_ops([encode_grant(grant)], atlas.now_ms)
-    assert rests(atlas) and not rests(atlas, 30_000)
+    assert rests(atlas)
+    assert not rests(atlas, 30_000)
 
 
 @contextmanager
@@ -157,11 +167,13 @@ def test_one_statement_shows_what_other_processes_have_left(either: list[Instanc
     changes = [(lambda: waiting(atlas, cms, 1), True), (cms.work, False), (request_audit, True), (cms.work, False)]
     with statements_of(cms) as sent, closing(WatchConnection(cms.engine)) as reader:
         before = reader.glance()
-        assert reader.glance() == before and len(sent) == 2
+        assert reader.glance() == before
+        assert len(sent) == 2
         for change, has_waiting in [*changes, (lambda: learn_documents(cms.engine), False)]:
             change()
             now = reader.glance()
-            assert now.state != before.state and (now.has_captured, now.has_waiting) == (False, has_waiting)
+            assert now.state != before.state
+            assert (now.has_captured, now.has_waiting) == (False, has_waiting)
             before = now
         cms.add_did("cms", "mine")
         assert reader.glance() == before._replace(has_captured=True)

@@ -116,7 +116,8 @@ def test_without_a_word_a_copy_counts_and_is_marked(federation):
     state(atlas, Retract(holds.hold_key(Rse("atlas", "DISK"), D)))
     cms.fetch(atlas)
     settle_and_compare([cms])
-    assert counted(cms)["d"].copies == 1 and counted(cms)["d"].holdings[0].rses[0].is_assumed
+    assert counted(cms)["d"].copies == 1
+    assert counted(cms)["d"].holdings[0].rses[0].is_assumed
 
 
 def test_one_folder_is_one_copy_and_no_removal_deletes_the_original(federation):
@@ -193,7 +194,8 @@ def test_a_retraction_ends_a_copy_before_the_home_has_acknowledged_it(either, fi
     storage.copy(cms, names, "DISK")
     assert agreed(either).copies == 2
     cms.edit(f"DELETE FROM replicas WHERE {AT_DISK} AND name <> 'd.f0'")
-    assert agreed([cms, belle2]).copies == 1 and offered(belle2, "d.f1") == {"atlas": ""}
+    assert agreed([cms, belle2]).copies == 1
+    assert offered(belle2, "d.f1") == {"atlas": ""}
     assert belle2.query("SELECT count(*) FROM replicas") == [(2 * files,)], "the merge rule stays"
     storage.copy(cms, names[1:], "DISK")
     assert agreed([cms, belle2]).copies == 2
@@ -220,13 +222,15 @@ def test_rows_from_a_backup_are_no_copy_until_their_bytes_are_found(either, mach
     mirrored([atlas, cms], cms)
     backup = machines.back_up(cms)
     mirrors.remove(cms, second_too=True)
-    assert reap(cms) == 3 and agreed([atlas, cms]).copies == 1
+    assert reap(cms) == 3
+    assert agreed([atlas, cms]).copies == 1
     again = machines.start(backup, cms)
     settle_and_compare([atlas, again])
     with again.bridge.database.writing() as tx:
         audit.request(tx.connection, "a test")
     settle_and_compare([atlas, again])
-    assert reasons(counted(again)["d"]) == {"cms DISK": "unconfirmed"} and offered(atlas) == {"atlas": ""}
+    assert reasons(counted(again)["d"]) == {"cms DISK": "unconfirmed"}
+    assert offered(atlas) == {"atlas": ""}
     assert "unconfirmed" in mirrors.problems(again)
     with storage.subject_of(again) as subject:
         assert [fault.things for fault in unconfirmed.faults(subject)] == [3]
@@ -236,7 +240,8 @@ def test_rows_from_a_backup_are_no_copy_until_their_bytes_are_found(either, mach
     with pytest.raises(ConfigError, match="not a tape"):
         unconfirmed.confirm(database, Dialogue(), ["DISK"])
     assert unconfirmed.confirm(database, Dialogue(), outside=InProcess(again)) == (3, 0)
-    assert agreed([atlas, again]).copies == 2 and not mirrors.problems(again)
+    assert agreed([atlas, again]).copies == 2
+    assert not mirrors.problems(again)
 
 
 def test_two_copies_of_a_machine_do_not_correct_each_other_for_ever(federation, machines):
@@ -260,7 +265,8 @@ def test_a_copy_that_does_not_answer_rightly_is_none(federation):
     for fault, why in (("down", "ATLAS_DISK fails"), ("rotten", "ATLAS_DISK fails"), ("unheard", "no exchange")):
         with pytest.raises(ConfigError, match=f"last copy of 3 files.*{why}"):
             mirrors.remove(cms, second_too=True, outside=InProcess(cms, [atlas], **{fault: ["atlas"]}))
-    assert reap(cms) == 0 and agreed([atlas, cms]).copies == 2
+    assert reap(cms) == 0
+    assert agreed([atlas, cms]).copies == 2
 
 
 @pytest.mark.parametrize("is_suspended", [False, True])
@@ -298,7 +304,8 @@ def test_files_that_arrive_while_the_other_copies_are_read_are_guarded_too(feder
 
     with watched(copy_more), pytest.raises(ConfigError, match="--second-copies") as refusal:
         mirrors.remove(cms, outside=InProcess(cms, [atlas, belle2]))
-    assert "atlas:later.f" in str(refusal.value) and reap(cms) == 0
+    assert "atlas:later.f" in str(refusal.value)
+    assert reap(cms) == 0
 
 
 def test_a_copy_counts_again_after_a_killed_command_and_under_a_new_rule(either):

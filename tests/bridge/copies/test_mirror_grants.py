@@ -50,7 +50,9 @@ def test_each_scope_with_public_data_is_granted_and_no_other(either: list[Instan
     run_nodes(either)
     expected = [(to, scope) for to in ("belle2", "cms") for scope in ("atlas", "atlas.private")]
     assert in_force(atlas) == expected
-    assert common_rows(atlas, cms) and not cms.parked() and not cms.conflicts()
+    assert common_rows(atlas, cms)
+    assert not cms.parked()
+    assert not cms.conflicts()
 
     for name in ("first", "release"):
         atlas.set_open_data("atlas", name, state=OpenDataDIDState.SUSPENDED)
@@ -104,7 +106,8 @@ def test_what_is_made_or_revoked_by_hand_stays_so_with_any_option_and_key(cms: I
         revoke_by_hand(cms, to, "cms")
     for option in (("all",), (), ("all",)):
         cms.bridge.grants.option = option
-        assert update_grants(cms) == 0 and in_force(cms) == []
+        assert update_grants(cms) == 0
+        assert in_force(cms) == []
 
 
 @pytest.mark.parametrize("knows_in_time", [True, False])
@@ -145,7 +148,8 @@ def test_instances_with_different_options_do_not_undo_each_other(
         ):
             cms.bridge.grants.option, other.bridge.grants.option = options
             run_nodes([cms, other])
-            assert in_force(cms) == in_force(other) == granted and len(grants_at(cms)) == made
+            assert in_force(cms) == in_force(other) == granted
+            assert len(grants_at(cms)) == made
             assert update_grants(cms) == update_grants(other) == 0
 
 
@@ -173,7 +177,9 @@ def test_a_step_that_cannot_end_is_done_again_and_an_idle_one_is_one_query(cms: 
     with pytest.raises(KeyboardInterrupt), failpoints.watched(kill):
         update_grants(cms)
     assert grants_at(cms) == []
-    assert update_grants(cms) and not update_grants(cms) and in_force(cms) == BOTH
+    assert update_grants(cms)
+    assert not update_grants(cms)
+    assert in_force(cms) == BOTH
     queries: list[str] = []
     event.listen(cms.engine, "before_cursor_execute", lambda *sent: queries.append(sent[2]))
     update_grants(cms)

@@ -83,7 +83,8 @@ def test_each_step_that_a_transfer_lacks_is_named_until_the_file_is_here(either:
     daemons.boost_rules(cms)
     daemons.judge_repairer(cms)
     copy_all(cms, either)
-    assert problems(cms) == {} and report(cms).amounts.copied == (1, 1, 10)
+    assert problems(cms) == {}
+    assert report(cms).amounts.copied == (1, 1, 10)
 
 
 @pytest.mark.long
@@ -99,12 +100,15 @@ def test_a_rule_without_quota_is_made_when_there_is_some(
         add(cms, organisation="atlas", account="keeper")
     set_quota(cms, 15)
     add(cms, organisation="atlas", account="keeper", heard=(heard := Heard()))
-    assert "has only 15 B of quota" in heard.text and ruled(cms) == ["b"]
-    assert only_problem(cms)[0] == "quota" and "no rule for atlas:a and 1 more" in only_problem(cms)[1]
+    assert "has only 15 B of quota" in heard.text
+    assert ruled(cms) == ["b"]
+    assert only_problem(cms)[0] == "quota"
+    assert "no rule for atlas:a and 1 more" in only_problem(cms)[1]
     set_quota(cms, 1000)
     monkeypatch.setattr(rules, "RETRIED_MAX", 1)
     run_node(cms)
-    assert ruled(cms) == ["a", "b", "c"] and problems(cms) == {}
+    assert ruled(cms) == ["a", "b", "c"]
+    assert problems(cms) == {}
 
 
 @pytest.mark.long
@@ -136,7 +140,8 @@ def test_no_rule_is_made_while_a_foreign_rse_could_get_the_copy(federation: list
     storage.update(cms, "ATLAS_DISK", availability_write=True)
     atlas.publish_dataset("atlas", "b", files=1)
     run_node(cms, federation)
-    assert ruled(cms) == ["a"] and "ATLAS_DISK of another instance" in only_problem(cms)[1]
+    assert ruled(cms) == ["a"]
+    assert "ATLAS_DISK of another instance" in only_problem(cms)[1]
 
 
 @pytest.mark.long
@@ -146,9 +151,11 @@ def test_an_rse_that_is_not_shared_is_named_and_one_that_is_gone_keeps_no_mirror
     settle_and_compare(federation)
     storage.add_rse(cms, storage.protocol("file"), is_shared=False)
     add(cms, "atlas:a", rse_expression="SE")
-    assert only_problem(cms)[0] == "unshared-rse" and "rucio rse attribute set SE" in only_problem(cms)[1]
+    assert only_problem(cms)[0] == "unshared-rse"
+    assert "rucio rse attribute set SE" in only_problem(cms)[1]
     storage.update(cms, "SE", name="RENAMED")
-    assert remove(cms).rules.ended == 1 and cms.query("SELECT count(expires_at) FROM rules") == [(1,)]
+    assert remove(cms).rules.ended == 1
+    assert cms.query("SELECT count(expires_at) FROM rules") == [(1,)]
 
 
 @pytest.fixture(scope="module")
@@ -177,4 +184,5 @@ def mirroring(prepared_sqlite: Prepared, tmp_path_factory: pytest.TempPathFactor
 def test_what_cannot_work_is_refused_and_changes_nothing(mirroring: Instance, typed: dict, said: str) -> None:
     with pytest.raises(ConfigError, match=said):
         add(mirroring, **typed)
-    assert mirroring.query("SELECT name FROM nsync_mirror") == [("taken",)] and ruled(mirroring) == ["a"]
+    assert mirroring.query("SELECT name FROM nsync_mirror") == [("taken",)]
+    assert ruled(mirroring) == ["a"]

@@ -47,11 +47,13 @@ def test_a_target_in_the_folder_of_a_source_gets_no_rule_now_or_later(either: li
     add_disk(cms, "TWIN", folder_of(atlas))
     add(cms, organisation="atlas", rse_expression="TWIN")
     run_node(cms, published(either))
-    assert ruled(cms) == [] and "TWIN overlaps the source ATLAS_DISK" in problems(cms)["refused"].text
+    assert ruled(cms) == []
+    assert "TWIN overlaps the source ATLAS_DISK" in problems(cms)["refused"].text
     with pytest.raises(ConfigError, match="TWIN overlaps the source ATLAS_DISK"):
         add(cms, "atlas:a", rse_expression="DISK|TWIN", name="other")
     add(cms, rse_expression="DISK")
-    assert ruled(cms) == ["a"] and len(manage.reports(host(cms))) == 1
+    assert ruled(cms) == ["a"]
+    assert len(manage.reports(host(cms))) == 1
 
 
 def test_a_target_is_refused_until_the_conveyor_has_a_way_there(federation: list[Instance]) -> None:
@@ -87,10 +89,12 @@ def test_data_without_a_way_wait_for_one_and_hold_up_no_others(federation: list[
     belle2.publish_dataset("belle2", "b", files=1)
     settle_and_compare(federation)
     add_only(cms, is_rare_first=True, heard=(heard := Heard()))
-    assert ruled(cms) == ["a"] and "no rule for 1 dataset: no transfer can reach DISK" in heard.text
+    assert ruled(cms) == ["a"]
+    assert "no rule for 1 dataset: no transfer can reach DISK" in heard.text
     daemons.allow_transfers(cms)
     run_node(cms)
-    assert ruled(cms) == ["a", "b"] and problems(cms) == {}
+    assert ruled(cms) == ["a", "b"]
+    assert problems(cms) == {}
 
 
 def test_a_mirror_obeys_the_permissions_of_the_site(
@@ -108,7 +112,8 @@ def test_a_mirror_obeys_the_permissions_of_the_site(
         with pytest.raises(ConfigError, match=r"do not let root .*DISK requires approval.*--account"):
             add(cms, "atlas:a", name="other")
         run_node(cms)
-        assert ruled(cms) == [] and "requires approval" in problems(cms)["refused"].text
+        assert ruled(cms) == []
+        assert "requires approval" in problems(cms)["refused"].text
     run_node(cms)
     assert ruled(cms) == ["a"]
 
@@ -121,7 +126,8 @@ def test_a_mirror_moves_and_its_old_copies_stay_until_they_are_removed(either: l
     add_disk(cms, "NEW")
     add(cms, organisation="atlas", budget=20)
     copy_all(cms, either)
-    assert add(cms, rse_expression="NEW", heard=(heard := Heard())).added == 1 and "as mirror m@old1" in heard.text
+    assert add(cms, rse_expression="NEW", heard=(heard := Heard())).added == 1
+    assert "as mirror m@old1" in heard.text
     assert "does not have all files of atlas:a" in problems(cms, "m@old1")["left-behind"].text
     with pytest.raises(ConfigError, match="--second-copies"):
         remove(cms, "m@old1")
@@ -129,10 +135,13 @@ def test_a_mirror_moves_and_its_old_copies_stay_until_they_are_removed(either: l
     atlas.publish_dataset("atlas", "b", files=1)
     run_node(cms, either)
     copy_all(cms, either)
-    assert reap(cms) == [] and ruled(cms) == ["a", "a", "b"] and report(cms).amounts.copied == (2, 2, 20)
+    assert reap(cms) == []
+    assert ruled(cms) == ["a", "a", "b"]
+    assert report(cms).amounts.copied == (2, 2, 20)
     assert "'nsync mirror remove m@old1'" in problems(cms, "m@old1")["left-behind"].fix
     remove(cms, "m@old1")
-    assert reap(cms) == [("DISK", "a.f0")] and problems(cms) == {}
+    assert reap(cms) == [("DISK", "a.f0")]
+    assert problems(cms) == {}
 
 
 @pytest.mark.long
@@ -148,7 +157,8 @@ def test_a_move_costs_no_copy_of_a_file_that_its_home_has_lost(federation: list[
     daemons.judge_evaluator(cms)
     copy_all(cms, federation)
     run_node(cms)
-    assert reap(cms) == [] and "does not have all files" in problems(cms, "m@old1")["left-behind"].text
+    assert reap(cms) == []
+    assert "does not have all files" in problems(cms, "m@old1")["left-behind"].text
     with pytest.raises(ConfigError, match="--last-copies"):
         remove(cms, "m@old1", second_too=True)
 
@@ -180,8 +190,11 @@ def test_a_mirror_follows_a_rule_that_somebody_has_moved(either: list[Instance],
         rule.move_rule(str(old_rule), "NEW", override, session=session)
     assert problems(cms).keys() == {"moved"}
     copy_all(cms, either)
-    assert reap(cms) == [("DISK", "a.f0")] and problems(cms).keys() == {"moved"}
+    assert reap(cms) == [("DISK", "a.f0")]
+    assert problems(cms).keys() == {"moved"}
     run_node(cms)
-    assert problems(cms) == {} and report(cms).amounts.copied == (1, 1, 10)
-    assert add(cms).added == 0 and remove(cms, last_too=True).rules.ended == 1
+    assert problems(cms) == {}
+    assert report(cms).amounts.copied == (1, 1, 10)
+    assert add(cms).added == 0
+    assert remove(cms, last_too=True).rules.ended == 1
     assert reap(cms) == [("NEW", "a.f0")]

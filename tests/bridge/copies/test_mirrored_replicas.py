@@ -100,7 +100,8 @@ def test_replicas_travel_and_nothing_else(either: list[Instance], is_polled: boo
     cms.add_files(scope, FILES[1:2])
     run(nodes, is_polled)
     assert seen(atlas) == AVAILABLE
-    assert shared_scopes(cms) == set(SHARED["cms"]) and listed(cms) == {}
+    assert shared_scopes(cms) == set(SHARED["cms"])
+    assert listed(cms) == {}
     assert {type(fact) for fact in stated(cms, before)} <= {Replica, Rse}
     assert atlas.names("atlas") == {"d", *FILES}
 
@@ -121,7 +122,8 @@ def test_replicas_travel_and_nothing_else(either: list[Instance], is_polled: boo
 
     atlas.bridge.grants.option = ("all",)
     run_nodes(nodes)
-    assert seen(atlas) == seen(cms) == {FILES[2]: "BAD", FILES[3]: "AVAILABLE"} and listed(cms) == {}
+    assert seen(atlas) == seen(cms) == {FILES[2]: "BAD", FILES[3]: "AVAILABLE"}
+    assert listed(cms) == {}
 
 
 def test_each_further_grant_is_followed_also_between_two_steps(federation: list[Instance]) -> None:
@@ -146,7 +148,8 @@ def test_each_further_grant_is_followed_also_between_two_steps(federation: list[
     assert seen(atlas) == AVAILABLE
     revoke_by_hand(atlas, "cms", "atlas")
     run_nodes(nodes)
-    assert seen(atlas) == AVAILABLE and listed(cms) == {}, "what is still true is no problem"
+    assert seen(atlas) == AVAILABLE
+    assert listed(cms) == {}, "what is still true is no problem"
 
 
 def test_a_scope_that_was_there_before_keeps_its_secrets(federation: list[Instance]) -> None:
@@ -162,10 +165,13 @@ def test_a_scope_that_was_there_before_keeps_its_secrets(federation: list[Instan
     atlas.bridge.grants.option = ("all",)
     before = len(stated(cms, 0))
     run_nodes(nodes)
-    assert stated(cms, before) == [] and listed(cms) == {}
+    assert stated(cms, before) == []
+    assert listed(cms) == {}
 
     cms.edit("UPDATE scopes SET account = 'nsync-atlas' WHERE scope = :scope", scope=scope)
     assert cms.bridge.retry_parked(cms.now_ms).released
     run_nodes(nodes)
     assert [fact.did.name for fact in stated(cms, before) if isinstance(fact, Replica)] == ["same.f0"]
-    assert scope not in shared_scopes(cms) and "secret" not in atlas.names(scope) and listed(cms) == {}
+    assert scope not in shared_scopes(cms)
+    assert "secret" not in atlas.names(scope)
+    assert listed(cms) == {}

@@ -38,14 +38,17 @@ def test_a_mirror_copies_present_and_later_data_and_its_removal_needs_a_word(eit
     settle_and_compare(either)
     heard = Heard()
     assert add(cms, organisation="atlas", rse_expression="*", name=None, heard=heard)[1:3] == (True, 1)
-    assert "1 dataset, 2 files, 20 B, to DISK" in heard.text and "'nsync grant add cms atlas replica'" in heard.text
+    assert "1 dataset, 2 files, 20 B, to DISK" in heard.text
+    assert "'nsync grant add cms atlas replica'" in heard.text
     assert add(cms, organisation="atlas", rse_expression="*", name=None, heard=(heard := Heard()))[1:3] == (False, 0)
-    assert heard.text == "" and report(cms, "atlas").amounts[:2] == ((1, 2, 20), (0, 0, 0))
+    assert heard.text == ""
+    assert report(cms, "atlas").amounts[:2] == ((1, 2, 20), (0, 0, 0))
 
     atlas.publish_dataset("atlas", "b", files=1)
     run_node(cms, either)
     copy_all(cms, either)
-    assert ruled(cms) == ["a", "b"] and report(cms, "atlas").amounts[:2] == ((2, 3, 30), (2, 3, 30))
+    assert ruled(cms) == ["a", "b"]
+    assert report(cms, "atlas").amounts[:2] == ((2, 3, 30), (2, 3, 30))
     assert cms.query("SELECT DISTINCT s.rse FROM locks k JOIN rses s ON s.id = k.rse_id") == [("DISK",)]
     allow_mirrors(either)
     assert [one.code for one in report(cms, "atlas").problems] == ["node-down"]
@@ -54,7 +57,8 @@ def test_a_mirror_copies_present_and_later_data_and_its_removal_needs_a_word(eit
         remove(cms, "atlas")
     assert reap(cms) == []
     assert remove(cms, "atlas", second_too=True).rules.ended == 2
-    assert reap(cms) == ["a.f0", "a.f1", "b.f0"] and manage.reports(host(cms)) == []
+    assert reap(cms) == ["a.f0", "a.f1", "b.f0"]
+    assert manage.reports(host(cms)) == []
 
 
 def test_the_budget_counts_a_shared_file_once_and_growth_deletes_nothing(either: list[Instance]) -> None:
@@ -65,21 +69,25 @@ def test_the_budget_counts_a_shared_file_once_and_growth_deletes_nothing(either:
     publish(atlas, "c", ["a.f0", "a.f1", "x"])
     settle_and_compare(either)
     assert add(cms, scope="atlas", budget=40).report.amounts[::2] == ((2, 4, 40), (1, 2, 20))
-    assert ruled(cms) == ["a", "c"] and "atlas:b (20 B)" in problems(cms)["left-out"].text
+    assert ruled(cms) == ["a", "c"]
+    assert "atlas:b (20 B)" in problems(cms)["left-out"].text
 
     atlas.set_open("atlas", "a", True)
     atlas.attach("atlas", "a", [("atlas", "y")])
     atlas.set_open("atlas", "a", False)
     run_node(cms, either)
-    assert "10 B" in problems(cms)["over-budget"].text and ruled(cms) == ["a", "c"]
+    assert "10 B" in problems(cms)["over-budget"].text
+    assert ruled(cms) == ["a", "c"]
 
     with cms.session() as session:
         rule.delete_rule(str(cms.query("SELECT id FROM rules WHERE name = 'a'")[0][0]), session=session)
     run_node(cms)
-    assert ruled(cms) == ["c"] and report(cms).amounts.taken == (1, 3, 30)
+    assert ruled(cms) == ["c"]
+    assert report(cms).amounts.taken == (1, 3, 30)
     assert problems(cms).keys() == {"deleted", "left-out"}
     assert add(cms, budget=math.inf).report.amounts.taken == (3, 7, 70)
-    assert ruled(cms) == ["a", "b", "c"] and problems(cms) == {}
+    assert ruled(cms) == ["a", "b", "c"]
+    assert problems(cms) == {}
 
 
 @pytest.mark.long
@@ -117,10 +125,12 @@ def test_a_mirror_ends_only_its_own_rules_and_none_that_somebody_locked(federati
     cms.edit("UPDATE rules SET locked = true WHERE name = 'c'")
     removed = remove(cms)
     assert (removed.rules.ended, len(removed.rules.locked), removed.loss.files) == (2, 1, 0)
-    assert reap(cms) == [] and ruled(cms) == ["a", "a", "b", "c"]
+    assert reap(cms) == []
+    assert ruled(cms) == ["a", "a", "b", "c"]
     assert remove(cms, "other", second_too=True).loss[:3] == (1, 0, 1)
     add(cms, "atlas:b", name="again")  # while the old rule is still there
-    assert reap(cms) == [] and ruled(cms) == ["a", "b", "c"]
+    assert reap(cms) == []
+    assert ruled(cms) == ["a", "b", "c"]
 
 
 @pytest.mark.long
@@ -130,7 +140,8 @@ def test_a_mirror_on_tape_can_be_removed_although_rucio_locks_its_rules(federati
     settle_and_compare(federation)
     storage.update(cms, "DISK", rse_type="TAPE")
     add(cms, "atlas:a")
-    assert cms.query("SELECT locked FROM rules") == [(True,)] and remove(cms).rules == (1, ())
+    assert cms.query("SELECT locked FROM rules") == [(True,)]
+    assert remove(cms).rules == (1, ())
     reap(cms)
     assert ruled(cms) == []
 
@@ -148,8 +159,11 @@ def test_nothing_that_the_home_says_costs_a_copy(either: list[Instance]) -> None
     run_node(cms, either)
     daemons.judge_evaluator(cms)
     run_node(cms)
-    assert reap(cms) == [] and len(ruled(cms)) == 2 and report(cms).amounts[:2] == ((2, 3, 30), (2, 3, 30))
-    assert "atlas:suspended" in problems(cms).pop("not-public").text and len(problems(cms)) == 1
+    assert reap(cms) == []
+    assert len(ruled(cms)) == 2
+    assert report(cms).amounts[:2] == ((2, 3, 30), (2, 3, 30))
+    assert "atlas:suspended" in problems(cms).pop("not-public").text
+    assert len(problems(cms)) == 1
     with pytest.raises(ConfigError, match=r"last copy of 1 file, such as atlas:lost\.f0.*--last-copies"):
         remove(cms, second_too=True)
 
@@ -157,7 +171,8 @@ def test_nothing_that_the_home_says_costs_a_copy(either: list[Instance]) -> None
     cms.fetch(atlas)
     run_node(cms)
     daemons.judge_evaluator(cms)
-    assert reap(cms) == [] and "and 1 more" in problems(cms)["not-public"].text
+    assert reap(cms) == []
+    assert "and 1 more" in problems(cms)["not-public"].text
     assert remove(cms, last_too=True).loss[:3] == (3, 3, 0)
     assert reap(cms) == ["lost.f0", "lost.f1", "suspended.f0"]
 
@@ -189,7 +204,8 @@ def test_a_filter_and_containers_choose_under_another_name_of_the_scope(either: 
     run_node(cms, either)
     assert ruled(cms) == ["b", "d"]
     named = add(cms, "far:inner", "https://doi.org/10.5072/atlas.d.f", "10.5072/atlas.three", scope="far", name="named")
-    assert named.report.amounts.taken == (3, 2, 20) and ruled(cms) == ["b", "c", "d", "d", "d.f"]
+    assert named.report.amounts.taken == (3, 2, 20)
+    assert ruled(cms) == ["b", "c", "d", "d", "d.f"]
     assert cms.query("SELECT DISTINCT scope FROM rules") == [("far",)]
 
 
@@ -219,10 +235,12 @@ def test_an_interrupted_command_is_finished_and_makes_no_rule_twice(
         remove(cms)
     reap(cms)
     run_node(cms)
-    assert ruled(cms) == ["b"] and problems(cms).keys() == {"ending"}
+    assert ruled(cms) == ["b"]
+    assert problems(cms).keys() == {"ending"}
     with pytest.raises(ConfigError, match="is being removed"):
         add(cms)
-    assert remove(cms).rules.ended == 1 and cms.query("SELECT count(*) FROM nsync_mirrored") == [(0,)]
+    assert remove(cms).rules.ended == 1
+    assert cms.query("SELECT count(*) FROM nsync_mirrored") == [(0,)]
 
 
 @pytest.mark.long
@@ -234,7 +252,9 @@ def test_a_plan_is_not_stored_over_a_newer_one_nor_after_a_removal(federation: l
     _, cms, _ = federation
     old = plan.MirrorPlan(add(cms, organisation="atlas").report.mirror, {}, {})
     new = old._replace(mirror=add(cms, budget=10).report.mirror)
-    assert not store(old) and not store(old._replace(mirror=tables.Mirror("m", tables.MirrorChoice(), "DISK")))
+    assert not store(old)
+    assert not store(old._replace(mirror=tables.Mirror("m", tables.MirrorChoice(), "DISK")))
     assert report(cms).mirror.budget == 10
     remove(cms)
-    assert not store(new) and manage.reports(host(cms)) == []
+    assert not store(new)
+    assert manage.reports(host(cms)) == []

@@ -71,13 +71,17 @@ def test_a_withdrawal_is_one_line_its_advice_deletes_all_and_an_undo_copies_agai
     withdraw(atlas, D, reason="embargo")
     run_node(cms, pair)
     codes, notes, text = lines(cms, pair)
-    assert (codes, notes) == (["withdrawn-copy"], []) and "embargo" in text and "rucio rule" not in text
+    assert (codes, notes) == (["withdrawn-copy"], [])
+    assert "embargo" in text
+    assert "rucio rule" not in text
     assert deleted(cms) == set()
 
     release(cms, *re.findall(r"'nsync did release --last-copies (\S+)'", text), last_too=True)
     codes, notes, text = lines(cms, pair)
-    assert (codes, notes) == ([], ["kept-row"]) and "4 rows in all" in text
-    assert deleted(cms) == FILES and ruled(cms) == []
+    assert (codes, notes) == ([], ["kept-row"])
+    assert "4 rows in all" in text
+    assert deleted(cms) == FILES
+    assert ruled(cms) == []
     cms.bridge.retry_parked(cms.now_ms)
     assert cms.names(SCOPE) == set()
 
@@ -103,7 +107,8 @@ def test_a_rule_that_is_ended_while_the_data_are_not_public_is_made_again(
     if moment == "noticed":
         run_node(cms)
     atlas.set_open_data(*D.names, state=OpenDataDIDState.PUBLIC)
-    assert is_copied(cms, pair) and ruled(cms) == ["d"]
+    assert is_copied(cms, pair)
+    assert ruled(cms) == ["d"]
 
 
 @LONG
@@ -121,7 +126,8 @@ def test_a_rule_that_is_deleted_while_the_data_are_public_stays_deleted(federati
     assert deleted(cms) == FILES
     run_node(cms)
     suspend_for_a_while()
-    assert ruled(cms) == [] and "'nsync mirror add --name m'" in problems(cms)["deleted"].fix
+    assert ruled(cms) == []
+    assert "'nsync mirror add --name m'" in problems(cms)["deleted"].fix
 
 
 @LONG
@@ -140,7 +146,8 @@ def test_several_rules_and_parts_make_one_line_and_only_the_rule_of_the_mirror_e
     assert re.findall(r"rucio rule update (\S+)", text) == [of_a_user]
     release(cms, str(D), last_too=True)
     assert lines(cms, pair)[:2] == ([], ["kept-row"])
-    assert deleted(cms) == FILES and ruled(cms) == ["d"]
+    assert deleted(cms) == FILES
+    assert ruled(cms) == ["d"]
 
 
 def test_the_advice_for_a_withdrawn_file_costs_neither_the_rule_nor_a_lost_file(either: list[Instance]) -> None:
@@ -155,9 +162,11 @@ def test_the_advice_for_a_withdrawn_file_costs_neither_the_rule_nor_a_lost_file(
     text = lines(cms, pair)[2]
     assert "rucio rule update" not in text
     release(cms, *re.findall(r"'nsync did release --last-copies (\S+)'", text), last_too=True)
-    assert deleted(cms) == {F0.name} and set(kept(cms)) == {str(F1)}
+    assert deleted(cms) == {F0.name}
+    assert set(kept(cms)) == {str(F1)}
     release(cms, str(D), last_too=True)
-    assert deleted(cms) == {F1.name} and ruled(cms) == ["d"]
+    assert deleted(cms) == {F1.name}
+    assert ruled(cms) == ["d"]
 
 
 # ---- losses
@@ -174,7 +183,8 @@ def test_a_lost_file_is_one_problem_everywhere_until_a_curator_closes_the_case(
     assert "no-source" in problems(cms)
     for at in pair:
         codes, notes, text = lines(at, pair)
-        assert (codes, notes) == (["incomplete"], []) and "tombstone" in text
+        assert (codes, notes) == (["incomplete"], [])
+        assert "tombstone" in text
         # cms cannot tell whether atlas has the file at a private RSE.
         assert ("(lost)" if at is atlas else "(unreadable)") in text
 
@@ -185,7 +195,8 @@ def test_a_lost_file_is_one_problem_everywhere_until_a_curator_closes_the_case(
     run_node(cms, pair)
     assert deleted(cms) <= {F0.name}  # the row of the replica that never arrived
     run_node(cms, pair)
-    assert [lines(at, pair)[0] for at in pair] == [[], []] and report(cms).state == "done"
+    assert [lines(at, pair)[0] for at in pair] == [[], []]
+    assert report(cms).state == "done"
 
 
 @LONG
@@ -210,4 +221,5 @@ def test_what_a_member_that_has_left_took_with_it_is_a_note(either: list[Instanc
     settle_and_compare(rest)
     for at in rest:
         codes, notes, text = lines(at, rest)
-        assert (codes, notes) == ([], ["orphaned"]) and "nothing is left to do, since atlas has left" in text
+        assert (codes, notes) == ([], ["orphaned"])
+        assert "nothing is left to do, since atlas has left" in text

@@ -51,11 +51,11 @@ def test_after_a_failed_transfer_all_copies_are_read_again(pair):
     atlas.damage(file)
     assert atlas.verify().bad[0].declared
     storage.update(atlas.instance, "CMS_SE", availability_read=False)
-    assert atlas.fetch() == [] and atlas.query("SELECT state FROM rules") == [("S",)]
+    assert atlas.fetch() == []
+    assert atlas.query("SELECT state FROM rules") == [("S",)]
     storage.update(atlas.instance, "CMS_SE", availability_read=True)
-    assert (
-        "could not fetch it: CMS_SE has an intact copy" in (why := atlas.verify().bad[0].why) and "--boost-rule" in why
-    )
+    assert "could not fetch it: CMS_SE has an intact copy" in (why := atlas.verify().bad[0].why)
+    assert "--boost-rule" in why
 
     del cms.shelf.files["SE", file]
     assert "no other intact copy was found (at CMS_SE it is missing too)" in atlas.verify().bad[0].why
@@ -74,7 +74,9 @@ def test_a_mirror_whose_grant_is_revoked_is_no_reason_to_declare(pair):
     bridge.publish_ops(revocations, atlas.instance.now_ms)
     before = atlas.rucio_rows()
     (bad,) = atlas.verify().bad
-    assert "its grant is revoked" in bad.why and "by hand" not in bad.why and atlas.rucio_rows() == before
+    assert "its grant is revoked" in bad.why
+    assert "by hand" not in bad.why
+    assert atlas.rucio_rows() == before
 
 
 def test_a_mirror_with_a_bad_file_is_not_called_done(pair):
@@ -86,7 +88,9 @@ def test_a_mirror_with_a_bad_file_is_not_called_done(pair):
         one.damage(file)
     cms.verify()
     problem = mirrors.problems(cms.instance)["bad-file"]
-    assert not problem.is_note and problem.text.startswith("1 ") and f"atlas:{file}" in problem.text
+    assert not problem.is_note
+    assert problem.text.startswith("1 ")
+    assert f"atlas:{file}" in problem.text
 
 
 def test_a_damaged_and_a_missing_file_come_back_from_the_mirror(either):
@@ -101,10 +105,12 @@ def test_a_damaged_and_a_missing_file_come_back_from_the_mirror(either):
         assert list(atlas.status()) == ["file-in-repair"]
         exchange(atlas, cms)
         assert (cms.signed("d").bad_files, cms.signed("d").undeclared) == (2, 0)
-        assert atlas.verify().bad == report.bad and atlas.query("SELECT count(*) FROM requests") == [(2,)]
+        assert atlas.verify().bad == report.bad
+        assert atlas.query("SELECT count(*) FROM requests") == [(2,)]
 
         assert atlas.fetch() == [files[0], files[2]]
-        assert atlas.status() == {} and atlas.query("SELECT state FROM bad_replicas") == [("R",), ("R",)]
+        assert atlas.status() == {}
+        assert atlas.query("SELECT state FROM bad_replicas") == [("R",), ("R",)]
         assert atlas.query("SELECT state, locks_ok_cnt FROM rules") == [("O", 4)]
         assert (atlas.verify().right, atlas.signed("d").bad, atlas.query("SELECT * FROM nsync_bad_copy")) == (4, (), [])
 
@@ -115,7 +121,9 @@ def test_a_sidecar_declares_nothing_although_rucio_could_repair(pair, monkeypatc
     before = atlas.rucio_rows()
     monkeypatch.setitem(get_config()["nsync"], "sidecar", "0a1b")
     (bad,) = atlas.verify().bad
-    assert "a sidecar cannot declare" in bad.why and not bad.declared and atlas.rucio_rows() == before
+    assert "a sidecar cannot declare" in bad.why
+    assert not bad.declared
+    assert atlas.rucio_rows() == before
 
 
 def test_no_row_changes_unless_rucio_can_repair(pair):
@@ -126,8 +134,11 @@ def test_no_row_changes_unless_rucio_can_repair(pair):
     def assert_refused(words):
         before = atlas.rucio_rows()
         (bad,) = atlas.verify().bad
-        assert words in bad.why and not bad.declared and atlas.rucio_rows() == before
-        assert words in atlas.status()["bad-file"] and atlas.signed("d").undeclared == 1
+        assert words in bad.why
+        assert not bad.declared
+        assert atlas.rucio_rows() == before
+        assert words in atlas.status()["bad-file"]
+        assert atlas.signed("d").undeclared == 1
 
     for status in (503, 403):
         cms.shelf.status = status
@@ -197,9 +208,11 @@ def test_a_report_ends_when_the_holder_finds_its_file_right(pair):
     atlas.verify()
     exchange(atlas, cms)
     cms.shelf.files["SE", files[0]] = content(files[0])
-    assert list(cms.status()) == ["reported-file"] and cms.verify().right == 4
+    assert list(cms.status()) == ["reported-file"]
+    assert cms.verify().right == 4
     exchange(atlas, cms)
-    assert cms.status() == {} and atlas.verify().bad[0].declared
+    assert cms.status() == {}
+    assert atlas.verify().bad[0].declared
 
 
 def test_two_holders_that_declare_at_the_same_time_lose_nothing(pair):
@@ -257,10 +270,12 @@ def test_a_second_run_and_a_crash_leave_one_declaration(pair):
 
     with at_point("verify-declared", crash), pytest.raises(SystemExit):
         atlas.verify()
-    assert atlas.rucio_rows() == before and "run 'nsync verify'" in atlas.status()["bad-file"]
+    assert atlas.rucio_rows() == before
+    assert "run 'nsync verify'" in atlas.status()["bad-file"]
     with at_point("verify-found-right", atlas.verify):
         assert [one.declared for one in atlas.verify().bad] == [True]
-    assert atlas.query("SELECT state FROM bad_replicas") == [("B",)] and atlas.fetch() == [files[0]]
+    assert atlas.query("SELECT state FROM bad_replicas") == [("B",)]
+    assert atlas.fetch() == [files[0]]
 
 
 def test_a_private_rse_is_checked_repaired_and_a_source_and_never_named(pair):
@@ -285,7 +300,8 @@ def test_a_private_rse_is_checked_repaired_and_a_source_and_never_named(pair):
     assert [one[:3] for one in report.unchecked] == [("VAULT", "tape", 4)]
     assert "VAULT" not in {rse for _, rse, _ in atlas.shelf.asked}
     assert not any(name in frame for frame in atlas.instance.frames() for name in (b"HIDDEN", b"VAULT"))
-    assert atlas.signed("d").bad_files == 2 and atlas.signed("d", rse="HIDDEN") is None
+    assert atlas.signed("d").bad_files == 2
+    assert atlas.signed("d", rse="HIDDEN") is None
 
 
 def test_too_many_bad_files_stop_it_before_any_is_declared(pair):
@@ -296,8 +312,10 @@ def test_too_many_bad_files_stop_it_before_any_is_declared(pair):
     for _ in range(2):
         assert "6 of the last 6 files at SE" in str(atlas.verify().stopped)
     assert [bad.is_postponed for bad in atlas.verify().bad] == [True] * 6
-    assert atlas.rucio_rows() == before and cms.shelf.asked == []
-    assert list(atlas.status()) == ["verify-stopped"] and atlas.signed("d").undeclared == 6
+    assert atlas.rucio_rows() == before
+    assert cms.shelf.asked == []
+    assert list(atlas.status()) == ["verify-stopped"]
+    assert atlas.signed("d").undeclared == 6
     atlas.shelf.files.update(mounted)
     assert (atlas.verify().right, atlas.status(), atlas.signed("d").bad_files) == (6, {}, 0)
 
@@ -307,8 +325,10 @@ def test_too_many_bad_files_stop_it_before_any_is_declared(pair):
 
     atlas.shelf.files.clear()
     report = atlas.verify(watcher=Agreeing())
-    assert report.stopped is None and [one.declared for one in report.bad] == [True] * 6
-    assert atlas.fetch() == files and atlas.verify().right == 6
+    assert report.stopped is None
+    assert [one.declared for one in report.bad] == [True] * 6
+    assert atlas.fetch() == files
+    assert atlas.verify().right == 6
 
 
 def test_a_scope_with_another_name_here_is_repaired_and_signed_by_its_common_name(pair):
@@ -324,7 +344,8 @@ def test_a_scope_with_another_name_here_is_repaired_and_signed_by_its_common_nam
     assert [(str(one.did), one.declared) for one in cms.verify("near:d").bad] == [("atlas.far:d.f01", True)]
     assert "atlas.far:d.f01 of atlas.far:d" in cms.status()["file-in-repair"]
     assert cms.signed("d", "cms", scope="atlas.far").bad == (BadFile("atlas.far", files[1], "damaged", True),)
-    assert cms.fetch() == [files[1]] and cms.verify().right == 3
+    assert cms.fetch() == [files[1]]
+    assert cms.verify().right == 3
 
 
 def test_a_declaration_waits_for_a_daemon_that_holds_the_rule(prepared_postgresql, tmp_path, monkeypatch):
@@ -335,7 +356,8 @@ def test_a_declaration_waits_for_a_daemon_that_holds_the_rule(prepared_postgresq
             before = atlas.rucio_rows()
             with monkeypatch.context() as patch:
                 patch.setattr(repair, "BUSY_S_MAX", 0)
-                assert "could not declare it just now" in atlas.verify().bad[0].why and atlas.rucio_rows() == before
+                assert "could not declare it just now" in atlas.verify().bad[0].why
+                assert atlas.rucio_rows() == before
             ending = threading.Timer(0.7, daemon.rollback)
             with at_point("verify-found-right", ending.start):
                 assert atlas.verify().bad[0].declared

@@ -58,15 +58,18 @@ def test_a_killed_run_goes_on_within_a_dataset(either, small_pages):
         read_files(atlas)
         atlas.instance.now_ms += DAY_MS
         stopped = atlas.status()["verify-stopped"]
-        assert "'nsync verify --threads=1'" in stopped and "24 h" in stopped
+        assert "'nsync verify --threads=1'" in stopped
+        assert "24 h" in stopped
         report = atlas.verify()
         assert set(read_files(atlas)) == {large[1], *large[6:]}
-        assert (report.files, report.right, report.bad_files) == (12, 11, 1) and list(atlas.status()) == ["bad-file"]
+        assert (report.files, report.right, report.bad_files) == (12, 11, 1)
+        assert list(atlas.status()) == ["bad-file"]
         assert (atlas.signed("a").files, atlas.signed("b").files, atlas.signed("b").bad_files) == (2, 10, 1)
 
         killed_after(atlas, 3)
         read_files(atlas)
-        assert atlas.verify(restart=True).files == 12 and set(read_files(atlas)) == {*small, *large}
+        assert atlas.verify(restart=True).files == 12
+        assert set(read_files(atlas)) == {*small, *large}
 
 
 def test_a_result_is_signed_when_it_changes_or_after_a_month_and_retracted_when_it_ends(pair):
@@ -74,19 +77,24 @@ def test_a_result_is_signed_when_it_changes_or_after_a_month_and_retracted_when_
     atlas.publish("d", 2)
     exchange(atlas, cms)
     atlas.shelf.has_checksums = True
-    assert atlas.verify().by_checksum and read_files(atlas) == []
+    assert atlas.verify().by_checksum
+    assert read_files(atlas) == []
     first = atlas.signed("d")
     assert (first.method, first.files, first.bytes) == ("checksum", 2, 2 * len(content("d.f00")))
     atlas.instance.now_ms += signed_results.AGAIN_MS - DAY_MS
-    assert atlas.verify().right == 2 and atlas.signed("d") == first
+    assert atlas.verify().right == 2
+    assert atlas.signed("d") == first
     atlas.instance.now_ms += DAY_MS
-    assert atlas.verify().right == 2 and atlas.signed("d").checked_ms > first.checked_ms
-    assert not atlas.verify(by_reading=True).by_checksum and atlas.signed("d").method == "read"
+    assert atlas.verify().right == 2
+    assert atlas.signed("d").checked_ms > first.checked_ms
+    assert not atlas.verify(by_reading=True).by_checksum
+    assert atlas.signed("d").method == "read"
 
     for is_shared in (None, True):
         storage.set_attribute(atlas.instance, "OpenData", is_shared)
         exchange(atlas, cms)
-        assert atlas.verify().right == 2 and (atlas.signed("d") is not None) == bool(is_shared)
+        assert atlas.verify().right == 2
+        assert (atlas.signed("d") is not None) == bool(is_shared)
     atlas.instance.set_open_data("atlas", "d", state=OpenDataDIDState.SUSPENDED)
     exchange(atlas, cms)
     assert (atlas.verify().files, atlas.signed("d")) == (2, None)
@@ -101,9 +109,11 @@ def test_storage_that_fails_is_reported_and_no_damage(pair, status, cause):
     atlas.shelf.status = status
     report = atlas.verify()
     assert (report.files, report.bad, [one[:3] for one in report.unchecked]) == (0, (), [("SE", cause, 20)])
-    assert str(status) in atlas.status()["unchecked-storage"] and (atlas.rucio_rows(), atlas.signed("d")) == before
+    assert str(status) in atlas.status()["unchecked-storage"]
+    assert (atlas.rucio_rows(), atlas.signed("d")) == before
     atlas.shelf.status = None
-    assert atlas.verify().right == 20 and atlas.status() == {}
+    assert atlas.verify().right == 20
+    assert atlas.status() == {}
 
 
 def test_a_replica_that_is_deleted_or_written_meanwhile_is_no_damage(pair):
@@ -118,7 +128,8 @@ def test_a_replica_that_is_deleted_or_written_meanwhile_is_no_damage(pair):
     with failpoints.watched(lambda _: atlas.shelf.files.update({("SE", written): content(written)})):
         report = atlas.verify()
     assert (report.bad, [one[:3] for one in report.unchecked]) == ((), [("SE", "changed", 1)])
-    assert atlas.query("SELECT * FROM bad_replicas") == [] and cms.shelf.asked == []
+    assert atlas.query("SELECT * FROM bad_replicas") == []
+    assert cms.shelf.asked == []
 
 
 def test_a_disk_that_goes_after_many_right_files_stops_it_too(pair, small_pages, monkeypatch):
@@ -128,9 +139,11 @@ def test_a_disk_that_goes_after_many_right_files_stops_it_too(pair, small_pages,
     files = mirrored(atlas, cms, count=30)
     atlas.lose(files[1], *files[17:])
     report = atlas.verify(bad_share=0.4)
-    assert report.stopped and [one.did.name for one in report.bad if one.declared] == [files[1]]
+    assert report.stopped
+    assert [one.did.name for one in report.bad if one.declared] == [files[1]]
     assert (report.files, report.bad_files, report.unchecked) == (30, 14, ()), "it still reaches every file"
-    assert atlas.verify(has_consent=True).bad_files == 14 and atlas.fetch() == [files[1], *files[17:]]
+    assert atlas.verify(has_consent=True).bad_files == 14
+    assert atlas.fetch() == [files[1], *files[17:]]
 
 
 def test_it_checks_what_is_named_and_all_of_a_plan_that_is_cut(pair, monkeypatch):
@@ -139,8 +152,10 @@ def test_it_checks_what_is_named_and_all_of_a_plan_that_is_cut(pair, monkeypatch
     files = [atlas.publish(name, 1)[0] for name in "abcde"]
     atlas.put(["private"])
     exchange(atlas, cms)
-    assert atlas.verify("atlas:b").files == 1 and read_files(atlas) == [files[1]]
-    assert atlas.verify(threads=1).files == 5 and read_files(atlas) == [files[0], *files[2:], files[1]]
+    assert atlas.verify("atlas:b").files == 1
+    assert read_files(atlas) == [files[1]]
+    assert atlas.verify(threads=1).files == 5
+    assert read_files(atlas) == [files[0], *files[2:], files[1]]
     for names, wanted, words in (
         (["atlas:a"], {}, "no selected RSE has a copy"),
         ([], {"rses": ("ATLAS_SE",)}, "is not an RSE of this instance"),
@@ -171,9 +186,11 @@ def test_a_continuous_run_checks_what_is_due_and_outlasts_its_storage(pair, monk
         assert next(rounds).files == 1
         atlas.instance.now_ms += DAY_MS
         atlas.shelf.status = 503
-        assert next(rounds).unchecked and atlas.shelf.asked
+        assert next(rounds).unchecked
+        assert atlas.shelf.asked
         atlas.shelf.asked.clear()
-        assert next(rounds).unchecked and not atlas.shelf.asked
+        assert next(rounds).unchecked
+        assert not atlas.shelf.asked
         atlas.shelf.status = None
         atlas.damage(files[3])
         atlas.instance.now_ms += verification.HALTED_MS
@@ -201,4 +218,5 @@ def test_the_addresses_are_those_that_rucio_lists(federation):
             found = {tx.rows.rses([one.rse_id])[one.rse_id].name: one.pfns for one in copies}
         for name in (start + one for one in "ABC"):
             _, listed = storage.addresses(at, {name: name}, schemes=list(schemes))["d.f0"]
-            assert len(listed) == len(schemes) and found[name] == tuple(pfn for pfn, *_ in listed)
+            assert len(listed) == len(schemes)
+            assert found[name] == tuple(pfn for pfn, *_ in listed)

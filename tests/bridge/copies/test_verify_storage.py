@@ -35,7 +35,8 @@ def test_an_unreadable_file_is_named_signed_not_counted_and_repaired_in_time(pai
     first, second, *_ = mirrored(atlas, cms)
     atlas.shelf.has_checksums = True
     atlas.shelf.statuses[first] = 500
-    assert found(atlas.verify()) == [(first, "unreadable", False)] and cms.shelf.asked == []
+    assert found(atlas.verify()) == [(first, "unreadable", False)]
+    assert cms.shelf.asked == []
     exchange(atlas, cms)
     signed = cms.signed("d")
     assert (signed.method, signed.is_opened, signed.unreadable) == ("checksum", True, 1)
@@ -56,7 +57,8 @@ def test_a_run_reaches_the_files_behind_many_that_fail(pair, monkeypatch):
     exchange(atlas, cms)
     atlas.shelf.statuses = dict.fromkeys(files[:14], 503)
     report = atlas.verify(threads=1)
-    assert (report.right, report.bad_files, report.unchecked) == (2, 14, ()) and report.stopped
+    assert (report.right, report.bad_files, report.unchecked) == (2, 14, ())
+    assert report.stopped
 
 
 def test_no_file_is_declared_while_one_that_was_right_is_missing_too(pair):
@@ -120,9 +122,11 @@ def test_a_continuous_run_waits_for_a_server_and_keeps_to_its_limit(pair):
         with atlas.rounds(every_s=7 * 86_400, bad_share=0.5, repair_bytes=len(content(back))) as rounds:
             return sorted(bad.declared for bad in next(rounds).bad)
 
-    assert declared_after(0) == [False] * 3 and atlas.signed("d").undeclared == 3
+    assert declared_after(0) == [False] * 3
+    assert atlas.signed("d").undeclared == 3
     atlas.shelf.files["SE", back] = content(back)
-    assert declared_after(5) == [False, False] and cms.shelf.asked == []
+    assert declared_after(5) == [False, False]
+    assert cms.shelf.asked == []
     assert declared_after(1) == declared_after(23) == [False, True]
     assert "--repair-limit" in atlas.status()["bad-file"]
     assert declared_after(2) == [True, True]
@@ -138,10 +142,12 @@ def test_kept_and_suspended_data_are_checked_and_nothing_is_signed_about_them(pa
     exchange(atlas, cms)
     cms.damage(kept, suspended)
     report = cms.verify()
-    assert (report.files, [bad.did.name for bad in report.bad]) == (4, [kept, suspended]) and report.bad[1].declared
+    assert (report.files, [bad.did.name for bad in report.bad]) == (4, [kept, suspended])
+    assert report.bad[1].declared
     for name, file in (("d", kept), (kept, kept), ("old", suspended)):
         assert [bad.did.name for bad in cms.verify(f"atlas:{name}").bad] == [file]
-    assert cms.signed("old", "cms") is None and not any(b"nsync.kept" in frame for frame in cms.instance.frames())
+    assert cms.signed("old", "cms") is None
+    assert not any(b"nsync.kept" in frame for frame in cms.instance.frames())
 
     atlas.instance.set_open_data("atlas", "old", state=OpenDataDIDState.PUBLIC)
     exchange(atlas, cms)
@@ -160,7 +166,8 @@ def test_a_repair_keeps_the_published_address_or_says_what_to_put_where(pair):
         )
     atlas.damage(imported, transferred)
     by_hand, by_rucio = atlas.verify().bad
-    assert by_rucio.declared and not by_hand.declared
+    assert by_rucio.declared
+    assert not by_hand.declared
     assert f"copy http://127.0.0.1:{cms.shelf.server_port}/SE/" in by_hand.why
     assert f"/{imported} to http://127.0.0.1:{atlas.shelf.server_port}/SE/record/{imported} and" in by_hand.why
     atlas.shelf.files["SE", imported] = content(imported)
@@ -177,8 +184,10 @@ def test_nobody_is_advised_to_overwrite_the_file_that_corrects_another(pair):
         "UPDATE replicas SET path = :path WHERE rse_id IN (SELECT id FROM rses WHERE rse = 'SE')", path=new
     )
     (bad,) = atlas.verify().bad
-    assert bad.did.name == old and not bad.declared
-    assert f"{new} has the same address" in bad.why and "by hand" not in bad.why
+    assert bad.did.name == old
+    assert not bad.declared
+    assert f"{new} has the same address" in bad.why
+    assert "by hand" not in bad.why
 
 
 def test_no_rule_is_advised_at_an_rse_that_cannot_be_written(pair):
@@ -190,4 +199,5 @@ def test_no_rule_is_advised_at_an_rse_that_cannot_be_written(pair):
     storage.update(atlas.instance, "SE", availability_write=False)
     atlas.lose(files[0])
     (bad,) = atlas.verify().bad
-    assert "by hand, copy http" in bad.why and "'rucio " not in bad.why
+    assert "by hand, copy http" in bad.why
+    assert "'rucio " not in bad.why

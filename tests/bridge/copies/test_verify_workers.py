@@ -51,7 +51,8 @@ def reads(holder):
 
 def test_two_workers_share_one_dataset_and_its_result_is_signed_once_it_is_whole(atlas):
     def second_worker():
-        assert one_round(atlas).files == FILES - 2 and atlas.signed("d") is None
+        assert one_round(atlas).files == FILES - 2
+        assert atlas.signed("d") is None
 
     atlas.damage("d.f02")
     with_a_pause(atlas, second_worker)

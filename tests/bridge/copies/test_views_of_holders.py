@@ -113,7 +113,8 @@ def test_the_columns_of_a_large_dataset_are_aligned(three):
     )
     lines = CopyLines(found.settings, DAY_LATER_MS, None).of_dataset(report.ListedCopies(large, doubt))
     most, few = (line for line in lines if " disk " in line)
-    assert "1999999 of" in most and most.index(" disk ") == few.index(" disk ")
+    assert "1999999 of" in most
+    assert most.index(" disk ") == few.index(" disk ")
 
 
 def test_a_container_is_held_by_who_holds_each_dataset_whatever_is_listed(three):
@@ -163,14 +164,16 @@ def test_a_departure_names_the_succession_and_what_has_no_other_copy(three, leav
     said = [call.args[0] for call in dialogue.method_calls]
     assert f"nsync charter roots {leaving} --root KEY" in said[0]
     assert re.findall(rf"  {SCOPE}:(\w+)", "".join(said)) == expected
-    assert said[-1].startswith("cannot tell") and "the node is not running" in said[-1]
+    assert said[-1].startswith("cannot tell")
+    assert "the node is not running" in said[-1]
 
     dialogue.reset_mock()
     with atlas.bridge.database.reading() as tx:
         counts = CopyList(tx, settings_of(atlas), CopyFilter(), wall_ms())
         stranded.warn_of(counts, tx.charter.organisation(leaving), [leaving], dialogue, storage_gone=True)
     said = str(dialogue.method_calls)
-    assert "still answers" not in said and ("tombstone" in said) == ("NO OTHER COPY" in said)
+    assert "still answers" not in said
+    assert ("tombstone" in said) == ("NO OTHER COPY" in said)
 
 
 def test_status_and_the_metrics_name_own_datasets_with_too_few_copies(three, monkeypatch):
@@ -178,8 +181,10 @@ def test_status_and_the_metrics_name_own_datasets_with_too_few_copies(three, mon
     assert faults(atlas) == faults(cms, copies_min=2) == []
     damaged, part, whole = (one.text for one in faults(atlas, copies_min=3))
     assert "damaged has no copy, and should have 3. To do: atlas lacks 1 of 3 files, since its verification" in damaged
-    assert "part has 1 copy, at atlas," in part and "cms lacks 1 of 3 files" in part
-    assert "[nsync] mirrors is not set" in whole and "nsync mirror add atlas.open:whole" in whole
+    assert "part has 1 copy, at atlas," in part
+    assert "cms lacks 1 of 3 files" in part
+    assert "[nsync] mirrors is not set" in whole
+    assert "nsync mirror add atlas.open:whole" in whole
     assert "[nsync] mirrors" not in faults(atlas, copies_min=3, mirrors=("all",))[2].text
     monkeypatch.setattr(check, "NAMED_MAX", 1)
     assert [(one.things, one.is_rest) for one in faults(atlas, copies_min=3)] == [(1, False), (2, True)]
@@ -214,12 +219,14 @@ def test_readers_see_no_damaged_copy_as_whole(three):
 
 def test_no_count_is_settled_that_may_be_wrong(three):
     atlas, cms, _ = three
-    assert doubts(atlas) == {} and set(doubts(atlas, runs=False).values()) == {"old"}
+    assert doubts(atlas) == {}
+    assert set(doubts(atlas, runs=False).values()) == {"old"}
     assert listed(atlas, runs=False, scope="cms")[1] is False, "also an empty list may be old"
 
     hold(cms, "DISK", ["part.f2"])
     assert doubts(cms) == {"part": "changed"}, "in the outbox"
-    assert names(cms, fewer_than=1) == ["damaged", "part"] and not listed(cms, f"{SCOPE}:release", fewer_than=1)[1]
+    assert names(cms, fewer_than=1) == ["damaged", "part"]
+    assert not listed(cms, f"{SCOPE}:release", fewer_than=1)[1]
     cms.work()
     assert doubts(cms) == {"part": "changed"}, "due"
 
@@ -253,7 +260,6 @@ def test_no_count_is_settled_that_may_be_wrong(three):
     settle_and_compare(three)
     assert doubts(atlas) == {}
     lines = listed(atlas, DOI)[0]
-    assert lines[0].startswith("atlas.open:whole 1 copy") and lines[3].startswith(
-        "TAPE: this list does not count 3 files"
-    )
+    assert lines[0].startswith("atlas.open:whole 1 copy")
+    assert lines[3].startswith("TAPE: this list does not count 3 files")
     assert any("cms has replicas that do not count without a grant" in one.text for one in faults(atlas, copies_min=2))

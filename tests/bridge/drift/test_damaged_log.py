@@ -57,10 +57,13 @@ def test_a_changeset_that_is_damaged_before_it_is_applied_waits_until_it_is_pull
         atlas.fetch(belle2)
         atlas.work()
         atlas.work()
-        assert f"d{number}" not in atlas.names("cms") and [one.log for one in damaged(atlas)] == ["cms"], number
+        assert f"d{number}" not in atlas.names("cms"), number
+        assert [one.log for one in damaged(atlas)] == ["cms"], number
         assert f"b{number}" in atlas.names("belle2"), "the damaged log does not hold up belle2"
         settle(either)
-        assert {f"d{number}", f"e{number}"} <= atlas.names("cms") and damaged(atlas) == [] and common_rows(*either)
+        assert {f"d{number}", f"e{number}"} <= atlas.names("cms")
+        assert damaged(atlas) == []
+        assert common_rows(*either)
 
 
 def test_a_rebuild_takes_back_what_was_derived_from_a_damaged_op(either: list[Instance]) -> None:
@@ -75,4 +78,5 @@ def test_a_rebuild_takes_back_what_was_derived_from_a_damaged_op(either: list[In
     atlas.fetch(cms)
     assert damaged(atlas) == []
     atlas.bridge.rebuild(atlas.now_ms)
-    assert atlas.names("cms") == {"d1"} and common_rows(*either)
+    assert atlas.names("cms") == {"d1"}
+    assert common_rows(*either)

@@ -138,7 +138,8 @@ def escape_colons(sql: str) -> str:
 
 def test_where_nobody_edited_anything_nothing_is_found(cms: Instance) -> None:
     found = diff(cms)
-    assert found.differences == [] and not any(found.counts.values())
+    assert found.differences == []
+    assert not any(found.counts.values())
 
 
 @pytest.mark.long
@@ -151,10 +152,10 @@ def test_each_edit_is_found_by_entry_and_field_fixed_and_then_not_found(cms: Ins
         assert found.drifts == one.finds, one.sql
         assert {difference.owner for difference in found.differences} == {"atlas"}
         repaired = repair_all(cms)
-        assert repaired.left == {} and {str(fact) for fact in repaired.written} == {about for about, _ in one.finds}, (
-            one.sql
-        )
-        assert diff(cms).differences == [] and cms.rows() == before, one.sql
+        assert repaired.left == {}, one.sql
+        assert {str(fact) for fact in repaired.written} == {about for about, _ in one.finds}, one.sql
+        assert diff(cms).differences == [], one.sql
+        assert cms.rows() == before, one.sql
         assert cms.work() == 0, "a repair is not published"
 
 
@@ -174,7 +175,9 @@ def test_random_edits_are_all_found_and_fixed_at_once(cms: Instance, seed: int) 
     found = diff(cms)
     assert found.drifts == done
     repaired = repair_all(cms)
-    assert repaired.left == {} and diff(cms).differences == [] and cms.rows() == before
+    assert repaired.left == {}
+    assert diff(cms).differences == []
+    assert cms.rows() == before
 
 
 def test_a_deleted_did_is_written_anew_with_all_that_hung_on_it(cms: Instance) -> None:
@@ -187,14 +190,17 @@ def test_a_deleted_did_is_written_anew_with_all_that_hung_on_it(cms: Instance) -
         ("atlas:d2", "missing row"),
         *((f"atlas:d2.f{i} in atlas:d2", "missing row") for i in range(3)),
     }
-    assert repair_all(cms).left == {} and diff(cms).differences == [] and cms.rows() == before
+    assert repair_all(cms).left == {}
+    assert diff(cms).differences == []
+    assert cms.rows() == before
 
 
 def test_one_scope_is_looked_at_alone(cms: Instance) -> None:
     cms.edit(
         f"UPDATE dids SET project = 'other' {AT} 'd1.f0'", f"UPDATE replicas SET path = '/else' {AT} 'd2.f1' AND {RSE}"
     )
-    assert len(diff(cms, "atlas").drifts) == 2 and diff(cms, "cms").drifts == set()
+    assert len(diff(cms, "atlas").drifts) == 2
+    assert diff(cms, "cms").drifts == set()
     cms.edit(
         insert_attachment("'atlas', 'open', 'atlas', 'd1.f1', 'D', 'F'"),
     )
@@ -210,7 +216,8 @@ def test_private_rows_are_never_told(cms: Instance) -> None:
         session.execute(text(insert_replica("'atlas', 'd1.f0', 10, 'A', 0, NULL FROM rses WHERE rse = 'DISK'")))
     assert diff(cms).differences == []
     cms.work()
-    assert diff(cms).differences == [] and repair_all(cms).written == ()
+    assert diff(cms).differences == []
+    assert repair_all(cms).written == ()
 
 
 # ---- what is no drift
@@ -222,10 +229,13 @@ def test_what_is_not_published_yet_is_told_apart(cms: Instance) -> None:
         "UPDATE dids SET project = 'p' WHERE scope = 'cms' AND name = 'c1'", f"UPDATE dids SET project = 'p' {AT} 'd1'"
     )
     found = diff(cms)
-    assert found.drifts == {("atlas:d1", "project")} and found.counts[UNPUBLISHED] > 5 and UNHEARD not in found.counts
+    assert found.drifts == {("atlas:d1", "project")}
+    assert found.counts[UNPUBLISHED] > 5
+    assert UNHEARD not in found.counts
     cms.work()
     found = diff(cms)
-    assert found.drifts == {("atlas:d1", "project")} and found.counts[UNPUBLISHED] == 0
+    assert found.drifts == {("atlas:d1", "project")}
+    assert found.counts[UNPUBLISHED] == 0
 
 
 def test_own_data_that_were_changed_unseen_are_published_by_an_audit_and_not_repaired(cms: Instance) -> None:
@@ -236,14 +246,15 @@ def test_own_data_that_were_changed_unseen_are_published_by_an_audit_and_not_rep
         "cms",
         "project",
         "p",
-    ) and "bridge audit" in one.resolve
-    assert repair_all(cms).written == () and cms.query(
-        "SELECT project FROM dids WHERE scope = 'cms' AND name = 'c1'"
-    ) == [("p",)]
+    )
+    assert "bridge audit" in one.resolve
+    assert repair_all(cms).written == ()
+    assert cms.query("SELECT project FROM dids WHERE scope = 'cms' AND name = 'c1'") == [("p",)]
     cms.edit("INSERT INTO nsync_audit (reason) VALUES ('asked')")
     assert [one.standing for one in diff(cms).differences] == [UNPUBLISHED]
     cms.now_ms += 10**9
-    assert cms.work() == 1 and diff(cms).differences == []
+    assert cms.work() == 1
+    assert diff(cms).differences == []
 
 
 def test_what_is_parked_is_counted_and_is_no_drift(cms: Instance) -> None:
@@ -258,7 +269,8 @@ def test_what_is_parked_is_counted_and_is_no_drift(cms: Instance) -> None:
             cms.now_ms,
         )
     found = diff(cms)
-    assert found.differences == [] and found.counts[PARKED] == 1
+    assert found.differences == []
+    assert found.counts[PARKED] == 1
 
 
 def test_what_was_said_here_and_waits_or_lost_is_no_drift(federation: list[Instance]) -> None:
@@ -272,7 +284,8 @@ def test_what_was_said_here_and_waits_or_lost_is_no_drift(federation: list[Insta
     assert (waits.standing, waits.field) == (OUTRULED, "closed")
     atlas.add_files("atlas.shared", ["f1", "f2"])
     settle(federation)
-    assert diff(cms).differences == [] and diff(atlas).differences == []
+    assert diff(cms).differences == []
+    assert diff(atlas).differences == []
 
 
 # ---- what a repair does not change
@@ -293,7 +306,8 @@ def test_what_local_rules_and_accounts_hold_is_not_touched(cms: Instance) -> Non
     assert {str(fact) for fact in repaired.written} == {"atlas:d1.f0"}
     assert {str(fact) for fact in repaired.left} == {"cms:c1.f0 in atlas:open", "atlas:made.here"}
     assert all("local" in reason or "account 'root'" in reason for reason in repaired.left.values())
-    assert len(diff(cms).drifts) == 2 and cms.parked() == {}
+    assert len(diff(cms).drifts) == 2
+    assert cms.parked() == {}
 
 
 def test_a_replica_that_local_rules_lock_is_not_removed(cms: Instance) -> None:
@@ -301,9 +315,8 @@ def test_a_replica_that_local_rules_lock_is_not_removed(cms: Instance) -> None:
         insert_replica(f"'cms', 'c1.f0', 10, 'A', 1, '/x' {AT_CMS}"),
     )
     (fact,) = repair_all(cms).left
-    assert (
-        str(fact).startswith("replica of cms:c1.f0") and len(cms.query("SELECT 1 FROM replicas WHERE path = '/x'")) == 1
-    )
+    assert str(fact).startswith("replica of cms:c1.f0")
+    assert len(cms.query("SELECT 1 FROM replicas WHERE path = '/x'")) == 1
 
 
 def test_what_does_not_fit_is_left_and_the_rest_is_fixed(cms: Instance) -> None:
@@ -314,9 +327,11 @@ def test_what_does_not_fit_is_left_and_the_rest_is_fixed(cms: Instance) -> None:
         f"UPDATE dids SET project = 'other' {AT} 'd1.f0'",
     )
     repaired = repair_all(cms)
-    assert {str(fact) for fact in repaired.written} == {"atlas:d1.f0"} and cms.parked() == {}
+    assert {str(fact) for fact in repaired.written} == {"atlas:d1.f0"}
+    assert cms.parked() == {}
     ((fact, reason),) = repaired.left.items()
-    assert str(fact) == "atlas:d2" and "10.5072/ATLAS.D2" in reason
+    assert str(fact) == "atlas:d2"
+    assert "10.5072/ATLAS.D2" in reason
 
 
 # ---- small cases, which find the planted faults (tests/planted)
@@ -346,7 +361,9 @@ def test_edits_of_foreign_rows_are_found_and_fixed(federation: list[Instance]) -
         ("atlas:d1.f0 in atlas:d1", "missing row"),
         (f"replica of atlas:d1.f1 at {RSE_FACT}", "path"),
     }
-    assert len(repair_all(cms).written) == 3 and diff(cms).differences == [] and cms.rows() == before
+    assert len(repair_all(cms).written) == 3
+    assert diff(cms).differences == []
+    assert cms.rows() == before
 
 
 def test_of_private_rows_nothing_is_told_and_of_parked_ones_only_how_many(federation: list[Instance]) -> None:
@@ -366,7 +383,8 @@ def test_of_private_rows_nothing_is_told_and_of_parked_ones_only_how_many(federa
             {fact: Reason(ReasonCode.LOCAL, "it does not fit")},
             cms.now_ms,
         )
-    assert diff(cms).differences == [] and diff(cms).counts[PARKED] == 1
+    assert diff(cms).differences == []
+    assert diff(cms).counts[PARKED] == 1
 
 
 def test_own_rows_are_never_fixed_and_are_told_from_what_waits_for_the_node(federation: list[Instance]) -> None:
@@ -379,7 +397,8 @@ def test_own_rows_are_never_fixed_and_are_told_from_what_waits_for_the_node(fede
         (UNHEARD, "project"),
         (UNPUBLISHED, "campaign"),
     }
-    assert repair_all(atlas).written == () and atlas.query(f"SELECT project FROM dids {AT} 'd1'") == [("p",)]
+    assert repair_all(atlas).written == ()
+    assert atlas.query(f"SELECT project FROM dids {AT} 'd1'") == [("p",)]
 
 
 def test_what_a_local_rule_holds_and_what_a_user_made_is_not_removed(federation: list[Instance]) -> None:
@@ -388,10 +407,10 @@ def test_what_a_local_rule_holds_and_what_a_user_made_is_not_removed(federation:
     cms.add_did("atlas", "made.here")
     cms.edit(insert_attachment("'atlas', 'open', 'cms.private', 'secret', 'D', 'F'"))
     repaired = repair_all(cms)
-    assert repaired.written == () and len(repaired.left) == 2 == len(diff(cms).drifts)
-    assert cms.query(f"SELECT 1 FROM dids {AT} 'made.here'") and cms.query(
-        "SELECT 1 FROM contents WHERE child_name = 'secret'"
-    )
+    assert repaired.written == ()
+    assert len(repaired.left) == 2 == len(diff(cms).drifts)
+    assert cms.query(f"SELECT 1 FROM dids {AT} 'made.here'")
+    assert cms.query("SELECT 1 FROM contents WHERE child_name = 'secret'")
 
 
 def test_a_local_dataset_stays_attached_while_rules_above_lock_what_is_in_it(federation: list[Instance]) -> None:
@@ -404,9 +423,11 @@ def test_a_local_dataset_stays_attached_while_rules_above_lock_what_is_in_it(fed
     cms.attach("cms.private", "mine", [("cms.private", "secret")])
     cms.edit(insert_attachment("'atlas', 'c', 'cms.private', 'mine', 'C', 'D'"))
     cms.add_rule("atlas", "c")
-    assert cms.query("SELECT name FROM locks") == [("secret",)] and cms.query("SELECT 1 FROM dataset_locks") == []
+    assert cms.query("SELECT name FROM locks") == [("secret",)]
+    assert cms.query("SELECT 1 FROM dataset_locks") == []
     ((fact, reason),) = repair_all(cms).left.items()
-    assert str(fact) == "cms.private:mine in atlas:c" and "local locks hold" in reason
+    assert str(fact) == "cms.private:mine in atlas:c"
+    assert "local locks hold" in reason
     assert cms.query("SELECT child_name FROM contents WHERE name = 'c'") == [("mine",)]
 
 
@@ -414,7 +435,8 @@ def test_an_unlocked_replica_goes_though_another_one_of_its_file_is_locked(cms: 
     cms.add_rule("cms", "c1.f0")
     assert cms.query("SELECT lock_cnt FROM replicas WHERE name = 'c1.f0'") == [(1,)]
     cms.edit(insert_replica(f"'cms', 'c1.f0', 10, 'A', 0, '/x' {AT_CMS}"))
-    assert repair_all(cms).left == {} and cms.query("SELECT lock_cnt FROM replicas WHERE name = 'c1.f0'") == [(1,)]
+    assert repair_all(cms).left == {}
+    assert cms.query("SELECT lock_cnt FROM replicas WHERE name = 'c1.f0'") == [(1,)]
 
 
 def test_of_a_did_of_which_local_users_have_something_to_say_nothing_is_fixed(
@@ -431,7 +453,8 @@ def test_of_a_did_of_which_local_users_have_something_to_say_nothing_is_fixed(
 
     monkeypatch.setattr(Comparison, "differences_of", granted)
     ((fact, reason),) = repair_all(cms).left.items()
-    assert str(fact) == "atlas:d1" and "nsync bridge audit" in reason
+    assert str(fact) == "atlas:d1"
+    assert "nsync bridge audit" in reason
     assert cms.query(f"SELECT project, campaign FROM dids {AT} 'd1'") == [("p", "c")]
 
 
@@ -441,7 +464,8 @@ def test_a_repair_signs_nothing(federation: list[Instance]) -> None:
     cms.edit(f"UPDATE dids SET project = 'p' {AT} 'd1'")
     before = cms.segments(cms.bridge.me.author)
     assert [str(fact) for fact in repair_all(cms).written] == ["atlas:d1"]
-    assert cms.segments(cms.bridge.me.author) == before and cms.work() == 1
+    assert cms.segments(cms.bridge.me.author) == before
+    assert cms.work() == 1
 
 
 def test_a_private_file_that_is_attached_to_foreign_open_data_stays_private(federation: list[Instance]) -> None:

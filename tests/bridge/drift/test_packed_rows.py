@@ -170,7 +170,9 @@ def test_random_drift_is_found_as_fact_by_fact(either: list[Instance]) -> None:
         for at in pair:
             edits = rng.sample(EDITS, len(EDITS) if seed < 2 or seed % 2 == 0 else rng.randrange(30))
             found += assert_equal_findings(at, rng, edits + ([[rng.choice(OF_MANY)]] if seed % 4 == 3 else []))
-    assert found["drift"] and found["unheard"] and found[PARKED]
+    assert found["drift"]
+    assert found["unheard"]
+    assert found[PARKED]
 
 
 def test_only_what_differs_is_compared_fact_by_fact(either: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -205,4 +207,5 @@ def test_only_what_differs_is_compared_fact_by_fact(either: list[Instance], monk
         ),
     )
     assert files_at(cms) == ({"f10", "f12", "f14"}, 3)
-    assert len(repair_all(cms).written) == 3 and files_at(cms) == (set(), 0)
+    assert len(repair_all(cms).written) == 3
+    assert files_at(cms) == (set(), 0)

@@ -320,7 +320,8 @@ def test_a_receiver_killed_amid_a_net_result(story: Publications, ground: Databa
     source.now_ms = story.author.now_ms
     twin = ground.instance("cms", source)
     done: Observed = run(twin, together, observed, receive_and_work, frames)
-    assert done.passed["apply-state-moved"] == 1 and ("cms", "local") in twin.query("SELECT scope, name FROM nsync_did")
+    assert done.passed["apply-state-moved"] == 1
+    assert ("cms", "local") in twin.query("SELECT scope, name FROM nsync_did")
     places = [failpoint(name, count) for name, count in done.passed.items()] + spread(done.statements)
     for place in places[:: times(7, 1)]:
         survivor = ground.instance("cms", source)
@@ -413,7 +414,8 @@ def test_killed_amid_what_was_parked_and_fits_at_last(ground: DatabaseCopier, st
     cms.add_scope("atlas")
     cms.now_ms = story.author.now_ms
     receive_and_work(cms, story.frames[: story.first])
-    assert cms.parked() and not any(cms.rows()[table] for table in ("dids", "contents", "replicas"))
+    assert cms.parked()
+    assert not any(cms.rows()[table] for table in ("dids", "contents", "replicas"))
     with cms.engine.begin() as connection:
         connection.execute(text("DELETE FROM scopes WHERE scope = 'atlas'"))
     statement_by_statement(ground, cms, retry)

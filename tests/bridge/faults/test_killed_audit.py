@@ -91,7 +91,8 @@ def test_an_audit_that_is_killed_again_and_again_publishes_all_of_it_once(
         for statement in decode_op(op)
         if isinstance(statement, Assert)
     )
-    assert wanted <= said.keys() and max(said.values()) == 1
+    assert wanted <= said.keys()
+    assert max(said.values()) == 1
     assert wanted < atlas.catalogue().keys()
     assert atlas.query("SELECT count(*) FROM nsync_audit") == atlas.query("SELECT count(*) FROM nsync_outbox") == [(0,)]
     atlas.close()

@@ -321,9 +321,11 @@ def test_a_transaction_of_rucio_holds_a_row_for_longer_than_it_waits(both: PairW
         rucio.execute(text("SELECT rse FROM rses FOR UPDATE"))
         rucio.execute(text("LOCK TABLE contents IN SHARE ROW EXCLUSIVE MODE"))
         receive_and_publish(both.survivor, frames)
-        assert both.survivor.parked() and both.survivor.catalogue() == both.twin.catalogue()
+        assert both.survivor.parked()
+        assert both.survivor.catalogue() == both.twin.catalogue()
     both.survivor.bridge.retry_parked(both.survivor.now_ms)
-    assert both.survivor.parked() == {} and both.survivor.rows() == both.twin.rows()
+    assert both.survivor.parked() == {}
+    assert both.survivor.rows() == both.twin.rows()
 
 
 # ---- Rucio changes the same rows

@@ -133,7 +133,9 @@ def test_a_process_killed_at_random_moments(ground: DatabaseCopier, tmp_path: Pa
         check(belle2, journal, ends)
         belle2.engine.dispose()
     stored, written = acknowledged(journal)
-    assert stored and written and belle2.rows()["contents"], "the process has received, written and applied something"
+    assert stored
+    assert written
+    assert belle2.rows()["contents"], "the process has received, written and applied something"
 
     settle([atlas, belle2, cms])
     check(belle2, journal, ends)

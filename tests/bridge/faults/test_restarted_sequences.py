@@ -25,7 +25,8 @@ def test_changes_from_before_and_after_the_restart_arrive(either):
         restart_sequences(instance)
     atlas.publish_dataset("atlas", "with_low_numbers")
     settle(either)
-    assert cms.names("atlas") >= {"published", "waiting", "with_low_numbers"} and common_rows(*either)
+    assert cms.names("atlas") >= {"published", "waiting", "with_low_numbers"}
+    assert common_rows(*either)
     assert atlas.query("SELECT nextval('nsync_outbox_id_seq') > 1000") == [(True,)]
 
 
@@ -39,7 +40,8 @@ def test_a_trigger_steps_over_the_rows_that_wait_in_the_outbox(either):
     atlas.publish_dataset("atlas", "colliding")
     assert atlas.query("SELECT reason FROM nsync_audit") == []
     settle(either)
-    assert cms.names("atlas") >= {"waiting", "colliding"} and common_rows(*either)
+    assert cms.names("atlas") >= {"waiting", "colliding"}
+    assert common_rows(*either)
 
 
 def test_a_trigger_steps_over_the_audits_that_wait(either):

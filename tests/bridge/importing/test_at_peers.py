@@ -87,10 +87,10 @@ def test_states_follow_the_source_and_a_removal_arrives(site: ImportSite) -> Non
         assert not losses.lost(session, {site.did("c"): 1})
     assert site.remove("e", "c") == ["removed", "removed"]
     site.settle()
-    assert not site.peer.names(site.scope) and not site.home.names(site.scope)
-    assert not site.column(site.home, "nsync_imported_part", "item") and not site.column(
-        site.home, "nsync_imported", "id"
-    )
+    assert not site.peer.names(site.scope)
+    assert not site.home.names(site.scope)
+    assert not site.column(site.home, "nsync_imported_part", "item")
+    assert not site.column(site.home, "nsync_imported", "id")
 
 
 def test_an_import_names_what_the_limit_holds_back(site: ImportSite, monkeypatch: pytest.MonkeyPatch) -> None:

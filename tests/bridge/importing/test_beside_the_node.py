@@ -118,7 +118,8 @@ def test_a_suspension_does_not_wait_for_a_paused_import(site: ImportSite, run, i
         run(site, dry_run=is_dry)
     site.home.bridge.retry_parked(site.home.now_ms)
     site.settle()
-    assert not site.home.parked() and site.shared_rows(site.peer)["contents"] <= site.shared_rows(site.home)["contents"]
+    assert not site.home.parked()
+    assert site.shared_rows(site.peer)["contents"] <= site.shared_rows(site.home)["contents"]
 
 
 def test_a_file_that_is_shared_during_its_correction_keeps_its_content(site: ImportSite) -> None:
@@ -154,9 +155,11 @@ def test_a_changeset_that_needs_the_rows_of_an_import_does_not_hold_up_its_log(s
     with paused(site.home, lambda: both_ways(site)):
         run()
     open_data = "SELECT name FROM dids_opendata WHERE scope = :scope"
-    assert IN_USE.text in site.home.parked().values() and not site.home.query(open_data, scope=scope)
+    assert IN_USE.text in site.home.parked().values()
+    assert not site.home.query(open_data, scope=scope)
     site.home.bridge.retry_parked(site.home.now_ms)
-    assert not site.home.parked() and site.home.query(open_data, scope=scope) == [("list",)]
+    assert not site.home.parked()
+    assert site.home.query(open_data, scope=scope) == [("list",)]
     site.settle()
 
 
@@ -196,7 +199,9 @@ def test_the_dry_run_of_a_node_ends_when_a_writer_waits(site: ImportSite, monkey
     with ThreadPoolExecutor(1) as pool, failpoints.watched(at_point):
         found = dry_run(site.home.bridge, [], {}, site.home.now_ms)
     assert [writer.result() for writer in writers] == [None]
-    assert not found.is_all and not found.published and "publish-logged" not in reached
+    assert not found.is_all
+    assert not found.published
+    assert "publish-logged" not in reached
     site.settle()
     assert site.peer.names(site.scope) == {"d", "f", "g"}
 

@@ -57,7 +57,8 @@ def correct_beside_a_holder(site: ImportSite) -> None:
         str(site.did("dropped")): False,
     }
     said = found(site.peer, [site.home, site.peer])
-    assert "replaced by a corrected file" in said["withdrawn-copy"] and "kept-row" not in said
+    assert "replaced by a corrected file" in said["withdrawn-copy"]
+    assert "kept-row" not in said
 
 
 @pytest.mark.parametrize("is_published_between", [True, False])
@@ -80,7 +81,8 @@ def test_a_correction_neither_rewords_nor_ends_a_withdrawal_of_the_operator(site
     withdraw(site.home, Did(site.scope, "first"), reason="secret")
     site.write(corrected(site, "first", "second"))
     site.write(corrected(site, "second", "first"))
-    assert reasons(site) == {"first": "secret"} and "first" not in site.peer.names(site.scope)
+    assert reasons(site) == {"first": "secret"}
+    assert "first" not in site.peer.names(site.scope)
     withdraw(site.home, Did(site.scope, "first"), undo=True)
     site.settle()
 
@@ -90,6 +92,8 @@ def test_a_file_of_two_large_records_is_withdrawn_when_both_are_corrected(site: 
     site.write(site.dataset("d", *old), site.dataset("e", *old))
     site.settle()
     site.write(corrected(site, "old0", "new0", *old[1:]))
-    assert reasons(site) == {} and site.peer.children(site.scope, "e") == set(old)
+    assert reasons(site) == {}
+    assert site.peer.children(site.scope, "e") == set(old)
     site.write(*(site.dataset(name, *new, replaced=frozenset(map(site.did, old))) for name in "de"))
-    assert reasons(site).keys() == set(old) and site.peer.names(site.scope) == {"d", "e", *new}
+    assert reasons(site).keys() == set(old)
+    assert site.peer.names(site.scope) == {"d", "e", *new}

@@ -36,7 +36,8 @@ def test_what_a_curator_has_added_or_changed_stays(site: ImportSite) -> None:
     set_open_data(at, d, state=OpenDataDIDState.SUSPENDED)
     at.edit("UPDATE replicas SET state = 'T' WHERE scope = :scope AND name = 'f'", scope=site.scope)
     (outcome,) = site.importer().write([new])
-    assert outcome.result == "unchanged" and "2 more" in outcome.notes[0][1]
+    assert outcome.result == "unchanged"
+    assert "2 more" in outcome.notes[0][1]
     assert site.column(at, "dids_opendata", "state") == {"d": "S"}
     assert site.remove("d") == ["refused held"]
     at.set_open(site.scope, "d", True)

@@ -53,7 +53,8 @@ def test_the_outermost_leaked_dids_are_named_until_they_are_withdrawn(either, is
         cms.set_open(*MIX.names, True)
         cms.detach(*MIX.names, [BOX.names])
         settle(either)
-    assert search(atlas).leaked == [(secret, MIX), (secret_set, MIX)] and search(cms).leaked == []
+    assert search(atlas).leaked == [(secret, MIX), (secret_set, MIX)]
+    assert search(cms).leaked == []
     (problem,) = problems(atlas, "leaked-data")
     assert problem.command == f'for did in {secret} {secret_set}; do nsync did withdraw "$did"; done'
 
@@ -65,7 +66,8 @@ def test_the_outermost_leaked_dids_are_named_until_they_are_withdrawn(either, is
     assert [problem.command for problem in problems(atlas, "leaked-data")] == [f"nsync did withdraw {secret_set}"]
     withdraw(atlas, secret_set)
     settle(either)
-    assert problems(atlas, "leaked-data") == [] and cms.names("atlas.private") == {"open", "public"}
+    assert problems(atlas, "leaked-data") == []
+    assert cms.names("atlas.private") == {"open", "public"}
     assert problems(atlas, "withheld") == []
 
 
@@ -91,7 +93,8 @@ def test_data_that_the_home_had_shared_by_itself_are_not_named(federation):
     atlas.bridge.share(["atlas.shared"])
     make_public(cms, container(cms, MIX, [WORK]))
     settle(federation)
-    assert WORK in atlas.catalogue() and search(atlas).leaked == []
+    assert WORK in atlas.catalogue()
+    assert search(atlas).leaked == []
 
 
 def test_a_server_without_nsync_is_told_what_rucio_lists(either, monkeypatch):

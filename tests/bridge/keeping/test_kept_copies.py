@@ -89,7 +89,8 @@ def test_a_protected_copy_stays_whatever_its_home_does(way, either):
     rule = mirror(cms)
     way(atlas)
     settle(either)
-    assert deleted(cms) == set() and rule_of(cms, rule)["locks_ok_cnt"] == 2
+    assert deleted(cms) == set()
+    assert rule_of(cms, rule)["locks_ok_cnt"] == 2
     assert cms.children(*D[1:]) == FILES - WAYS[way], "the dataset follows its home"
     assert set(kept(cms)) == {f"atlas:{name}" for name in WAYS[way]}
     said, is_offered = found(cms, either), way in (detaches, erases)
@@ -114,7 +115,8 @@ def test_a_home_that_signs_what_no_command_would_deletes_no_protected_copy(with_
     atlas.publish(*map(Retract, facts))
     assert cms.fetch(atlas) == ()
     cms.work()
-    assert deleted(cms) == set() and rule_of(cms, rule)["locks_ok_cnt"] == 2
+    assert deleted(cms) == set()
+    assert rule_of(cms, rule)["locks_ok_cnt"] == 2
     assert {name for (name,) in cms.query("SELECT name FROM replicas WHERE lock_cnt > 0")} == FILES
 
 
@@ -125,9 +127,12 @@ def test_the_owner_lets_the_copies_go_by_ending_the_rule(mirrored):
     with cms.session() as session:
         core_rule.update_rule(rule, {"locked": False}, session=session)
         core_rule.delete_rule(rule, purge_replicas=True, session=session)
-    assert deleted(cms) == FILES and kept(cms) == {}
+    assert deleted(cms) == FILES
+    assert kept(cms) == {}
     tidy(cms)
-    assert leftovers(cms) == [] and "d" not in cms.names("atlas") and cms.parked() == {}
+    assert leftovers(cms) == []
+    assert "d" not in cms.names("atlas")
+    assert cms.parked() == {}
     assert cms.query("SELECT coalesce(sum(files), 0) FROM account_usage") == [(0,)]
 
 
@@ -142,11 +147,13 @@ def test_the_operator_releases_a_last_copy_only_on_purpose(mirrored):
         release(cms, "atlas:d.f0")
     with pytest.raises(ConfigError, match=r"nothing is kept for atlas:d\.f1"):
         release(cms, "atlas:d.f0", "atlas:d.f1", last_too=True)
-    assert deleted(cms) == set() and set(kept(cms)) == {"atlas:d.f0"}
+    assert deleted(cms) == set()
+    assert set(kept(cms)) == {"atlas:d.f0"}
     assert release(cms, "atlas:d.f0", last_too=True) == (1, 1)
     with cms.session() as session:
         core_rule.delete_rule(other, session=session)
-    assert deleted(cms) == {"d.f0"} and leftovers(cms) == []
+    assert deleted(cms) == {"d.f0"}
+    assert leftovers(cms) == []
     assert (place_of(cms, rule), rule_of(cms, rule)["locks_ok_cnt"]) == (D, 1)
 
 
@@ -159,13 +166,16 @@ def test_kept_files_can_be_given_a_rule_of_their_own(mirrored):
     with pytest.raises(ConfigError, match="a rule or a parent of its own that would lose the file"):
         release(cms, "atlas:d.f0")
     assert release(cms, "atlas:d") == (1, 0)
-    assert deleted(cms) == set() and kept(cms) == {} and "last-copy" not in found(cms, [atlas, cms])
+    assert deleted(cms) == set()
+    assert kept(cms) == {}
+    assert "last-copy" not in found(cms, [atlas, cms])
     assert (place_of(cms, rule), rule_of(cms, own)["locks_ok_cnt"]) == (D, 1)
     erases(atlas)
     settle([atlas, cms])
     assert set(kept(cms)) == {"atlas:d.f1"}, "the dataset that was taken over is not used again"
     later = mirror(cms, Did(*kept(cms)["atlas:d.f1"].dataset.split(":")))
-    assert release(cms, "atlas:d") == (1, 0) and deleted(cms) == set()
+    assert release(cms, "atlas:d") == (1, 0)
+    assert deleted(cms) == set()
     assert [rule_of(cms, one)["locks_ok_cnt"] for one in (rule, own, later)] == [0, 1, 1]
 
 
@@ -179,7 +189,8 @@ def test_a_rule_on_the_kept_files_gets_later_ones_and_loses_none(mirrored):
     atlas.detach(*D[1:], [("atlas", "d.f1")])
     atlas.set_open(*D[1:], False)
     settle([atlas, cms])
-    assert deleted(cms) == set() and [rule_of(cms, one)["locks_ok_cnt"] for one in (rule, own)] == [2, 2]
+    assert deleted(cms) == set()
+    assert [rule_of(cms, one)["locks_ok_cnt"] for one in (rule, own)] == [2, 2]
 
 
 def test_a_lost_file_goes_back_to_its_home_as_the_manual_says(mirrored):
@@ -192,14 +203,17 @@ def test_a_lost_file_goes_back_to_its_home_as_the_manual_says(mirrored):
     atlas.set_open(*D[1:], True)
     atlas.attach(*D[1:], [("atlas", "d.f0")])
     atlas.set_open(*D[1:], False)
-    assert causes([atlas, cms], D) == ["", ""] and place_of(cms, rule) == D and deleted(cms) == set()
+    assert causes([atlas, cms], D) == ["", ""]
+    assert place_of(cms, rule) == D
+    assert deleted(cms) == set()
 
 
 def test_the_rule_covers_later_files_and_goes_back_when_the_kept_ones_do(mirrored):
     atlas, cms, rule = mirrored
     detaches(atlas)
     settle([atlas, cms])
-    assert deleted(cms) == set() and place_of(cms, rule).scope == "nsync.kept"
+    assert deleted(cms) == set()
+    assert place_of(cms, rule).scope == "nsync.kept"
     for name in ("new", "d.f0"):
         atlas.add_files("atlas", [name] if name == "new" else [])
         atlas.set_open(*D[1:], True)
@@ -209,7 +223,8 @@ def test_the_rule_covers_later_files_and_goes_back_when_the_kept_ones_do(mirrore
         assert deleted(cms) == set()
         assert [one.name for one in daemons.conveyor(cms)] == ([name] if name == "new" else [])
         assert rule_of(cms, rule)["locks_ok_cnt"] == 3
-    assert place_of(cms, rule) == D and leftovers(cms) == []
+    assert place_of(cms, rule) == D
+    assert leftovers(cms) == []
 
 
 @pytest.mark.parametrize("grouping", ["ALL", pytest.param("NONE", marks=pytest.mark.long)])
@@ -226,17 +241,22 @@ def test_a_rule_on_a_container_keeps_a_dataset_that_leaves_and_ignores_a_move(ei
     atlas.detach("atlas", "one", [("atlas", "f")])
     atlas.attach("atlas", "two", [("atlas", "f")])
     settle(either)
-    assert place_of(cms, rule) == C and kept(cms)["atlas:f"].rule == second
+    assert place_of(cms, rule) == C
+    assert kept(cms)["atlas:f"].rule == second
     release(cms, "atlas:one")
     atlas.detach(*C[1:], [("atlas", "two")])
     settle(either)
-    assert deleted(cms) == set() and {did: one.rule for did, one in kept(cms).items()} == {
+    assert deleted(cms) == set()
+    assert {did: one.rule for did, one in kept(cms).items()} == {
         "atlas:f": rule,
         "atlas:g": rule,
     }
-    assert release(cms, "atlas:f") == (1, 0) and deleted(cms) == {"f"}
-    assert release(cms, "atlas:c") == (1, 0) and deleted(cms) == {"g"}
-    assert place_of(cms, rule) == C and leftovers(cms) == []
+    assert release(cms, "atlas:f") == (1, 0)
+    assert deleted(cms) == {"f"}
+    assert release(cms, "atlas:c") == (1, 0)
+    assert deleted(cms) == {"g"}
+    assert place_of(cms, rule) == C
+    assert leftovers(cms) == []
 
 
 def test_a_locked_rule_still_holds_off_the_undertaker(either):
@@ -248,7 +268,8 @@ def test_a_locked_rule_still_holds_off_the_undertaker(either):
         core_did.set_metadata(**key(D), key="lifetime", value=-86_400, session=session)
     detaches(atlas)
     settle([atlas, cms])
-    assert deleted(cms) == deleted(cms) == set() and rule_of(cms, rule)["locks_ok_cnt"] == 2
+    assert deleted(cms) == deleted(cms) == set()
+    assert rule_of(cms, rule)["locks_ok_cnt"] == 2
     release(cms, "atlas:d")
     assert cms.query("SELECT expired_at IS NOT NULL FROM dids WHERE name = 'd'") == [(True,)]
 
@@ -261,7 +282,8 @@ def test_a_file_that_was_not_copied_yet_is_not_kept(either):
     detaches(atlas)
     settle(either)
     daemons.judge_evaluator(cms)
-    assert place_of(cms, rule) == D and rule_of(cms, rule)["locks_replicating_cnt"] == 1
+    assert place_of(cms, rule) == D
+    assert rule_of(cms, rule)["locks_replicating_cnt"] == 1
 
 
 def test_a_replica_that_a_transfer_reads_holds_back_only_its_row(either):
@@ -274,13 +296,15 @@ def test_a_replica_that_a_transfer_reads_holds_back_only_its_row(either):
     atlas.delete_replicas("atlas", ["f"])
     atlas.publish_dataset(*D[1:])
     settle(either)
-    assert len(cms.children(*D[1:])) == 3 and "parked" not in found(cms, either)
+    assert len(cms.children(*D[1:])) == 3
+    assert "parked" not in found(cms, either)
     assert any("since a transfer reads it" in reason for reason in cms.parked().values())
     at_atlas = "SELECT state FROM replicas r JOIN rses s ON s.id = r.rse_id WHERE name = 'f' AND rse = 'ATLAS_DISK'"
     assert cms.query(at_atlas) == [("U",)], "no new reader gets it"
     daemons.finisher(cms)
     tidy(cms)
-    assert cms.query(at_atlas) == [] and rule_of(cms, rule)["state"].name == "OK"
+    assert cms.query(at_atlas) == []
+    assert rule_of(cms, rule)["state"].name == "OK"
 
 
 def test_a_foreign_file_that_the_necromancer_here_has_marked_lost_is_found_and_repaired(either):
@@ -296,4 +320,5 @@ def test_a_foreign_file_that_the_necromancer_here_has_marked_lost_is_found_and_r
     assert cms.bridge.repair_drift(None, cms.now_ms).left == {}
     assert cms.query("SELECT DISTINCT availability FROM dids WHERE scope = 'atlas'") == [("A",)]
     assert cms.query("SELECT DISTINCT state, tombstone FROM replicas WHERE scope = 'atlas'") == [("A", None)]
-    assert causes(either, D) == ["", "", ""] and rule_of(cms, mirror(cms))["locks_ok_cnt"] == 2
+    assert causes(either, D) == ["", "", ""]
+    assert rule_of(cms, mirror(cms))["locks_ok_cnt"] == 2

@@ -45,12 +45,15 @@ def test_an_unexpected_error_parks_the_changeset_and_later_ones_go_on(place, eit
             cms.bridge.retry_parked(cms.now_ms)
         except TypeError as error:
             raise AssertionError("the log has stopped") from error
-    assert len(cms.children(*GOOD[1:])) == 3 and not any(name.startswith("bad") for name in cms.names("atlas"))
+    assert len(cms.children(*GOOD[1:])) == 3
+    assert not any(name.startswith("bad") for name in cms.names("atlas"))
     reason = "TypeError: nobody has thought of this"
-    assert reason in found(cms, pair)["parked"] and reason in found(atlas, pair)["parked-at-peer"]
+    assert reason in found(cms, pair)["parked"]
+    assert reason in found(atlas, pair)["parked-at-peer"]
     assert "complete everywhere" not in says(atlas, pair)
     assert cms.bridge.retry_parked(cms.now_ms).released == 1
-    assert causes(pair, BAD) == ["", ""] and says(atlas, pair).endswith("all complete everywhere · nothing to do")
+    assert causes(pair, BAD) == ["", ""]
+    assert says(atlas, pair).endswith("all complete everywhere · nothing to do")
 
 
 @pytest.mark.postgres
@@ -65,7 +68,8 @@ def test_an_error_of_a_trigger_of_the_site_parks(prepared_postgresql, tmp_path):
         for did in (BAD, GOOD):
             atlas.publish_dataset(*did[1:])
             settle([atlas, cms])
-        assert causes([atlas, cms], GOOD) == ["", ""] and causes([atlas, cms], BAD) == ["", "parked"]
+        assert causes([atlas, cms], GOOD) == ["", ""]
+        assert causes([atlas, cms], BAD) == ["", "parked"]
         assert "Rucio refused the rows: not here" in found(atlas, [atlas, cms])["parked-at-peer"]
 
 
@@ -84,7 +88,8 @@ def test_a_database_that_is_not_available_parks_nothing(either):
     with pytest.MonkeyPatch.context() as patch, pytest.raises(RuntimeError):
         patch.setattr(Inserts, "dids", unavailable)
         cms.work()
-    assert cms.parked() == {} and causes(pair, GOOD) == ["", ""]
+    assert cms.parked() == {}
+    assert causes(pair, GOOD) == ["", ""]
 
 
 def name_is_taken(patch, cms):
@@ -113,7 +118,9 @@ def test_an_rse_that_does_not_fit_waits_alone_with_its_replicas(misfit, either):
         assert causes(pair, GOOD) == ["", "unreadable"]
         assert sorted(type(fact).__name__ for fact in cms.parked()) == [*[Replica.__name__] * 6, Rse.__name__]
         told = found(atlas, pair)["parked-at-peer"]
-        assert "atlas RSE DISK" in told and "ATLAS_DISK" not in told, "the names of private RSEs stay at home"
+        assert "atlas RSE DISK" in told
+        assert "ATLAS_DISK" not in told, "the names of private RSEs stay at home"
         mend()
     assert cms.bridge.retry_parked(cms.now_ms).released == 1
-    assert causes(pair, BAD) == causes(pair, GOOD) == ["", ""] and cms.parked() == {}
+    assert causes(pair, BAD) == causes(pair, GOOD) == ["", ""]
+    assert cms.parked() == {}

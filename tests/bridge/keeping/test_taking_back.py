@@ -49,13 +49,19 @@ def test_a_file_leaves_with_its_last_shared_collection(either):
     change(atlas, D, detach=[F0])
     set_meta(atlas, F0, {"campaign": "in the same changeset"})
     rows = own_rows(atlas)
-    assert causes(pair, D) == ["", ""] and cms.names(SCOPE) == ALL - {"d.f0"} and own_rows(atlas) == rows
+    assert causes(pair, D) == ["", ""]
+    assert cms.names(SCOPE) == ALL - {"d.f0"}
+    assert own_rows(atlas) == rows
     set_meta(atlas, F0, {"project": "later"})
     audited(pair)
-    assert cms.names(SCOPE) == ALL - {"d.f0"} and "later" not in signed(cms) and "same changeset" not in signed(cms)
-    assert differences(atlas) == differences(cms) == [] and atlas.parked() == cms.parked() == {}
+    assert cms.names(SCOPE) == ALL - {"d.f0"}
+    assert "later" not in signed(cms)
+    assert "same changeset" not in signed(cms)
+    assert differences(atlas) == differences(cms) == []
+    assert atlas.parked() == cms.parked() == {}
     change(atlas, D, attach=[F0])
-    assert causes(pair, D) == ["", ""] and cms.query("SELECT project FROM dids WHERE name = 'd.f0'") == [("later",)]
+    assert causes(pair, D) == ["", ""]
+    assert cms.query("SELECT project FROM dids WHERE name = 'd.f0'") == [("later",)]
 
 
 def test_only_a_shared_collection_of_the_home_keeps_a_file_shared_even_if_it_is_suspended(published):
@@ -79,7 +85,8 @@ def test_a_file_that_moves_to_new_open_data_stays(published):
     atlas, cms = published
     change(atlas, D, detach=[F0])
     publish(atlas, E, [F0])
-    assert causes(published, E) == ["", ""] and "Retract(key=Did" not in signed(cms)
+    assert causes(published, E) == ["", ""]
+    assert "Retract(key=Did" not in signed(cms)
 
 
 def test_a_dataset_leaves_with_its_files_and_its_rows_stay_at_home(either):
@@ -92,17 +99,21 @@ def test_a_dataset_leaves_with_its_files_and_its_rows_stay_at_home(either):
     settle(pair)
     change(atlas, C, detach=[D])
     rows = own_rows(atlas)
-    assert causes(pair, C) == ["", ""] and cms.names(SCOPE) == {"c", "e", "d.f1"} and own_rows(atlas) == rows
+    assert causes(pair, C) == ["", ""]
+    assert cms.names(SCOPE) == {"c", "e", "d.f1"}
+    assert own_rows(atlas) == rows
     atlas.detach(*D[1:], [F1[1:]])
     change(atlas, C, attach=[D])
-    assert causes(pair, C) == ["", ""] and cms.children(*D[1:]) == atlas.children(*D[1:]) == {"d.f0"}
+    assert causes(pair, C) == ["", ""]
+    assert cms.children(*D[1:]) == atlas.children(*D[1:]) == {"d.f0"}
 
 
 def test_the_files_of_an_erased_dataset_leave(published):
     atlas, cms = published
     atlas.delete_did(*D[1:])
     settle(published)
-    assert cms.names(SCOPE) == set() and atlas.names(SCOPE) >= ALL - {"d"}
+    assert cms.names(SCOPE) == set()
+    assert atlas.names(SCOPE) >= ALL - {"d"}
 
 
 def test_a_shared_scope_keeps_its_files_and_its_end_retracts_nothing(either):
@@ -124,14 +135,19 @@ def test_a_withdrawn_file_stays_out_until_that_is_undone(either, scope):
     atlas.publish_dataset(*dataset[1:])
     settle_and_compare(pair)
     rows = own_rows(atlas)
-    assert withdraw(atlas, file) == (False, (dataset,), False) and own_rows(atlas) == rows
+    assert withdraw(atlas, file) == (False, (dataset,), False)
+    assert own_rows(atlas) == rows
     set_meta(atlas, file, {"project": "later"})
     audited(pair)
-    assert cms.names(scope) == ALL - {"d.f0"} and "later" not in signed(cms) and differences(atlas) == []
+    assert cms.names(scope) == ALL - {"d.f0"}
+    assert "later" not in signed(cms)
+    assert differences(atlas) == []
     assert causes(pair, dataset) == ["withheld", "withheld"]
     assert [(one.fact, one.code) for one in withheld_at(atlas)] == [(Attachment(dataset, file), "withdrawn")]
     assert withdraw(atlas, file, undo=True).shared
-    assert causes(pair, dataset) == ["", ""] and cms.names(scope) == ALL and withheld_at(atlas) == []
+    assert causes(pair, dataset) == ["", ""]
+    assert cms.names(scope) == ALL
+    assert withheld_at(atlas) == []
 
 
 @pytest.mark.parametrize("scope", [SCOPE, pytest.param("atlas", marks=pytest.mark.long)])
@@ -141,15 +157,18 @@ def test_a_withdrawn_dataset_takes_along_what_only_it_had_shared(either, scope):
     atlas.publish_dataset(*dataset[1:], doi="10.5072/ATLAS.1")
     settle_and_compare(pair)
     rows = own_rows(atlas)
-    assert withdraw(atlas, dataset) == (False, (dataset,), scope == "atlas") and own_rows(atlas) == rows
+    assert withdraw(atlas, dataset) == (False, (dataset,), scope == "atlas")
+    assert own_rows(atlas) == rows
     atlas.add_files(scope, ["n0", "n1"])
     change(atlas, dataset, attach=[Did(scope, "n0"), Did(scope, "n1")])
     audited(pair)
     change(atlas, dataset, detach=[Did(scope, "n0")])
     assert cms.names(scope) == ({"n0", "n1", *ALL} - {"d"} if scope == "atlas" else set())
-    assert cms.query("SELECT * FROM dids_opendata_doi") == [] and causes(pair, dataset) == ["withheld", None]
+    assert cms.query("SELECT * FROM dids_opendata_doi") == []
+    assert causes(pair, dataset) == ["withheld", None]
     withdraw(atlas, dataset, undo=True)
-    assert causes(pair, dataset) == ["", ""] and differences(atlas) == differences(cms) == []
+    assert causes(pair, dataset) == ["", ""]
+    assert differences(atlas) == differences(cms) == []
     assert cms.children(*dataset[1:]) == atlas.children(*dataset[1:]) == {"n1", *ALL} - {"d"}
 
 
@@ -161,14 +180,19 @@ def test_another_member_keeps_its_attachment_and_its_copy_and_is_told(published)
     withdraw(atlas, F0)
     withdraw(atlas, F1)
     settle_and_compare(published)
-    assert F1 not in cms.catalogue() and atlas.children("cms", "mine") == set()
-    assert deleted(cms) == set() and set(kept(cms)) == {str(F0), str(F1)} and cms.children("cms", "mine") == {"d.f1"}
+    assert F1 not in cms.catalogue()
+    assert atlas.children("cms", "mine") == set()
+    assert deleted(cms) == set()
+    assert set(kept(cms)) == {str(F0), str(F1)}
+    assert cms.children("cms", "mine") == {"d.f1"}
     said = found(cms, published)
-    assert "withdrawn-copy" in said and "kept-row" not in said
+    assert "withdrawn-copy" in said
+    assert "kept-row" not in said
     for file in (F0, F1):
         withdraw(atlas, file, undo=True)
     assert causes(published, Did("cms", "mine")) == causes(published, D) == ["", ""]
-    assert kept(cms) == {} and cms.parked() == {}
+    assert kept(cms) == {}
+    assert cms.parked() == {}
 
 
 def test_a_grantee_cannot_bring_a_withdrawn_did_back(either):
@@ -180,7 +204,9 @@ def test_a_grantee_cannot_bring_a_withdrawn_did_back(either):
     cms.work()
     withdraw(atlas, file)
     settle(pair)
-    assert file not in atlas.catalogue() and file not in cms.catalogue() and "f" in cms.names("atlas.shared")
+    assert file not in atlas.catalogue()
+    assert file not in cms.catalogue()
+    assert "f" in cms.names("atlas.shared")
 
 
 def test_only_the_home_withdraws_and_only_what_is_shared(published):
@@ -243,15 +269,20 @@ def test_a_suspension_passes_the_parts_of_a_withdrawal_and_no_part_is_offered(pu
         assert len(cms.children(*D[1:])) == files == len(cms.names(SCOPE)) - 1, "no changeset has more than a part"
         assert offered(atlas) == offered(cms) == set()
         step(atlas, cms)
-    assert cms.names(SCOPE) == set() and waiting(atlas) == []
+    assert cms.names(SCOPE) == set()
+    assert waiting(atlas) == []
 
     only_begin(atlas, D, undo=True)
     for files in (1, 2, 3):
         step(atlas, cms)
-        assert len(cms.children(*D[1:])) == files and offered(atlas) == offered(cms) == set()
+        assert len(cms.children(*D[1:])) == files
+        assert offered(atlas) == offered(cms) == set()
     assert withdraw(atlas, D, undo=True) == (True, (D,), True)
-    assert causes(published, D) == ["", ""] and offered(cms) == {D, F0, F1} and withheld_at(atlas) == []
-    assert own_rows(atlas)[:3] == rows[:3] and differences(atlas) == differences(cms) == []
+    assert causes(published, D) == ["", ""]
+    assert offered(cms) == {D, F0, F1}
+    assert withheld_at(atlas) == []
+    assert own_rows(atlas)[:3] == rows[:3]
+    assert differences(atlas) == differences(cms) == []
 
 
 def test_a_withdrawal_that_an_old_node_began_after_the_upgrade_of_the_tables_ends(published):
@@ -260,7 +291,8 @@ def test_a_withdrawal_that_an_old_node_began_after_the_upgrade_of_the_tables_end
     atlas.edit("UPDATE nsync_audit SET kind = 'missed'")  # 0.4.0 does not know the column
     restart(atlas)
     settle(published)
-    assert cms.names(SCOPE) == set() and waiting(atlas) == []
+    assert cms.names(SCOPE) == set()
+    assert waiting(atlas) == []
 
 
 def suspend(at):
@@ -301,7 +333,9 @@ def test_parts_follow_what_happens_between_them(federation, undo, event, names):
     only_begin(atlas, D, undo)
     event(atlas)
     settle(pair)
-    assert cms.names(SCOPE) == names and waiting(atlas) == [] and atlas.parked() == cms.parked() == {}
+    assert cms.names(SCOPE) == names
+    assert waiting(atlas) == []
+    assert atlas.parked() == cms.parked() == {}
 
 
 @pytest.mark.parametrize("scope", [SCOPE, "atlas"], ids=["shared by the dataset", "in a shared scope"])
@@ -323,9 +357,12 @@ def test_the_home_keeps_all_its_rows_while_a_dataset_is_emptied(either, scope):
         assert [set(atlas.query(query)) for query in queries] == before
     audited(pair)
     assert [set(atlas.query(query)) for query in queries] == before
-    assert "d" not in cms.names(scope) and causes(pair, C) == ["withheld"] * 2 and causes(pair, E) == ["", ""]
+    assert "d" not in cms.names(scope)
+    assert causes(pair, C) == ["withheld"] * 2
+    assert causes(pair, E) == ["", ""]
     withdraw(atlas, dataset, undo=True)
-    assert causes(pair, C) == causes(pair, dataset) == ["", ""] and len(cms.children(*dataset.names)) == 3
+    assert causes(pair, C) == causes(pair, dataset) == ["", ""]
+    assert len(cms.children(*dataset.names)) == 3
 
 
 def test_a_dataset_that_comes_into_other_open_data_while_it_is_emptied_returns(federation):
@@ -339,7 +376,8 @@ def test_a_dataset_that_comes_into_other_open_data_while_it_is_emptied_returns(f
     while len(cms.children(*D[1:])) == 2:
         step(atlas, cms)
     publish(atlas, E, [D], DIDType.CONTAINER)
-    assert causes(pair, E) == ["", ""] and cms.names(SCOPE) == {"e", "d", "d.f0", "d.f1"}
+    assert causes(pair, E) == ["", ""]
+    assert cms.names(SCOPE) == {"e", "d", "d.f0", "d.f1"}
 
 
 def test_a_mirror_keeps_a_container_that_leaves_and_returns_in_parts(either):
@@ -355,8 +393,12 @@ def test_a_mirror_keeps_a_container_that_leaves_and_returns_in_parts(either):
     assert withdraw(atlas, C) == (False, (C,), False)
     settle(pair)
     assert not {C, D, E, F0, F1} & cms.catalogue().keys()
-    assert deleted(cms) == set() and set(kept(cms)) == {str(F0), str(F1)}
+    assert deleted(cms) == set()
+    assert set(kept(cms)) == {str(F0), str(F1)}
     atlas.detach(*D[1:], [F1[1:]])
     assert withdraw(atlas, C, undo=True) == (True, (C,), True)
-    assert causes(pair, C) == ["", ""] and cms.children(*D[1:]) == {"d.f0"}
-    assert deleted(cms) == set() and kept(cms) == {} and cms.parked() == {}
+    assert causes(pair, C) == ["", ""]
+    assert cms.children(*D[1:]) == {"d.f0"}
+    assert deleted(cms) == set()
+    assert kept(cms) == {}
+    assert cms.parked() == {}

@@ -70,7 +70,9 @@ def test_a_restored_home_learns_its_withdrawals_and_can_undo_them(either, machin
     pair = again, _ = machines.start(backup, atlas), cms
     settle(pair)
     audited(pair)
-    assert listed(again) == {D, E} and states(again) == {"d": "S", "e": "S"} and cms.names(SCOPE) == set()
+    assert listed(again) == {D, E}
+    assert states(again) == {"d": "S", "e": "S"}
+    assert cms.names(SCOPE) == set()
     assert not any("conflict publish" in reason for reason in again.parked().values())
 
     again.edit("UPDATE dids_opendata SET state = 'P'")
@@ -80,8 +82,10 @@ def test_a_restored_home_learns_its_withdrawals_and_can_undo_them(either, machin
         assert withdraw(again, did, undo=True).shared
     unconfirmed.confirm(again.bridge.database, Dialogue(), outside=InProcess(again))
     for did in (D, E):
-        assert causes(pair, did) == ["", ""] and len(cms.children(*did.names)) == 3
-    assert stated(cms) == {} and again.parked() == {}
+        assert causes(pair, did) == ["", ""]
+        assert len(cms.children(*did.names)) == 3
+    assert stated(cms) == {}
+    assert again.parked() == {}
 
 
 def test_a_restored_home_detaches_a_withdrawn_file_and_follows_an_undo(federation, machines):
@@ -97,8 +101,10 @@ def test_a_restored_home_detaches_a_withdrawn_file_and_follows_an_undo(federatio
     settle([atlas, cms])
     again = machines.start(backup, atlas)
     settle([again, cms])
-    assert listed(again) == {F0} and states(again) == states(cms) == {"d": "P", "e": "P"}
-    assert again.children(*D.names) == {"d.f1", "d.f2"} and deleted(again) == set()
+    assert listed(again) == {F0}
+    assert states(again) == states(cms) == {"d": "P", "e": "P"}
+    assert again.children(*D.names) == {"d.f1", "d.f2"}
+    assert deleted(again) == set()
 
 
 @pytest.mark.parametrize("is_in_backup", [False, True])
@@ -114,7 +120,8 @@ def test_a_restored_home_suspends_what_an_earlier_release_has_withdrawn(federati
     audited([atlas, cms])
     again = machines.start(backup, atlas)
     settle([again, cms])
-    assert stated(cms) == {} and states(again) == {"d": "S"}
+    assert stated(cms) == {}
+    assert states(again) == {"d": "S"}
     with again.engine.connect() as connection:
         assert waiting_states.count(connection) == 0
     withdraw(again, D, reason="said later")
@@ -138,13 +145,15 @@ def test_an_heir_learns_what_its_predecessor_has_withdrawn(federation, template_
         heir.name = "atlas-heir"
         adopt([cms, heir], known([second], KnownDocuments.read(charter_document(), verify)).text())
         settle([heir, cms])
-        assert listed(heir) == {D} and states(heir) == {}
+        assert listed(heir) == {D}
+        assert states(heir) == {}
         heir.publish_dataset(*D.names)  # as a repeated import would
         settle([heir, cms])
         assert cms.names(SCOPE) == set()
         assert withdraw(heir, D, undo=True).shared
         settle([heir, cms])
-        assert states(cms) == {"d": "P"} and stated(cms) == {}
+        assert states(cms) == {"d": "P"}
+        assert stated(cms) == {}
 
 
 def test_what_was_never_shared_is_not_named_and_no_grantee_changes_the_list(federation):
@@ -159,12 +168,14 @@ def test_what_was_never_shared_is_not_named_and_no_grantee_changes_the_list(fede
     assert "secret" not in signed(cms)
     cms.publish(withdrawals.statement(secret, "", True), withdrawals.statement(file, "", True))
     settle(pair)
-    assert stated(atlas) == stated(cms) == {} and listed(atlas) == {secret}
+    assert stated(atlas) == stated(cms) == {}
+    assert listed(atlas) == {secret}
     withdraw(atlas, file)
     settle(pair)
     cms.publish(Retract(withdrawals.key(file)))
     settle(pair)
-    assert stated(cms) == {file: ""} and listed(atlas) == {secret, file}
+    assert stated(cms) == {file: ""}
+    assert listed(atlas) == {secret, file}
 
 
 def test_a_reason_is_safe_to_print_and_other_values_have_no_effect(federation):
@@ -207,7 +218,9 @@ def test_the_home_sees_a_mirror_until_its_bytes_and_rows_are_gone(either):
     assert deleted(cms) == set()
     assert holders(atlas, answer_of(cms), answer_of(belle2)) == {"cms": ("bytes", 4, 3), "belle2": ("nothing", 0, 0)}
     said = found(cms, either)
-    assert "withdrawn-copy" in said and "last-copy" not in said and "consent is missing" in cms.parked()[F0]
+    assert "withdrawn-copy" in said
+    assert "last-copy" not in said
+    assert "consent is missing" in cms.parked()[F0]
 
     with cms.bridge.database.writing() as tx:
         kept_copies.release(tx.session, [str(D)])
@@ -217,7 +230,8 @@ def test_the_home_sees_a_mirror_until_its_bytes_and_rows_are_gone(either):
     with cms.session() as session:
         delete_rule(rule, session=session)
     cms.bridge.retry_parked(cms.now_ms)
-    assert holders(atlas, answer_of(cms))["cms"] == ("nothing", 0, 0) and cms.names(SCOPE) == set()
+    assert holders(atlas, answer_of(cms))["cms"] == ("nothing", 0, 0)
+    assert cms.names(SCOPE) == set()
 
 
 def test_an_old_silent_or_cut_answer_is_never_taken_for_nothing(federation):
@@ -240,7 +254,8 @@ def test_an_old_silent_or_cut_answer_is_never_taken_for_nothing(federation):
     current = answer_of(cms)
     many = tuple((f"{number:016x}", 1, 1) for number in range(200))
     cut = answer_of(cms, WithdrawnHoldings(current.compared.withdrawn.digest, len(many), many))
-    assert 50 < len(cut.compared.withdrawn.counts) < 200 and holders(atlas, current)["cms"] == ("nothing", 0, 0)
+    assert 50 < len(cut.compared.withdrawn.counts) < 200
+    assert holders(atlas, current)["cms"] == ("nothing", 0, 0)
     for answer in (before_any, before_this, halfway, current._replace(failures=1), cut):
         assert set(holders(atlas, answer).values()) == {("cannot tell", None, None)}
 
@@ -283,7 +298,8 @@ def test_a_kept_row_that_a_user_has_published_is_suspended_again_and_no_longer_r
     assert verdict(cms, D).state == "incomplete"
     cms.bridge.retry_parked(cms.now_ms)
     compare(cms)
-    assert states(cms) == {"d": "S"} and verdict(cms, D) is None
+    assert states(cms) == {"d": "S"}
+    assert verdict(cms, D) is None
 
 
 def test_an_undo_at_once_ends_the_advice_to_delete_what_does_not_come_back(federation):

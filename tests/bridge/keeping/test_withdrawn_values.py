@@ -51,8 +51,10 @@ def test_no_account_reads_the_value_of_a_collected_record(either, monkeypatch, h
     if history != "withdrawn":
         assert with_the_value(cms)
         cms.bridge.retry_parked(cms.now_ms)
-    assert with_the_value(cms) == set() and record_of(cms, DATASET)["meta"] == {}
-    assert columns_of(cms, DATASET)["project"] == "local" and keys_of(cms, DATASET) == {"note": "local"}
+    assert with_the_value(cms) == set()
+    assert record_of(cms, DATASET)["meta"] == {}
+    assert columns_of(cms, DATASET)["project"] == "local"
+    assert keys_of(cms, DATASET) == {"note": "local"}
 
 
 @pytest.mark.parametrize("links_max", [1000, 1], ids=["whole", "in parts"])
@@ -75,12 +77,14 @@ def test_content_loses_its_values_and_an_undo_brings_them_back(either, links_max
     atlas.bridge.publisher.links_max = links_max
     withdraw(atlas, TOP)
     settle(pair)
-    assert with_the_value(cms) == set() and with_the_value(atlas) == everywhere
+    assert with_the_value(cms) == set()
+    assert with_the_value(atlas) == everywhere
     assert columns_of(cms, FILE) == {**file, "campaign": None, "events": None, "guid": None}
 
     withdraw(atlas, TOP, undo=True)
     settle(pair)
-    assert with_the_value(cms) == everywhere and columns_of(cms, FILE) == file
+    assert with_the_value(cms) == everywhere
+    assert columns_of(cms, FILE) == file
 
 
 @pytest.mark.parametrize("author", [0, 1], ids=["values of the home", "values of the grantee"])
@@ -97,7 +101,8 @@ def test_a_grantee_does_not_publish_the_clearing(either, author):
     withdraw(atlas, did)
     settle(pair)
     audited([cms, atlas])
-    assert with_the_value(cms) == set() and "d" in cms.names(did.scope)
+    assert with_the_value(cms) == set()
+    assert "d" in cms.names(did.scope)
     withdraw(atlas, did, undo=True)
     audited([cms, atlas])
     assert with_the_value(cms) == with_the_value(atlas) == {("dids", "d"), ("did_meta", "d")}

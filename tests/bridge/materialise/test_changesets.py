@@ -23,7 +23,8 @@ def test_one_message_tells_of_a_changeset(either: Sequence[Instance]) -> None:
         "SELECT payload FROM messages WHERE event_type = 'NSYNC_CHANGESET' AND payload LIKE '%atlas %'"
     )
     told = json.loads(payload)
-    assert told["added"] == {"dids": 4, "attachments": 3, "replicas": 3} and told["removed"] == {}
+    assert told["added"] == {"dids": 4, "attachments": 3, "replicas": 3}
+    assert told["removed"] == {}
     assert cms.query("SELECT event_type FROM messages WHERE event_type <> 'NSYNC_CHANGESET'") == [], (
         "Rucio's own messages, one for each DID, are not sent"
     )
@@ -66,7 +67,9 @@ def test_a_changeset_is_written_part_by_part_as_it_is_whole(
     atlas.detach("atlas", "d0", [("atlas", f"d0.f{n}") for n in range(4)])
     atlas.delete_replicas("atlas", [f"d0.f{n}" for n in range(4)])
     settle(either)
-    assert belle2.rows() == cms.rows() == atlas.rows() and not cms.parked() and not belle2.parked()
+    assert belle2.rows() == cms.rows() == atlas.rows()
+    assert not cms.parked()
+    assert not belle2.parked()
     counted = (
         "SELECT sum(files), sum(bytes) FROM updated_rse_counters c JOIN rses r ON r.id = c.rse_id WHERE r.rse ="
         " 'ATLAS_DISK'"
@@ -95,6 +98,7 @@ def test_what_does_not_fit_is_parked_whole_in_whatever_part_it_comes(
     before = everything(cms)
     atlas.publish_dataset("atlas", "d1", files=5)
     settle(either)
-    assert any("exists here as" in reason for reason in cms.parked().values()) and len(cms.parked()) == 17
+    assert any("exists here as" in reason for reason in cms.parked().values())
+    assert len(cms.parked()) == 17
     after = everything(cms)
     assert {table for table, rows in before.items() if rows != after[table] and not table.startswith("nsync_")} == set()

@@ -41,10 +41,8 @@ def test_show_tells_all_about_a_did_a_scope_an_rse_and_a_batch(cms: Instance, co
     listed = json.loads(output(run("conflict", "list", "--json", config=config), 4))["parked"]
     (batch,) = {one["batch"] for one in listed}
     shown = output(run("conflict", "show", f"{SHARED}:f1", config=config), 4)
-    assert (
-        f"{SHARED}:f1: parked with {batch} since 2023-" in shown
-        and "in Rucio: another DID of this name: file of 7 bytes" in shown
-    )
+    assert f"{SHARED}:f1: parked with {batch} since 2023-" in shown
+    assert "in Rucio: another DID of this name: file of 7 bytes" in shown
     assert f"'nsync conflict accept \"{batch}\" --partial' would write about" in shown
     machine = {
         what: json.loads(output(run("conflict", "show", what, "--json", config=config), 4)) for what in (SHARED, batch)
@@ -64,18 +62,19 @@ def test_accept_says_what_it_will_do_and_lets_the_node_do_it(cms: Instance, conf
     }
     before = everything(cms)
     failed = run("conflict", "accept", batch, config=config)
-    assert failed.returncode == 1 and "--partial' writes the part that fits" in failed.stderr
+    assert failed.returncode == 1
+    assert "--partial' writes the part that fits" in failed.stderr
     dry = output(run("conflict", "accept", batch, "--partial", "--dry-run", config=config), 0)
-    assert (
-        f"3 stay parked as '{batch} rest':" in dry
-        and "exists here as file of 7 bytes" in dry
-        and "2 facts wait for these" in dry
-    )
+    assert f"3 stay parked as '{batch} rest':" in dry
+    assert "exists here as file of 7 bytes" in dry
+    assert "2 facts wait for these" in dry
     assert run("conflict", "accept", batch, "--partial", config=config).returncode == 1  # nobody answers its question
     assert everything(cms) == before
     found = json.loads(output(run("conflict", "accept", batch, "--partial", "--yes", "--json", config=config), 0))
-    assert len(found["rest"]) == 3 and found["written"] == len(before["nsync_parked"]) - 3
+    assert len(found["rest"]) == 3
+    assert found["written"] == len(before["nsync_parked"]) - 3
     cms.bridge.retry_parked(cms.now_ms)
     assert cms.names(SHARED) == {"f1", "f2", "f3", "d1"}
     again = run("conflict", "accept", batch, "--partial", config=config)
-    assert again.returncode == 1 and f"nothing is parked as '{batch}'" in again.stderr
+    assert again.returncode == 1
+    assert f"nothing is parked as '{batch}'" in again.stderr

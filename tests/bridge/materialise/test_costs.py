@@ -118,7 +118,8 @@ def test_no_plan_compares_each_row_with_each_whatever_the_statistics(
                 settle([atlas, cms])
             if change == analysed_after:
                 cms.edit("ANALYZE")
-        assert len(cms.names("atlas")) == 1 + FILES and not cms.parked()
+        assert len(cms.names("atlas")) == 1 + FILES
+        assert not cms.parked()
     assert not found, "\n\n".join(sorted(found))
 
 

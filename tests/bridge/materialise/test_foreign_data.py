@@ -41,8 +41,12 @@ def test_what_nsync_brought_goes_except_what_is_used_here(
     with watched(kill), pytest.raises(Killed):
         BroughtData(cms.bridge.database).remove()
     found = BroughtData(cms.bridge.database).remove()
-    assert cms.names("atlas") == {"ruled", "used"}.union(*inside.values()) and cms.names("cms") == own
-    assert {name: cms.children("atlas", name) for name in inside} == inside and all(inside.values())
-    assert found.removed["dids"] == 4 and found.left
+    assert cms.names("atlas") == {"ruled", "used"}.union(*inside.values())
+    assert cms.names("cms") == own
+    assert {name: cms.children("atlas", name) for name in inside} == inside
+    assert all(inside.values())
+    assert found.removed["dids"] == 4
+    assert found.left
     again = BroughtData(cms.bridge.database).remove()
-    assert not +again.removed and again.left == found.left
+    assert not +again.removed
+    assert again.left == found.left

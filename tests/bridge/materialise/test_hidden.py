@@ -29,9 +29,11 @@ def test_a_hidden_did_stays_hidden_until_it_is_shown_again(pair: list[Instance])
     atlas, cms = pair
     published = cms.segments(AUTHOR["cms"])
     cms.bridge.hide(D1, cms.now_ms)
-    assert "d1" not in cms.names("atlas") and "d2" in cms.names("atlas")
+    assert "d1" not in cms.names("atlas")
+    assert "d2" in cms.names("atlas")
     assert cms.query("SELECT count(*) FROM dids_opendata WHERE name = 'd1'") == [(0,)]
-    assert cms.parked() and cms.bridge.count_parked() == 0, "or the alert for parked data would never end"
+    assert cms.parked()
+    assert cms.bridge.count_parked() == 0, "or the alert for parked data would never end"
 
     atlas.edit("UPDATE dids SET project = 'p' WHERE scope = 'atlas'")
     with cms.engine.begin() as connection:
@@ -40,11 +42,13 @@ def test_a_hidden_did_stays_hidden_until_it_is_shown_again(pair: list[Instance])
     cms.bridge.retry_parked(cms.now_ms)
     assert "d1" not in cms.names("atlas")
     assert cms.query("SELECT project FROM dids WHERE scope = 'atlas' AND name = 'd2'") == [("p",)]
-    assert cms.segments(AUTHOR["cms"]) == published and "d1" in atlas.names("atlas"), "nobody else is told"
+    assert cms.segments(AUTHOR["cms"]) == published
+    assert "d1" in atlas.names("atlas"), "nobody else is told"
 
     cms.bridge.unhide(D1)
     cms.bridge.retry_parked(cms.now_ms)
-    assert cms.rows() == atlas.rows() and cms.parked() == {}
+    assert cms.rows() == atlas.rows()
+    assert cms.parked() == {}
     assert cms.children("atlas", "d1")
 
 

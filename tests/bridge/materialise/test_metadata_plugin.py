@@ -65,15 +65,19 @@ def test_rucios_core_tells_where_a_did_comes_from_and_nothing_can_be_set(cms: In
         )
     found = asked(cms, tmp_path)
     version = found["open"].pop("nsync_version")
-    assert version.startswith("atlas ") and version.split()[1].isdecimal()
+    assert version.startswith("atlas ")
+    assert version.split()[1].isdecimal()
     nothing = {"nsync_conflicts": 0, "nsync_conflict_rules": [], "nsync_parked": None}
     assert found["open"] == {"nsync_origin": "atlas", "nsync_home": "atlas", **nothing}
     assert found["small"]["nsync_parked"] == "it does not fit"
     assert found["private"] == found["none"] == {}
-    assert found["all"]["nsync_home"] == "atlas" and found["all"]["did_type"] and found["all"]["name"] == "d1"
+    assert found["all"]["nsync_home"] == "atlas"
+    assert found["all"]["did_type"]
+    assert found["all"]["name"] == "d1"
     for how in ("set", "bulk", "delete", "list"):
         assert "plugin NSYNC only shows values of the shared namespace" in found[how]
-    assert "No plugin manages" in found["core_set"] and found["manages"] is False
+    assert "No plugin manages" in found["core_set"]
+    assert found["manages"] is False
 
 
 BROKEN = """

@@ -84,7 +84,8 @@ def test_a_retry_tells_what_it_published_before(instances: list[Instance]) -> No
     remove_what_cms_holds(instances)
     cms.add_did(SHARED, "d2")
     worked = cms.bridge.retry_parked(cms.now_ms)
-    assert worked.published == 1 and not worked.idle
+    assert worked.published == 1
+    assert not worked.idle
     assert Did(SHARED, "d2") in cms.catalogue()
 
 
@@ -192,7 +193,8 @@ def test_a_foreign_replica_that_a_user_declared_bad_can_go_and_come_back(instanc
     with atlas.engine.begin() as connection:
         connection.exec_driver_sql("UPDATE replicas SET state = 'A'")
     settle(instances)
-    assert cms.query("SELECT state FROM replicas") == [("A",)] and cms.parked() == {}
+    assert cms.query("SELECT state FROM replicas") == [("A",)]
+    assert cms.parked() == {}
 
 
 def test_a_changeset_that_fails_here_stops_nobody_elses(
@@ -207,12 +209,14 @@ def test_a_changeset_that_fails_here_stops_nobody_elses(
     run = Materialise.run
 
     def fails_for_atlas(self: Materialise, batch: parked.Batch, now_ms: int) -> bool:
-        assert not self.is_net and batch.author != "atlas", "a bug"  # a net result has both
+        assert not self.is_net
+        assert batch.author != "atlas", "a bug"  # a net result has both
         return run(self, batch, now_ms)
 
     monkeypatch.setattr(Materialise, "run", fails_for_atlas)
     belle2.work()
-    assert belle2.names("cms") == {"d1"} and belle2.names("atlas") == set()
+    assert belle2.names("cms") == {"d1"}
+    assert belle2.names("atlas") == set()
     monkeypatch.undo()
     belle2.bridge.retry_parked(belle2.now_ms)
     assert belle2.names("atlas") == {"d1"}
@@ -233,4 +237,5 @@ def test_the_author_learns_by_the_code_who_must_act(cms, code, told, who):
     report, sent_code = word.parked_of("atlas")
     peers = [PeerSummary("cms", parked=report, parked_code=sent_code)]
     (fault,) = parked_at_peers(SimpleNamespace(summary=SimpleNamespace(runs=True, peers=peers)))
-    assert fault.text.startswith(f"cms has parked atlas 1-2: {told}.") and fault.who == who
+    assert fault.text.startswith(f"cms has parked atlas 1-2: {told}.")
+    assert fault.who == who

@@ -60,7 +60,8 @@ def resolve(pair, at):
 
 def assert_equal_to_catalogue(at):
     with at.bridge.database.reading() as tx:
-        assert list(Comparison(tx).differences()) == [] and at.parked() == {}
+        assert list(Comparison(tx).differences()) == []
+        assert at.parked() == {}
 
 
 def state(at, did=R1):
@@ -87,7 +88,8 @@ def test_a_suspension_and_a_later_withdrawal_do_not_wait_for_another_did(either)
     pair = atlas, cms = with_r1(either)
     atlas.set_open_data(*R1[1:], state=SUSPENDED)
     clash(pair)
-    assert state(cms) == "S" and R1 not in cms.parked()
+    assert state(cms) == "S"
+    assert R1 not in cms.parked()
     withdraw(atlas)
     settle(pair)
     assert cms.names(SCOPE) == {"r2", "r2.f0"}
@@ -109,7 +111,8 @@ def test_a_removal_in_a_parked_changeset_is_made_with_it(pair, remove, left):
     remove(atlas)
     clash(pair)
     resolve(pair, cms)
-    assert cms.names(SCOPE) == {"r2", "r2.f0", *left} and cms.children(*R1[1:]) == left - {"r1"}
+    assert cms.names(SCOPE) == {"r2", "r2.f0", *left}
+    assert cms.children(*R1[1:]) == left - {"r1"}
     assert_equal_to_catalogue(cms)
 
 
@@ -119,7 +122,8 @@ def test_a_parked_did_that_is_withdrawn_is_suspended_at_once_and_goes_later(pair
     set_meta(atlas, R1, {"project": "parked"})
     clash(pair)
     withdraw(atlas)
-    assert causes(pair, R1)[1] is None and state(cms) == "S"
+    assert causes(pair, R1)[1] is None
+    assert state(cms) == "S"
     if then == "accepted":
         accept(cms, *batches(cms))
         assert cms.names(SCOPE) == {"r2", "r2.f0"}
@@ -144,7 +148,8 @@ def test_a_withdrawal_that_is_undone_while_it_is_parked_loses_no_field(pair):
     withdraw(atlas, undo=True)
     settle(pair)
     resolve(pair, cms)
-    assert state(cms) == "P" and causes(pair, R1) == ["", ""]
+    assert state(cms) == "P"
+    assert causes(pair, R1) == ["", ""]
     assert_equal_to_catalogue(cms)
 
 
@@ -169,7 +174,8 @@ def test_what_a_local_rule_holds_stays_when_the_parked_removal_is_made(pair):
     atlas.delete_did(*R1[1:])
     clash(pair)
     resolve(pair, cms)
-    assert state(cms) == "S" and "local rules hold it" in cms.parked()[R1]
+    assert state(cms) == "S"
+    assert "local rules hold it" in cms.parked()[R1]
 
 
 @pytest.mark.parametrize("how", ["parked", "in small parts", "unread"])
@@ -192,7 +198,8 @@ def test_a_local_did_of_the_same_name_is_neither_suspended_nor_removed(pair, mon
             break_writing(patch)
         settle(pair)
     resolve(pair, cms)
-    assert state(cms, did) == "P" and cms.parked() == {}
+    assert state(cms, did) == "P"
+    assert cms.parked() == {}
 
 
 def test_who_withdraws_what_is_parked_at_its_home_keeps_the_rows(federation):
@@ -208,7 +215,9 @@ def test_who_withdraws_what_is_parked_at_its_home_keeps_the_rows(federation):
     assert dataset in atlas.parked()
     withdraw(atlas, dataset)
     resolve(pair, atlas)
-    assert len(atlas.children(*dataset[1:])) == 3 and state(atlas, dataset) == "P" and atlas.parked() == {}
+    assert len(atlas.children(*dataset[1:])) == 3
+    assert state(atlas, dataset) == "P"
+    assert atlas.parked() == {}
 
 
 def test_a_repair_removes_a_dataset_that_was_left_behind_with_its_files(pair, monkeypatch):
@@ -218,7 +227,8 @@ def test_a_repair_removes_a_dataset_that_was_left_behind_with_its_files(pair, mo
         patch.setattr(Parking, "were_here", lambda *_: [])
         settle(pair)
     assert state(cms) == "P"
-    assert cms.bridge.repair_drift(None, cms.now_ms).left == {} and cms.names(SCOPE) == {"r2", "r2.f0"}
+    assert cms.bridge.repair_drift(None, cms.now_ms).left == {}
+    assert cms.names(SCOPE) == {"r2", "r2.f0"}
     assert_equal_to_catalogue(cms)
 
 
@@ -227,4 +237,5 @@ def test_a_public_row_whose_suspension_could_not_be_written_is_parked_and_not_ed
     atlas.set_open_data(*R1[1:], state=SUSPENDED)
     atlas.work()
     break_writing(monkeypatch)
-    assert causes(pair, R1)[1] == "parked" and state(cms) == "P"
+    assert causes(pair, R1)[1] == "parked"
+    assert state(cms) == "P"

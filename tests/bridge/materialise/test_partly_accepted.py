@@ -26,15 +26,15 @@ def test_the_rest_is_written_and_what_does_not_fit_waits_by_itself(instances: li
     found = cms.bridge.preview_accept(batch, cms.now_ms)
     assert everything(cms) == before
     accept(cms, batch)
-    assert cms.names(SHARED) == {"f1", "f2", "f3", "d1"} and cms.children(SHARED, "d1") == {"f2", "f3"}
+    assert cms.names(SHARED) == {"f1", "f2", "f3", "d1"}
+    assert cms.children(SHARED, "d1") == {"f2", "f3"}
     assert cms.query("SELECT length, bytes, is_open FROM dids WHERE name = 'd1'") == [(2, 2, 0)]
     rest = batches(cms)[f"{batch} rest"]
-    assert rest == {one.fact for one in found.rest} and found.written == len(before["nsync_parked"]) - len(rest)
+    assert rest == {one.fact for one in found.rest}
+    assert found.written == len(before["nsync_parked"]) - len(rest)
     f1 = Did(SHARED, "f1")
-    assert (
-        rest == {f1, Attachment(Did(SHARED, "d1"), f1), *(fact for fact in rest if getattr(fact, "did", None) == f1)}
-        and len(rest) == 3
-    )
+    assert rest == {f1, Attachment(Did(SHARED, "d1"), f1), *(fact for fact in rest if getattr(fact, "did", None) == f1)}
+    assert len(rest) == 3
     assert cms.query("SELECT bytes FROM dids WHERE name = 'f1'") == [(7,)]
 
 
@@ -44,10 +44,12 @@ def test_nothing_loops_and_the_rest_comes_once_there_is_room(instances: list[Ins
     cms.bridge.retry_parked(cms.now_ms)
     before = everything(cms)
     cms.bridge.retry_parked(cms.now_ms + 60_000)
-    assert cms.work() == 0 and everything(cms) == before
+    assert cms.work() == 0
+    assert everything(cms) == before
     make_room(cms)
     cms.bridge.retry_parked(cms.now_ms)
-    assert cms.parked() == {} and cms.children(SHARED, "d1") == {"f1", "f2", "f3"}
+    assert cms.parked() == {}
+    assert cms.children(SHARED, "d1") == {"f1", "f2", "f3"}
     assert cms.query("SELECT length, bytes FROM dids WHERE name = 'd1'") == [(3, 3)]
     settle(instances)
     assert atlas.rows() == cms.rows() == belle2.rows()
@@ -62,7 +64,8 @@ def test_what_comes_later_is_written_but_for_what_hangs_on_the_rest(instances: l
     atlas.attach(SHARED, "d2", [(SHARED, "f1"), (SHARED, "f4")])
     settle(instances)
     assert cms.children(SHARED, "d2") == {"f4"}
-    assert Attachment(Did(SHARED, "d2"), Did(SHARED, "f1")) in cms.parked() and Did(SHARED, "d2") not in cms.parked()
+    assert Attachment(Did(SHARED, "d2"), Did(SHARED, "f1")) in cms.parked()
+    assert Did(SHARED, "d2") not in cms.parked()
     assert all(name.endswith(" rest") for name in batches(cms))
     make_room(cms)
     for _ in range(2):
@@ -95,7 +98,8 @@ def test_who_retracts_what_waits_by_itself_is_heard(instances: list[Instance]) -
     atlas.delete_replicas(SHARED, ["f1"])
     settle(instances)
     cms.bridge.retry_parked(cms.now_ms)
-    assert Did(SHARED, "f1") not in cms.parked() and cms.children(SHARED, "d1") == {"f2", "f3"}
+    assert Did(SHARED, "f1") not in cms.parked()
+    assert cms.children(SHARED, "d1") == {"f2", "f3"}
     assert cms.query("SELECT bytes FROM dids WHERE name = 'f1'") == [(7,)]
 
 
@@ -114,7 +118,8 @@ def test_data_are_not_held_up_by_a_doi_that_is_borne_here(instances: list[Instan
     assert Did("atlas", "d1") in cms.parked()
     cms.set_open_data("private", "bearer", doi="10.5072/OTHER.1")
     cms.bridge.retry_parked(cms.now_ms)
-    assert cms.parked() == {} and cms.children("atlas", "d1") == {"d1.f0", "d1.f1", "d1.f2"}
+    assert cms.parked() == {}
+    assert cms.children("atlas", "d1") == {"d1.f0", "d1.f1", "d1.f2"}
     settle(instances)
     assert atlas.rows() == belle2.rows() == cms.rows()
 
@@ -126,7 +131,8 @@ def test_files_are_written_without_replicas_at_an_rse_that_does_not_fit(instance
     atlas.add_scope("atlas")
     atlas.add_files("atlas", ["f1"])
     settle(instances)
-    assert cms.names("atlas") == {"f1"} and list(batches(cms)) == ["atlas RSE DISK rest"]
+    assert cms.names("atlas") == {"f1"}
+    assert list(batches(cms)) == ["atlas RSE DISK rest"]
     atlas.add_files("atlas", ["f2"])
     settle(instances)
     assert cms.names("atlas") == {"f1", "f2"}
@@ -139,7 +145,8 @@ def test_files_are_written_without_replicas_at_an_rse_that_does_not_fit(instance
         session.connection().exec_driver_sql("UPDATE rses SET rse = 'TAPE' WHERE rse = 'ATLAS_DISK'")
     for _ in range(2):
         cms.bridge.retry_parked(cms.now_ms)
-    assert cms.parked() == {} and cms.rows() == atlas.rows()
+    assert cms.parked() == {}
+    assert cms.rows() == atlas.rows()
 
 
 def test_what_cannot_be_accepted(instances: list[Instance]) -> None:

@@ -244,10 +244,12 @@ def test_what_waits_is_written_once_its_cause_is_gone_and_nothing_loops_before(
     case.way_out(cms, atlas)
     settle([cms, atlas])
     atlas.bridge.retry_parked(atlas.now_ms)
-    assert atlas.parked() == {} and is_written(atlas)
+    assert atlas.parked() == {}
+    assert is_written(atlas)
     before = everything(atlas)
     atlas.bridge.retry_parked(atlas.now_ms)
-    assert atlas.work() == 0 and everything(atlas) == before
+    assert atlas.work() == 0
+    assert everything(atlas) == before
 
 
 def test_an_account_that_an_import_has_deleted_is_brought_back(either: list[Instance]) -> None:
@@ -259,7 +261,8 @@ def test_an_account_that_an_import_has_deleted_is_brought_back(either: list[Inst
         assert not account_exists(PROXY, session=session)
     cms.add_files("cms", ["with-it"])
     settle([cms, atlas])
-    assert atlas.parked() == {} and is_written(atlas)
+    assert atlas.parked() == {}
+    assert is_written(atlas)
     with atlas.session() as session:
         assert account_exists(PROXY, session=session)
 
@@ -289,7 +292,8 @@ def test_a_protocol_that_its_instance_fixes_is_taken(
     assert everything(atlas) == before
     protocol("rucio.rse.protocols.xrootd.Default")(cms, atlas)
     settle([cms, atlas])
-    assert atlas.parked() == {} and ("cms.example.org",) in atlas.query("SELECT hostname FROM rse_protocols")
+    assert atlas.parked() == {}
+    assert ("cms.example.org",) in atlas.query("SELECT hostname FROM rse_protocols")
 
 
 def test_a_suspended_account_owns_as_before(either: list[Instance]) -> None:
@@ -311,7 +315,8 @@ def test_an_operators_account_is_taken_as_it_is(instances: list[Instance]) -> No
     cms.add_scope("cms")
     cms.add_files("cms", ["f1"])
     settle([cms, atlas])
-    assert atlas.parked() == {} and atlas.rows() == cms.rows()
+    assert atlas.parked() == {}
+    assert atlas.rows() == cms.rows()
 
 
 def test_nothing_is_written_to_an_rse_that_the_operator_named(either: list[Instance]) -> None:
@@ -335,4 +340,5 @@ def test_an_rse_that_its_instance_gave_another_name_waits_alone(either: list[Ins
     settle([cms, atlas])
     reason = atlas.parked()[Rse("cms", "no name")]
     assert "is not allowed by this Rucio's schema; add one with a name that is allowed here" in reason
-    assert is_written(atlas) and {type(fact) for fact in atlas.parked()} == {Rse, Replica}
+    assert is_written(atlas)
+    assert {type(fact) for fact in atlas.parked()} == {Rse, Replica}

@@ -59,7 +59,8 @@ def test_into_an_unknown_schema_nothing_is_written(either: list[Instance], caplo
     _rename(cms, "closed_at", "closed_on")
     for name, act in WAITS.items():
         act(cms.bridge, cms.now_ms)
-        assert UNKNOWN in caplog.text and "closed_at" in caplog.text, name
+        assert UNKNOWN in caplog.text, name
+        assert "closed_at" in caplog.text, name
         caplog.clear()
         cms.bridge.database.unknown_schema = None
     for name, act in REFUSES.items():
@@ -71,7 +72,9 @@ def test_into_an_unknown_schema_nothing_is_written(either: list[Instance], caplo
     settle([atlas, cms])
     cms.bridge.retry_parked(cms.now_ms)
     assert cms.bridge.repair_drift(None, cms.now_ms).written == (Did("atlas", "open"),)
-    assert cms.parked() == {} and diff(cms).drifts == set() and cms.rows()["dids"] == atlas.rows()["dids"]
+    assert cms.parked() == {}
+    assert diff(cms).drifts == set()
+    assert cms.rows()["dids"] == atlas.rows()["dids"]
 
 
 def _rename(instance: Instance, column: str, name: str) -> None:

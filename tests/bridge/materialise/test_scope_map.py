@@ -33,7 +33,8 @@ def test_a_second_cycle_writes_nothing(instances: list[Instance]) -> None:
     before = everything(atlas)
     atlas.bridge.map_scopes({"cms": MAPPED})
     atlas.bridge.retry_parked(atlas.now_ms)
-    assert atlas.work() == 0 and everything(atlas) == before
+    assert atlas.work() == 0
+    assert everything(atlas) == before
 
 
 def test_a_scope_whose_name_this_rucio_does_not_take_can_be_mapped(instances: list[Instance]) -> None:
@@ -46,7 +47,8 @@ def test_a_scope_whose_name_this_rucio_does_not_take_can_be_mapped(instances: li
     assert "scope_map = cms.a very long one" in atlas.parked()[Did("cms.a very long one, not allowed", "f1")]
     atlas.bridge.map_scopes({"cms.a very long one, not allowed": "far"})
     atlas.bridge.retry_parked(atlas.now_ms)
-    assert atlas.parked() == {} and atlas.names("far") == {"f1"}
+    assert atlas.parked() == {}
+    assert atlas.names("far") == {"f1"}
 
 
 def test_the_map_changes_only_where_no_rows_stand_yet(instances: list[Instance]) -> None:
@@ -82,7 +84,8 @@ def test_a_grantee_says_nothing_about_a_mapped_scope(instances: list[Instance]) 
     cms.set_open_data("far", "d1", doi="10.5072/CMS.1")
     assert cms.query("SELECT state FROM dids_opendata WHERE scope = 'far'") == [("S",)]
     settle([atlas, cms])
-    assert atlas.query("SELECT state FROM dids_opendata") == [("P",)] and cms.segments(cms.bridge.me.author) == 0
+    assert atlas.query("SELECT state FROM dids_opendata") == [("P",)]
+    assert cms.segments(cms.bridge.me.author) == 0
 
 
 def test_a_mapped_scope_does_not_drift_and_what_does_is_fixed(instances: list[Instance]) -> None:
@@ -93,7 +96,8 @@ def test_a_mapped_scope_does_not_drift_and_what_does_is_fixed(instances: list[In
     atlas.edit("UPDATE dids SET adler32 = '00000009' WHERE scope = :far AND name = 'f1'", far=MAPPED)
     assert {fact for fact, _ in diff(atlas).drifts} == {"cms:f1"}
     repair_all(atlas)
-    assert diff(atlas).differences == [] and atlas.rows() == cms.rows()
+    assert diff(atlas).differences == []
+    assert atlas.rows() == cms.rows()
 
 
 def test_what_users_do_in_a_private_scope_of_the_name_is_no_drift(instances: list[Instance]) -> None:

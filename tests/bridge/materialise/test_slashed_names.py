@@ -38,6 +38,7 @@ def test_they_are_shared_with_their_replicas_and_found_at_the_same_place(
     settle(either)
     assert atlas.parked() == cms.parked() == {}
     here, there = (ask(one, tmp_path, PFNS, cache={"url": cache()}) for one in (atlas, cms))
-    assert set(here) == set(FILES) and here == there
+    assert set(here) == set(FILES)
+    assert here == there
     assert all(len(pfns) == 1 and pfns[0].endswith(name) for name, pfns in here.items())
     assert diff(atlas).drifts == diff(cms).drifts == set()

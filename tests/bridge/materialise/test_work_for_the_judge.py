@@ -70,7 +70,8 @@ def test_a_rule_above_reaches_all_that_lies_in_new_collections(members):
     settle(members)
     assert work_for_the_judge(cms) == [{"top"}, {"top"}]
     daemons.judge_evaluator(cms)
-    assert locked(cms) == {"f0", "f1", "f2"} and cms.query("SELECT name FROM dataset_locks") == [("d",)]
+    assert locked(cms) == {"f0", "f1", "f2"}
+    assert cms.query("SELECT name FROM dataset_locks") == [("d",)]
 
 
 def test_an_older_collection_without_a_rule_is_queued(members):

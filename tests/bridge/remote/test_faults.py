@@ -67,7 +67,8 @@ def test_a_container_that_cannot_be_listed_fails_with_the_answer_of_the_source(s
     site.container("c", "empty")
     site.server.fault = answering("/c/dids", 403)
     found = site.run(code=3)
-    assert "answers 403" in found["dids"][0]["problems"][0]["text"] and found["warnings"] == []
+    assert "answers 403" in found["dids"][0]["problems"][0]["text"]
+    assert found["warnings"] == []
 
 
 def test_no_error_and_no_empty_answer_removes_anything(site: RemoteSite) -> None:
@@ -145,7 +146,8 @@ def test_what_the_source_has_taken_back_goes(site: RemoteSite) -> None:
 
     found = site.run(code=4)
     assert found["needs_consent"] == {"collections": 3, "files": 5, "replicas": 6}
-    assert len(site.at_peer()) == 15 and len(site.column(site.peer, "replicas", "path")) == 9
+    assert len(site.at_peer()) == 15
+    assert len(site.column(site.peer, "replicas", "path")) == 9
     assert site.column(site.peer, "dids_opendata", "state")["suspended"] == "S"
     assert problems(site) == ["source-waits"]
 

@@ -98,7 +98,8 @@ def test_data_without_a_state_are_published_only_if_asked_and_never_with_drafts(
     skipped = dict.fromkeys(["embargoed", "draft", "of-draft", "around", "filling"], "skipped")
 
     done = cli.run(*site.arguments(*BY_SCOPE))
-    assert done.returncode == 0 and "To publish them, add --publish" in done.stderr
+    assert done.returncode == 0
+    assert "To publish them, add --publish" in done.stderr
     assert site.at_peer() == set()
 
     assert site.results(*BY_SCOPE, "--publish") == {**skipped, "plain": "changed", "growing": "changed"}
@@ -262,7 +263,8 @@ def test_a_path_that_differs_by_protocol_needs_a_choice(site: RemoteSite) -> Non
     site.server.fault = other_path
     assert "choose one with --scheme" in str(site.run(code=4)["dids"])
     assert site.results("--scheme", "root") == {"d": "created"}
-    assert site.at_peer() and not site.addresses(site.peer, "d", "*", "davs")
+    assert site.at_peer()
+    assert not site.addresses(site.peer, "d", "*", "davs")
 
 
 def test_what_is_attached_to_reopened_data_waits_until_they_are_closed(site: RemoteSite) -> None:
@@ -271,9 +273,11 @@ def test_what_is_attached_to_reopened_data_waits_until_they_are_closed(site: Rem
     site.source.set_open(site.scope, "d", True)
     site.add_replicas(["late"])
     site.source.attach(site.scope, "d", [(site.scope, "late")])
-    assert site.results() == {"d": "skipped"} and "late" not in site.home.names(site.scope)
+    assert site.results() == {"d": "skipped"}
+    assert "late" not in site.home.names(site.scope)
     site.close("d", None)
-    assert site.results() == {"d": "changed"} and "late" in site.at_peer()
+    assert site.results() == {"d": "changed"}
+    assert "late" in site.at_peer()
 
 
 def test_an_unknown_state_is_never_public_hides_a_record_and_is_reported(site: RemoteSite) -> None:

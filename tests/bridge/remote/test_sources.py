@@ -101,7 +101,9 @@ def test_an_expired_token_is_replaced_or_named(site: RemoteSite, tmp_path: Path)
 def test_a_wrong_password_is_tried_once_and_leaves_no_source(site: RemoteSite, tmp_path: Path) -> None:
     (wrong := tmp_path / "wrong").write_text("guess")
     done = cli.run(*site.arguments("--password-file", str(wrong)))
-    assert done.returncode == 1 and "the login has failed" in done.stderr and "guess" not in done.stderr
+    assert done.returncode == 1
+    assert "the login has failed" in done.stderr
+    assert "guess" not in done.stderr
     assert len(site.server.seen) == 1
     assert "no RSE for --rse NOWHERE" in cli.run(*site.arguments("--rse", "NOWHERE")).stderr
     assert "nothing is selected" in site.run(code=4)["error"]
@@ -153,10 +155,12 @@ def test_a_source_is_listed_with_its_age_and_forgotten_with_or_without_its_data(
     metrics.FOUND.clear()
 
     assert cli.run("import", "source", "forget", site.scope).returncode == 0
-    assert not listed() and len(site.at_peer()) == 3
+    assert not listed()
+    assert len(site.at_peer()) == 3
     assert site.run()["unchanged"] == 1
     assert cli.run("import", "source", "forget", site.scope, "--remove-data", "--yes").returncode == 0
-    assert not listed() and not site.at_peer()
+    assert not listed()
+    assert not site.at_peer()
 
 
 def test_the_unit_has_the_command_with_whole_paths_and_no_password(
@@ -167,5 +171,8 @@ def test_the_unit_has_the_command_with_whole_paths_and_no_password(
     more = ("--password-file", site.password.name, "--rename", "a=b", "--follow", "--print-unit")
     unit = cli.run(*site.arguments(*more)).stdout
     assert f'-m nsync import rucio "{site.url}" "--user=reader" "--password-file={site.password}"' in unit
-    assert '"--rename=a=b"' in unit and '"--follow"' in unit
-    assert "print-unit" not in unit and "cret" not in unit and not site.server.seen
+    assert '"--rename=a=b"' in unit
+    assert '"--follow"' in unit
+    assert "print-unit" not in unit
+    assert "cret" not in unit
+    assert not site.server.seen

@@ -41,7 +41,8 @@ def test_status_names_what_is_not_shared_and_no_secret_leaves(federation: list[I
     assert len(lines) == 3
     bucket, own, password = lines
     assert "RSE BUCKET is not shared: its URLs are signed" in bucket
-    assert "only classes of rucio.rse.protocols" in own and "no scheme and host" in password
+    assert "only classes of rucio.rse.protocols" in own
+    assert "no scheme and host" in password
     assert cms.query("SELECT rse FROM rses ORDER BY rse") == [("ATLAS_DISK",), ("ATLAS_SE",), ("DISK",)]
     assert "secret" not in repr((password, [bytes(raw) for (raw,) in cms.query("SELECT raw FROM nsync_op")])).lower()
 
@@ -55,7 +56,8 @@ def test_doctor_names_each_step_to_a_source(federation: list[Instance]) -> None:
     atlas.edit("UPDATE rse_protocols SET third_party_copy_read = NULL WHERE scheme = 'file'")
     settle([atlas, cms])
     disk, other = said(storage.sourceless_rses, cms).splitlines()
-    assert "ATLAS_DISK: no protocol allows third-party copies" in disk and "set '[nsync] fts'" in other
+    assert "ATLAS_DISK: no protocol allows third-party copies" in disk
+    assert "set '[nsync] fts'" in other
     restart(cms, StorageSettings(FTS))
     assert "ATLAS_SE: no local RSE that has a distance from there has the attribute fts" in said(
         storage.sourceless_rses, cms
@@ -80,7 +82,8 @@ def test_doctor_finds_what_the_expression_in_the_table_misses(
         with cms.session() as session:
             set_config("opendata", "rse_expression", expression, session=session)
         found = said(storage.unlisted_rses, cms)
-        assert found.endswith(text) and ("ATLAS_DISK" in found) == bool(text)
+        assert found.endswith(text)
+        assert ("ATLAS_DISK" in found) == bool(text)
 
 
 class Storage(BaseHTTPRequestHandler):
@@ -126,6 +129,9 @@ def test_doctor_reads_without_credentials(
         atlas.work()
         away, closed, disk, silence = said(storage.closed_rses, atlas).splitlines()
     assert "redirects to 'localhost', which is not the requested host" in away
-    assert f"CLOSED: http://127.0.0.1:{port}/closed/atlas/" in closed and closed.endswith("answers 403")
-    assert "not tried, since it has only file" in disk and "SILENT" in silence and "does not answer" in silence
+    assert f"CLOSED: http://127.0.0.1:{port}/closed/atlas/" in closed
+    assert closed.endswith("answers 403")
+    assert "not tried, since it has only file" in disk
+    assert "SILENT" in silence
+    assert "does not answer" in silence
     assert set(Storage.headers_seen) == {"host", "accept-encoding", "range", "user-agent"}

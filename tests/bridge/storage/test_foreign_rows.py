@@ -46,7 +46,8 @@ def test_dataset_replicas_follow_the_files(
 
     atlas.delete_did("atlas", "d")
     settle([atlas, cms])
-    assert "d" not in cms.names("atlas") and cms.parked() == {}
+    assert "d" not in cms.names("atlas")
+    assert cms.parked() == {}
 
 
 def test_bytes_beyond_rucios_column_are_told(federation, caplog):

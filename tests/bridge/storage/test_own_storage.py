@@ -55,7 +55,8 @@ def test_each_spelling_of_the_own_storage_is_found(federation: list[Instance]) -
 
 
 def test_neither_a_path_nor_an_extended_attribute_leads_elsewhere() -> None:
-    assert is_path_below("a/50%25/%2e.b") and not any(map(is_path_below, ("%2e%2e/cms/f", "a/..%2F..%2Fcms/f")))
+    assert is_path_below("a/50%25/%2e.b")
+    assert not any(map(is_path_below, ("%2e%2e/cms/f", "a/..%2F..%2Fcms/f")))
     for wrong in ({"web_service_path": "@eos.cern.invalid/"}, {"web_service_path": ".cern.invalid"}, {"user": "-oX"}):
         assert protocol_problem(at("srm", "eos", "/", **wrong)) is not None
 
@@ -79,12 +80,15 @@ def test_an_rse_at_the_own_storage_is_parked_until_it_is_allowed(federation: lis
     restart(cms, StorageSettings())
     share_storage(federation[:2])
     url = "https://eos.cern.invalid/eos/cms/private/"
-    assert f"{url}, which could reach the storage of EOS" in cms.parked().get(SE, "") and listed(cms) == []
+    assert f"{url}, which could reach the storage of EOS" in cms.parked().get(SE, "")
+    assert listed(cms) == []
     restart(cms, StorageSettings(allowed=[url]))
     cms.bridge.retry_parked(cms.now_ms)
-    assert cms.parked() == {} and len(listed(cms)) == 1
+    assert cms.parked() == {}
+    assert len(listed(cms)) == 1
     restart(cms, StorageSettings())
-    assert SE in cms.parked() and listed(cms) == []
+    assert SE in cms.parked()
+    assert listed(cms) == []
 
 
 def test_a_local_rse_that_comes_later_parks_the_foreign_one(federation: list[Instance]) -> None:
@@ -95,4 +99,6 @@ def test_a_local_rse_that_comes_later_parks_the_foreign_one(federation: list[Ins
     add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), name="EOS", is_shared=False)
     atlas.publish_dataset("atlas", "later")
     settle([atlas, cms])
-    assert set(cms.parked()) == {SE} and listed(cms) == [] and "later" in cms.names("atlas")
+    assert set(cms.parked()) == {SE}
+    assert listed(cms) == []
+    assert "later" in cms.names("atlas")

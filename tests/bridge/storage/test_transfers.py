@@ -72,7 +72,8 @@ def test_the_copy_of_another_member_is_no_source_for_an_rse_with_tokens(either: 
     run_nodes(either)
     cms.add_files("atlas", ["d.f0"])
     settle(either)
-    assert atlas.query("SELECT count(*) FROM replicas") == [(2,)] and ("CMS_DISK", "SE") in connections(atlas)[1]
+    assert atlas.query("SELECT count(*) FROM replicas") == [(2,)]
+    assert ("CMS_DISK", "SE") in connections(atlas)[1]
 
     storage.set_attribute(atlas, "oidc_support", True)
     settle(either)

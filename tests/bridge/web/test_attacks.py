@@ -84,7 +84,8 @@ def test_it_is_refused_and_changes_nothing(atlas: tuple[Instance, FlaskClient], 
 @pytest.mark.parametrize("path", [f"/accounts/{GUEST}/rules", "/rses/DISK/attr/"])
 def test_an_answer_names_no_other_account(atlas: tuple[Instance, FlaskClient], path: str) -> None:
     answer = ask(atlas[1], guest_token("cms", "atlas"), "GET", path)
-    assert answer.status_code == 200 and not any(text in answer.text for text in ("secret", "root", "carol"))
+    assert answer.status_code == 200
+    assert not any(text in answer.text for text in ("secret", "root", "carol"))
 
 
 def test_what_a_guest_needs_still_works(atlas: tuple[Instance, FlaskClient]) -> None:
@@ -110,7 +111,9 @@ def test_what_a_guest_needs_still_works(atlas: tuple[Instance, FlaskClient]) -> 
         answer = ask(client, token, *request)
         assert answer.status_code in (200, 201), (request, answer.text)
     usage = ask(client, token, "GET", f"/accounts/{GUEST}/usage/local")
-    assert usage.status_code == 200 and '"DISK"' in usage.text and "VAULT" not in usage.text
+    assert usage.status_code == 200
+    assert '"DISK"' in usage.text
+    assert "VAULT" not in usage.text
 
 
 def test_a_page_in_a_browser_gets_no_token(atlas: tuple[Instance, FlaskClient]) -> None:
@@ -125,4 +128,5 @@ def test_a_bad_token_is_refused_without_a_reason(atlas: tuple[Instance, FlaskCli
     bad = [guest_token("cms", "belle2"), f"{header}.{claims}.", f"{header}.{claims}.{signature[::-1]}", f"{header}.."]
     answers = [ask(client, token, "GET", f"/accounts/{GUEST}") for token in bad]
     assert {(answer.status_code, answer.text) for answer in answers} == {(401, answers[0].text)}
-    assert "CannotAuthenticate" in answers[0].text and ask(client, good, "GET", "/ping").status_code == 200
+    assert "CannotAuthenticate" in answers[0].text
+    assert ask(client, good, "GET", "/ping").status_code == 200

@@ -95,7 +95,8 @@ def test_without_a_fault_guests_are_served(world: World, tmp_path: Path) -> None
 def test_rucio_runs_alone_and_says_why(world: World, tmp_path: Path, fault: str, cause: str, status: int) -> None:
     answers, log = served(world, tmp_path, fault)
     assert answers == {"own": 200, "guests": [401, 401], "nsync": status, "is_hooked": False, "public": 503}
-    assert "runs as Rucio alone" in log and cause in log
+    assert "runs as Rucio alone" in log
+    assert cause in log
 
 
 def test_the_sqlite_dialect_needs_no_other_code_of_nsync(world: World, tmp_path: Path) -> None:

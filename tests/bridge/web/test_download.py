@@ -109,8 +109,10 @@ def test_files_without_a_readable_replica_are_named(who: str) -> None:
     for option in ((), ("--verify",), ("--dry-run",)):
         done = download(who, f"{SCOPE}:partly", *option)
         lines = {line.split()[0]: line for line in done.stdout.splitlines()}
-        assert done.returncode == 1 and "2 missing" in done.stderr, done.stderr
-        assert "only on tape" in lines[f"{SCOPE}:tape"] and "are damaged" in lines[f"{SCOPE}:bad"]
+        assert done.returncode == 1, done.stderr
+        assert "2 missing" in done.stderr, done.stderr
+        assert "only on tape" in lines[f"{SCOPE}:tape"]
+        assert "are damaged" in lines[f"{SCOPE}:bad"]
     assert here() == {"partly/good": "good"}
 
 
@@ -133,10 +135,15 @@ def test_a_record_is_found_as_people_name_it(who: str) -> None:
 @pytest.mark.parametrize("words", [["--doi", "10.5072/gone"], [f"{SCOPE}:all"], [f"{SCOPE}:old"]], ids=str)
 def test_suspended_data_need_the_flag(words: list[str]) -> None:
     done = download("account", *words)
-    assert done.returncode == 1 and "SUSPENDED" in done.stderr and "--allow-suspended" in done.stderr
-    assert download("reader", *words, "--allow-suspended").returncode == 1 and here() == {}
+    assert done.returncode == 1
+    assert "SUSPENDED" in done.stderr
+    assert "--allow-suspended" in done.stderr
+    assert download("reader", *words, "--allow-suspended").returncode == 1
+    assert here() == {}
     done = download("account", *words, "--allow-suspended")
-    assert done.returncode == 0 and f"{SCOPE}:old  DONE  SUSPENDED" in done.stdout and "old" in here().values()
+    assert done.returncode == 0
+    assert f"{SCOPE}:old  DONE  SUSPENDED" in done.stdout
+    assert "old" in here().values()
 
 
 @BOTH
@@ -157,7 +164,9 @@ def test_each_empty_or_wrong_request_gets_its_cause(who: str) -> None:
     }
     for words, cause in causes.items():
         done = download(who, *words)
-        assert done.returncode and cause in done.stderr.splitlines()[-1] and not done.stdout, (words, done.stderr)
+        assert done.returncode, (words, done.stderr)
+        assert cause in done.stderr.splitlines()[-1], (words, done.stderr)
+        assert not done.stdout, (words, done.stderr)
     assert here() == {}
 
 
@@ -184,7 +193,8 @@ def test_rucio_gets_valid_traces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 def test_traces_that_are_lost_are_told(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TraceSender, "_send", _to(f"https://127.0.0.1:{site.dav.port}/traces/"))
     done = download("account", f"{SCOPE}:whole")
-    assert done.returncode == 0 and done.stderr.count("Rucio gets no more traces") == 1
+    assert done.returncode == 0
+    assert done.stderr.count("Rucio gets no more traces") == 1
 
 
 def _to(url: str, send: Any = TraceSender._send) -> Any:
@@ -210,7 +220,8 @@ def test_what_only_rucios_protocols_read_is_fetched(site: Site, monkeypatch: pyt
     site.store("POSIX", "local", b"local")
     site.store("GRID", "far", b"far")
     done = download("account", f"{SCOPE}:local", f"{SCOPE}:far")
-    assert done.returncode == 1 and here() == {f"{SCOPE}/local": "local"}, done.stdout
+    assert done.returncode == 1, done.stdout
+    assert here() == {f"{SCOPE}/local": "local"}, done.stdout
     assert "its protocol is gsiftp, which Rucio's client cannot use here" in done.stdout
     assert [path.name for path in Path().iterdir()] == [SCOPE]
 
@@ -225,7 +236,8 @@ def test_an_archive_is_fetched_once_for_its_files(site: Site) -> None:
         inner = [described(name, name.encode()) for name in names]
         core_did.attach_dids(InternalScope(SCOPE), "all.zip", inner, ROOT, session=session)
     done = download("account", f"{SCOPE}:in/*")
-    assert done.returncode == 1 and "in/lost  FAILED  DAV: the file cannot be extracted from the archive" in done.stdout
+    assert done.returncode == 1
+    assert "in/lost  FAILED  DAV: the file cannot be extracted from the archive" in done.stdout
     assert here() == {f"{SCOPE}/{name}": name for name in names[:2]}
     assert sum(path.endswith("all.zip") for _, path, _ in site.dav.requests) == 1
 
@@ -234,7 +246,9 @@ def test_named_authorities_are_not_bypassed_by_rucios_protocol(site: Site, monke
     monkeypatch.setenv(net.STORAGE_CA, DEFAULT_CA_BUNDLE_PATH)
     before = len(site.dav.requests)
     done = download("account", f"{SCOPE}:a.root")
-    assert done.returncode == 1 and "cannot be verified" in done.stdout and len(site.dav.requests) == before
+    assert done.returncode == 1
+    assert "cannot be verified" in done.stdout
+    assert len(site.dav.requests) == before
 
 
 def test_an_account_compares_the_md5_also_of_a_file_without_a_replica(site: Site) -> None:
@@ -244,4 +258,5 @@ def test_an_account_compares_the_md5_also_of_a_file_without_a_replica(site: Site
     fetched = download("account", f"{SCOPE}:forged")
     site.atlas.edit("UPDATE replicas SET state = 'U' WHERE name = 'forged'")
     for done in (fetched, download("account", f"{SCOPE}:forged", "--verify")):
-        assert done.returncode == 1 and "its md5 is" in done.stdout
+        assert done.returncode == 1
+        assert "its md5 is" in done.stdout

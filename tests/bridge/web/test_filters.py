@@ -203,7 +203,8 @@ def test_keys_of_the_metadata_and_of_the_document_are_found(described: Described
 )
 def test_a_wrong_filter_gets_the_right_form(described: Described, text: str, said: str) -> None:
     answer = described.get("root", "/nsync/dids", scope=VARIED, filters=text)
-    assert answer.status_code == 400 and said in answer.headers["ExceptionMessage"]
+    assert answer.status_code == 400
+    assert said in answer.headers["ExceptionMessage"]
 
 
 @pytest.mark.parametrize("described", ["postgresql"], indirect=True)

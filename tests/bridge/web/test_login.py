@@ -81,7 +81,8 @@ def by_token(client: FlaskClient) -> dict[str, str]:
 @pytest.mark.parametrize("log_in", [by_password, by_certificate, by_ssh_key, by_token])
 def test_each_login_gives_a_token_for_the_other_instance_only(client: FlaskClient, log_in: object) -> None:
     answer = log_in(client)  # type: ignore[operator]
-    assert answer["status"] == "200" and answer["X-Rucio-Auth-Account"] == "guest-cms"
+    assert answer["status"] == "200"
+    assert answer["X-Rucio-Auth-Account"] == "guest-cms"
     atlas, cms, belle2 = (CHARTER.by_name(name) for name in ("atlas", "cms", "belle2"))
     assert tokens.check(CHARTER, atlas, answer["X-Rucio-Auth-Token"]).name == "alice@cms"
     for other in (cms, belle2):
@@ -105,7 +106,8 @@ def test_nobody_gets_a_token_for_an_account_of_somebody_else(client: FlaskClient
     login = {"X-Rucio-Username": "alice", "X-Rucio-Password": "secret"}
     assert client.get("/nsync/at/atlas/bob/auth/userpass", headers=login).status_code == 401
     answer = client.get("/nsync/at/lhcb/alice/auth/userpass", headers=login)
-    assert answer.status_code == 404 and "there are atlas, belle2" in answer.text
+    assert answer.status_code == 404
+    assert "there are atlas, belle2" in answer.text
 
 
 @pytest.fixture

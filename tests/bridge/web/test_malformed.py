@@ -229,7 +229,8 @@ def test_deep_nesting_in_an_upload_is_refused(served: tuple[FlaskClient, list[st
 
 def test_a_control_character_of_a_name_is_not_repeated_in_a_header(served: tuple[FlaskClient, list[str]]) -> None:
     answer = served[0].get("/nsync/public/record", query_string={**RECORD, "name": "run\x1b9"})
-    assert answer.status_code == 404 and "run?9" in answer.headers["ExceptionMessage"]
+    assert answer.status_code == 404
+    assert "run?9" in answer.headers["ExceptionMessage"]
 
 
 def test_a_failure_of_the_database_is_not_blamed_on_the_request(served, atlas) -> None:

@@ -154,7 +154,8 @@ def test_no_door_gives_what_was_taken_back(members, obstacle, is_together):
         cms.work()
         for name, (_, _, stays) in WAYS.items():
             assert doors.codes(client, Did(SCOPE, name)) == {200 if stays else 404}, name
-    assert cms.parked() == {} and cms.query("SELECT * FROM nsync_outdated") == []
+    assert cms.parked() == {}
+    assert cms.query("SELECT * FROM nsync_outdated") == []
     assert {name for name in cms.names(SCOPE) if name.startswith("to-")} == {
         *("to-suspend", "to-suspend.f0", "to-suspend.f1", "to-correct", "to-correct.f0", "to-correct.f1"),
         *("to-detach", "to-detach.f1", "to-shrink", "to-shrink.f1"),
@@ -208,7 +209,8 @@ def test_what_is_outdated_is_never_called_absent_and_a_hidden_name_always_is(mem
         }
         ours = client.get("/nsync/public/records").json
         assert sorted(record["name"] for record in ours["records"]) == current
-        assert ours["changes_pending"] == ["atlas"] and ours["notes"]
+        assert ours["changes_pending"] == ["atlas"]
+        assert ours["notes"]
         assert "changes_pending" not in client.get("/nsync/public/records?scope=cms").json
 
 
@@ -237,7 +239,8 @@ def test_a_user_of_the_peer_cannot_publish_a_suspended_record_again(members):
     settle(members)
     make_public(cms, OTHER)
     with serving(cms) as client:
-        assert doors.codes(client, OTHER) == {404} and "other" not in client.get("/opendata/public/dids").text
+        assert doors.codes(client, OTHER) == {404}
+        assert "other" not in client.get("/opendata/public/dids").text
 
 
 def test_the_first_retry_lists_what_an_earlier_release_has_parked(members):
@@ -266,4 +269,6 @@ def test_a_tombstone_does_not_wait_for_its_rows(members):
         suspend(atlas, OTHER)
         settle(members)
         answer = client.get(f"/nsync/public/record?scope={SCOPE}&name=other")
-    assert cms.parked() and answer.status_code == 410 and "miscalibrated" in answer.text
+    assert cms.parked()
+    assert answer.status_code == 410
+    assert "miscalibrated" in answer.text

@@ -98,7 +98,9 @@ def test_whichever_statement_fails_the_answer_is_503_and_the_token_works_then(
         again = ask(client, token, method, path, body).status_code
         if status not in (200, 201, 503) or again not in (200, 201):
             wrong.append((status, again, failed[0][:150]))
-    assert number > 1 and status in (200, 201) and not wrong
+    assert number > 1
+    assert status in (200, 201)
+    assert not wrong
 
 
 def test_a_token_that_was_first_used_in_a_read_only_spell_works_after_it(atlas: Served, postgres_server) -> None:
@@ -126,7 +128,8 @@ def test_what_rucio_makes_of_an_outage_in_its_own_statements_becomes_503(atlas: 
         answer = ask(atlas[1], new_token(), "POST", f"/dids/{SHARED}/new", {"type": "DATASET"})
     finally:
         event.remove(Engine, "before_cursor_execute", fail)
-    assert answer.status_code == 503 and "psycopg" not in answer.text
+    assert answer.status_code == 503
+    assert "psycopg" not in answer.text
 
 
 def test_a_token_is_stored_again_after_a_failover_has_lost_it(atlas: Served) -> None:

@@ -99,7 +99,9 @@ def test_own_users_use_a_grant_if_their_instance_agrees(template_database: Path,
         assert may("cms-1", "set_metadata")
         with application().test_request_context(json={"recursive": True}):
             assert not may("cms-1", "set_metadata"), "it would also change what is below"
-        assert not may("other") and not may("cms-1", "detach_dids") and not may("cms-1", scope="belle2.joint")
+        assert not may("other")
+        assert not may("cms-1", "detach_dids")
+        assert not may("cms-1", scope="belle2.joint")
     for one in (atlas, cms):
         one.close()
 

@@ -112,13 +112,15 @@ def test_no_route_tells_the_lan_or_a_secret(template_database: Path, tmp_path: P
         for home, hidden in {"cms": ("INNER", "SECRET"), "belle2": ("INNER", "SECRET", "WRITERS")}.items():
             for answer in answers(host, home):
                 said = f"{answer.headers}{answer.text}"
-                assert answer.status_code < 500 and not any(text in said for text in hidden), answer.request.url
+                assert answer.status_code < 500, answer.request.url
+                assert not any(text in said for text in hidden), answer.request.url
         everywhere = host.ask("belle2", "/replicas/list", {"dids": [FILE], "domain": "all"})
         assert [pfn.split("/")[:4] for pfn in json.loads(everywhere.text)["pfns"]] == [
             ["https:", "", "127.0.0.1:2", "open"]
         ]
         refused = host.ask("belle2", "/replicas/list", {"dids": [FILE], "domain": "lan"})
-        assert refused.status_code == 403 and "leave out the domain" in refused.text
+        assert refused.status_code == 403
+        assert "leave out the domain" in refused.text
 
 
 def test_only_a_guest_with_a_quota_gets_the_protocols_that_write(template_database: Path, tmp_path: Path) -> None:
@@ -165,7 +167,8 @@ def test_a_guest_chooses_protocols_as_an_own_user_outside_does(drawn: list[Any],
     shown = storage_requests.for_guest(own, has_quota)
     for operation in OPERATIONS:
         assert ports(shown, operation) == (ports(own, operation) if has_quota or "read" in operation else [])
-    assert not any(ports(shown, operation, "lan") for operation in ON) and "SECRET" not in json.dumps(shown)
+    assert not any(ports(shown, operation, "lan") for operation in ON)
+    assert "SECRET" not in json.dumps(shown)
     assert {one["port"] for one in shown["protocols"]} == {port for one in OPERATIONS for port in ports(shown, one)}
 
 

@@ -86,7 +86,8 @@ def test_answers_can_be_cached_and_errors_cannot(atlas):
         again = client.get(RECORD, headers={"If-None-Match": answer.headers["ETag"]})
         absent = client.get(f"{RECORD}x")
     assert (answer.headers["Cache-Control"], answer.headers.get("Pragma")) == ("public, max-age=60", None)
-    assert answer.headers["Access-Control-Allow-Origin"] == "*" and "Set-Cookie" not in answer.headers
+    assert answer.headers["Access-Control-Allow-Origin"] == "*"
+    assert "Set-Cookie" not in answer.headers
     assert (again.status_code, again.data) == (304, b"")
     assert (absent.status_code, absent.headers["Cache-Control"]) == (404, "no-store")
 
@@ -210,7 +211,8 @@ def test_a_record_that_has_lost_a_file_is_incomplete_at_each_moment(atlas, cms, 
         update_rules_for_lost_replica(**file, session=session)
     assert listed(atlas) == (2, True), "the node has not run"
     settle([atlas, cms])
-    assert listed(atlas) == (2, True) and listed(cms) == (2, is_compared), "only an inventory tells others"
+    assert listed(atlas) == (2, True)
+    assert listed(cms) == (2, is_compared), "only an inventory tells others"
     settle_and_compare([atlas, cms])
     assert listed(atlas) == listed(cms) == (2, True)
 
@@ -222,7 +224,8 @@ def test_a_member_says_whose_changes_it_may_lack(atlas, cms):
 
     settle([atlas, cms])
     with serving(cms) as client:
-        assert "atlas" in pending() and "cms" not in pending(), "no node runs"
+        assert "atlas" in pending()
+        assert "cms" not in pending(), "no node runs"
         running_nodes.write(cms.engine, running_nodes.NodeRecord(running_nodes.this_process(), int(time.time() * 1000)))
         for seq, behind in [(1, set()), (10**6, {"atlas"})]:
             peer_table.PeerTable(cms.engine).save([PeerRecord("atlas", heads=(Head(AUTHOR["atlas"], seq, bytes(16)),))])
@@ -236,7 +239,8 @@ def test_an_error_within_rucio_is_not_called_a_wrong_request(atlas, monkeypatch)
     monkeypatch.setattr(records, "record", fail)
     with serving(atlas) as client:
         answer = client.get(RECORD)
-    assert answer.status_code == 503 and "SECRET" not in answer.text
+    assert answer.status_code == 503
+    assert "SECRET" not in answer.text
 
 
 TABLES_OF_0003 = {
@@ -316,7 +320,9 @@ def test_after_an_upgrade_readers_get_no_empty_list_until_the_node_has_filled_th
         assert client.get("/nsync/public/records").status_code == 503
         migrations.upgrade(atlas.engine)
         answer = client.get("/nsync/public/records")
-        assert answer.status_code == 503 and "nsync serve" in caplog.text and "nsync serve" not in answer.text
+        assert answer.status_code == 503
+        assert "nsync serve" in caplog.text
+        assert "nsync serve" not in answer.text
         restart(atlas)
         assert found(client) == ["DoubleMu2012"]
         atlas.bridge.rebuild(atlas.now_ms)

@@ -25,4 +25,5 @@ def test_no_request_of_a_reader_changes_anything(template_database: Path, tmp_pa
                     for method in ("POST", "PUT", "PATCH", "DELETE"):
                         with closing(client.open(rule.rule, method=method, query_string=query, json={})) as answer:
                             assert 400 <= answer.status_code < 500, (method, rule.rule)
-            assert 200 in answered and everything(atlas) == before
+            assert 200 in answered
+            assert everything(atlas) == before

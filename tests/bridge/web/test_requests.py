@@ -248,7 +248,8 @@ def test_an_attachment_names_no_other_account_and_no_rse(world: World) -> None:
     for more in ({"account": "carol"}, {"rse": "VAULT"}):
         body = [{**did((SHARED, "hers")), "dids": [did((SHARED, "open.f1"))], **more}]
         answer = ask(world.client, guest_token("cms", "atlas"), "POST", "/dids/attachments", body)
-        assert answer.status_code == 403 and "act as their own account" in answer.text
+        assert answer.status_code == 403
+        assert "act as their own account" in answer.text
 
 
 def rows(atlas: Instance) -> dict[str, list[tuple[object, ...]]]:
@@ -283,11 +284,14 @@ def test_private_and_absent_answer_alike(world: World, path: str, private: str, 
         answers.append((answer.status_code, answer.text.replace(name, "X"), str(answer.headers).replace(name, "X")))
         queries.append(list(asked))
     event.remove(Engine, "before_cursor_execute", note)
-    assert answers[0] == answers[1] and answers[0][0] == 404
-    assert queries[0] == queries[1] and queries[0]
+    assert answers[0] == answers[1]
+    assert answers[0][0] == 404
+    assert queries[0] == queries[1]
+    assert queries[0]
 
 
 def test_an_error_about_any_name_fits_into_a_header(world: World) -> None:
     """Rucio puts the text of an error into a header, and headers must be ASCII."""
     answer = ask(world.client, guest_token("belle2", "atlas"), "GET", "/dids/atlas.private/Å…Ω")
-    assert answer.status_code == 404 and answer.headers["ExceptionMessage"].isascii()
+    assert answer.status_code == 404
+    assert answer.headers["ExceptionMessage"].isascii()

@@ -62,7 +62,8 @@ def test_what_was_not_admitted_is_refused(client: FlaskClient) -> None:
     shown = {
         place: answer for place, answer in answers.items() if answer[0] != 403 or "users of other" not in answer[1]
     }
-    assert shown == {} and len(answers) > 170
+    assert shown == {}
+    assert len(answers) > 170
 
 
 @pytest.mark.parametrize(("method", "rule"), ROUTES)

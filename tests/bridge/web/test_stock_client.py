@@ -190,7 +190,8 @@ def test_a_sample_has_as_many_files_as_were_asked_for(mixed: StockClient, did: s
         shell = Shell(mixed, user)
         shell.prepare(f"download {{s}}:{did} --nrandom {wanted} --dir sample --no-subdir")
         fetched = files_in(shell.folder / "sample")
-        assert len(fetched) == wanted and (user == LOCAL or fetched.keys() <= OPEN_FILES.keys())
+        assert len(fetched) == wanted
+        assert user == LOCAL or fetched.keys() <= OPEN_FILES.keys()
 
 
 @pytest.mark.parametrize("case", lines.WRITING, ids=lambda case: case[-1])
@@ -218,7 +219,8 @@ def uploader(mixed: StockClient) -> Shell:
 @pytest.mark.parametrize(("line", "text"), lines.OWN_VIEW.items())
 def test_a_guest_has_her_own_view_of_accounts_and_attributes(uploader: Shell, line: str, text: str) -> None:
     done = uploader.run(line)
-    assert done.refusals == [] and uploader.filled(text) in done.printed + "".join(done.errors)
+    assert done.refusals == []
+    assert uploader.filled(text) in done.printed + "".join(done.errors)
 
 
 def refusal(shell: Shell, line: str) -> str:
@@ -241,7 +243,8 @@ def in_its_tier(line: str) -> Any:
 @pytest.mark.parametrize("line", list(map(in_its_tier, lines.REFUSED)))
 def test_anything_else_is_refused_with_the_place_where_it_works(uploader: Shell, line: str) -> None:
     reason = refusal(uploader, line)
-    assert WHERE_IT_WORKS in reason[:120] and "<" not in reason
+    assert WHERE_IT_WORKS in reason[:120]
+    assert "<" not in reason
 
 
 UPLOADS = [
@@ -352,7 +355,8 @@ def test_a_file_in_a_shared_archive_is_not_missing_in_silence(mixed: StockClient
     """Rucio lists the archives of all files of a request or of none, and open.f1 is in a private
     one."""
     reason = refusal(Shell(mixed, GUEST), "download {s}:packed {s}:open.f1")
-    assert f"get {SHARED}:packed out of its archive" in reason and "secret" not in reason
+    assert f"get {SHARED}:packed out of its archive" in reason
+    assert "secret" not in reason
 
 
 def test_the_grant_remove_unsets_any_key_but_a_private_one(mixed: StockClient) -> None:

@@ -195,7 +195,8 @@ def test_what_never_became_whole_is_deleted_by_rucios_dark_reaper(atlas: Served,
         assert left_uploads.end(session, 5) == 0
         assert left_uploads.end(session, 6) == 1
     start_once(instance, "dark-reaper", tmp_path)
-    assert not left.exists() and kept.exists()
+    assert not left.exists()
+    assert kept.exists()
     assert instance.query("SELECT count(*) FROM nsync_upload WHERE name IN ('left', 'kept')") == [(1,)]
 
 
@@ -231,7 +232,8 @@ def test_the_parts_and_their_dataset_are_there_together_or_not_at_all(atlas: Ser
         instance.edit("DELETE FROM nsync_upload WHERE name = :name", name=part["files"][1]["name"])
         before = everything(instance)
         assert "not reserved" in register(atlas, token, body)[-1]["ExceptionMessage"]
-        assert changed(before, everything(instance)) == set() and "made" not in instance.names(SHARED)
+        assert changed(before, everything(instance)) == set()
+        assert "made" not in instance.names(SHARED)
         reserve_parts(atlas, token, part)
     for _ in ("the first answer is lost", "so the client asks again"):
         assert register(atlas, token, body) == [{"files": 2}, {"files": 2}, {"done": True}]
@@ -246,7 +248,8 @@ def test_the_quota_is_for_all_parts_together(atlas: Served) -> None:
     token, parts = guest_token("cms", "atlas"), [files(name, bytes=6 * 10**8) for name in ("big.1", "big.2")]
     assert [check(atlas, {**parts[1], "bytes_before": size}) for size in (0, 6 * 10**8)] == [200, 409]
     last = register(atlas, token, reserve_parts(atlas, token, *parts))[-1]
-    assert last["ExceptionClass"] == "InsufficientAccountLimit" and rows(atlas[0], ["big.1", "big.2"]) == [0] * 4
+    assert last["ExceptionClass"] == "InsufficientAccountLimit"
+    assert rows(atlas[0], ["big.1", "big.2"]) == [0] * 4
 
 
 @pytest.mark.parametrize(
@@ -301,7 +304,8 @@ def test_the_rows_are_those_that_rucio_writes(atlas: Served, attribute: str) -> 
             assert register(atlas, token, reserve_parts(atlas, token, body))[-1] == {"done": True}
         tables = {one for one in changed(before, everything(instance)) if not one.startswith("nsync_")}
         found[who] = {table: written(instance, table, who) for table in tables - set(COUNTERS)}
-    assert found[f"{rse}.nsync"] == found[f"{rse}.rucio"] and len(found[who]["locks"]) == 6
+    assert found[f"{rse}.nsync"] == found[f"{rse}.rucio"]
+    assert len(found[who]["locks"]) == 6
     for table in COUNTERS:
         assert instance.query(f"SELECT sum(files), sum(bytes) FROM {table} WHERE rse_id = :id", id=id_) == [(12, 42)]
     ruled = "locks l JOIN rules r ON r.id = l.rule_id AND r.name = l.name JOIN rules_history h ON h.id = r.id"
@@ -351,5 +355,6 @@ def test_an_upload_gives_way_to_rucio_and_counts_each_file_once(atlas: Served, h
     body = reserve_parts(atlas, token, *map(files, names))
     with crossed(atlas[0], f"SELECT FROM {held} FOR UPDATE"):
         lines = register(atlas, token, body)
-    assert sum(line.get("files", 0) for line in lines) == 2 and lines[-1] == {"done": True}
+    assert sum(line.get("files", 0) for line in lines) == 2
+    assert lines[-1] == {"done": True}
     assert rows(atlas[0], names) == [2, 2, 2, 2]

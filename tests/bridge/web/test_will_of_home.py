@@ -56,10 +56,13 @@ def test_a_foreign_container_makes_the_home_share_nothing(either, grants_attach)
     settle(either)
     audit(atlas)
     assert causes(either, MIX) == ["", "", ""]
-    assert "secret" not in signed(atlas) and cms.children(*MIX.names) == {"box"}
+    assert "secret" not in signed(atlas)
+    assert cms.children(*MIX.names) == {"box"}
     for at in either:
-        assert public_files(at, MIX) == set() and read(at, "record", MIX)["incomplete"] == ONE_HIDDEN
-        assert read(at, "content", MIX)["content"] == [] and counted(at) == {}
+        assert public_files(at, MIX) == set()
+        assert read(at, "record", MIX)["incomplete"] == ONE_HIDDEN
+        assert read(at, "content", MIX)["content"] == []
+        assert counted(at) == {}
     assert "files or datasets in it are not public" in read(atlas, "rucio", MIX)["incomplete"]
 
 
@@ -78,10 +81,13 @@ def test_a_foreign_dataset_shows_files_only_while_their_home_does(either):
         settle_and_compare(either)
         at_home = {embargoed} if is_public else set()
         for at in either:
-            assert public_files(at, SKIM) == {own, single} | at_home and public_files(at, MIX) == at_home
-            assert bool(read(at, "record", embargoed)) == is_public and read(at, "record", internal) is None
+            assert public_files(at, SKIM) == {own, single} | at_home
+            assert public_files(at, MIX) == at_home
+            assert bool(read(at, "record", embargoed)) == is_public
+            assert read(at, "record", internal) is None
             assert counted(at) == {single: 1, SKIM: 2 + len(at_home), **({RUN: 1} if is_public else {})}
-    assert read(cms, "record", SKIM)["incomplete"] == ONE_HIDDEN and read(cms, "record", MIX)["incomplete"] is None
+    assert read(cms, "record", SKIM)["incomplete"] == ONE_HIDDEN
+    assert read(cms, "record", MIX)["incomplete"] is None
     assert dids_in(read(cms, "record", embargoed)["within"]) == {TOP}
 
 
@@ -96,7 +102,8 @@ def test_users_with_an_account_are_told_of_the_suspension_at_the_home(federation
     with serving(cms) as client:
         token = {"X-Rucio-Auth-Token": guest_token("belle2", "cms")}
         record = client.get("/nsync/record?scope=cms&name=skim", headers=token).json
-    assert record["length"] == 1 and dids_in(record["suspended"]) == {RUN}
+    assert record["length"] == 1
+    assert dids_in(record["suspended"]) == {RUN}
 
 
 def test_a_foreign_suspension_says_nothing_about_the_files_in_it(federation):
@@ -120,7 +127,8 @@ def test_a_dataset_that_is_filled_together_is_public_as_a_whole(either):
     make_public(atlas, joint)
     settle_and_compare(either)
     for at in either:
-        assert public_files(at, joint) == content and counted(at) == {joint: 4}
+        assert public_files(at, joint) == content
+        assert counted(at) == {joint: 4}
         assert read(at, "record", joint)["incomplete"] is None
 
 
@@ -154,7 +162,8 @@ def test_a_link_passes_while_its_maker_has_a_grant_to_publish_its_child(either):
         change()
         settle_and_compare(either)
         for at in either:
-            assert public_files(at, SKIM) == expected and counted(at) == {SKIM: len(expected)}
+            assert public_files(at, SKIM) == expected
+            assert counted(at) == {SKIM: len(expected)}
 
 
 @pytest.mark.parametrize("last", ["grant", "link", "state"])
@@ -229,8 +238,10 @@ def test_a_foreign_collection_does_not_keep_shared_what_its_home_has_detached(fe
     settle(federation)
     atlas.detach(*RUN.names, [leaves.names])
     settle(federation)
-    assert leaves not in cms.catalogue() and cms.children(*SKIM.names) == {"stays", "leaves"}
-    assert public_files(cms, SKIM) == {stays} and read(cms, "record", SKIM)["incomplete"].startswith(ONE_HIDDEN)
+    assert leaves not in cms.catalogue()
+    assert cms.children(*SKIM.names) == {"stays", "leaves"}
+    assert public_files(cms, SKIM) == {stays}
+    assert read(cms, "record", SKIM)["incomplete"].startswith(ONE_HIDDEN)
 
 
 def test_a_search_finds_a_container_only_by_the_names_that_readers_get(either):
@@ -267,6 +278,7 @@ def test_mirrors_get_neither_a_grant_nor_a_rule_for_what_only_a_foreign_dataset_
             return upkeep.scopes_with_content(at_home, ["atlas"]), refusals.hidden_files(Sums(at_mirror), SKIM)
 
     scopes, refusal = judged()
-    assert scopes == set() and refusal.text == "it lists 1 file of atlas that their home has not made public"
+    assert scopes == set()
+    assert refusal.text == "it lists 1 file of atlas that their home has not made public"
     grant(atlas, "cms", "atlas", ["publish"])
     assert judged() == ({"atlas"}, None)

@@ -61,7 +61,8 @@ def test_withdrawing_leaves_the_rows_of_the_home(pair):
     before = rucio_rows(atlas)
     atlas.bridge.withdraw(atlas.now_ms)
     settle(pair)
-    assert rucio_rows(atlas) == before and cms.names("atlas") == set()
+    assert rucio_rows(atlas) == before
+    assert cms.names("atlas") == set()
 
 
 def test_a_peer_keeps_its_own_values_until_the_home_changes_the_same_field(pair):
@@ -101,7 +102,8 @@ def test_what_changed_while_a_did_was_parked_is_written_later_and_nothing_else(p
     set_open_data(cms, draft, doi="10.5072/CMS.1")
     cms.bridge.retry_parked(cms.now_ms)
     assert keys_of(cms, D) == {"edited": 2, "note": "ours", "later": 3}
-    assert record_of(cms, D)["doi"] == "10.5072/ATLAS.1" and cms.query("SELECT * FROM nsync_unwritten") == []
+    assert record_of(cms, D)["doi"] == "10.5072/ATLAS.1"
+    assert cms.query("SELECT * FROM nsync_unwritten") == []
 
 
 def test_a_grantee_changes_at_the_home_only_what_it_states(pair):
@@ -143,7 +145,8 @@ def test_a_local_clash_of_a_record_id_costs_only_that_number(pair):
     assert causes(pair, D) == ["", "record-id-taken"]
     assert "cms.private:draft" in verdict(cms, D).text
     assert record_of(cms, D) == {**record_of(atlas, D), "record_id": None}
-    assert len(files_of(cms, D)) == 3 and cms.parked() == {}
+    assert len(files_of(cms, D)) == 3
+    assert cms.parked() == {}
     with cms.bridge.database.reading() as tx:
         assert [one.resolve for one in Comparison(tx).differences()] == [verdict(cms, D).text]
     before = everything(cms)
@@ -151,4 +154,5 @@ def test_a_local_clash_of_a_record_id_costs_only_that_number(pair):
     assert everything(cms) == before
     set_open_data(cms, draft, record_id=8)
     cms.bridge.retry_parked(cms.now_ms)
-    assert causes(pair, D) == ["", ""] and record_of(cms, D)["record_id"] == 7
+    assert causes(pair, D) == ["", ""]
+    assert record_of(cms, D)["record_id"] == 7

@@ -126,20 +126,21 @@ def test_a_dataset_is_incomplete_with_its_cause(whole, fault, caplog):
     atlas, cms = whole
     happen, *expected = FAULTS[fault]
     happen(atlas, cms)
-    assert "everywhere" not in says(atlas, whole) and "everywhere" not in says(cms, whole), (
-        "not even before it is looked at"
-    )
+    assert "everywhere" not in says(atlas, whole)
+    assert "everywhere" not in says(cms, whole), "not even before it is looked at"
     with caplog.at_level(logging.WARNING):
         assert causes(whole, D) == expected
     assert "atlas:d is incomplete here" in caplog.text
     assert listed(cms) == {"d": ("incomplete", expected[1])}
     for at in whole:
-        assert status(at, whole).exit_code == 4 and "everywhere" not in says(at, whole)
+        assert status(at, whole).exit_code == 4
+        assert "everywhere" not in says(at, whole)
     problems = [one for one in status(atlas, whole).problems if one.code.startswith("incomplete")]
     if expected[0] in ("lost", "unreadable"):  # one line, although both members lack the file
         assert [one.code for one in problems] == ["incomplete"]
     else:
-        assert problems[-1].code == "incomplete-at-peer" and f"atlas:d ({expected[1]})" in problems[-1].text
+        assert problems[-1].code == "incomplete-at-peer"
+        assert f"atlas:d ({expected[1]})" in problems[-1].text
 
 
 def test_everywhere_needs_the_word_of_each_peer(whole):
@@ -156,7 +157,8 @@ def test_everywhere_needs_the_word_of_each_peer(whole):
     for step in (lambda: cms.fetch(atlas), cms.work, lambda: compare(cms)):
         assert "complete here, and cms still catching up" in says(atlas, whole)
         step()
-    assert "complete everywhere" in says(atlas, whole) and "complete everywhere" in says(cms, whole)
+    assert "complete everywhere" in says(atlas, whole)
+    assert "complete everywhere" in says(cms, whole)
 
 
 def test_the_advice_makes_it_complete_again(whole):
@@ -171,7 +173,8 @@ def test_the_advice_makes_it_complete_again(whole):
     atlas.set_open("atlas", "d", False)
     assert causes(whole, D) == ["", ""]
     atlas.detach("atlas", "d", [("atlas", "d.f1")])  # a curator's decision is no loss
-    assert causes(whole, D) == ["", ""] and verdict(cms, D).files == 1
+    assert causes(whole, D) == ["", ""]
+    assert verdict(cms, D).files == 1
 
 
 @pytest.mark.parametrize("expired", [FILE, D], ids=str)
@@ -207,7 +210,8 @@ def test_the_reaper_of_one_file_takes_its_whole_dataset_out_of_the_containers(wh
     atlas.attach("atlas", "inner", [D[1:]])
     for name, is_open in (("inner", False), ("d", True), ("d", False)):
         atlas.set_open("atlas", name, is_open)
-    assert causes(whole, inner) == ["", ""] and causes(whole, outer) == ["lost", "lost"]
+    assert causes(whole, inner) == ["", ""]
+    assert causes(whole, outer) == ["lost", "lost"]
 
 
 def test_a_public_container_that_the_reaper_has_erased_is_noted_for_a_week(whole):
@@ -251,7 +255,8 @@ def test_a_file_in_an_archive_can_be_read_only_if_the_archive_is_shared(whole):
 def test_the_advice_names_the_side_that_has_switched_off(whole):
     _, cms = whole
     change_rse(cms, "ATLAS_DISK", switch_off)
-    assert causes(whole, D) == ["", "unreadable"] and verdict(cms, D).fix == FIX_UNREADABLE_HERE
+    assert causes(whole, D) == ["", "unreadable"]
+    assert verdict(cms, D).fix == FIX_UNREADABLE_HERE
 
 
 def test_the_advised_repair_keeps_the_keys_of_local_users(whole):
@@ -259,9 +264,11 @@ def test_the_advised_repair_keeps_the_keys_of_local_users(whole):
     other = Did("atlas", "d.f1")
     set_meta(cms, FILE, {"project": "edited", "campaign": "ours"})
     set_meta(cms, other, {"campaign": "ours"})
-    assert causes(whole, D) == ["", "edited"] and "nsync diff atlas --repair --keep-local-keys" in verdict(cms, D).fix
+    assert causes(whole, D) == ["", "edited"]
+    assert "nsync diff atlas --repair --keep-local-keys" in verdict(cms, D).fix
     repaired = cms.bridge.repair_drift("atlas", cms.now_ms, keeps_local_keys=True)
-    assert (repaired.written, repaired.left) == ((FILE,), {}) and causes(whole, D) == ["", ""]
+    assert (repaired.written, repaired.left) == ((FILE,), {})
+    assert causes(whole, D) == ["", ""]
     assert [columns_of(cms, did)["campaign"] for did in (FILE, other)] == ["ours", "ours"]
     assert cms.bridge.repair_drift("atlas", cms.now_ms).written == (FILE, other)
     assert columns_of(cms, FILE)["campaign"] is None
@@ -274,9 +281,12 @@ def test_a_file_of_an_impossible_size_is_listed_with_advice_that_works(whole):
     atlas.edit(f"UPDATE dids SET bytes = {2**50 + 1} WHERE name = 'huge.f0'")
     assert causes(whole, huge) == ["withheld", "withheld"]
     ((code, reason),) = {(row.code, row.reason) for row in withheld_at(atlas)}
-    assert code == "size" and str(2**50 + 1) in reason and "2^50" in reason
+    assert code == "size"
+    assert str(2**50 + 1) in reason
+    assert "2^50" in reason
     atlas.detach(*huge[1:], [("atlas.private", "huge.f0")])
-    assert causes(whole, huge) == ["", ""] and withheld_at(atlas) == []
+    assert causes(whole, huge) == ["", ""]
+    assert withheld_at(atlas) == []
 
 
 def test_notes_of_the_peer_and_what_it_hides_are_no_fault(whole):
@@ -285,7 +295,8 @@ def test_notes_of_the_peer_and_what_it_hides_are_no_fault(whole):
     assert causes(whole, D) == ["", ""]
     cms.bridge.hide(Did("atlas", "d.f1"), cms.now_ms)
     assert causes(whole, D) == ["", "hidden"]
-    assert [status(at, whole).exit_code for at in whole] == [0, 0] and "not compared at cms" in says(whole[0], whole)
+    assert [status(at, whole).exit_code for at in whole] == [0, 0]
+    assert "not compared at cms" in says(whole[0], whole)
     cms.bridge.unhide(Did("atlas", "d.f1"))
     cms.bridge.retry_parked(cms.now_ms)
     assert causes(whole, D) == ["", ""]
@@ -295,7 +306,8 @@ def test_a_change_that_no_trigger_has_reported_is_found_by_the_peer(whole):
     atlas, cms = whole
     atlas.edit("UPDATE dids SET campaign = 'unseen' WHERE name = 'd.f1'", unheard=True)
     set_meta(atlas, Did("atlas", "d.f0"), {"project": "seen"})  # in the same range
-    assert causes(whole, D) == ["", "differs"] and "nsync bridge audit" in verdict(cms, D).fix
+    assert causes(whole, D) == ["", "differs"]
+    assert "nsync bridge audit" in verdict(cms, D).fix
 
 
 def test_a_conflict_is_named_before_the_home_has_heard_of_it(whole):
@@ -318,7 +330,8 @@ def test_a_change_during_the_comparison_voids_its_result(whole):
     results = follow_up.read(atlas.bridge)
     declare_bad(atlas)
     follow_up.record(atlas.bridge, results, atlas.now_ms)
-    assert verdict(atlas, D).cause == "due" and atlas.catalogue()[D].inventory is None
+    assert verdict(atlas, D).cause == "due"
+    assert atlas.catalogue()[D].inventory is None
 
 
 def test_a_container_is_compared_at_any_depth_with_foreign_data_and_archives(whole):
@@ -337,7 +350,8 @@ def test_a_container_is_compared_at_any_depth_with_foreign_data_and_archives(who
     cms.add_open_data("cms", "top")
     set_open_data(cms, top, state=PUBLIC)
     set_meta(cms, FILE, {"campaign": "a note of cms"})
-    assert causes(whole, top) == ["", ""] and verdict(atlas, top).files == 5
+    assert causes(whole, top) == ["", ""]
+    assert verdict(atlas, top).files == 5
     assert listed(atlas, scope="cms", everything=True)["inside"] == ("complete", "")
     declare_bad(atlas)
     assert causes(whole, top) == ["unreadable", "unreadable"]

@@ -96,18 +96,21 @@ def test_the_home_is_told_of_a_suspension_that_a_peer_only_stores(pair, release)
     hello(atlas, cms, **old.compared._asdict())
     assert effect(atlas) == "only stored", "a report from before the change proves nothing"
     hello(atlas, cms, **release)
-    assert effect(atlas) == "only stored" and not problems(atlas)
+    assert effect(atlas) == "only stored"
+    assert not problems(atlas)
     atlas.now_ms += 60_000
     hello(atlas, cms, **release)
     assert problems(atlas)["peer-stalled"].who == "cms"
 
     settle_and_compare(pair)
     record = hello(atlas, cms, **release)
-    assert effect(atlas) == "in effect" and not problems(atlas)
+    assert effect(atlas) == "in effect"
+    assert not problems(atlas)
     for without_a_report in (record._replace(failures=1), record._replace(version="", compared=None)):
         PeerTable(atlas.engine).save([without_a_report])
         atlas.now_ms += 60_000
-        assert effect(atlas) == "unknown" and "peer-stalled" not in problems(atlas)
+        assert effect(atlas) == "unknown"
+        assert "peer-stalled" not in problems(atlas)
 
 
 def test_applying_is_progress_and_storing_more_is_not(pair):
@@ -124,7 +127,8 @@ def test_applying_is_progress_and_storing_more_is_not(pair):
     cms.work()
     hello(atlas, cms, pending=5)
     atlas.now_ms += 60_000
-    assert effect(atlas) == "in effect" and not problems(atlas), "other work is no stall"
+    assert effect(atlas) == "in effect"
+    assert not problems(atlas), "other work is no stall"
 
 
 def test_what_is_parked_for_a_lock_is_only_stored_and_nobody_is_asked_to_accept_it(pair, capsys):
@@ -141,7 +145,8 @@ def test_what_is_parked_for_a_lock_is_only_stored_and_nobody_is_asked_to_accept_
         conflict._print_list(conflicts.Unresolved(tx), all_=False)
         conflict._print_details(conflicts.Unresolved(tx, name))
     printed = capsys.readouterr().out
-    assert printed.count(LOCK_ADVICE) == 2 and "accept" not in printed
+    assert printed.count(LOCK_ADVICE) == 2
+    assert "accept" not in printed
 
 
 @pytest.mark.parametrize(("changeset", "author"), [("belle2 1-2", "belle2"), ("rebuilt catalogue", "")])
@@ -185,7 +190,8 @@ def test_doctor_names_the_holder_and_no_bystander(pair, lock):
     with transaction(cms, "bystander", other_work):
         with transaction(cms, "holder", lock) as (_, pid):
             (text,) = held_locks(cms)
-            assert f"pg_terminate_backend({pid})" in text and "'holder'" in text
+            assert f"pg_terminate_backend({pid})" in text
+            assert "'holder'" in text
         assert held_locks(cms) == []
 
 

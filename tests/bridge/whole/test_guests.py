@@ -25,8 +25,10 @@ def test_guests_neither_read_nor_probe_private_keys_and_drafts(pair):
     with serving(atlas) as client:
         for path in ("/dids/atlas/d/meta?plugin=ALL", "/dids/atlas/d/meta?plugin=JSON", "/nsync/dids/atlas/d/meta"):
             answer = ask(client, token, "GET", path)
-            assert answer.status_code == 200 and ("open" in answer.text or "text" in answer.text)
-            assert "SECRET" not in answer.text and "internal" not in answer.text
+            assert answer.status_code == 200
+            assert "open" in answer.text or "text" in answer.text
+            assert "SECRET" not in answer.text
+            assert "internal" not in answer.text
         for path in ("/dids/atlas/dids/search?phys_group=S*", "/nsync/dids?filters=phys_group%3DS*"):
             assert "does not share phys_group" in ask(client, token, "GET", path).text
         assert ask(client, token, "GET", "/nsync/dids?doi=10.5072/ATLAS.1").text == ""

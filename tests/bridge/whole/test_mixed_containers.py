@@ -74,7 +74,8 @@ def test_readers_are_told_that_a_grantees_container_lacks_one_type(federation):
     make_public(atlas, tree)
     settle(federation)
     record = read(atlas, "record", tree)
-    assert record["length"] == 1 and record["incomplete"]
+    assert record["length"] == 1
+    assert record["incomplete"]
 
 
 @pytest.mark.parametrize("runs_between", [True, False])
@@ -91,4 +92,5 @@ def test_a_container_with_the_name_of_an_erased_dataset_is_withheld(federation, 
     settle(federation)
     assert not {name for name in cms.names(SCOPE) if name.startswith("tree")}
     assert atlas.query("SELECT code FROM nsync_withheld") == [("name",)]
-    assert atlas.parked() == {} and atlas.children(SCOPE, "tree") == {"raw"}
+    assert atlas.parked() == {}
+    assert atlas.children(SCOPE, "tree") == {"raw"}

@@ -37,8 +37,11 @@ def test_what_a_draft_has_waits_for_public(pair, publisher):
     atlas.add_open_data(*draft[1:])
     set_open_data(atlas, draft, meta={"note": "not reviewed"}, doi="10.5072/ATLAS.SECRET", record_id=5)
     settle(pair)
-    assert "d" in cms.names("atlas.shared") and cms.query("SELECT * FROM dids_opendata") == []
-    assert "not reviewed" not in signed(cms) and "SECRET" not in signed(cms) and withheld_at(atlas) == []
+    assert "d" in cms.names("atlas.shared")
+    assert cms.query("SELECT * FROM dids_opendata") == []
+    assert "not reviewed" not in signed(cms)
+    assert "SECRET" not in signed(cms)
+    assert withheld_at(atlas) == []
     with atlas.bridge.database.reading() as tx:
         assert list(Comparison(tx).differences()) == []
     if publisher == "cms":
@@ -58,7 +61,8 @@ def test_the_doi_of_a_draft_follows_a_foreign_publication_on_sqlite_too(federati
     settle(pair)
     cms.add_open_data(*draft[1:])
     set_open_data(cms, draft, state=PUBLIC)
-    assert causes(pair, draft) == ["", ""] and cms.catalogue()[draft].doi == "10.5072/ATLAS.1"
+    assert causes(pair, draft) == ["", ""]
+    assert cms.catalogue()[draft].doi == "10.5072/ATLAS.1"
 
 
 def test_a_draft_that_an_earlier_nsync_has_shared_is_taken_back(pair):
@@ -73,7 +77,8 @@ def test_a_draft_that_an_earlier_nsync_has_shared_is_taken_back(pair):
     assert record_of(cms, D) == before
     set_meta(atlas, D, {"project": "any change"})
     settle(pair)
-    assert record_of(cms, D) == {"meta": {}, "doi": None, "record_id": None} and record_of(atlas, D) == before
+    assert record_of(cms, D) == {"meta": {}, "doi": None, "record_id": None}
+    assert record_of(atlas, D) == before
 
 
 def test_private_keys_never_leave_and_are_no_fault(pair):
@@ -83,16 +88,20 @@ def test_private_keys_never_leave_and_are_no_fault(pair):
     set_meta(atlas, D, {"internal_note": "SECRET", "phys_group": "SECRET", "energy": 8})
     set_open_data(atlas, D, meta={"title": "t", "internal_mail": "SECRET"})
     atlas.edit("UPDATE dids SET phys_group = 'SECRET' WHERE did_type = 'F'")
-    assert causes(pair, D) == ["", ""] and withheld_at(atlas) == []
-    assert "SECRET" not in signed(cms) and "internal" not in signed(cms)
-    assert keys_of(cms, D) == {"energy": 8} and record_of(cms, D)["meta"] == {"title": "t"}
+    assert causes(pair, D) == ["", ""]
+    assert withheld_at(atlas) == []
+    assert "SECRET" not in signed(cms)
+    assert "internal" not in signed(cms)
+    assert keys_of(cms, D) == {"energy": 8}
+    assert record_of(cms, D)["meta"] == {"title": "t"}
     with atlas.bridge.database.reading() as tx:
         assert list(Comparison(tx).differences()) == []
 
     before = keys_of(atlas, D), record_of(atlas, D)
     keep_private(atlas, "energy", "title")
     assert causes(pair, D) == ["", ""]
-    assert keys_of(cms, D) == {"internal_note": "SECRET"} and record_of(cms, D)["meta"] == {"internal_mail": "SECRET"}
+    assert keys_of(cms, D) == {"internal_note": "SECRET"}
+    assert record_of(cms, D)["meta"] == {"internal_mail": "SECRET"}
     assert columns_of(cms, Did("atlas", "d.f0"))["phys_group"] == "SECRET"
     assert (keys_of(atlas, D), record_of(atlas, D)) == before
 
@@ -106,7 +115,8 @@ def test_a_private_name_takes_nothing_from_others(pair):
     settle(pair)
     set_meta(atlas, shared, {"note": "SECRET", "other": 1})
     settle(pair)
-    assert keys_of(cms, shared) == {"note": "of cms", "other": 1} and "SECRET" not in signed(cms)
+    assert keys_of(cms, shared) == {"note": "of cms", "other": 1}
+    assert "SECRET" not in signed(cms)
 
 
 @pytest.mark.parametrize(
@@ -130,15 +140,19 @@ def test_what_is_attached_to_reopened_open_data_waits_for_the_close(federation, 
     for change in (lambda: None, lambda: set_meta(atlas, did, {"project": "x"})):
         change()
         assert causes(pair, did) == ["withheld", "withheld"]
-        assert cms.children(scope, "d") == {"d.f0", "d.f1", "d.f2"} and "SECRET" not in signed(cms)
+        assert cms.children(scope, "d") == {"d.f0", "d.f1", "d.f2"}
+        assert "SECRET" not in signed(cms)
     set_open_data(atlas, did, state=OpenDataDIDState.SUSPENDED)
     settle(pair)
-    assert len(cms.children(scope, "d")) == 3 and columns_of(atlas, did)["is_open"]
+    assert len(cms.children(scope, "d")) == 3
+    assert columns_of(atlas, did)["is_open"]
     assert sorted(one.did[1:] for one in withheld_at(atlas)) == sorted(late)
     atlas.set_open(scope, "d", False)
     set_open_data(atlas, did, state=PUBLIC)
-    assert causes(pair, did) == ["", ""] and len(cms.children(scope, "d")) == 7
-    assert withheld_at(atlas) == [] and cms.conflicts() == {}
+    assert causes(pair, did) == ["", ""]
+    assert len(cms.children(scope, "d")) == 7
+    assert withheld_at(atlas) == []
+    assert cms.conflicts() == {}
 
 
 @pytest.mark.parametrize("is_seen", [False, True], ids=["at once", "after it was withheld"])
@@ -167,4 +181,5 @@ def test_what_was_attached_and_detached_again_never_leaves(federation, into, is_
     settle(pair)
     atlas.set_open("atlas.private", into, False)
     assert causes(pair, Did("atlas.private", "top")) == ["", ""]
-    assert "SECRET" not in signed(cms) and withheld_at(atlas) == []
+    assert "SECRET" not in signed(cms)
+    assert withheld_at(atlas) == []

@@ -77,7 +77,8 @@ def watch_drains(monkeypatch):
 
 
 def assert_all_marked(found):
-    assert found and [key for key, is_marked in found if not is_marked] == []
+    assert found
+    assert [key for key, is_marked in found if not is_marked] == []
 
 
 def test_a_drain_marks_sheets_runs_and_single_facts(federation, monkeypatch):

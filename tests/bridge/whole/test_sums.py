@@ -187,7 +187,8 @@ def check(at):
     for did, ranges in stored.items():
         assert summed_count(files_in(ranges)) == plain_count(at, content[did])
         sizes = [sums.links for sums in ranges]
-        assert max(sizes) <= summing.LINKS_MAX and all(a + b > summing.LINKS_MAX for a, b in zip(sizes, sizes[1:]))
+        assert max(sizes) <= summing.LINKS_MAX
+        assert all(a + b > summing.LINKS_MAX for a, b in zip(sizes, sizes[1:]))
     everything = sorted({file for files in content.values() for file in files})
     assert summed_count(distinct_files(stored)) == plain_count(at, everything)
     assert listed(at, list(content), 3) == everything

@@ -129,12 +129,14 @@ def desk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Desk]:
 def test_a_dba_installs_and_removes_by_what_is_printed(desk: Desk) -> None:
     before = desk.objects()
     removal = desk.run("remove", "--tables", "--dry-run")
-    assert removal.code == 0 and desk.objects() == before
+    assert removal.code == 0
+    assert desk.objects() == before
     desk.as_dba(removal.out)
     assert desk.objects() == set()
     desk.rucio_writes()
     installation = desk.run("install", "--dry-run")
-    assert installation.code == 0 and desk.objects() == set()
+    assert installation.code == 0
+    assert desk.objects() == set()
     desk.as_dba(installation.out)
     assert (desk.objects() - before, before - desk.objects()) == (set(), set())
     assert desk.problems() == {}
@@ -148,14 +150,17 @@ def test_a_second_installation_does_nothing_and_what_was_altered_is_repaired(des
     assert desk.run("install").code == 0
     before, marks = desk.objects(), desk.marks()
     again = json.loads(desk.run("install", "--json").out)
-    assert again["tables_with_new_triggers"] == 0 and desk.objects() == before and desk.marks() == marks
+    assert again["tables_with_new_triggers"] == 0
+    assert desk.objects() == before
+    assert desk.marks() == marks
     with desk.instance.engine.begin() as connection:
         for statement in ALTERED[desk.name]:
             connection.exec_driver_sql(statement)
     assert "nsync_capture_dids_insert" in desk.problems()["triggers"]
     assert "nsync_capture_dids_insert" in desk.run("install", "--dry-run").out
     assert json.loads(desk.run("install", "--json").out)["tables_with_new_triggers"] == 1
-    assert desk.problems() == {} and desk.objects() == before
+    assert desk.problems() == {}
+    assert desk.objects() == before
     assert desk.marks() == [*marks, "triggers were installed"], (
         "an audit must look for what the altered trigger has missed"
     )
@@ -166,19 +171,24 @@ def test_what_nsync_cannot_work_with_is_refused(desk: Desk, monkeypatch: pytest.
         assert engine_problem(connection.engine) is None
     monkeypatch.setattr(engine, "OLDEST", 99)
     problem = engine_problem(desk.instance.engine)
-    assert (problem is None) == (desk.name == "sqlite") and (problem is None or "needs 99 or newer" in problem)
+    assert (problem is None) == (desk.name == "sqlite")
+    assert problem is None or "needs 99 or newer" in problem
     desk.options["listen"] += "\n[common]\nmulti_vo = True"
     refused = desk.run("audit")
-    assert refused.code == 1 and "several virtual organisations" in refused.out
+    assert refused.code == 1
+    assert "several virtual organisations" in refused.out
 
 
 def test_rucio_goes_on_without_triggers_and_without_tables(desk: Desk) -> None:
     removed = json.loads(desk.run("remove", "--yes", "--json").out)
-    assert removed["triggers"] > 30 and {f"nsync_{table}" for table in ("outbox", "audit", "entry")} < desk.objects()
+    assert removed["triggers"] > 30
+    assert {f"nsync_{table}" for table in ("outbox", "audit", "entry")} < desk.objects()
     desk.rucio_writes()
-    assert desk.problems() and desk.run("install").code == 0
+    assert desk.problems()
+    assert desk.run("install").code == 0
     running_nodes.write(desk.instance.engine, NodeRecord(running_nodes.this_process(), wall_ms()))
-    assert desk.run("remove", "--tables", "--yes").code == 1 and desk.problems() == {}, "it may be production"
+    assert desk.run("remove", "--tables", "--yes").code == 1
+    assert desk.problems() == {}, "it may be production"
     running_nodes.note_end(desk.instance.engine, wall_ms())
     assert desk.run("remove", "--tables", "--yes").code == 0
     assert desk.objects() == set()
@@ -192,7 +202,8 @@ def test_where_changes_are_polled_there_are_no_triggers(desk: Desk) -> None:
     )
     printed = desk.run("install", "--dry-run")
     assert printed.out.count("DROP ") >= len(triggers.CAPTURED)
-    assert desk.run("install").code == 0 and desk.problems() == {}
+    assert desk.run("install").code == 0
+    assert desk.problems() == {}
     assert not {name for name in desk.objects() if name.startswith(triggers.PREFIX)}
     before = desk.instance.query("SELECT count(*) FROM nsync_outbox")
     desk.rucio_writes()

@@ -199,9 +199,11 @@ def test_the_answers_are_those_of_the_commands(hostile: tuple[Site, int]) -> Non
     cms, port = hostile
     status, headers, text = get(port, "/state")
     state = json.loads(text)
-    assert status == 200 and state["status"] == json.loads(nsync(cms, "status", "--json").stdout)
+    assert status == 200
+    assert state["status"] == json.loads(nsync(cms, "status", "--json").stdout)
     ops = state["status"]["homes"]["atlas"]["here"]["ops"]
-    assert ops > 0 and state["homes"] == {
+    assert ops > 0
+    assert state["homes"] == {
         "columns": ["organisation: scopes", "cms", "atlas"],
         "rows": [["atlas: atlas", f"{ops} ops behind", f"{ops} ops ahead"]],
     }
@@ -209,7 +211,8 @@ def test_the_answers_are_those_of_the_commands(hostile: tuple[Site, int]) -> Non
     assert (headers["X-Content-Type-Options"], headers["Referrer-Policy"]) == ("nosniff", "no-referrer")
     assert [get(port, f"/did?name={name}")[0] for name in ("", "nocolon", "atlas:%00")] == [404] * 3
     status, headers, text = get(port, "/did?name=atlas:nothing")
-    assert status == 404 and json.loads(text)["error"] in nsync(cms, "log", "atlas:nothing").stderr
+    assert status == 404
+    assert json.loads(text)["error"] in nsync(cms, "log", "atlas:nothing").stderr
     assert "default-src 'self'" in headers["Content-Security-Policy"], "errors have the headers too"
 
 
@@ -232,7 +235,8 @@ def test_only_own_names_are_answered(hostile: tuple[Site, int], host: str, statu
 def test_a_taken_port_is_told_in_one_line(hostile: tuple[Site, int]) -> None:
     cms, port = hostile
     second = nsync(cms, "dashboard", "--listen", f"{LOOPBACK}:{port}")
-    assert second.returncode == 1 and "address already in use" in second.stderr, second.stderr
+    assert second.returncode == 1, second.stderr
+    assert "address already in use" in second.stderr, second.stderr
     assert len(second.stderr.splitlines()) == 1, second.stderr
 
 
@@ -303,10 +307,12 @@ def test_the_picture_of_copies_has_the_sums_of_the_command(template_database: Pa
         atlas.options["copies_min"] = "2"
         done = nsync(atlas, "copies", "--json", "atlas.open:*")
         found = json.loads(done.stdout)
-        assert done.returncode == 0 and json_page.undocumented(json_lines("nsync copies", found)) == []
+        assert done.returncode == 0
+        assert json_page.undocumented(json_lines("nsync copies", found)) == []
         assert [(one["copies"], one["datasets"]) for one in found["summary"]["by_copies"]] == [(0, 1), (1, 1), (2, 1)]
         down = nsync(belle2, "copies", held_copies.DOI)
-        assert down.returncode == 3 and down.stdout.startswith("atlas.open:whole  not settled, last count: 3 copies")
+        assert down.returncode == 3
+        assert down.stdout.startswith("atlas.open:whole  not settled, last count: 3 copies")
 
         page.set_viewport_size({"width": 360, "height": 740})
         page.goto(f"http://{LOOPBACK}:{serve(atlas)}")
@@ -428,7 +434,8 @@ def test_the_sentence_is_true_whatever_happens(
         assert problems(page).count(conflict[1]) == 1, "its effects are no problems of their own"
         expect(page.locator("#problems")).to_contain_text("it is incomplete here, at atlas and at belle2")
         for name, row in zip(("cms", "atlas", "belle2"), rows(page)):
-            assert " incomplete | " in row and (" | nothing" in row) == (name != loser), row
+            assert " incomplete | " in row, row
+            assert (" | nothing" in row) == (name != loser), row
         listed = nsync(cms, "conflict", "list").stdout
         assert listed.startswith(f"conflict: {DOI_RULE}\n  who must act: {loser}\n"), listed
 

@@ -38,7 +38,9 @@ def answer(site: Site, code: int, command: str, *words: str) -> Any:
 def test_the_node_finishes_a_killed_command_and_takes_later_data(atlas: Site) -> None:
     add = ("mirror", "add", "--scope", "atlas", "--rse", "DISK", "--budget", "30B")
     unasked = nsync(atlas, *add)
-    assert unasked.returncode == 1 and "2 files, 20 B" in unasked.stderr and "add --yes" in unasked.stderr
+    assert unasked.returncode == 1
+    assert "2 files, 20 B" in unasked.stderr
+    assert "add --yes" in unasked.stderr
     assert answer(atlas, 0, "list")["mirrors"] == []
     assert atlas.start("--yes", program=("nsync", *add), failpoint="mirror-rules").ended() == -signal.SIGKILL
     assert answer(atlas, 3, "list")["mirrors"][0]["datasets"] == 1
@@ -50,11 +52,14 @@ def test_the_node_finishes_a_killed_command_and_takes_later_data(atlas: Site) ->
     wait_until(lambda: atlas.query(rules) == [("a",), ("c",)], lambda: str(atlas.query(rules)))
     wait_until_idle(atlas)
     listed = nsync(atlas, "mirror", "list")
-    assert listed.returncode == 0 and "2 of 2 datasets, 3 of 3 files, 30 B of 30 B" in listed.stdout
-    assert "leaves out atlas:b" in listed.stdout and "leaves out atlas:b" in nsync(atlas, "status").stdout
+    assert listed.returncode == 0
+    assert "2 of 2 datasets, 3 of 3 files, 30 B of 30 B" in listed.stdout
+    assert "leaves out atlas:b" in listed.stdout
+    assert "leaves out atlas:b" in nsync(atlas, "status").stdout
 
     lowered = answer(atlas, 4, "add", "--name", "atlas", "--budget", "25B", "--yes")
     assert [one["code"] for one in lowered["mirror"]["problems"]] == ["over-budget", "left-out"]
     refused = nsync(atlas, "mirror", "remove", "atlas", "--yes", "--second-copies")
-    assert refused.returncode == 1 and "the last copy of 3 files" in refused.stderr
+    assert refused.returncode == 1
+    assert "the last copy of 3 files" in refused.stderr
     assert answer(atlas, 0, "remove", "atlas", "--yes", "--last-copies")["ended_rules"] == 2

@@ -47,7 +47,8 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
     atlas.add_scope("atlas")
     atlas.publish_dataset("atlas", "d1")
     before = nsync(atlas, "peer", "list")
-    assert before.returncode == 5 and before.stdout.count("never") == 2, before.stdout
+    assert before.returncode == 5, before.stdout
+    assert before.stdout.count("never") == 2, before.stdout
     first, second = atlas.serve(), cms.serve()
     wait_until_idle(atlas, cms)
     wait_until(
@@ -56,29 +57,36 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
     )
 
     found = peers(cms)
-    assert found["atlas"]["failures"] == 0 and found["atlas"]["reason"] == "" and found["atlas"]["bytes_in"] > 500
-    assert 0 <= found["atlas"]["round_trip_ms"] < 30_000 and abs(found["atlas"]["offset_ms"]) < 30_000
+    assert found["atlas"]["failures"] == 0
+    assert found["atlas"]["reason"] == ""
+    assert found["atlas"]["bytes_in"] > 500
+    assert 0 <= found["atlas"]["round_trip_ms"] < 30_000
+    assert abs(found["atlas"]["offset_ms"]) < 30_000
     assert abs(found["atlas"]["contact_ms"] - time.time() * 1000) < 60_000
     assert atlas.author.hex() in {head["author"] for head in found["atlas"]["heads"]}
-    assert f":{bed.ports['belle2']}" in found["belle2"]["reason"] and found["belle2"]["contact_ms"] is None
+    assert f":{bed.ports['belle2']}" in found["belle2"]["reason"]
+    assert found["belle2"]["contact_ms"] is None
     assert (found["atlas"]["version"], found["belle2"]["version"]) == (__version__, None)
 
     shown = nsync(cms, "peer", "show", "belle2")
-    assert (
-        shown.returncode == 5
-        and "nsync peer reset belle2" in shown.stdout
-        and "failures in a row: belle2 (" in shown.stdout
-    )
+    assert shown.returncode == 5
+    assert "nsync peer reset belle2" in shown.stdout
+    assert "failures in a row: belle2 (" in shown.stdout
     assert nsync(cms, "peer", "show", "atlas").returncode == 0
     listed = nsync(cms, "peer", "list")
-    assert listed.returncode == 5 and "nsync peer ping NAME" in listed.stdout
+    assert listed.returncode == 5
+    assert "nsync peer ping NAME" in listed.stdout
     stranger = nsync(cms, "peer", "show", "dune")
-    assert stranger.returncode == 1 and "the charter names no peer 'dune'; it names atlas, belle2" in stranger.stderr
+    assert stranger.returncode == 1
+    assert "the charter names no peer 'dune'; it names atlas, belle2" in stranger.stderr
 
     answered = said(cms, "peer", "ping", "atlas")
-    assert answered["error"] is None and abs(answered["offset_ms"]) < 30_000
+    assert answered["error"] is None
+    assert abs(answered["offset_ms"]) < 30_000
     silent = nsync(cms, "peer", "ping", "belle2")
-    assert silent.returncode == 5 and "could not be reached" in silent.stderr and len(silent.stderr.splitlines()) == 1
+    assert silent.returncode == 5
+    assert "could not be reached" in silent.stderr
+    assert len(silent.stderr.splitlines()) == 1
 
     with played(bed.site("belle2"), Behaviour(works=True)):
         nsync(cms, "peer", "reset", "belle2")
@@ -91,7 +99,8 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
     says(cms, "cut off from atlas and belle2 for ")
     second.kill()
     down = nsync(cms, "status")
-    assert down.returncode == 4 and down.stdout.startswith("the node is not running (last seen "), down.stdout
+    assert down.returncode == 4, down.stdout
+    assert down.stdout.startswith("the node is not running (last seen "), down.stdout
     assert [(one["code"], one["command"]) for one in said(cms, "status")["problems"]] == [("node-down", "nsync serve")]
 
 
@@ -109,7 +118,8 @@ def test_a_reset_ends_a_back_off_and_a_restart_remembers_the_failures(bed: Feder
 
     with played(cms, Behaviour()):
         done = nsync(atlas, "peer", "reset", "cms")
-        assert done.returncode == 0 and "the node tries cms again within 1 s" in done.stdout
+        assert done.returncode == 0
+        assert "the node tries cms again within 1 s" in done.stdout
         wait_until(lambda: "peer cms: tried now, at an operator's request" in node.said(), lambda: node.said())
         wait_until(lambda: not peers(atlas)["cms"]["failures"], lambda: "atlas has noted that cms works again")
     assert ask(atlas.path, "SELECT count(*) FROM nsync_peer WHERE reset_ms IS NOT NULL") == [(0,)]
@@ -129,15 +139,15 @@ def test_nothing_is_signed_while_the_clock_is_ahead_of_the_peers(bed: Federation
         atlas.publish_dataset("atlas", "d1")
         atlas.close()
         status, answer = health(atlas, "ready")
-        assert status == 503 and list(answer["reasons"]) == ["clock"], answer
+        assert status == 503, answer
+        assert list(answer["reasons"]) == ["clock"], answer
         assert health(atlas, "live") == (200, {"alive": True})
         assert applied(atlas.path, atlas.author) == 0
         wait_until(lambda: all(peer["offset_ms"] for peer in peers(atlas).values()), "atlas has noted both clocks")
         assert abs(peers(atlas)["cms"]["offset_ms"] + 45_000) < 5000
         rebuilt = nsync(atlas, "bridge", "rebuild")
-        assert (
-            rebuilt.returncode == 1 and "nothing is rebuilt: the clock here is more than 30 s ahead" in rebuilt.stderr
-        )
+        assert rebuilt.returncode == 1
+        assert "nothing is rebuilt: the clock here is more than 30 s ahead" in rebuilt.stderr
         behaviour.behind_ms = 0
         wait_until(lambda: applied(atlas.path, atlas.author), node.said)
         assert "local changes are published again" in node.said()
@@ -160,11 +170,15 @@ def test_what_peers_wrote_is_shown_as_it_is(bed: Federation) -> None:
     with atlas.engine.begin() as connection:
         connection.exec_driver_sql("UPDATE nsync_branch SET refused = '[/i] [red]'")
     listed, status = nsync(atlas, "peer", "list"), nsync(atlas, "status")
-    assert listed.returncode == 5 and status.returncode in (0, 4), listed.stderr + status.stderr
+    assert listed.returncode == 5, listed.stderr + status.stderr
+    assert status.returncode in (0, 4), listed.stderr + status.stderr
     lines = listed.stdout.splitlines()
     assert f"  {reason}" in lines, listed.stdout
     (row,) = [line for line in lines if "12345 ms" in line]
-    assert len(row) <= 80 and row.split()[0] == "cms" and "45000 ms behind" in row and "976.6 KiB" in row, "one line"
+    assert len(row) <= 80
+    assert row.split()[0] == "cms"
+    assert "45000 ms behind" in row
+    assert "976.6 KiB" in row, "one line"
     assert row.split()[-1] == peers(atlas)["cms"]["version"] == "0.2.0"
     assert peers(atlas)["cms"]["compared"]["examples"] == [{"did": "cms:d1", "cause": "parked"}]
     assert "cms: its clock is 45000 ms behind: compare both with the correct time" in lines
@@ -181,7 +195,9 @@ def test_readiness_tells_reasons_and_no_secrets(bed: Federation) -> None:
     ask_now(atlas.path, "UPDATE nsync_alembic_version SET version_num = '0000'")
     wait_until(lambda: list(health(atlas, "ready")[1]["reasons"]) == ["database"], node.said)
     text = json.dumps(health(atlas, "ready"))
-    assert "nsync bridge install" in text and str(atlas.path) not in text and "closed_at" not in text
+    assert "nsync bridge install" in text
+    assert str(atlas.path) not in text
+    assert "closed_at" not in text
     node.stop()
 
 

@@ -58,25 +58,30 @@ def effects(status: Any) -> dict[str, str]:
 def test_diff_finds_drift_repairs_it_when_it_is_told_to_and_says_so_by_its_exit_code(sites: list[Site]) -> None:
     _, cms = sites
     clean = said(cms, "diff")
-    assert clean["compared"] > 10 and clean["differences"] == [] and not any(clean["counts"].values())
+    assert clean["compared"] > 10
+    assert clean["differences"] == []
+    assert not any(clean["counts"].values())
     cms.edit("UPDATE dids SET project = 'p' WHERE scope = 'atlas' AND name = 'd1'")
     cms.edit("UPDATE dids SET campaign = 'c' WHERE scope = 'cms' AND name = 'c1'", unheard=True)
     found = said(cms, "diff", code=4)
     by_owner = {one["owner"]: one for one in found["differences"]}
     atlas = by_owner["atlas"]
     assert (atlas["about"], atlas["field"], atlas["catalogue"], atlas["row"]) == ("atlas:d1", "project", None, "p")
-    assert "--repair" in atlas["resolve"] and "nsync bridge audit" in by_owner["cms"]["resolve"]
+    assert "--repair" in atlas["resolve"]
+    assert "nsync bridge audit" in by_owner["cms"]["resolve"]
     assert said(cms, "diff", "atlas", code=4)["counts"]["drift"] == 1
     assert said(cms, "diff", "atlas", "--repair", "--yes", "--keep-local-keys")["differences"] == []
     declined = nsync(cms, "diff", "--repair")
     assert "also deletes keys" in declined.stdout + declined.stderr
-    assert declined.returncode == 1 and "atlas:d1: project other value (drift; atlas decides)" in declined.stdout
+    assert declined.returncode == 1
+    assert "atlas:d1: project other value (drift; atlas decides)" in declined.stdout
     repaired = said(cms, "diff", "--repair", "--yes", code=4)
     assert repaired["repaired"] == {"written": ["atlas:d1"], "left": [], "more": False}
     assert [one["owner"] for one in repaired["differences"]] == ["cms"]
     assert nsync(cms, "bridge", "audit").returncode == 0
     waiting = nsync(cms, "status")
-    assert waiting.returncode == 4 and "waiting audit: asked for by an operator" in waiting.stdout
+    assert waiting.returncode == 4
+    assert "waiting audit: asked for by an operator" in waiting.stdout
     cms.now_ms += 10**7
     assert cms.work() == 1
     assert "no difference" in nsync(cms, "diff").stdout
@@ -84,8 +89,11 @@ def test_diff_finds_drift_repairs_it_when_it_is_told_to_and_says_so_by_its_exit_
 
     assert nsync(cms, "bridge", "remove", "--data").returncode == 1, "nobody answers its question"
     removed = said(cms, "bridge", "remove", "--data", "--tables", "--yes")
-    assert removed["removed"]["dids"] >= 4 and removed["left"] == {} and cms.names("atlas") == set()
-    assert "c1" in cms.names("cms") and {"rses", "accounts"} <= removed["removed"].keys(), removed
+    assert removed["removed"]["dids"] >= 4
+    assert removed["left"] == {}
+    assert cms.names("atlas") == set()
+    assert "c1" in cms.names("cms"), removed
+    assert {"rses", "accounts"} <= removed["removed"].keys(), removed
 
 
 def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites: list[Site]) -> None:
@@ -107,10 +115,12 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     assert {one["about"] for one in log} >= {"atlas:d1", "atlas:d1.f0 in atlas:d1", "doi of atlas:d1"}
     assert [one["time"] for one in log] == sorted(one["time"] for one in log)
     newest = said(cms, "log", "atlas:d1", "--limit", "1")
-    assert [one["said"] for one in newest["statements"]] == ["second"] and newest["cut"]
+    assert [one["said"] for one in newest["statements"]] == ["second"]
+    assert newest["cut"]
 
     (project,) = said(cms, "explain", "atlas:d1", "project")["explanations"]
-    assert project["shows"] == "second" and [line["said"] for line in project["lines"]] == ["first", "second"]
+    assert project["shows"] == "second"
+    assert [line["said"] for line in project["lines"]] == ["first", "second"]
     waiting = nsync(cms, "explain", "atlas.shared:open", "closed")
     assert "waits: it removes, closes or publishes, so it takes effect once atlas acknowledges it" in waiting.stdout
 
@@ -122,8 +132,11 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     whole = said(cms, "did", "status", "atlas:d1")
     assert effects(whole) == {"atlas": "unknown", "cms": "in effect", "belle2": "unknown"}
     count = whole["changesets"]
-    assert count == whole["acknowledged"] == 3 and whole["here"]["row"] and whole["here"]["differences"] == []
-    assert whole["instances"]["atlas"] == {"said": 3, "has": 3, "saw": 3} and whole["instances"]["belle2"] == {
+    assert count == whole["acknowledged"] == 3
+    assert whole["here"]["row"]
+    assert whole["here"]["differences"] == []
+    assert whole["instances"]["atlas"] == {"said": 3, "has": 3, "saw": 3}
+    assert whole["instances"]["belle2"] == {
         "said": 0,
         "has": None,
         "saw": 0,
@@ -131,7 +144,8 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     assert whole["instances"]["cms"]["saw"] == 3
     fresh = said(cms, "did", "status", "atlas.shared:open")
     assert effects(fresh)["atlas"] == "unknown"
-    assert (fresh["changesets"], fresh["acknowledged"]) == (2, 1) and fresh["instances"]["atlas"] == {
+    assert (fresh["changesets"], fresh["acknowledged"]) == (2, 1)
+    assert fresh["instances"]["atlas"] == {
         "said": 1,
         "has": 1,
         "saw": 1,
@@ -139,10 +153,8 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     assert fresh["here"]["differences"] == [{"about": "atlas.shared:open", "field": "closed", "standing": "outruled"}]
 
     unknown = nsync(cms, "log", "atlas:nothing")
-    assert (
-        unknown.returncode == 1
-        and "no statement about atlas:nothing is applied here; its home is atlas" in unknown.stderr
-    )
+    assert unknown.returncode == 1
+    assert "no statement about atlas:nothing is applied here; its home is atlas" in unknown.stderr
     assert nsync(cms, "log", "nothing").returncode == 2
     assert (
         "there are statements about closed, doi, opendata, project"

@@ -74,7 +74,8 @@ def only_read(site: PostgresSite, server: Server) -> None:
         connection.exec_driver_sql(f"GRANT SELECT ON ALL TABLES IN SCHEMA {SCHEMA} TO {role}")
     site.database = unquote(url.set(username=role, password="reader").render_as_string(hide_password=False))
     refused = nsync(site, "bridge", "audit")
-    assert refused.returncode == 1 and "the database refused this" in refused.stderr, refused.stderr
+    assert refused.returncode == 1, refused.stderr
+    assert "the database refused this" in refused.stderr, refused.stderr
 
 
 def answer(url: str) -> str:

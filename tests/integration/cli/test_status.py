@@ -20,7 +20,8 @@ def test_it_says_what_waits_here_and_why_a_peer_seems_to_lack_its_own_changes(te
         wait_until(lambda: nsync(atlas, "serve", "--run-once") and "first" in atlas.names("cms"), node.said)
         node.stop()
         before = nsync(atlas, "status").stdout
-        assert "catching up:" not in before and "published itself" not in before
+        assert "catching up:" not in before
+        assert "published itself" not in before
 
         cms.add_did("cms", "second")
         nsync(cms, "serve", "--run-once")

@@ -49,14 +49,16 @@ def test_the_exit_code_tells_right_bad_and_unchecked_apart(template_database: Pa
         disk.rename(tmp_path / "away")
         disk.symlink_to(tmp_path / "not mounted")
         done = nsync(site, "verify", "--json")
-        assert done.returncode == 5 and json.loads(done.stdout)["unchecked"][0]["files"] == 3
+        assert done.returncode == 5
+        assert json.loads(done.stdout)["unchecked"][0]["files"] == 3
         assert json_page.undocumented(json_lines("nsync verify", json.loads(done.stdout))) == []
         disk.unlink()
         (tmp_path / "away").rename(disk)
 
         paths[1].write_bytes(BYTES.upper())
         done = nsync(site, "verify", f"{SCOPE}:d", "--json")
-        assert done.returncode == 4 and "knows no other copy" in json.loads(done.stdout)["bad"][0]["why"]
+        assert done.returncode == 4
+        assert "knows no other copy" in json.loads(done.stdout)["bad"][0]["why"]
         assert json_page.undocumented(json_lines("nsync verify", json.loads(done.stdout))) == []
         assert f"bad-file: {SCOPE}:f1 of {SCOPE}:d is damaged at DISK" in nsync(site, "status").stdout
 

@@ -78,7 +78,8 @@ def test_it_runs_while_another_holds_the_write_lock(sites: list[PostgresSite], c
     with writing(sites[0].engine):
         done = nsync(sites[0], *arguments(sites[0], command, 1))
     is_unhealthy = command in ("status", "doctor", "diff", "copies", "peer list") and done.stdout  # no node runs
-    assert (done.returncode == 0 or is_unhealthy) and "lock timeout" not in done.stdout + done.stderr, done
+    assert done.returncode == 0 or is_unhealthy, done
+    assert "lock timeout" not in done.stdout + done.stderr, done
 
 
 def test_on_sqlite_the_reports_need_no_write_lock_either(template_database, tmp_path) -> None:

@@ -66,11 +66,13 @@ def test_every_example_is_listed_here() -> None:
 def test_an_example_runs_and_says_what_it_should(name: str, tmp_path: Path) -> None:
     said = run(EXAMPLES / name, tmp_path)
     places = [said.find(text) for text in SAID[name]]
-    assert -1 not in places and places == sorted(places), said
+    assert -1 not in places, said
+    assert places == sorted(places), said
     assert list(tmp_path.iterdir()) == []
     if name == "three_peers.py":
         first, *others = re.findall(r"in the end, \w+ shows (.*)", said)
-        assert others == [first, first] and first.startswith("atlas.root cms.root dune.root")
+        assert others == [first, first]
+        assert first.startswith("atlas.root cms.root dune.root")
 
 
 @pytest.mark.parametrize("name", sorted({*SAID, *ON_A_TESTBED, "nightly.py"}))

@@ -78,7 +78,9 @@ def run_python(shell: Shell, program: str) -> str:
 
 def _succeed(shell: Shell, command: str) -> str:
     seen, code = shell.type(command)
-    assert code == 0 and "ERROR" not in seen and "Traceback" not in seen, f"{command}\nended with {code}:\n{seen}"
+    assert code == 0, f"{command}\nended with {code}:\n{seen}"
+    assert "ERROR" not in seen, f"{command}\nended with {code}:\n{seen}"
+    assert "Traceback" not in seen, f"{command}\nended with {code}:\n{seen}"
     return seen
 
 
@@ -161,7 +163,8 @@ def test_a_curator_publishes_a_folder_and_changes_it_later(bed: Layout, curator:
 
     change(page.inline("rucio opendata did update --state suspended"))
     seen, code = curator.type(look.splitlines()[0])
-    assert code != 0 and "A better title" not in seen
+    assert code != 0
+    assert "A better title" not in seen
     page.require_all_played()
 
 
@@ -177,9 +180,12 @@ def test_a_reader_finds_downloads_streams_and_cites(bed: Layout, reader: Shell, 
     play(reader, f"export SSL_CERT_FILE={bed.instance('atlas').home}/etc/tls.pem")  # that of the storage
 
     found = play(reader, page.block("nsync query"))
-    assert "atlas.open:muons " in found and TITLE in found and DOI in found
+    assert "atlas.open:muons " in found
+    assert TITLE in found
+    assert DOI in found
     dry_run, download = page.block("nsync download").splitlines()
-    assert FILES[0] in play(reader, dry_run) and not (tmp_path / "muons").exists()
+    assert FILES[0] in play(reader, dry_run)
+    assert not (tmp_path / "muons").exists()
     play(reader, download)
     assert files_in(tmp_path / "data/muons") == files_in(bed.directory.parent / "muons")
     events = run_python(reader, f"{page.block('uproot.open')}\nprint(file['Events'].num_entries)")
@@ -187,7 +193,8 @@ def test_a_reader_finds_downloads_streams_and_cites(bed: Layout, reader: Shell, 
     urls = play(reader, page.inline("nsync files"))
     assert sorted(re.findall(r"^https://\S+/(\S+)$", urls, re.MULTILINE)) == list(FILES)
     citation = play(reader, page.block("nsync cite"))
-    assert citation.startswith("@") and TITLE in citation
+    assert citation.startswith("@")
+    assert TITLE in citation
     page.require_all_played()
 
 
@@ -202,7 +209,8 @@ def _install(reader: Shell, lines: list[str], home: Path) -> None:
 def test_the_programs_of_a_programmer_run(bed: Layout, reader: Shell, curator: Shell, tmp_path: Path) -> None:
     page, cms = Page("programmer"), bed.instance("cms")
     printed = run_python(reader, page.block("Reader(url)").replace(SERVER, cms.server_url))
-    assert "atlas.open muons\n" in printed and FILES[0] in printed
+    assert "atlas.open muons\n" in printed
+    assert FILES[0] in printed
     assert files_in(tmp_path / "data/muons") == files_in(bed.directory.parent / "muons")
 
     assert run_python(reader, page.block("trial_charter")).split() == ["lab.open:a.root", "1024"]

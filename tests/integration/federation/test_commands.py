@@ -33,7 +33,8 @@ def test_each_command_can_be_killed_at_each_step_and_run_again(member: Callable[
     ska, dune = member("ska"), member("dune")
     killed_at([*SETUP, *SAVE], ska, "init", *ska.described)
     founded = charter(ska)
-    assert founded["version"] == 1 and len(founded["organisations"][0]["instances"][0]["keys"]) == 1
+    assert founded["version"] == 1
+    assert len(founded["organisations"][0]["instances"][0]["keys"]) == 1
 
     ska.start()
     wait_until(lambda: "listens on" in ska.said(), ska.said)
@@ -98,7 +99,8 @@ def test_a_new_member_joins_with_a_root_key_that_is_elsewhere(
     joining = dune.start(*command, "--import", file)
     wait_until(lambda: "has asked to join" in joining.said(), joining.said)
     ska.says("approve", "dune", "--yes")
-    assert joining.ended() == 0 and not (dune.home / "nsync" / "root.key").exists(), joining.said()
+    assert joining.ended() == 0, joining.said()
+    assert not (dune.home / "nsync" / "root.key").exists(), joining.said()
 
 
 def test_two_who_founded_a_federation_each_come_together(member: Callable[[str], NewMember]) -> None:
@@ -111,7 +113,8 @@ def test_two_who_founded_a_federation_each_come_together(member: Callable[[str],
     joining = dune.start("join", line, *dune.described)
     wait_until(lambda: "has asked to join" in joining.said(), joining.said)
     ska.says("approve", "dune", "--yes")
-    assert joining.ended() == 0 and "in which dune was alone, ends" in joining.said(), joining.said()
+    assert joining.ended() == 0, joining.said()
+    assert "in which dune was alone, ends" in joining.said(), joining.said()
     assert charter(dune)["federation"] == charter(ska)["federation"]
 
     other = member("cta")

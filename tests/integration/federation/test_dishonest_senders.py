@@ -72,7 +72,8 @@ def test_a_node_stores_nothing_of_a_stranger(node):
     admission = after(node.first, listed("dune"), by=[stranger])
     manifests = [naming(node.first, name, key("node"), stranger, 9) for name in ("dune", "cms")]
     assert node.ignores(founded("dune"), admission, *manifests)
-    assert node.ask_to_join(listed("dune"), secret=bytes(16)) == 401 and node.requests() == asked
+    assert node.ask_to_join(listed("dune"), secret=bytes(16)) == 401
+    assert node.requests() == asked
     assert node.post("push", b"x" * 100) == 401
 
 
@@ -80,7 +81,8 @@ def test_an_invited_organisation_that_admits_itself_is_no_member_at_the_node(nod
     root, own = key("dune"), key("node of dune")
     assert node.ask_to_join(listed("dune")) == 204
     admission, manifest = after(node.first, listed("dune"), by=[root]), naming(node.first, "dune", own, root)
-    assert node.ignores(admission, manifest) and node.known().member("dune") is None
+    assert node.ignores(admission, manifest)
+    assert node.known().member("dune") is None
 
     as_if = known([after(node.first, listed("dune"), by=ROOTS.values()), manifest], node.known()).charter()
 
@@ -126,7 +128,8 @@ def test_a_node_refuses_a_version_that_moves_a_scope_prefix_even_if_all_have_sig
 )
 def test_a_node_stores_no_malformed_request_to_join(node, wrong):
     asked = node.requests()
-    assert node.ask_to_join({**listed("lab"), **wrong}) == 400 and node.requests() == asked
+    assert node.ask_to_join({**listed("lab"), **wrong}) == 400
+    assert node.requests() == asked
 
 
 def test_a_node_stores_no_request_with_a_malformed_address(node):

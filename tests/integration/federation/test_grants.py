@@ -85,9 +85,11 @@ def test_the_option_keeps_grants_and_the_commands_say_so(bed: Federation) -> Non
     assert f"{kept['cms']}, which [nsync] mirrors at atlas maintains" in nsync(atlas, "grant", "revoke", written).stderr
     way_back = f"nsync grant add cms {JOINT} replica"
     told = nsync(atlas, "grant", "revoke", kept["cms"]).stderr
-    assert way_back in told and "cannot retract" in told
+    assert way_back in told
+    assert "cannot retract" in told
     listed = said(atlas, "list")
-    assert way_back in listed and "automatic: made by [nsync] mirrors at atlas" in listed
+    assert way_back in listed
+    assert "automatic: made by [nsync] mirrors at atlas" in listed
     said(atlas, *way_back.split()[2:])
     assert way_back not in said(atlas, "list")
 

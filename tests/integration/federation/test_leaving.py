@@ -55,7 +55,8 @@ def test_two_of_three_leave_and_switch_off_before_the_third_approves(member):  #
     wait_until(lambda: "dune wants to leave" in cta.says("approve"), cta.said)
     wait_until_idle(ska, cta)
     said = cta.says("leave", "--yes")
-    assert "also signs that departure" in said and "Do NOT switch off" in said
+    assert "also signs that departure" in said
+    assert "Do NOT switch off" in said
     cta.stop()
 
     wait_until_idle(ska)

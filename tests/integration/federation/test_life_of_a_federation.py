@@ -70,7 +70,8 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     ska.start()
     wait_until(lambda: "listens on" in ska.said(), ska.said)
     joining = asks_to_join(dune, ska)
-    assert "dune.open" not in ska.says("approve") and "dune wants to join" in ska.says("approve")
+    assert "dune.open" not in ska.says("approve")
+    assert "dune wants to join" in ska.says("approve")
     ska.says("approve", "dune", "--yes")
     assert joining.ended() == 0, joining.said()
     dune.start()
@@ -97,7 +98,8 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
         publishes(ska, f"r{published}")
         ska.pod.mount(ska.home / "nsync" / "nsync.key", "nsync.key")
         time.sleep(0.5)  # one after the other, as users do
-    assert rotating.ended() == 0 and before != (ska.home / "nsync" / "nsync.key").read_text()
+    assert rotating.ended() == 0
+    assert before != (ska.home / "nsync" / "nsync.key").read_text()
     publishes(ska, "last")
     everything = {"s1", "last", *(f"r{number}" for number in range(1, published + 1))}
     wait_until(lambda: dune.shows("ska.open") == cta.shows("ska.open") == everything, dune.said)
@@ -147,7 +149,8 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
 
     # the copy was a thief
     said = cta.says("key", "rotate", "--stolen", "--yes")
-    assert "signed elsewhere" in said and "junk" in said, said
+    assert "signed elsewhere" in said, said
+    assert "junk" in said, said
     assert "the node publishes nothing until it has" in said
     cta.pod.configure()
     lost = re.search(r"up to (\d+:[0-9a-f]{32}), .*signed elsewhere.*c2", said)
@@ -167,7 +170,9 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     assert "is in effect" in ska.says("approve", "cta", "--yes"), "two of three have signed"
     assert "that is final" in cta.says("join", ska.invitation(), *cta.described, code=1)
     said = cta.says("status", code=4)
-    assert said.startswith("this instance has left") and "bridge install" not in said and "key rotate" not in said
+    assert said.startswith("this instance has left")
+    assert "bridge install" not in said
+    assert "key rotate" not in said
     assert "is in the federation 'opendata', with dune\n" in ska.says("init", "--yes")
     assert "can never come back" in dune.says("leave", "--yes")
     publishes(dune, "afterwards")

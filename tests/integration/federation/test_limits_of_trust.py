@@ -29,7 +29,8 @@ def test_an_expulsion_erases_no_log() -> None:
         with writing(holder.log.engine) as connection:
             Transaction(connection, KNOWN.charter()).adopt(expelled)
         newcomer.pull(holder)
-        assert not list(newcomer.dids()) and newcomer.log.heads() == holder.log.heads() == cms.log.heads()
+        assert not list(newcomer.dids())
+        assert newcomer.log.heads() == holder.log.heads() == cms.log.heads()
 
 
 def test_a_mirror_changes_no_did_no_metadata_and_no_replica_of_others() -> None:

@@ -88,9 +88,12 @@ def test_the_root_key_of_the_founder_gives_nobody_else_a_key(two: Two) -> None:
     serve(dune)
     wait_until(lambda: known(ska).digest == known(dune).digest, dune.said)
     for at in (ska, dune):
-        assert charter(at)["version"] == 2 and valid_keys(known(at).charter()) == two.keys
+        assert charter(at)["version"] == 2
+        assert valid_keys(known(at).charter()) == two.keys
         said = reports(at)
-        assert "other-charter" in said and "nsync join INVITATION" in said and key("false key").public.hex() in said
+        assert "other-charter" in said
+        assert "nsync join INVITATION" in said
+        assert key("false key").public.hex() in said
 
     exported = dune.home / "to_sign.json"
     dune.says("init", "--scope", "protodune.", "--export", str(exported))
@@ -99,7 +102,8 @@ def test_the_root_key_of_the_founder_gives_nobody_else_a_key(two: Two) -> None:
 
     (dune.home / "nsync" / "root.key").unlink()  # it is offline
     dune.says("join", ska.invitation())
-    assert "other-charter" not in reports(dune) and charter(dune)["version"] == 2
+    assert "other-charter" not in reports(dune)
+    assert charter(dune)["version"] == 2
 
     two.restore_founder(with_files=True)
     bring(ska, false)
@@ -110,7 +114,8 @@ def test_the_root_key_of_the_founder_gives_nobody_else_a_key(two: Two) -> None:
     bring(ska, false)
     assert charter(ska)["version"] == 4
     assert "dune has OTHER ROOT KEYS" in ska.says("join", dune.invitation(), "--yes")
-    assert valid_keys(known(ska).charter()) == two.keys and "other-charter" not in reports(ska)
+    assert valid_keys(known(ska).charter()) == two.keys
+    assert "other-charter" not in reports(ska)
 
 
 def test_who_joined_by_a_losing_version_is_admitted_again_only_with_approval(two: Two) -> None:
@@ -125,7 +130,8 @@ def test_who_joined_by_a_losing_version_is_admitted_again_only_with_approval(two
     wait_until(lambda: known(dune).rivals(), dune.said)
     admit(ska, dune, "--yes")
     wait_until(lambda: ska.shows("dune.open") == {"d1"}, lambda: ska.said() + dune.said())
-    assert charter(ska) == charter(dune) and "other-charter" not in reports(dune)
+    assert charter(ska) == charter(dune)
+    assert "other-charter" not in reports(dune)
 
     hidden = listed("ska", key("false root"), dois=["10.5072/"])
     bring(ska, [after(known(ska).document(known(ska).anchor.version), listed("cta"), hidden, by=[root(dune)])])
@@ -149,10 +155,13 @@ def test_nobody_signs_two_versions_unawares_and_divided_votes_block_nothing(two:
     digest = known(ska).digest
     for command in ("approve lsst", "charter expel dune", "init --scope skao.", "leave"):
         said = ska.says(*command.split(), "--yes", code=1)
-        assert "ska signed another version 3" in said and "for cta" in said and "--sign-both" in said
+        assert "ska signed another version 3" in said
+        assert "for cta" in said
+        assert "--sign-both" in said
     with pytest.raises(ConfigError, match="meanwhile"):  # a command that has waited at its question
         stored.save(ska.engine, [for_lsst.with_signature(root(ska))], ska.home / "unused.key", checked=before)
-    assert known(ska).digest == digest and "not-captured" not in reports(ska)
+    assert known(ska).digest == digest
+    assert "not-captured" not in reports(ska)
 
     assert "still needs" in ska.says("approve", "cta", "--yes")
     assert "is in effect" in ska.says("approve", "lsst", "--yes", "--sign-both")
@@ -160,7 +169,8 @@ def test_nobody_signs_two_versions_unawares_and_divided_votes_block_nothing(two:
 
     bring(dune, [*known(ska), after(second, listed("km3"), by=[root(ska)])])
     said = dune.says("approve", "cta", "km3", "--yes")
-    assert "(only for cta) is in effect" in said and "the change for km3 still needs" in said
+    assert "(only for cta) is in effect" in said
+    assert "the change for km3 still needs" in said
 
 
 def test_both_sides_and_a_newcomer_are_told_of_a_split(two: Two, member) -> None:  # noqa: F811
@@ -174,12 +184,14 @@ def test_both_sides_and_a_newcomer_are_told_of_a_split(two: Two, member) -> None
         documents.learn(connection, [losing])
         documents.learn(connection, longer)
     bring(dune, [*longer, losing])
-    assert joining.ended() == 1 and "ask for a new invitation" in joining.said()
+    assert joining.ended() == 1
+    assert "ask for a new invitation" in joining.said()
 
     assert "follows version 3, which admits cta and admits km3" in reports(ska)
     assert "follows version 4, which admits lsst" in reports(dune)
     shown = dune.says("charter", "show")
-    assert "cta: admitted only on another line" in shown and "has left" not in shown
+    assert "cta: admitted only on another line" in shown
+    assert "has left" not in shown
     assert [entry["name"] for entry in charter(dune)["organisations"] if entry["on_other_line"]] == ["cta", "km3"]
 
     cta.says("join", ska.invitation(), *cta.described)
@@ -198,7 +210,8 @@ def test_a_leave_that_fails_keeps_the_triggers_or_says_that_they_are_gone(two: T
         " import runpy; runpy.run_module('nsync', run_name='__main__')"
     )
     failed = nodes.run([sys.executable, "-c", impatient, "leave", "--yes"], ska.environment())
-    assert "not left yet: dune" in failed.stderr and "not-captured" not in reports(ska)
+    assert "not left yet: dune" in failed.stderr
+    assert "not-captured" not in reports(ska)
 
     serve(dune)
     assert "its triggers are removed" in dune.says("leave", "--yes", "--export", str(dune.home / "to_sign.json"))

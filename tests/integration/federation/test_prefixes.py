@@ -62,7 +62,8 @@ def waiting(site: Site) -> Any:
 def test_a_pattern_or_a_list_is_refused_with_the_right_form(option: str, value: str, right: str) -> None:
     for command in (["init"], ["join", "INVITATION"]):
         done = cli.run(*command, option, value)
-        assert done.returncode == 2 and done.stderr.rstrip().endswith(right), done.stderr
+        assert done.returncode == 2, done.stderr
+        assert done.stderr.rstrip().endswith(right), done.stderr
 
 
 def test_a_charter_with_such_a_prefix_is_still_read() -> None:
@@ -77,7 +78,8 @@ def test_who_is_alone_corrects_its_prefixes_at_once(member: Callable[[str], NewM
     assert "share: nothing yet" in ska.says("init", "--url", ska.url, "--scope", "SKA.", "--doi", "10.5027/", "--yes")
     ska.says("serve", "--run-once")
     said = ska.says("init", "--scope", "ska.", "--remove-doi", "10.5027/", "--doi", "10.5072/", "--yes")
-    assert "ska keeps SKA." in said and "will share: public datasets and containers: 1, files: 3" in said
+    assert "ska keeps SKA." in said
+    assert "will share: public datasets and containers: 1, files: 3" in said
     assert "version 2 of the charter 'opendata' is in effect" in said
     ska.says("serve", "--run-once")
     assert "ska.open:one" in ska.says("did", "list")
@@ -97,8 +99,11 @@ def test_the_members_approve_a_prefix_and_a_mistyped_proposal_ends(bed: Federati
     assert "Choose another prefix" in says(atlas, "init", "--scope", f"{scopes_of(atlas, 'cms')[0]}x", "--yes", code=1)
     says(atlas, "init", "--scope", "mc42.", "--yes")
     said = says(atlas, "init", "--scope", "mc24.", "--yes")
-    assert "will share: nothing yet" in said and "have approved, it will share: public datasets" in said
-    assert "still needs" in said and "'nsync approve atlas'" in said and scopes_of(atlas, "atlas") == before
+    assert "will share: nothing yet" in said
+    assert "have approved, it will share: public datasets" in said
+    assert "still needs" in said
+    assert "'nsync approve atlas'" in said
+    assert scopes_of(atlas, "atlas") == before
 
     pass_documents(atlas, cms)
     assert "approval: version 2 of the charter" in says(cms, "status", code=4)
@@ -106,7 +111,8 @@ def test_the_members_approve_a_prefix_and_a_mistyped_proposal_ends(bed: Federati
     (right,) = [one["proposal"] for one in waiting(cms) if "mc24." in one["scopes"]]
     assert "is in effect" in says(cms, "approve", "atlas", "--proposal", right, "--yes")
     pass_documents(cms, atlas)
-    assert scopes_of(atlas, "atlas") == (*before, "mc24.") and waiting(cms) == []
+    assert scopes_of(atlas, "atlas") == (*before, "mc24.")
+    assert waiting(cms) == []
     assert "unsigned" not in says(atlas, "status", code=4)
 
 

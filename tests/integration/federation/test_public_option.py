@@ -51,24 +51,33 @@ def answering(member: NewMember, answers: str, at_terminal: bool) -> str:
 
 
 def test_only_the_flags_change_it(ska: NewMember) -> None:
-    assert "'nsync init --public' lets them in" in ska.says("init", *ska.described) and option(ska) is None
+    assert "'nsync init --public' lets them in" in ska.says("init", *ska.described)
+    assert option(ska) is None
     assert option(ska, "mirrors") is None
     said = ska.says("init", "--public", "--mirrors", "all")
-    assert option(ska, "mirrors") == "all" and "Restart it" in said
-    assert option(ska) == "true" and "Restart them" in said and "--rucio URL" in said
-    assert "Restart" not in ska.says("init", "--yes") and option(ska) == "true" and option(ska, "mirrors") == "all"
-    assert "Restart them" in ska.says("init", "--no-public", "--mirrors", "none") and option(ska) == "false"
+    assert option(ska, "mirrors") == "all"
+    assert "Restart it" in said
+    assert option(ska) == "true"
+    assert "Restart them" in said
+    assert "--rucio URL" in said
+    assert "Restart" not in ska.says("init", "--yes")
+    assert option(ska) == "true"
+    assert option(ska, "mirrors") == "all"
+    assert "Restart them" in ska.says("init", "--no-public", "--mirrors", "none")
+    assert option(ska) == "false"
     assert option(ska, "mirrors") == "none"
 
 
 def test_a_new_instance_is_asked_at_a_terminal(ska: NewMember) -> None:
     assert "without an account" in answering(ska, "y\ny\ny\n", at_terminal=True)
-    assert option(ska) == "true" and option(ska, "mirrors") == "all"
+    assert option(ska) == "true"
+    assert option(ska, "mirrors") == "all"
 
 
 def test_answers_from_a_pipe_never_turn_it_on(ska: NewMember) -> None:
     assert answering(ska, "y\ny\n", at_terminal=False).count("[y/N]") == 1
-    assert option(ska) is None and option(ska, "mirrors") is None
+    assert option(ska) is None
+    assert option(ska, "mirrors") is None
 
 
 class Answers(BaseHTTPRequestHandler):

@@ -113,7 +113,8 @@ def test_data_outlive_their_home(world, with_kills, tmp_path):
         )
         assert world.type(atlas, "key", "rotate", "--stolen", "--yes").returncode == 1
         world.wait_for_logs(world.instances)
-        assert titles(world, data) == {"Collisions"} and not world.content(belle2, mistake)
+        assert titles(world, data) == {"Collisions"}
+        assert not world.content(belle2, mistake)
 
         reader = reader_environment(belle2, tmp_path)
         succeed(reader, *NSYNC, "download", DOI, "--dir", str(tmp_path / "got"))

@@ -96,10 +96,12 @@ def test_a_mistyped_position_is_refused_and_a_right_one_goes_to_its_own_key(thef
     for options in (["--keep"], ["--stolen", "--keep"]):
         assert theft.copied.text() in theft.rotate(*options, MISTYPED.text(), code=1)
     assert "no revocation has this position" in theft.rotate("--drop", MISTYPED.text(), code=1)
-    assert theft.known.digest == before and theft.shown() == {"own"}
+    assert theft.known.digest == before
+    assert theft.shown() == {"own"}
     theft.rotate("--stolen")
     theft.rotate("--keep", theft.copied.text())
-    assert theft.shown() == {"own", "copied"} and theft.known.charter().by_name("cms").keys[1].ends == ()
+    assert theft.shown() == {"own", "copied"}
+    assert theft.known.charter().by_name("cms").keys[1].ends == ()
     theft.rotate("--drop", theft.copied.text())
     assert theft.shown() == {"own"}
 
@@ -111,7 +113,8 @@ def test_status_has_the_way_out_of_a_revocation_that_is_not_in_effect(theft: The
     assert fixes(theft.atlas)
     assert fix in says(theft.cms, "leave", "--yes", code=1)
     says(theft.cms, *fix.split()[1:], "--yes")
-    assert theft.shown() == {"own"} and not fixes(theft.cms)
+    assert theft.shown() == {"own"}
+    assert not fixes(theft.cms)
 
 
 def test_keys_that_the_manifest_in_effect_leaves_out_are_revoked_too(theft: Theft) -> None:
@@ -132,7 +135,8 @@ def test_a_host_with_the_revoked_key_does_not_list_it_again(theft: Theft) -> Non
     amendments.close_keys(entry, {theft.known.charter().by_name("cms").author: []})  # as when it leaves
     theft.shown(amendments.manifest_with(theft.known, "cms", entry))
     says(theft.cms, "init", "--yes")
-    assert theft.shown() == {"own"} and not theft.known.charter().by_name("cms").is_closed
+    assert theft.shown() == {"own"}
+    assert not theft.known.charter().by_name("cms").is_closed
 
 
 def test_no_unknown_position_gets_into_the_charter(theft: Theft) -> None:

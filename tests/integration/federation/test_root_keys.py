@@ -23,12 +23,15 @@ def test_a_lost_root_key_is_replaced_and_the_old_one_then_lists_nothing(bed):  #
     assert "may be mistyped" in bed.says(bed.belle2, "approve", "atlas", code=1)
     assert "still needs" in bed.roots(bed.atlas, bed.new)
     said = bed.says(bed.belle2, "approve", "atlas")
-    assert "No present root key of atlas" in said and "gains the vote of atlas" in said and "is in effect" in said
+    assert "No present root key of atlas" in said
+    assert "gains the vote of atlas" in said
+    assert "is in effect" in said
     assert "old-root" in nsync(bed.atlas, "status", "--json").stdout
 
     assert "manifest 2 of atlas is in effect" in bed.roots(bed.atlas, bed.new)
     assert "manifest 3" not in bed.roots(bed.atlas, bed.new)
-    assert bed.instances() == before and "old-root" not in nsync(bed.atlas, "status", "--json").stdout
+    assert bed.instances() == before
+    assert "old-root" not in nsync(bed.atlas, "status", "--json").stdout
     bed.list_with_old_root(99)
     assert valid_keys(bed.known(bed.cms).charter()) == keys
     root_of(bed.atlas)
@@ -51,7 +54,8 @@ def test_a_voter_learns_that_the_heir_becomes_a_majority_also_after_another_chan
     bed.says(bed.belle2, "init", "--scope", "kek.")
     bed.says(bed.atlas, "approve", "belle2")
     said = bed.says(bed.belle2, "approve", "atlas")
-    assert "cms is the heir" in said and "2 of 3 votes, which is A MAJORITY" in said
+    assert "cms is the heir" in said
+    assert "2 of 3 votes, which is A MAJORITY" in said
     assert "manifest 2 of atlas is in effect" in bed.roots(bed.cms, bed.new)
 
 
@@ -83,7 +87,8 @@ def test_all_that_the_thief_of_a_root_key_has_listed_is_undone(bed):  # noqa: F8
     assert nsync(bed.atlas, *command, "--yes").returncode == 0  # no node runs at atlas, so it asks cms itself
     assert nsync(bed.cms, "approve", "atlas", "--yes").returncode == 0
     listed = re.findall(r"^ID (\w+)", bed.says(bed.atlas, *command, code=1), re.MULTILINE)
-    assert len(listed) == 3 and listed[0] == right
+    assert len(listed) == 3
+    assert listed[0] == right
     assert "--trust ID" in bed.roots(bed.atlas, bed.new, code=1)
     assert "may be the thief's" in bed.says(bed.atlas, "key", "rotate", "--stolen", "--root", bed.new, code=1)
     assert "lacks the key of this instance" in bed.says(bed.atlas, *command, "--trust", listed[-1], code=1)
@@ -91,4 +96,5 @@ def test_all_that_the_thief_of_a_root_key_has_listed_is_undone(bed):  # noqa: F8
     assert "is in effect" not in bed.says(bed.atlas, *command, "--trust", right)
 
     for reading in (bed.known(bed.cms), UnanchoredDocuments(bed.known(bed.cms), None)):
-        assert valid_keys(reading.charter()) == keys and reading.charter().by_name("atlas").url == bed.atlas.url
+        assert valid_keys(reading.charter()) == keys
+        assert reading.charter().by_name("atlas").url == bed.atlas.url

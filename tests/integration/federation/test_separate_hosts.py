@@ -85,10 +85,13 @@ def test_a_command_names_each_key_that_it_makes_and_each_answer_that_the_node_ne
         assert f"\nRUCIO_CFG_NSYNC_{variable}\n" in said
 
     said = ska.says("init", "--yes")
-    assert "Created" not in said and "keep a copy" not in said and "RUCIO_CFG" not in said
+    assert "Created" not in said
+    assert "keep a copy" not in said
+    assert "RUCIO_CFG" not in said
     said = ska.says("init", "--mirrors", "all", "--listen", "[::]:8450")
     assert "MIRRORS=all" in said, "this file has it, but the node's may not"
-    assert "LISTEN=[::]:8450" in said and "listen = [::]:8450" in ska.config.read_text()
+    assert "LISTEN=[::]:8450" in said
+    assert "listen = [::]:8450" in ska.config.read_text()
     assert "keep a copy" in ska.says("charter", "keygen", str(ska.home / "spare.key"))
 
 
@@ -103,7 +106,9 @@ def test_a_job_founds_and_rotates_with_nothing_to_write_to(member: Members, tmp_
     found = ["init", *ska.described, "--proxy"]
     assert "'nsync charter keygen FILE', and give it as --root" in job.says_read_only(*found, code=1)
     said = job.says_read_only(*found, "--root", root, "--mirrors", "all")
-    assert "RUCIO_CFG_NSYNC_MIRRORS=all" in said and "publish_max = 1000000" in said and "systemctl" not in said
+    assert "RUCIO_CFG_NSYNC_MIRRORS=all" in said
+    assert "publish_max = 1000000" in said
+    assert "systemctl" not in said
     assert "is in effect" not in job.says(*found), "a repetition signs nothing, and needs no root key"
 
     assert "--to FILE" in job.says_read_only("key", "rotate", "--root", root, "--yes", code=1)
@@ -111,7 +116,8 @@ def test_a_job_founds_and_rotates_with_nothing_to_write_to(member: Members, tmp_
     assert "is a root key" in job.says("key", "rotate", "--to", root, "--root", root, "--yes", code=1)
     rotate = ["key", "rotate", "--to", job.secret / "nsync.key", "--root", root, "--yes"]
     job.says_read_only(*rotate, "--stolen")
-    assert valid_keys(ska) == [second] and listed(ska)["keys"][0]["key"] == first
+    assert valid_keys(ska) == [second]
+    assert listed(ska)["keys"][0]["key"] == first
     assert "is the only valid key" in job.says(*rotate)
     assert "nothing is revoked" in job.says(*rotate, "--stolen")
     assert "this key is revoked" in job.says("key", "rotate", "--to", tmp_path / "1.key", "--root", root, code=1)
@@ -126,7 +132,8 @@ def test_the_old_key_is_revoked_only_when_the_node_signs_with_the_new_one(member
     serve(dune)
     old = ska.public_key
     said = ska.says("key", "rotate", "--yes", code=3)
-    assert f"still signs with the key {old[:12]}" in said and f"Give {ska.home}/nsync/nsync.key to each node" in said
+    assert f"still signs with the key {old[:12]}" in said
+    assert f"Give {ska.home}/nsync/nsync.key to each node" in said
     assert valid_keys(ska) == [old, ska.public_key]
     arrives("before", ska, dune)
 
@@ -134,7 +141,8 @@ def test_the_old_key_is_revoked_only_when_the_node_signs_with_the_new_one(member
     ska.says("key", "rotate", "--yes")
     assert valid_keys(ska) == [ska.public_key]
     arrives("after", ska, dune)
-    assert dune.shows("ska.before") == {"before"} and "nothing more is published" not in ska.said()
+    assert dune.shows("ska.before") == {"before"}
+    assert "nothing more is published" not in ska.said()
     assert not (ska.pod.secret / "root.key").exists()
 
 
@@ -146,7 +154,8 @@ def test_a_stopped_node_keeps_its_key_valid_and_a_running_one_waits_for_the_mani
     serve(ska).stop()
     new = new_key(file)
     rotate = ["key", "rotate", "--to", str(file), "--yes"]
-    assert "no node runs" in ska.says(*rotate, code=3) and valid_keys(ska) == [old, new]
+    assert "no node runs" in ska.says(*rotate, code=3)
+    assert valid_keys(ska) == [old, new]
 
     node = serve(ska)
     newest = new_key(file := ska.home / "newest.key")
@@ -155,7 +164,8 @@ def test_a_stopped_node_keeps_its_key_valid_and_a_running_one_waits_for_the_mani
     ska.says("init", "--yes", "--rucio", "https://rucio.example.org")
     wait_until(lambda: node.said().count("listens on") == 2, node.said)
     ska.says("key", "rotate", "--to", str(file), "--yes")
-    assert valid_keys(ska) == [newest] and node.running()
+    assert valid_keys(ska) == [newest]
+    assert node.running()
     wait_until(lambda: "the node restarts with new settings" in node.said(), node.said)
 
 
@@ -177,7 +187,8 @@ def test_a_restored_member_gets_its_newer_key_back_without_the_root_key(member: 
     assert "no manifest names" in job.says("serve", "--dry-run", code=1)
     job.says_read_only("join", ska.invitation(), "--yes")
     job.says("serve", "--run-once")
-    assert valid_keys(dune, "dune") == [dune.public_key] and dune.shows("dune.before") == {"before"}
+    assert valid_keys(dune, "dune") == [dune.public_key]
+    assert dune.shows("dune.before") == {"before"}
 
 
 def test_a_clone_cannot_sign_by_bringing_a_new_key(member: Members, tmp_path: Path) -> None:
@@ -222,7 +233,8 @@ def test_a_renewed_certificate_is_pinned_before_the_node_shows_it(member: Member
     ska.pod.configure()
     node.send(signal.SIGHUP)
     wait_until(lambda: "run 'nsync init' to add its pin" in node.said(), node.said)
-    assert "is reloaded" in ska.says("init", "--yes") and listed(ska)["tls"] == [old, new]
+    assert "is reloaded" in ska.says("init", "--yes")
+    assert listed(ska)["tls"] == [old, new]
     wait_until(lambda: node.said().count("listens on") == 2, node.said)
     assert served_pin(ska) == old
     node.send(signal.SIGHUP)
@@ -231,9 +243,11 @@ def test_a_renewed_certificate_is_pinned_before_the_node_shows_it(member: Member
     assert "is in use" in ska.says("init", "--yes", "--remove-pin", new, code=1)
     assert "no such pin" in ska.says("init", "--yes", "--remove-pin", "00" * 32, code=1)
     ska.says("init", "--yes", "--remove-pin", old)
-    assert listed(ska)["tls"] == [new] and f"TLS pin {new}" in ska.says("charter", "show")
+    assert listed(ska)["tls"] == [new]
+    assert f"TLS pin {new}" in ska.says("charter", "show")
     ska.says("init", "--yes", "--certificate", str(tmp_path / "expired/tls.pem"))
-    assert "is in effect" not in ska.says("init", "--yes") and listed(ska)["tls"] == [new, old], "it stays announced"
+    assert "is in effect" not in ska.says("init", "--yes")
+    assert listed(ska)["tls"] == [new, old], "it stays announced"
     assert not (ska.home / "nsync/tls.pem").exists()
 
 
@@ -279,7 +293,8 @@ def test_a_node_moves_behind_a_proxy_whose_certificate_a_ca_has_signed(member: M
         ska.says("init", "--yes", "--mirrors", "none")
         assert tls.pin(certificates.host).hex() in listed(ska)["tls"], "only --proxy removes pins"
         said = ska.says("init", "--yes", "--proxy", "--url", f"https://{LOOPBACK}:{port}/node")
-        assert listed(ska)["tls"] == [] and "a trusted CA" in said
+        assert listed(ska)["tls"] == []
+        assert "a trusted CA" in said
         ska.stop()
         serve(ska)
 

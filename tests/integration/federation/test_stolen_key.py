@@ -96,7 +96,12 @@ def test_a_copy_signs_nothing_while_the_original_runs(bed: Bed) -> None:
     wait_until(lambda: "this is a copy of cms" in bed.nodes[copy].said(), bed.said)
     for command in ("grant add atlas cms replica", "key rotate --stolen --yes", "leave --yes", "bridge rebuild"):
         done = nsync(copy, *command.split())
-        assert done.returncode == 1 and "this is a copy of cms" in done.stderr, (
+        assert done.returncode == 1, (
+            command,
+            done.stdout,
+            done.stderr,
+        )
+        assert "this is a copy of cms" in done.stderr, (
             command,
             done.stdout,
             done.stderr,
@@ -139,9 +144,9 @@ def test_a_copy_at_work_is_valid_until_its_organisation_revokes_the_stolen_key(b
     bed.stop(atlas, copy)
     ROOTS["cms"].save(cms.home / "root.key")
     said = nsync(cms, "key", "rotate", "--stolen", "--yes")
-    assert said.returncode == 0 and "is in effect" in said.stdout and "signed elsewhere" in said.stderr, (
-        said.stdout + said.stderr
-    )
+    assert said.returncode == 0, said.stdout + said.stderr
+    assert "is in effect" in said.stdout, said.stdout + said.stderr
+    assert "signed elsewhere" in said.stderr, said.stdout + said.stderr
     cms.publish_dataset("cms", "x3")
     honest = {"x1", "x2", "x3"}
     bed.start(belle2)  # belle2 knows neither the copy nor the new key

@@ -52,7 +52,8 @@ def test_a_name_that_fits_two_requests_signs_neither_and_an_id_signs_its_own(bed
     assert all(part in listing for part in (OLD_KEY.public.hex(), NEW_KEY.public.hex(), "user.", "10.9/"))
     before = bed.known(bed.atlas).digest
     refusal = bed.says(bed.atlas, "approve", "dune", code=1)
-    assert bed.known(bed.atlas).digest == before and commands(refusal) == commands(listing)
+    assert bed.known(bed.atlas).digest == before
+    assert commands(refusal) == commands(listing)
 
     rows = json.loads(bed.says(bed.atlas, "approve", "--json"))
     assert [row["proposal"] for row in rows] == [command[-1] for command in commands(listing)]
@@ -113,7 +114,8 @@ def test_what_an_older_release_has_stored_stays_text_and_is_checked(bed):
     bed.spread([after(first(bed), listed("cta", scopes=[f"cta.{odd}"]), by=[ROOTS["cms"]])])
     listing = bed.says(bed.atlas, "approve")
     assert [line.split()[0] for line in listing.splitlines() if line[0] != " "] == ["cta", "lab", "dune"]
-    assert "\x1b" not in listing and listing.count("cannot be approved") == 2
+    assert "\x1b" not in listing
+    assert listing.count("cannot be approved") == 2
     for name, reason in (("lab", "should be https://HOST"), ("cta", "not allowed in a scope")):
         assert reason in bed.says(bed.atlas, "approve", name, code=1)
     assert "still needs" in bed.says(bed.atlas, "approve", "dune")
@@ -138,7 +140,8 @@ def test_a_program_sees_each_proposal_and_signs_the_one_that_it_names(bed):
         tx = Transaction(connection, bed.atlas.federation.charter)
         texts = joining.open_proposals(tx)
         (right,) = (id_ for id_, text in texts.items() if NEW_KEY.public.hex() in text)
-        assert len(texts) == 2 and "cms would hold 1 of 4 votes" in texts[right]
+        assert len(texts) == 2
+        assert "cms would hold 1 of 4 votes" in texts[right]
         with pytest.raises(ConfigError, match="is not open"):
             joining.approve(tx, files, "atlas", "")
         joining.approve(tx, files, "atlas", right[:8])  # as older releases show it

@@ -98,5 +98,6 @@ def test_a_job_that_has_only_the_new_key_leads_back(wrong: WrongStamp) -> None:
     file.unlink()
     (new := SigningKey.generate()).save(file)
     assert "stated 2 changesets again" in wrong.says(*rotate)
-    assert wrong.shown() == {"before", "copied", "after"} and valid_keys(wrong.atlas) == [new.public]
+    assert wrong.shown() == {"before", "copied", "after"}
+    assert valid_keys(wrong.atlas) == [new.public]
     assert "is the only valid key" in wrong.says(*rotate)

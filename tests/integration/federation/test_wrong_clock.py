@@ -35,9 +35,11 @@ def atlas(template_database: Path, tmp_path: Path) -> Iterator[Site]:
 def is_refused(site: Site, command: str, reason: str) -> None:
     before = everything(site.path)
     done = nsync(site, *command.split())
-    assert done.returncode == 1 and reason in done.stderr, (command, done.stdout, done.stderr)
+    assert done.returncode == 1, (command, done.stdout, done.stderr)
+    assert reason in done.stderr, (command, done.stdout, done.stderr)
     with site.engine.connect() as connection:
-        assert everything(site.path) == before and not triggers.missing(connection), command
+        assert everything(site.path) == before, command
+        assert not triggers.missing(connection), command
 
 
 def test_no_command_signs_with_a_wrong_clock(atlas: Site) -> None:
@@ -49,7 +51,8 @@ def test_no_command_signs_with_a_wrong_clock(atlas: Site) -> None:
     for command in ("leave --forget --yes", "grant add belle2 atlas write", f"grant revoke {grant}", "bridge rebuild"):
         is_refused(atlas, command, WRONG)
     tried = nsync(atlas, "serve", "--dry-run")
-    assert "would publish: nothing" in tried.stdout and WRONG in tried.stderr, tried.stderr
+    assert "would publish: nothing" in tried.stdout, tried.stderr
+    assert WRONG in tried.stderr, tried.stderr
 
 
 def test_an_instance_that_cannot_leave_keeps_its_triggers_and_its_data(atlas: Site) -> None:

@@ -134,7 +134,8 @@ def test_a_sidecar_that_is_down_changes_nothing_and_is_told(site, monkeypatch, c
 
     monkeypatch.setattr(site.sidecar, "snapshot", fail)
     daemon._Daemon(Follower(site.sidecar, VO), once=False, first_round={"compare": True}).run_once(heartbeats(0))
-    assert [record.levelname for record in caplog.records] == ["ERROR"] and site.rows() == before
+    assert [record.levelname for record in caplog.records] == ["ERROR"]
+    assert site.rows() == before
 
 
 def test_the_status_says_whether_a_daemon_runs(site, options):

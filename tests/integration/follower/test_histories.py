@@ -110,6 +110,7 @@ def test_a_history_ends_the_same_by_the_bridge_and_by_the_follower(request, prep
             assert by_follower.keys() == by_bridge.keys()
             for name, entry in by_bridge.items():
                 assert by_follower[name] == entry, name
-        assert ends[-signal.SIGKILL] and ends.keys() <= {-signal.SIGKILL, 0, 3, 4}
+        assert ends[-signal.SIGKILL]
+        assert ends.keys() <= {-signal.SIGKILL, 0, 3, 4}
         assert sum(name.startswith("public ") for name in by_follower) >= 2
         assert any(entry.get("urls") for entry in by_follower.values())

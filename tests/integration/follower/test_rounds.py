@@ -147,7 +147,8 @@ def test_large_collections_that_are_not_whole_hold_nothing_up(site, children_rea
         report = follower.round()
         assert len(children_read) <= 25
         children_read.clear()
-    assert [site.state(name) for name in "abc"] == ["DRAFT", "DRAFT", "PUBLIC"] and not report.has_more
+    assert [site.state(name) for name in "abc"] == ["DRAFT", "DRAFT", "PUBLIC"]
+    assert not report.has_more
     assert [misfit.name for misfit in report.misfits if misfit.code == state.Code.NOT_WHOLE] == ["a", "b"]
 
 
@@ -223,7 +224,8 @@ def test_many_suspensions_take_several_rounds_and_come_first(site, monkeypatch, 
         assert site.state("a") is None
         report = site.round()
         left, before = [site.state(name) for name in names].count("PUBLIC"), left
-        assert 0 < before - left == report.dids_suspended <= 20 and (report.has_more or not left)
+        assert 0 < before - left == report.dids_suspended <= 20
+        assert report.has_more or not left
     assert (site.follow(), site.state("a")) == ({}, None if is_catching_up else "PUBLIC")
 
 
@@ -254,7 +256,8 @@ def test_a_comparison_takes_own_dids_in_foreign_ones_in_several_rounds(
         report = site.round()
         assert len({name for name in asked if name.scope != "atlas.open"}) <= 3 + 5
     link = models.ConstituentAssociation if is_archive else models.DataIdentifierAssociation
-    assert [len(rows) for rows in site.rows(link).values()] == [1 if has_left else 35] and report.misfits == []
+    assert [len(rows) for rows in site.rows(link).values()] == [1 if has_left else 35]
+    assert report.misfits == []
 
 
 def test_new_misfits_are_tried_again_only_after_their_task(site, monkeypatch):
@@ -330,7 +333,9 @@ def test_a_comparison_writes_only_differences(site):
     site.follow(withdrawal("b"))
     with site.statements() as sent:
         report = site.round(compare=True)
-    assert report.position.task is None and report.dids_compared > 6 and writes(sent) == []
+    assert report.position.task is None
+    assert report.dids_compared > 6
+    assert writes(sent) == []
 
     urls = site.urls("a")
     with site.session() as session:
@@ -363,7 +368,8 @@ def test_a_changed_replica_costs_the_same_in_any_dataset(site):
         with site.statements() as sent:
             assert site.round().dids_compared == 1
         counts.append(len(sent))
-        assert not any("sum(" in sql.lower() for sql in sent) and site.urls(f"{name}.001") == []
+        assert not any("sum(" in sql.lower() for sql in sent)
+        assert site.urls(f"{name}.001") == []
     assert counts[0] == counts[1]
 
 
@@ -394,7 +400,8 @@ def test_a_restored_sidecar_brings_nothing_back(site, tmp_path):
         restored.publish(nsync.dataset(f"ska.open:d{number}") for number in range(40))
         assert restored.progress().applied > site.atlas.progress().applied, "as after an import"
         site.follow(retry=True)
-        assert site.report.waits_for_sidecar and site.rows() == before
+        assert site.report.waits_for_sidecar
+        assert site.rows() == before
         site.follow(public("c"))
         assert [site.state(name) for name in "abc"] == ["SUSPENDED", "SUSPENDED", "PUBLIC"]
 
@@ -406,4 +413,5 @@ def test_the_operator_can_accept_a_sidecar_that_has_lost_changes(site, tmp_path)
         site.follow(public("b"))
         site.sidecar = restored
         site.follow(accept_restore=True)
-        assert [site.state(name) for name in "ab"] == ["PUBLIC", "SUSPENDED"] and not site.report.waits_for_sidecar
+        assert [site.state(name) for name in "ab"] == ["PUBLIC", "SUSPENDED"]
+        assert not site.report.waits_for_sidecar

@@ -55,7 +55,8 @@ def test_another_vo_and_local_rows_of_the_same_names_stay_as_they_are(site):
         "atlas.open:c": "not-whole",
         "atlas.open:c.000": "local-name",
     }
-    assert [site.state(name) for name in "abc"] == ["PUBLIC", "DRAFT", "DRAFT"] and site.content("b") == []
+    assert [site.state(name) for name in "abc"] == ["PUBLIC", "DRAFT", "DRAFT"]
+    assert site.content("b") == []
     assert site.follow(withdrawal("a"), withdrawal("b"), withdrawal("c"), compare=True) == {}
     assert unchanged(before, site.rows())
 
@@ -203,7 +204,8 @@ def test_names_that_differ_in_case_are_never_taken_for_each_other(site):
     before = site.rows()
     misfits = site.follow(public("A", meta={"of": "A"}))
     assert bool(misfits) == (site.engine.dialect.name == "mysql")
-    assert site.follow(withdrawal("A")) == {} and unchanged(before, site.rows())
+    assert site.follow(withdrawal("A")) == {}
+    assert unchanged(before, site.rows())
 
 
 def test_no_did_is_deleted_with_its_last_replica(site):
@@ -297,7 +299,8 @@ def test_own_data_are_only_attached_to_foreign_collections(site):
     picks = [nsync.attach("atlas.open:picks", f"ska.open:mine.00{number}") for number in range(3)]
     misfits = site.follow(nsync.dataset("atlas.open:picks"), picks)
     assert misfits == {"ska.open:mine.001": "local-name", "ska.open:mine.002": "local-name"}
-    assert site.content("picks") == ["mine.000"] and len(site.rows(models.RSE)["rses"]) == 3
+    assert site.content("picks") == ["mine.000"]
+    assert len(site.rows(models.RSE)["rses"]) == 3
     site.sidecar.pull(site.atlas)
     site.sidecar.publish(nsync.remove(f"ska.open:mine.00{number}") for number in range(3))
     assert (site.follow(compare=True), site.content("picks")) == ({}, [])
@@ -331,6 +334,7 @@ def test_misfits_beyond_the_list_are_told_and_found_again(site, monkeypatch):
         monkeypatch.setattr(module, "MISFITS_MAX", 2)
     site.follow(files("a", 5))
     rule_id = site.add_rule("a")
-    assert len(site.follow(nsync.remove("atlas.open:a", recursive=True))) == 2 and site.report.position.has_unlisted
+    assert len(site.follow(nsync.remove("atlas.open:a", recursive=True))) == 2
+    assert site.report.position.has_unlisted
     site.end_rule(rule_id)
     assert (site.follow(retry=True), site.content("a"), site.report.position.has_unlisted) == ({}, [], False)

@@ -21,7 +21,8 @@ def new_history(postgres_server, rucio_on_postgres, tmp_path):
 def test_a_short_history_keeps_the_promises(new_history):
     with new_history("open-data", 0) as played:
         played.play(rounds=3)
-        assert played.oracle.peer and played.oracle.lost
+        assert played.oracle.peer
+        assert played.oracle.lost
 
 
 @pytest.mark.long

@@ -68,7 +68,8 @@ class Portal:
     def run(self, environment, *words, code=0):
         command = [*NSYNC, *map(str, words)]
         done = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
-        assert code in (None, done.returncode) and "Traceback" not in done.stderr, done.stdout + done.stderr
+        assert code in (None, done.returncode), done.stdout + done.stderr
+        assert "Traceback" not in done.stderr, done.stdout + done.stderr
         return json.loads(done.stdout) if {"--json", "--fileset"} & set(words) else done.stdout + done.stderr
 
     def publish(self, records, *options, code=0):
@@ -120,7 +121,8 @@ def test_a_record_without_its_data_says_so_to_everybody_until_it_is_expanded(por
     portal.contain("with-1", "record-1")
 
     for name in ("record-1", "with-1"):
-        assert "1 of 3 files" in (page := portal.page(name)) and "all files" not in page
+        assert "1 of 3 files" in (page := portal.page(name))
+        assert "all files" not in page
     assert "1 of 3 files" in portal.run(portal.reader, "download", "1", "--dry-run", code=1)
     wait_until(lambda: portal.run(portal.operator, "status", code=None).count("1 of 3 files") >= 2, str)
     assert "1 of 3 files" in portal.run(portal.operator, "copies", "1", code=3)
@@ -130,7 +132,8 @@ def test_a_record_without_its_data_says_so_to_everybody_until_it_is_expanded(por
 
     assert "only with --expand-indexes" in portal.publish(record, code=4)
     said = portal.publish(record, "--expand-indexes", code=1)
-    assert "gains 3 files, 5.9 KiB; mirrored by a local rule" in said and "add --yes" in said
+    assert "gains 3 files, 5.9 KiB; mirrored by a local rule" in said
+    assert "add --yes" in said
     assert "3 files added" in portal.publish(record, "--expand-indexes", "--yes")
     wait_until(lambda: "more than its budget" in portal.run(portal.operator, "status", code=None), str)
     assert "not in" in portal.publish(record, "--allow-removals", "--indexes", portal.folder / "open/run/0", code=4)
@@ -182,7 +185,9 @@ def test_a_release_leads_to_its_parts_and_their_files_keep_their_names(portal, t
     portal.publish(parts)
 
     page = portal.page("record-10")
-    assert 'name=record-12">Part 12</a>' in page and "--true-names --with-parts" in page and "Newer version" in page
+    assert 'name=record-12">Part 12</a>' in page
+    assert "--true-names --with-parts" in page
+    assert "Newer version" in page
     assert ">BuildFile.xml</a>" in portal.page("record-11")
     assert json.loads(portal.page("record-11", cite="datacite"))["relatedIdentifiers"] == [
         {"relationType": "IsPartOf", "relatedIdentifierType": "DOI", "relatedIdentifier": "10.5072/ATLAS.10"}
@@ -291,7 +296,9 @@ def test_a_reader_gets_the_files_with_a_browser_wget_or_xrdcp(portal, tmp_path):
             return said
 
         (advice,) = re.findall("a browser cannot download its files.*options: (.*)", imported())
-        assert "<td>" in (page := portal.page("record-31")) and " download=" not in page and 'id="wget"' not in page
+        assert "<td>" in (page := portal.page("record-31"))
+        assert " download=" not in page
+        assert 'id="wget"' not in page
         assert pasted(portal, "record-31", "xrdcp", tmp_path / "xrdcp") == (0, SCHOOL_FILES)
 
         options = shlex.split(advice.replace("https://SERVER/FOLDER/", f"{portal.url}/door/"))
@@ -305,4 +312,6 @@ def test_a_reader_gets_the_files_with_a_browser_wget_or_xrdcp(portal, tmp_path):
         assert pasted(portal, "record-31", "xrdcp", tmp_path / "rotten") == (123, {odd: odd_data})
         (door / plain).unlink()
         code, saved = pasted(portal, "record-31", "wget", tmp_path / "lost")
-        assert code != 0 and plain not in saved and saved[odd] == odd_data
+        assert code != 0
+        assert plain not in saved
+        assert saved[odd] == odd_data

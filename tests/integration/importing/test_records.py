@@ -72,7 +72,8 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
     settle(sites)
     before = everything(atlas)
     said = imported(atlas, records, "--dry-run")
-    assert "atlas.open:record-1  would be created  3 files" in said and "ROOT_EOS-EXAMPLE-ORG would be made" in said
+    assert "atlas.open:record-1  would be created  3 files" in said
+    assert "ROOT_EOS-EXAMPLE-ORG would be made" in said
     assert everything(atlas) == before
 
     made = imported(atlas, records, "--json")
@@ -80,7 +81,8 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
     assert (made["created"], made["files"], made["bytes"]) == (2, 3, 24)
     assert made["rules"] == {"renamed": 2, "short-checksum": 1, "no-checksum": 1, "no-files": 1}
     settle(sites)
-    assert state_of(atlas, did) == "DRAFT" and cms.names("atlas.open") == set()
+    assert state_of(atlas, did) == "DRAFT"
+    assert cms.names("atlas.open") == set()
 
     assert "2 changed" in imported(atlas, records, "--publish")
     assert causes(sites, did) == ["", ""]
@@ -98,7 +100,8 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
         assert "2 files removed" in imported(atlas, records, *options, code=4)
     assert everything(atlas) == before
     assert "1 changed, 1 unchanged" in imported(atlas, records, "--allow-removals")
-    assert causes(sites, did) == ["", ""] and state_of(cms, did) == "PUBLIC"
+    assert causes(sites, did) == ["", ""]
+    assert state_of(cms, did) == "PUBLIC"
     assert [one[0] for one in replicas(cms, did)] == [7, 11]
 
     for options, state in ((["--suspend"], "SUSPENDED"), ([], "SUSPENDED"), (["--publish"], "PUBLIC")):
@@ -106,7 +109,8 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
         settle(sites)
         assert state_of(cms, did) == state
     slip = nsync(atlas, "import", "records", atlas.home / "records.json", "--scope", "atlas.opne")
-    assert slip.returncode == 1 and "Did you mean 'atlas.open'?" in slip.stderr
+    assert slip.returncode == 1
+    assert "Did you mean 'atlas.open'?" in slip.stderr
 
 
 def test_what_cannot_be_imported_is_named_with_its_record_and_the_rest_goes_on(sites):
@@ -125,7 +129,8 @@ def test_what_cannot_be_imported_is_named_with_its_record_and_the_rest_goes_on(s
         assert part in said
     settle(sites)
     assert [record_of(cms, Did(scope, "record-20"))["record_id"] for scope in ("cms.open", "atlas.open")] == [20, None]
-    assert {"record-22", "record-23"} <= cms.names("atlas.open") and "record-21" not in atlas.names("atlas.open")
+    assert {"record-22", "record-23"} <= cms.names("atlas.open")
+    assert "record-21" not in atlas.names("atlas.open")
 
 
 def test_a_doi_in_other_letters_and_a_late_checksum_are_not_dropped_silently(sites):
@@ -135,7 +140,8 @@ def test_a_doi_in_other_letters_and_a_late_checksum_are_not_dropped_silently(sit
     assert "record 41: its DOI 10.5072/atlas.40 was left out" in said
     settle(sites)
     said = imported(atlas, [{**first, "files": [file("late")]}, record(42, doi="10.5072/Atlas.40")], code=4)
-    assert "does not get its new checksum" in said and "record 42: its DOI" in said
+    assert "does not get its new checksum" in said
+    assert "record 42: its DOI" in said
     assert "would mean DOI removed" in imported(atlas, [{**first, "doi": None}], code=4)
     assert "would mean DOI changed" in imported(atlas, [{**first, "doi": "10.5072/ATLAS.4"}], code=4)
     elsewhere = {**file("late", None), "uri": EOS.replace(".org", ".org:1095") + "late"}
@@ -167,14 +173,17 @@ def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_it
     assert atlas.query("SELECT name FROM nsync_withdrawn") == []
     assert "1 changed, 1 unchanged" in imported(atlas, [second, {**second, "recid": "51"}], "--allow-corrections")
     assert atlas.query("SELECT name FROM nsync_withdrawn") == [("eos--open--fix--a.txt",)]
-    assert causes(sites, did) == ["", ""] and replicas(cms, did) == [(7, "0000000b", address)]
+    assert causes(sites, did) == ["", ""]
+    assert replicas(cms, did) == [(7, "0000000b", address)]
     assert {name for name in cms.names("atlas.open") if "fix" in name} == {"7-0000000b.eos--open--fix--a.txt"}
     assert "1 unchanged" in imported(atlas, second)
 
     assert "--allow-corrections" in imported(atlas, first, "--allow-removals", code=4)
     assert "1 file replaced" in imported(atlas, first, "--allow-corrections")
-    assert causes(sites, did) == ["", ""] and replicas(cms, did) == [(7, "0000000a", address)]
-    assert "eos--open--fix--a.txt" in cms.names("atlas.open") and record_of(cms, did)["meta"] == first
+    assert causes(sites, did) == ["", ""]
+    assert replicas(cms, did) == [(7, "0000000a", address)]
+    assert "eos--open--fix--a.txt" in cms.names("atlas.open")
+    assert record_of(cms, did)["meta"] == first
 
 
 def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
@@ -186,9 +195,12 @@ def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
 
     assert "--republish matches nothing" in imported(atlas, records, "--republish")
     said = imported(atlas, [record(60), record(61, file("s/61", size=-1))], "--suspend", code=4)
-    assert said.count("is refused, and only set to SUSPENDED") == 2 and states() == {"SUSPENDED"}
-    assert "record-60  stays SUSPENDED" in imported(atlas, records, "--publish") and states() == {"SUSPENDED"}
-    assert "2 changed" in imported(atlas, records, "--republish") and states() == {"PUBLIC"}
+    assert said.count("is refused, and only set to SUSPENDED") == 2
+    assert states() == {"SUSPENDED"}
+    assert "record-60  stays SUSPENDED" in imported(atlas, records, "--publish")
+    assert states() == {"SUSPENDED"}
+    assert "2 changed" in imported(atlas, records, "--republish")
+    assert states() == {"PUBLIC"}
 
 
 def test_an_rse_that_the_expression_does_not_select_is_not_called_shared(sites, monkeypatch):
@@ -199,7 +211,9 @@ def test_an_rse_that_the_expression_does_not_select_is_not_called_shared(sites, 
     monkeypatch.setitem(atlas.options, "rse_expression", "tier=7")
     for options in (["--dry-run"], ["--publish"], []):
         said = imported(atlas, records, *options)
-        assert warning in said and advised in said and "and shared" not in said
+        assert warning in said
+        assert advised in said
+        assert "and shared" not in said
     monkeypatch.setitem(atlas.options, "rse_expression", advised)
     assert warning not in imported(atlas, records)
 
@@ -212,5 +226,6 @@ def test_a_refused_record_leaves_no_rse_behind(sites):
     before = everything(atlas)
     elsewhere = {**file("x"), "uri": "https://new.example.org/x"}
     said = imported(atlas, [record(70, elsewhere), record(71, file("r/71", size=8), elsewhere), kept], code=4)
-    assert "1 unchanged, 2 refused" in said and "is made" not in said
+    assert "1 unchanged, 2 refused" in said
+    assert "is made" not in said
     assert everything(atlas) == before

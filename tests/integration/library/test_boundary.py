@@ -200,9 +200,11 @@ def test_ctrl_c_during_any_statement_leaves_a_namespace_whole(opened, tmp_path, 
         with suppress(KeyboardInterrupt):
             namespace.publish(file(F, 1), attach(D, F))
             break
-        assert D in namespace and F not in namespace
+        assert D in namespace
+        assert F not in namespace
     left[0] = math.inf
-    assert statements > 10 and len(list(namespace.files(D))) == 1
+    assert statements > 10
+    assert len(list(namespace.files(D))) == 1
 
 
 def test_ctrl_c_gets_out_even_if_the_clean_up_fails(opened):

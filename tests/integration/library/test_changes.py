@@ -30,12 +30,14 @@ def test_a_cursor_goes_on_after_a_restart_and_sheets_take_no_room(store_url):
     with opened(store_url) as atlas:
         atlas.publish(dataset("atlas:d"))
         (first,) = atlas.changes()
-        assert first.read_all and dict(first.dids()) == dict(atlas.dids())
+        assert first.read_all
+        assert dict(first.dids()) == dict(atlas.dids())
         name = atlas.publish((file(f"atlas:f{n}", n), attach("atlas:d", f"atlas:f{n}")) for n in range(5000))
     with opened(store_url) as atlas:
         (change,) = atlas.changes(f"{first.cursor}\r\n")
         assert (change.name, change.instance, change.read_all) == (name, "atlas", False)
-        assert len(list(change.dids())) == 5001 and list(dict(change.dids("dataset"))) == [Did("atlas", "d")]
+        assert len(list(change.dids())) == 5001
+        assert list(dict(change.dids("dataset"))) == [Did("atlas", "d")]
         assert told(atlas, change.cursor) == []
         with atlas.log.engine.connect() as connection:
             assert connection.execute(text("SELECT max(length(body)) FROM nsync_feed")).scalar() < 100
@@ -96,4 +98,5 @@ def test_a_waiting_reader_gets_each_change_and_ends_with_the_namespace():
         reader = thread.submit(got.extend, atlas.changes(atlas.cursor(), wait=math.inf))
         names = [atlas.publish(dataset(f"atlas:{name}")) for name in "ab"]
         wait_until(lambda: len(got) == 2, "two changes")
-    assert reader.result() is None and [change.name for change in got] == names
+    assert reader.result() is None
+    assert [change.name for change in got] == names

@@ -57,7 +57,8 @@ def test_the_first_item_of_a_stream_reads_one_page_and_the_rest_each_entry_once(
             next(stream(D))
             assert sum(reads.values()) <= 3 * PAGE + 1
         reads.clear()
-        assert len(list(atlas.files(C))) == 10 * PAGE and set(reads.values()) == {1}
+        assert len(list(atlas.files(C))) == 10 * PAGE
+        assert set(reads.values()) == {1}
         assert len(list(change.dids())) == 10 * PAGE + 3
 
 

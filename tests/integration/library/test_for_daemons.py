@@ -71,7 +71,8 @@ def test_a_sidecar_is_opened_only_if_it_says_that_it_is_followed(postgres_url):
         followed.note(atlas.log.engine, "atlas")
     with Namespace.of_sidecar(as_for_psql) as sidecar:
         assert (sidecar.instance, sum(sidecar.applied_ops().values())) == ("atlas", sidecar.progress().applied)
-        assert "atlas:d" in sidecar and not sidecar.is_catching_up()
+        assert "atlas:d" in sidecar
+        assert not sidecar.is_catching_up()
         assert [sidecar.home(scope) for scope in ("cms.open", "nobody")] == ["cms", None]
         with pytest.raises(ConfigError):
             sidecar.publish(nsync.dataset("atlas:never"))

@@ -56,7 +56,8 @@ def test_async_code_gossips_and_learns_who_was_not_reached(pair, caplog):
     async def main():
         async with cms.gossip() as gossip:
             (report,) = await gossip.sync_async()
-            assert report.peer == "atlas" and report.error
+            assert report.peer == "atlas"
+            assert report.error
             with pytest.raises(ConfigError, match="cannot listen"), cms.gossip():
                 pass
             async with atlas.gossip():
@@ -98,4 +99,5 @@ def test_a_copy_of_a_program_signs_nothing_while_the_original_gossips(tmp_path):
             ):
                 copy.publish(dataset(D))
             atlas.publish(dataset(D))
-            assert D in atlas and D not in copy
+            assert D in atlas
+            assert D not in copy

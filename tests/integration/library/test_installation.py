@@ -57,7 +57,8 @@ def beside_rucio(directory: Path) -> None:
     assert "Exit codes" in run(directory / "venv" / "bin" / "nsync", "--help", cwd=directory)
     code = "import nsync, sqlalchemy; print(nsync.__file__, sqlalchemy.create_engine('sqlite+nsync://').dialect.name)"
     where, dialect = run(python, "-c", code, cwd=directory).split()
-    assert where.startswith(str(directory)) and dialect == "sqlite"
+    assert where.startswith(str(directory))
+    assert dialect == "sqlite"
     serve = (
         "from rucio.web.rest.flaskapi.v1.main import application as a; print(*(r.rule for r in a.url_map.iter_rules()))"
     )
@@ -88,7 +89,8 @@ def test_the_manual_leaves_an_installed_rucio_as_it_is(release: str, tmp_path: P
     for wanted in documented():
         run("env", f"PATH={python.parent}:{os.environ['PATH']}", "sh", "-c", f"{wanted} --quiet --no-compile")
         after = run(python, "-m", "pip", "freeze")
-        assert before <= set(after.split()) and not re.search("rucio.clients", after), wanted
+        assert before <= set(after.split()), wanted
+        assert not re.search("rucio.clients", after), wanted
     assert "No broken requirements" in run(python, "-m", "pip", "check")
     config = tmp_path / "rucio.cfg"
     config.write_text(f"[database]\ndefault = sqlite://\n[policy]\n[common]\n[cache]\nurl = {tmp_path}/none\n")
@@ -111,7 +113,8 @@ def test_doctor_names_two_releases_and_its_command_fixes_them(tmp_path: Path) ->
     def doctor() -> str:
         environment = {**clean(), "RUCIO_CONFIG": str(config)}
         done = subprocess.run([python, "-m", "nsync", "doctor"], env=environment, capture_output=True, text=True)
-        assert done.returncode == 4 and "Traceback" not in done.stderr, done.stderr
+        assert done.returncode == 4, done.stderr
+        assert "Traceback" not in done.stderr, done.stderr
         return done.stdout
 
     (mends,) = re.findall("PROBLEM rucio packages: rucio 38.6.4 and rucio-clients 41.5.1 .*? run '(.*?)'", doctor())
@@ -196,7 +199,9 @@ def test_the_demo_runs_outside_the_checkout(source: str, version: str) -> None:
             url = next(directory.glob("*.whl")).as_uri()
         python = fresh(found, directory / "venv", f"rucio-nsync[testbed] @ {url}")
         report = json.loads(run(python.with_name("nsync"), "demo", "--json", cwd=directory))
-    assert len(report["rows"]) == 3 and report["downloaded_files"] > 0 and report["repaired_files"] == 2
+    assert len(report["rows"]) == 3
+    assert report["downloaded_files"] > 0
+    assert report["repaired_files"] == 2
 
 
 def test_programs_federate_without_any_extra_and_one_brings_the_driver(tmp_path: Path) -> None:

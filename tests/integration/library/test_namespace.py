@@ -28,15 +28,20 @@ def test_two_stores_merge_and_answer_the_same(stores: tuple[Namespace, Namespace
     atlas, cms = stores
     atlas.publish(grant("cms", "atlas.shared", "write"))
     name = atlas.publish(dataset("atlas.shared:d1"), file("atlas.shared:f1", 10, "00000001"), container("atlas:c1"))
-    assert name == "atlas 2-4" and cms.pull(atlas) == 2 and cms.pull(atlas) == 0
+    assert name == "atlas 2-4"
+    assert cms.pull(atlas) == 2
+    assert cms.pull(atlas) == 0
     cms.publish(attach("atlas.shared:d1", "atlas.shared:f1"), file("cms:f1", 1))
     assert atlas.pull(cms) == 1
-    assert list(atlas.dids()) == list(cms.dids()) and len(list(atlas.dids())) == 4
+    assert list(atlas.dids()) == list(cms.dids())
+    assert len(list(atlas.dids())) == 4
     assert [did for did, _ in atlas.dids("atlas.shared")] == [Did("atlas.shared", "d1"), Did("atlas.shared", "f1")]
     assert list(atlas.dids(opendata="PUBLIC")) == []
-    assert atlas["atlas.shared:f1"].identity.size == 10 and atlas[Did("cms", "f1")] == cms["cms:f1"]
+    assert atlas["atlas.shared:f1"].identity.size == 10
+    assert atlas[Did("cms", "f1")] == cms["cms:f1"]
     assert "stands, and is shown" in atlas.explain("atlas.shared:d1").text()
-    assert atlas.progress().applied == cms.progress().applied == 6 and not atlas.progress().behind
+    assert atlas.progress().applied == cms.progress().applied == 6
+    assert not atlas.progress().behind
     atlas.publish(detach("atlas.shared:d1", "atlas.shared:f1"))
 
 
@@ -49,7 +54,9 @@ def test_who_lost_is_told(stores: tuple[Namespace, Namespace]) -> None:
     atlas.pull(cms)
     cms.pull(atlas)
     ((about, conflict),) = atlas.conflicts()
-    assert str(about) == "atlas.shared:f1" and "cms" in conflict.loser and cms.conflicts() == atlas.conflicts()
+    assert str(about) == "atlas.shared:f1"
+    assert "cms" in conflict.loser
+    assert cms.conflicts() == atlas.conflicts()
 
 
 def test_what_cannot_be_done_says_why(stores: tuple[Namespace, Namespace]) -> None:

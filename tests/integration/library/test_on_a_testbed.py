@@ -199,7 +199,8 @@ def test_a_program_votes_for_another_one_which_is_restored_and_rotates_its_key(b
         with restored.gossip():
             restored.publish(nsync.dataset("dune.open:f"))
             wait_until(lambda: "dune.open:f" in lab, "what the new key has signed")
-        assert not restored.problems() and [did.name for did, _ in lab.dids("dune.open")] == ["d", "e", "f"]
+        assert not restored.problems()
+        assert [did.name for did, _ in lab.dids("dune.open")] == ["d", "e", "f"]
     environment = server_environment(bed.instances[0])
     wait_until(
         lambda: "branched-log" not in run(environment, *NSYNC, "status", "--json").stdout, "the end of the alarm"
@@ -227,9 +228,11 @@ def test_a_program_goes_back_from_a_wrong_stamp(bed, lab, monkeypatch):
         assert "alice.open:d" not in lab
 
         alice.rotate_key()
-        assert not alice.problems() and alice["alice.open:d"].opendata == "SUSPENDED"
+        assert not alice.problems()
+        assert alice["alice.open:d"].opendata == "SUSPENDED"
         with alice.gossip():
             alice.publish(nsync.dataset("alice.open:e"))
             wait_until(lambda: "alice.open:e" in lab, "what the new key has signed")
             wait_until(lambda: not lab.progress().behind, lab.progress)
-    assert lab["alice.open:d"].opendata == "SUSPENDED" and not lab.problems()
+    assert lab["alice.open:d"].opendata == "SUSPENDED"
+    assert not lab.problems()

@@ -45,7 +45,9 @@ def test_a_release_stays_whole_when_its_job_runs_again(store_url, count, strict)
         names.add(atlas.publish(release(count), strict=strict))
         atlas.publish(dataset(E))
         names.add(atlas.publish(release(count), release(count), strict=strict))
-        assert shown(atlas) == once and content(atlas) == FILES[:count] and len(names) == 3
+        assert shown(atlas) == once
+        assert content(atlas) == FILES[:count]
+        assert len(names) == 3
         assert atlas.conflicts() == []
 
 
@@ -62,7 +64,8 @@ def test_a_grantee_can_run_its_job_again(atlas, cms, home_has, something_between
         cms.publish(dataset("cms:other"))
     quietly(cms, release(), strict=True)
     settle(atlas, cms)
-    assert content(atlas) == content(cms) == FILES and atlas[D].opendata == "PUBLIC"
+    assert content(atlas) == content(cms) == FILES
+    assert atlas[D].opendata == "PUBLIC"
 
 
 def test_a_retry_of_a_grantee_does_not_undo_a_close_that_it_has_not_seen(atlas, cms):
@@ -81,7 +84,8 @@ def test_a_grantee_can_replace_its_dataset_again_and_again(atlas, cms):
     for _ in range(3):
         quietly(cms, remove(D, recursive=True), remove(E, recursive=True), release(), strict=True)
         settle(atlas, cms)
-        assert content(atlas) == FILES and (atlas[D].opendata, atlas[D].doi) == ("PUBLIC", "10.5072/d")
+        assert content(atlas) == FILES
+        assert (atlas[D].opendata, atlas[D].doi) == ("PUBLIC", "10.5072/d")
 
 
 def test_an_attachment_does_not_pass_for_shown_while_its_removal_waits(atlas, cms):
@@ -179,7 +183,8 @@ def test_a_statement_without_effect_takes_nothing_away(atlas, reason):
         atlas.publish(then, strict=True)
     with pytest.warns(NoEffectWarning) as told:
         atlas.publish(then)
-    assert shown(atlas) == before and reason in str(told[0].message.reasons)
+    assert shown(atlas) == before
+    assert reason in str(told[0].message.reasons)
 
 
 def test_other_content_does_not_become_a_replica_of_the_old_one(atlas):
@@ -197,7 +202,8 @@ def test_a_repeated_attachment_does_not_lose_to_a_hidden_one(atlas, rival):
     atlas.publish(dataset(D), nsync.container(C), nsync.container("atlas.o:inner"), attach(C, "atlas.o:inner"))
     quietly(atlas, rival)
     atlas.publish(attach(C, "atlas.o:inner"), strict=True)
-    assert content(atlas, C) == ["atlas.o:inner"] and content(atlas, "atlas.o:inner") == []
+    assert content(atlas, C) == ["atlas.o:inner"]
+    assert content(atlas, "atlas.o:inner") == []
 
 
 def test_two_datasets_can_exchange_their_dois(atlas):
@@ -225,7 +231,10 @@ def test_files_move_to_a_new_version_while_the_old_one_is_removed(store_url, str
         cursor = atlas.cursor()
         moved = [attach(E, name) for name in FILES[1:]]
         atlas.publish(dataset(E), moved, opendata(E, "PUBLIC"), remove(D, recursive=True), strict=strict)
-        assert content(atlas, E) == FILES[1:] and all(map(atlas.urls, FILES[1:])) and D not in atlas and F not in atlas
+        assert content(atlas, E) == FILES[1:]
+        assert all(map(atlas.urls, FILES[1:]))
+        assert D not in atlas
+        assert F not in atlas
         assert len(list(atlas.changes(cursor))) == 1
 
 
@@ -233,13 +242,15 @@ def test_files_move_to_a_new_version_while_the_old_one_is_removed(store_url, str
 def test_a_reopened_dataset_is_published_with_its_new_file(atlas, before):
     atlas.publish(dataset(D), file(F, 1), before)
     atlas.publish(nsync.reopen(D), attach(D, F), opendata(D, "PUBLIC"), strict=True)
-    assert content(atlas) == [F] and atlas[D].closed
+    assert content(atlas) == [F]
+    assert atlas[D].closed
 
 
 def test_a_removal_takes_what_the_same_changeset_has_stated(atlas):
     bad = nsync.replica_state(F, "DISK", "BAD")
     quietly(atlas, release(), bad, nsync.remove_replica(F, "DISK"), nsync.replica(F, "DISK"), remove(D), dataset(D))
-    assert (atlas[D].opendata, atlas[D].doi, content(atlas)) == (None, None, []) and atlas.urls(F)
+    assert (atlas[D].opendata, atlas[D].doi, content(atlas)) == (None, None, [])
+    assert atlas.urls(F)
 
 
 def test_a_suspension_in_the_same_changeset_guards_a_removal(atlas):
@@ -262,4 +273,6 @@ def test_a_large_value_outlasts_its_did_being_stated_again(atlas):
 def test_workers_can_make_statements_and_get_the_charter(atlas):
     charter, said = pickle.loads(pickle.dumps((CHARTER, [release(), remove(F)])))
     atlas.publish(said)
-    assert charter == CHARTER and charter.home("atlas.o").name == "atlas" and content(atlas) == FILES[1:]
+    assert charter == CHARTER
+    assert charter.home("atlas.o").name == "atlas"
+    assert content(atlas) == FILES[1:]

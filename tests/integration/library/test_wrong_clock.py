@@ -63,7 +63,8 @@ def test_a_stamp_is_the_databases_or_both_sides_are_told(pair, store_url):
         atlas.publish(dataset("atlas.o:first"))
     if store_url.startswith("postgresql"):
         cms.pull(atlas)
-        assert "atlas.o:first" in cms and not atlas.problems()
+        assert "atlas.o:first" in cms
+        assert not atlas.problems()
         return
     with pytest.warns(NoEffectWarning, match="change 1 of atlas is stamped .* rotate_key"):
         atlas.publish(dataset("atlas.o:second"), strict=True)
@@ -102,12 +103,15 @@ def test_a_joined_program_goes_back_by_rotating_its_key(tmp_path, monkeypatch):
             with atlas.gossip() as ours:
                 ours.sync()
             theirs.sync()
-            assert cms["atlas.o:d"].opendata == "PUBLIC" and "of atlas is stamped" in str(cms.problems())
+            assert cms["atlas.o:d"].opendata == "PUBLIC"
+            assert "of atlas is stamped" in str(cms.problems())
 
             atlas.rotate_key()
-            assert not atlas.problems() and atlas["atlas.o:d"].opendata == "SUSPENDED"
+            assert not atlas.problems()
+            assert atlas["atlas.o:d"].opendata == "SUSPENDED"
             with atlas.gossip():
                 atlas.publish(dataset("atlas.o:e"), strict=True)
                 wait_until(lambda: "atlas.o:e" in cms and not cms.progress().behind, cms.progress)
-        assert cms["atlas.o:d"].opendata == "SUSPENDED" and not cms.problems()
+        assert cms["atlas.o:d"].opendata == "SUSPENDED"
+        assert not cms.problems()
         assert [grant.scope for grant in cms.grants()] == ["atlas.x"]

@@ -48,7 +48,9 @@ def test_a_rehearsal_says_what_would_be_done_and_does_nothing(bed: Federation) -
     before = everything(atlas.path)
     found = rehearsed(atlas)
     assert everything(atlas.path) == before, "a dry run writes nothing, not even a heartbeat, a peer or a charter"
-    assert found["is_all"] and found["applied"] == {} and found["parked"] == []
+    assert found["is_all"]
+    assert found["applied"] == {}
+    assert found["parked"] == []
     assert {kind: found["published"][kind] for kind in ("scope", "did", "attachment", "replica", "rse")} == {
         "scope": 1,
         "did": 4,
@@ -63,10 +65,13 @@ def test_a_rehearsal_says_what_would_be_done_and_does_nothing(bed: Federation) -
     cms.fetch(atlas)
     before = everything(cms.path)
     found = rehearsed(cms)
-    assert everything(cms.path) == before and applied(cms.path, atlas.author) == 0
-    assert list(found["changesets"]) == ["atlas"] and found["applied"]["did"] == 4
+    assert everything(cms.path) == before
+    assert applied(cms.path, atlas.author) == 0
+    assert list(found["changesets"]) == ["atlas"]
+    assert found["applied"]["did"] == 4
     reasons = dict(map(tuple, found["parked"]))
-    assert "scope" in reasons["scope atlas"] and len(reasons) > 10, found["parked"]
+    assert "scope" in reasons["scope atlas"], found["parked"]
+    assert len(reasons) > 10, found["parked"]
     cms.work()
     assert {str(fact): reason for fact, reason in cms.parked().items()} == reasons, "the real run parks the same"
 
@@ -138,19 +143,21 @@ def test_logs_are_as_rucios_configuration_says(bed: Federation) -> None:
     lines = [json.loads(line) for line in node.said().splitlines()]
     listens = next(line for line in lines if "listens on" in line["message"])
     assert listens["log"] == {"level": "INFO", "logger": "nsync.node.node"}
-    assert listens["process"] == {"pid": node.pid, "name": "rucio-nsync"} and listens["@timestamp"].endswith("Z")
+    assert listens["process"] == {"pid": node.pid, "name": "rucio-nsync"}
+    assert listens["@timestamp"].endswith("Z")
     atlas.common = {"loglevel": "ERROR"}
     node = atlas.serve()
     node.stop()
     assert node.said() == ""
     atlas.common = {"loglevel": "LOUD"}
     wrong = atlas.start()
-    assert wrong.ended() == 1 and "[common] loglevel = LOUD" in wrong.said()
+    assert wrong.ended() == 1
+    assert "[common] loglevel = LOUD" in wrong.said()
     atlas.common = {"logformat": "%(asctime)s"}
     wrong = atlas.start()
-    assert (
-        wrong.ended() == 1 and wrong.said().startswith("Error: [common] logformat") and "Traceback" not in wrong.said()
-    )
+    assert wrong.ended() == 1
+    assert wrong.said().startswith("Error: [common] logformat")
+    assert "Traceback" not in wrong.said()
 
 
 # ---- metrics
@@ -175,13 +182,16 @@ def test_what_the_bridge_does_is_counted_as_rucio_counts(bed: Federation) -> Non
             done = nsync(atlas, *command)
             assert done.returncode == 0, done.stderr
         second = atlas.start()
-        assert second.ended() == 1 and second.said().startswith("Error: [monitor] metrics_port: Address already in use")
+        assert second.ended() == 1
+        assert second.said().startswith("Error: [monitor] metrics_port: Address already in use")
         node.stop()
         sent = b"".join(received(statsd)).decode()
     ops = ask(atlas.path, "SELECT count(*) FROM nsync_op")[0][0]
     counted = [line for line in sent.split("here.") if line.startswith("nsync.published_ops:")]
     assert sum(int(line.split(":")[1].split("|")[0]) for line in counted) == ops
-    assert "nsync.applied_changesets.atlas:1|c" in sent and "nsync.write_lock_seconds:" in sent and "|ms" in sent
+    assert "nsync.applied_changesets.atlas:1|c" in sent
+    assert "nsync.write_lock_seconds:" in sent
+    assert "|ms" in sent
 
 
 def test_a_reload_with_which_the_node_cannot_start_leaves_it_running(bed: Federation) -> None:
@@ -208,7 +218,8 @@ def test_a_reload_with_which_the_node_cannot_start_leaves_it_running(bed: Federa
         address = f"{LOOPBACK}:{taken.getsockname()[1]}"
         for option in ("listen", "metrics"):
             reload(**{option: address})
-            assert f"{option} = {address}" in refusals()[0] and "nsync_" in metrics_at(first)
+            assert f"{option} = {address}" in refusals()[0]
+            assert "nsync_" in metrics_at(first)
 
     reload(metrics=f"{LOOPBACK}:{second}")
     wait_until(lambda: not refusals(), refusals)

@@ -110,7 +110,8 @@ def test_a_failure_lasts_until_the_same_kind_of_write_has_worked(bed, cms, table
 
     wait_until(lambda: len(since_first_failure()) >= 10, node.said)
     assert all("no room" in problem for problem in since_first_failure())
-    assert health(cms, "ready")[0] == 503 and "no room" in problems(cms)["rolled-back"]
+    assert health(cms, "ready")[0] == 503
+    assert "no room" in problems(cms)["rolled-back"]
     assert node.said().count("the database takes no writes: no room") == 1
 
     cms.edit(f"DROP TRIGGER no_room ON {table}")
@@ -153,7 +154,8 @@ def test_a_node_that_is_busy_with_one_changeset_is_ready(bed, request, kind):
 
     wait_until(stays_ready, node.said, pause_s=0.5)
     assert not problems(site).keys() & {"stalled", "rolled-back", "node-down"}
-    assert 'nsync_problems{code="stalled"} 0' in metrics(site) and "\tERROR\t" not in node.said()
+    assert 'nsync_problems{code="stalled"} 0' in metrics(site)
+    assert "\tERROR\t" not in node.said()
 
 
 @pytest.mark.parametrize(
@@ -169,7 +171,8 @@ def test_status_finds_a_node_that_has_stopped_writing(cms, process, silent_ms, c
     running_nodes.write(cms.engine, NodeRecord(process, wall_ms() - silent_ms))
     done = nsync(cms, "status", "--json")
     status = json.loads(done.stdout)
-    assert done.returncode == 4 and status["summary"].startswith(begins)
+    assert done.returncode == 4
+    assert status["summary"].startswith(begins)
     assert [problem["code"] for problem in status["problems"]] == [code]
     with cms.engine.connect() as connection:
         assert not running_nodes.any_works(connection, wall_ms())

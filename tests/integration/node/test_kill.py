@@ -408,8 +408,10 @@ def test_a_receiver_killed_as_what_was_parked_fits_at_last(bed: Federation, stor
     cms.add_scope("atlas")
     commits = [decode_frame(frame).header.commit for frame in story.frames]
     first = story.frames[: commits.index(True) + 1]
-    assert cms.bridge.peer_log.receive(first, "atlas").refusals == () and cms.work() == 1
-    assert cms.parked() and not any(cms.rows()[table] for table in ("dids", "contents", "replicas"))
+    assert cms.bridge.peer_log.receive(first, "atlas").refusals == ()
+    assert cms.work() == 1
+    assert cms.parked()
+    assert not any(cms.rows()[table] for table in ("dids", "contents", "replicas"))
     cms.close()
     with closing(sqlite3.connect(cms.path)) as connection, connection:
         connection.execute("DELETE FROM scopes")
@@ -417,7 +419,8 @@ def test_a_receiver_killed_as_what_was_parked_fits_at_last(bed: Federation, stor
 
     node = cms.start(failpoint=RETRYING)
     assert node.ended() == -signal.SIGKILL, f"the node should have been killed. Its log:\n{node.said()}"
-    assert damage(cms.path) == [] and everything(cms.path) == before
+    assert damage(cms.path) == []
+    assert everything(cms.path) == before
 
     node = cms.serve()
     seq = applied(cms.path, story.author.author)

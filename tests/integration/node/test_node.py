@@ -77,7 +77,8 @@ def test_run_once_exchanges_with_every_peer_and_says_who_is_down(bed: Federation
     assert once.ended() == 0, once.said()
     assert {(r["peer"], r["error"]) for r in reports(once)} == {("atlas", ""), ("belle2", "")}
     assert sum(r["pulled"] for r in reports(once)) >= 1
-    assert cms.rows() == atlas.rows() and cms.rows()["dids_opendata"] == {("atlas", "d1", "P")}
+    assert cms.rows() == atlas.rows()
+    assert cms.rows()["dids_opendata"] == {("atlas", "d1", "P")}
 
     belle2_node.stop()
     once = cms.start("--run-once", "--json")
@@ -142,10 +143,12 @@ def test_a_signal_amid_work_stops_it_in_order(number: signal.Signals, bed: Feder
         node = cms.start(program=(sys.executable, "-c", program, "serve"))
         wait_until(lambda: SIGNALLED in node.said(), node.said)
         assert node.ended(BEFORE_TIME_OUT_S) == 0, node.said()
-    assert not is_locked(cms.path) and damage(cms.path) == []
+    assert not is_locked(cms.path)
+    assert damage(cms.path) == []
     assert ask(cms.path, "SELECT count(*) FROM replicas") == [(3,)]
     assert cms.rows() == atlas.rows()
-    assert "stopped" in node.said() and "Traceback" not in node.said(), node.said()
+    assert "stopped" in node.said(), node.said()
+    assert "Traceback" not in node.said(), node.said()
 
 
 def is_locked(path: Path) -> bool:
@@ -196,7 +199,8 @@ def test_a_node_that_cannot_start_says_why_in_one_line(
     node = cms.start()
     assert node.ended() == 1
     (line,) = [line for line in node.said().splitlines() if line]
-    assert line.startswith("Error: ") and said in line
+    assert line.startswith("Error: ")
+    assert said in line
 
 
 def test_a_node_whose_port_is_taken_says_so(bed: Federation) -> None:
@@ -206,7 +210,8 @@ def test_a_node_whose_port_is_taken_says_so(bed: Federation) -> None:
         taken.listen()
         node = cms.start()
         assert node.ended() == 1
-    assert node.said().splitlines()[-1].startswith("Error: ") and str(bed.ports["cms"]) in node.said(), node.said()
+    assert node.said().splitlines()[-1].startswith("Error: "), node.said()
+    assert str(bed.ports["cms"]) in node.said(), node.said()
     assert "Traceback" not in node.said()
 
 
@@ -271,7 +276,8 @@ def test_run_once_applies_what_waits_though_it_publishes_much(bed: Federation) -
 
     once = cms.start("--run-once")
     assert once.ended() == 5, once.said()
-    assert applied(cms.path, cms.author) > 200 and ask(cms.path, "SELECT count(*) FROM nsync_outbox") == [(0,)]
+    assert applied(cms.path, cms.author) > 200
+    assert ask(cms.path, "SELECT count(*) FROM nsync_outbox") == [(0,)]
     assert applied(cms.path, atlas.author) > 0, once.said()
 
 

@@ -118,7 +118,8 @@ async def test_a_backlog_comes_whole_beside_a_peer_that_boasts(
     monkeypatch.setattr(nsync.instance.open, "get_engine", lambda: cms.engine)
     reports = {report.peer: report for report in await nsync.node.node.Node(settings(cms)).run_once()}
     await liar.stop()
-    assert reports["atlas"].pulled == COUNT and not reports["atlas"].error
+    assert reports["atlas"].pulled == COUNT
+    assert not reports["atlas"].error
     assert reports["belle2"].error
     assert applied(cms.path, atlas.author) == COUNT
     served.stop()

@@ -125,9 +125,8 @@ def test_two_nodes_at_work_at_once_do_everything_once(bed: Federation, atlas: li
     print("published and applied by each node of atlas:", *shares)
     for node in nodes:
         node.stop()
-    assert all(sum(share) >= 1 for share in shares) and all(map(sum, zip(*shares))), (
-        "both nodes must have done some of the work"
-    )
+    assert all(sum(share) >= 1 for share in shares)
+    assert all(map(sum, zip(*shares))), "both nodes must have done some of the work"
     for site in (atlas[0], cms):
         assert said_twice(site) == []
     assert heartbeats(atlas[0]) == set(), "a node that stops in order removes its heartbeat"
@@ -156,7 +155,8 @@ def test_the_other_takes_over_from_one_that_is_killed(bed: Federation, atlas: li
     assert names(cms, "atlas") == set(made)
     for node in (other, there):
         node.stop()
-    assert said_twice(atlas[0]) == [] and alarming([other, there]) == []
+    assert said_twice(atlas[0]) == []
+    assert alarming([other, there]) == []
 
 
 def test_documents_that_one_node_learns_are_followed_by_the_other(bed: Federation, atlas: list[PostgresSite]) -> None:

@@ -58,7 +58,8 @@ def test_replicas_gather_until_a_suspension_takes_them_along(bed: Federation) ->
         storage.copy(atlas, [name])
         cms.add_did("cms", name)  # it makes atlas take a step
         wait_until(lambda: name in atlas.names("cms"), "atlas applies changesets meanwhile")  # noqa: B023
-    assert changesets(atlas) == before and replicas(cms) == len(FILES) + 1
+    assert changesets(atlas) == before
+    assert replicas(cms) == len(FILES) + 1
 
     atlas.set_open_data("atlas", "d", state=OpenDataDIDState.SUSPENDED)
     wait_until(lambda: ask(cms.path, "SELECT state FROM dids_opendata") == [("S",)], "the suspension is at cms")

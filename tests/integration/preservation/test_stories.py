@@ -82,7 +82,8 @@ def test_a_whole_rse_is_lost_and_filled_again_from_two_mirrors(world: World) -> 
         shutil.rmtree(folder)
 
     code, said = world.ask(atlas, "verify")
-    assert code != 0 and said["stopped"], "so many bad files may be a wrong mount, and the operator is asked"
+    assert code != 0
+    assert said["stopped"], "so many bad files may be a wrong mount, and the operator is asked"
     assert [world.rows(atlas, data) for data in (first, second, alone)] == before
 
     found = verify(world, atlas, "--yes")
@@ -91,7 +92,8 @@ def test_a_whole_rse_is_lost_and_filled_again_from_two_mirrors(world: World) -> 
     assert_sound(world, first, atlas, cms)
     assert_sound(world, second, atlas, belle2)
     world.wait_for_copies(alone)
-    assert world.rows(atlas, alone) == before[2] and world.content(cms, alone) == set(alone.files)
+    assert world.rows(atlas, alone) == before[2]
+    assert world.content(cms, alone) == set(alone.files)
 
 
 def test_readers_get_every_file_from_the_mirror_while_the_home_is_down(world: World, tmp_path: Path) -> None:
@@ -122,7 +124,9 @@ def test_a_storage_that_is_down_is_no_damage_and_no_source(world: World) -> None
     world.kill(cms, "storage")
 
     code, said = world.ask(cms, "verify", data.did)
-    assert code != 0 and said["unchecked"] and not said["bad"]
+    assert code != 0
+    assert said["unchecked"]
+    assert not said["bad"]
     assert verify(world, atlas, data.did) == {file: ("damaged", False)}
     assert world.rows(atlas, data) == before
     world.wait_for_copies(data, cms)
@@ -179,7 +183,8 @@ def test_a_mirror_that_is_removed_frees_its_disk_and_no_other(world: World) -> N
     assert verify(world, atlas, data.did) == {file: ("missing", True)}
     world.wait_for_copies(data, cms)
     refused = world.type(cms, "mirror", "remove", data.name, "--second-copies", "--yes")
-    assert refused.returncode != 0 and "--last-copies" in refused.stderr
+    assert refused.returncode != 0
+    assert "--last-copies" in refused.stderr
     world.start(atlas, "daemons")
     assert_sound(world, data, atlas, cms)
 
@@ -196,7 +201,8 @@ def test_a_mirror_whose_grant_is_revoked_halfway_keeps_its_copy_and_is_told(worl
     world.start(atlas, "node")
     world.wait_for_copies(data, atlas, at=[atlas, belle2])
     (problem,) = world.ask(cms, "mirror", "list", data.name)[1]["mirrors"][0]["problems"]
-    assert problem["code"] == "no-grant" and f"nsync grant add cms {data.scope} replica" in problem["fix"]
+    assert problem["code"] == "no-grant"
+    assert f"nsync grant add cms {data.scope} replica" in problem["fix"]
 
     data.delete(atlas, file := max(data.files))  # atlas has never heard of this copy at cms
     assert verify(world, atlas, data.did) == {file: ("missing", False)}
@@ -300,13 +306,15 @@ def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path:
     world.wait(lambda: holders() == {"cms": "bytes", "belle2": "nothing"}, holders)
 
     assert "reason: no consent" in operate(cms, "did", "withdrawn")
-    assert world.query(cms, documents, scope=data.scope) == [] and data.is_whole(cms)
+    assert world.query(cms, documents, scope=data.scope) == []
+    assert data.is_whole(cms)
     download = (client_environment(cms), *NSYNC, "download", "--dir", str(tmp_path))
     rucio(cms, "did", "content", "add", "--to-did", derived.did, file)
     world.wait_for_logs([cms])
     for did in (file, derived.did, world.ask(cms, "did", "kept", data.did)[1]["kept"][0]["dataset"]):
         refused = run(*download, did)
-        assert refused.returncode == 1 and "--allow-suspended" in refused.stderr
+        assert refused.returncode == 1
+        assert "--allow-suspended" in refused.stderr
     assert "was withdrawn by its publisher" in run(*download, file).stderr
     assert "SUSPENDED" in succeed(*download, file, "--allow-suspended")
 

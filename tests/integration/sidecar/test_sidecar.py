@@ -117,9 +117,12 @@ def test_nobody_can_log_in_and_the_password_stays_in_one_private_file(atlas):
     assert atlas.query("SELECT * FROM identities") == atlas.query("SELECT * FROM account_map") == []
     assert atlas.query("SELECT version_num FROM alembic_version") == [(ALEMBIC_REVISION,)]
     again = atlas.says("init", *atlas.described)
-    assert "s3cr" not in again + atlas.said() and "making" not in again and "Warning" not in again + atlas.said()
+    assert "s3cr" not in again + atlas.said()
+    assert "making" not in again
+    assert "Warning" not in again + atlas.said()
     holding = [one for one in atlas.home.rglob("*") if one.is_file() and b"s3cr" in one.read_bytes()]
-    assert holding == [atlas.config] and atlas.config.stat().st_mode & 0o777 == 0o600
+    assert holding == [atlas.config]
+    assert atlas.config.stat().st_mode & 0o777 == 0o600
 
 
 def test_a_peer_and_readers_get_what_is_imported_and_nothing_needs_attention(atlas, cms, node):
@@ -127,7 +130,8 @@ def test_a_peer_and_readers_get_what_is_imported_and_nothing_needs_attention(atl
     wait_until_idle(atlas, cms)
     public = f"{atlas.readers}/nsync/public"
     status, body, headers = get(f"{public}/records?text=%CE%BC%E2%81%BA%CE%BC%E2%81%BB")
-    assert status == 200 and "record-1" in body, body
+    assert status == 200, body
+    assert "record-1" in body, body
     assert get(f"{public}/records?text=%CE%BC%E2%81%BA%CE%BC%E2%81%BB", **{"If-None-Match": headers["ETag"]})[0] == 304
     assert "Dimuon μ⁺μ⁻ 1" in get(f"{public}/page?scope=atlas.open&name=record-1")[1]
     assert get(atlas.readers, Cookie="a=" + "b" * 4000)[0] == get(f"{public}/", "HEAD")[0] == 200
@@ -150,7 +154,8 @@ def test_a_peer_and_readers_get_what_is_imported_and_nothing_needs_attention(atl
     assert "'rucio " not in shown[-1].stdout, shown[-1].stdout
     found = {one["check"]: one["problem"] for one in json.loads(atlas.says("doctor", "--json")) if one["problem"]}
     assert set(found) <= {"unauthenticated read", "rucio", "majority"}, found  # no storage runs
-    assert node.printed() == "" and "Traceback" not in node.said()
+    assert node.printed() == ""
+    assert "Traceback" not in node.said()
 
 
 def test_no_queue_of_rucio_keeps_a_row(atlas, cms):
@@ -238,14 +243,16 @@ def test_a_large_import_waits_until_it_is_allowed_and_can_get_a_tombstone(atlas,
         assert allow in atlas.says(*importing, "--publish", code=4)
         wait_until(lambda: "record-72" in cms.shows("atlas.open") and "paused: " in started.said(), atlas.said)
         assert "record-71" not in cms.shows("atlas.open")
-        assert allow in atlas.says("status", code=4) and allow in atlas.says("did", "withheld", code=4)
+        assert allow in atlas.says("status", code=4)
+        assert allow in atlas.says("did", "withheld", code=4)
         assert json.loads(atlas.says(*allow.split(), "--json"))["was_held_back"]
         wait_until(lambda: "record-71" in cms.shows("atlas.open"), atlas.said)
 
         path.write_text(json.dumps([{**large, "tombstone": "Wrong calibration"}]))
         atlas.says(*importing, "--suspend")
         wait_until(lambda: get(page)[0] == 410, atlas.said)
-        assert "Wrong calibration" in get(page)[1] and "root://" not in get(page)[1]
+        assert "Wrong calibration" in get(page)[1]
+        assert "root://" not in get(page)[1]
         assert "Dimuon" in atlas.says("cite", "71", "--from", atlas.readers)
     finally:
         started.kill()
@@ -257,11 +264,13 @@ def test_only_an_empty_database_is_taken(atlas, postgres_url, tmp_path):
     assert "belongs to a sidecar in another database" in atlas.says("init", "--sidecar", new.database, code=1)
     assert "belongs to another sidecar" in new.says("init", "--sidecar", atlas.database, code=1)
     said = new.says("init", "--sidecar", pasted(postgres_url).replace("/test_", "/none_"), code=1)
-    assert "does not exist" in said and "s3cr" not in said
+    assert "does not exist" in said
+    assert "s3cr" not in said
     with new.engine.begin() as connection:
         connection.exec_driver_sql("CREATE SCHEMA other; CREATE TABLE other.mine (a int)")
     assert "is not empty (other.mine)" in new.says("init", *new.described, code=1)
-    assert new.tables() == [] and list(new.home.iterdir()) == []
+    assert new.tables() == []
+    assert list(new.home.iterdir()) == []
 
 
 def test_the_option_alone_lets_no_node_empty_the_queues(atlas):

@@ -74,4 +74,5 @@ def test_a_condition_finds_the_keys_through_their_index(connection, names):
         assert " AND ".join(f"{name}=?" for name in names) in plan
     else:
         plan = str(connection.exec_driver_sql(f"EXPLAIN {statement}", values).all())
-        assert "by_key" in plan and "Seq Scan" not in plan
+        assert "by_key" in plan
+        assert "Seq Scan" not in plan

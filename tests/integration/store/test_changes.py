@@ -40,7 +40,8 @@ def test_each_fact_comes_in_its_order_also_if_it_is_added_meanwhile(connection, 
             assert len(part) <= part_facts
             found += part
             lists.add(DIDS[3:] if found == DIDS[:3] else ())
-        assert found == DIDS and [list(part) for part in lists.parts(20)] == [DIDS[3:]]
+        assert found == DIDS
+        assert [list(part) for part in lists.parts(20)] == [DIDS[3:]]
         lists.clear()
         assert not len(lists)
 

@@ -253,5 +253,6 @@ def test_what_follows_something_refused_is_refused_for_the_same_reason(behind: b
             waiting = [other, *log("cms", WAITING_SEGMENTS_MAX - 1, [other])]
             take(engine, waiting)
         ((code, text),) = receive(engine, [segment.frame for segment in log("cms", 2, waiting)]).refusals
-        assert "continues what is refused here" in text and "was already in its author's causal history" in text
+        assert "continues what is refused here" in text
+        assert "was already in its author's causal history" in text
         assert code == RefusalCode.INVALID

@@ -64,7 +64,8 @@ def test_an_error_is_that_of_sqlalchemy_and_keeps_the_connection(engine):
         add(connection, "twice")
         with pytest.raises(IntegrityError) as raised, connection.begin_nested():
             add(connection, "twice")
-        assert not raised.value.connection_invalidated and direct.scalars(connection, COUNT) == [1]
+        assert not raised.value.connection_invalidated
+        assert direct.scalars(connection, COUNT) == [1]
 
 
 def test_who_listens_or_asks_for_an_echo_gets_each_statement(engine, caplog):

@@ -101,9 +101,8 @@ def test_a_killed_process_leaves_whole_batches_and_changesets_and_all_that_it_ac
         assert crash.was_killed
         found = rows(crash.engine)
         kept = [decode_frame(frame) for frame in chain.from_iterable(batches()[: crash.said.count("stored")])]
-        assert len(found["nsync_segment"]) == len(kept) and len(found["nsync_op"]) == sum(
-            len(segment.ops) for segment in kept
-        )
+        assert len(found["nsync_segment"]) == len(kept)
+        assert len(found["nsync_op"]) == sum(len(segment.ops) for segment in kept)
         assert contents(crash.engine) == states[crash.said.count("applied")]
         for batch in batches():
             receive(crash.engine, batch)
@@ -115,11 +114,9 @@ def test_a_killed_process_leaves_whole_batches_and_changesets_and_all_that_it_ac
 def test_a_program_that_never_comes_to_the_place_ends_by_itself(engine: Engine, store_url: str) -> None:
     engine.dispose()
     with killed_at(PLACES[0], 1000, PROGRAM, store_url) as crash:
-        assert (
-            not crash.was_killed
-            and crash.said.count("stored") == BATCHES
-            and crash.said.count("applied") == 2 * BATCHES
-        )
+        assert not crash.was_killed
+        assert crash.said.count("stored") == BATCHES
+        assert crash.said.count("applied") == 2 * BATCHES
 
 
 def test_a_full_disk_undoes_the_whole_batch_and_loses_nothing_before_it(engine: Engine) -> None:

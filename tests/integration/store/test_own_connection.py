@@ -35,7 +35,8 @@ def test_only_the_owner_gets_the_kept_session(writers) -> None:
     with ThreadPoolExecutor(1) as other:
         assert other.submit(ask, writers).result() != first
         assert other.submit(ask, writers, "SHOW transaction_isolation").result() == "repeatable read"
-    assert ask(writers) == first and ask(writers, "SHOW transaction_isolation") == "repeatable read"
+    assert ask(writers) == first
+    assert ask(writers, "SHOW transaction_isolation") == "repeatable read"
 
 
 def test_a_session_that_was_ended_is_replaced(writers, postgres_engine) -> None:

@@ -215,7 +215,9 @@ def test_the_code_decides_what_peers_are_told_and_not_the_wording(session):
 def test_the_kind_decides_how_a_batch_waits_and_not_its_name(session):
     batch = Batch("hidden: what is left")
     parked.park(session, batch, [DID], {DID: Reason(ReasonCode.LOCAL, "no room")}, 1)
-    assert parked.batches(session) == [batch] and not list(parked.leftovers(session)) and not parked.hides_any(session)
+    assert parked.batches(session) == [batch]
+    assert not list(parked.leftovers(session))
+    assert not parked.hides_any(session)
     assert parked.accept(session, batch.name) == (batch.as_kind(BatchKind.PARTIAL), 1)
     assert parked.batches(session) == [batch.as_kind(BatchKind.PARTIAL)]
 

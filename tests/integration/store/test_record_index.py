@@ -140,7 +140,8 @@ def test_each_phrase_among_the_synonyms_can_be_typed_and_has_one_row():
     for row, found in synonyms.SYNONYMS.items():
         for typed in row.split(", "):
             assert synonyms.of(typed.split()) == tuple(found.split(", ")), typed
-            assert len(typed.split()) <= synonyms.PHRASE_WORDS_MAX and not search_text.parse(typed).notes
+            assert len(typed.split()) <= synonyms.PHRASE_WORDS_MAX
+            assert not search_text.parse(typed).notes
 
 
 @pytest.mark.parametrize(
@@ -234,7 +235,8 @@ def test_the_shape_of_a_document_does_not_multiply_its_keys(shape):
     keys = {f"{number:x}": number for number in range(5000)}
     found = document_keys(SHAPES[shape](keys))
     assert len(written(found).encode()) < 4 * len(written(keys))
-    assert len(found) == 2 * len(keys) and found["ff"] == [255]
+    assert len(found) == 2 * len(keys)
+    assert found["ff"] == [255]
 
 
 def at_paths(path, value):

@@ -248,12 +248,10 @@ def test_a_second_process_is_refused_until_the_first_has_closed(tmp_path: Path) 
     one, two = (open_store(url, only_writer=True) for _ in range(2))
     for engine in (one, two):
         answer = open_elsewhere(url)
-        assert (
-            "ConfigError" in answer
-            and str(tmp_path / "nsync.db") in answer
-            and "3.51.3" in answer
-            and "PostgreSQL" in answer
-        )
+        assert "ConfigError" in answer
+        assert str(tmp_path / "nsync.db") in answer
+        assert "3.51.3" in answer
+        assert "PostgreSQL" in answer
         engine.dispose()
     assert open_elsewhere(url) == "open"
     with one.connect():  # an engine opens anew when it is used again, and takes the lock again
@@ -283,7 +281,8 @@ def test_a_killed_process_leaves_no_lock(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", hold, url], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as other:
-        assert other.stdout is not None and other.stdout.readline() == "open\n"
+        assert other.stdout is not None
+        assert other.stdout.readline() == "open\n"
         with pytest.raises(ConfigError, match=r"another process has opened .*nsync\.db"):
             open_store(url, only_writer=True)
         other.kill()

@@ -44,11 +44,13 @@ def sent_by(connection: Connection) -> list[str]:
 def test_a_question_is_asked_again_only_after_its_table_was_written(writer: Connection) -> None:
     sent = sent_by(writer)
     for _ in range(2):
-        assert not withdrawn.has_any(writer) and named_values.read(writer, "one") is None
+        assert not withdrawn.has_any(writer)
+        assert named_values.read(writer, "one") is None
     assert len(sent) == 2
     bulk_insert(writer, schema.withdrawn.name, ("scope", "name", "since_ms"), [("atlas", "d1", 0)])
     sent.clear()
-    assert named_values.read(writer, "one") is None and not sent
+    assert named_values.read(writer, "one") is None
+    assert not sent
     assert withdrawn.has_any(writer)
     for value in (b"", b"short", b"long" * named_values.SHORT_BYTES_MAX):
         named_values.write(writer, "one", value)
@@ -90,9 +92,11 @@ def test_what_a_savepoint_undoes_is_forgotten(writer: Connection) -> None:
     with writer.begin_nested() as attempt:
         withdrawn.remove(writer, DID)
         named_values.write(writer, "one", b"1")
-        assert not withdrawn.has_any(writer) and named_values.read(writer, "one") == b"1"
+        assert not withdrawn.has_any(writer)
+        assert named_values.read(writer, "one") == b"1"
         attempt.rollback()
-    assert withdrawn.has_any(writer) and named_values.read(writer, "one") is None
+    assert withdrawn.has_any(writer)
+    assert named_values.read(writer, "one") is None
 
 
 def test_nothing_is_remembered_beyond_a_transaction(engine: Engine) -> None:
@@ -156,7 +160,8 @@ def test_each_statement_is_planned_with_the_settings_around_it(writer: Connectio
         assert avoided() == only("seqscan")
     sent = sent_by(writer)
     with using_indexes(writer):
-        assert avoided() == only("seqscan") and len(sent) <= 1
+        assert avoided() == only("seqscan")
+        assert len(sent) <= 1
     with writer.begin_nested() as attempt:
         assert avoided() == only()
         attempt.rollback()

@@ -41,7 +41,8 @@ def bed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Layout]:
         yield made
     for instance in made.instances:
         said = instance.log("daemons").read_text()
-        assert "Traceback" not in said and said.endswith("stopped\n"), said
+        assert "Traceback" not in said, said
+        assert said.endswith("stopped\n"), said
 
 
 class Copied:
@@ -120,7 +121,8 @@ def test_a_damaged_copy_comes_again_from_its_home_and_goes_with_its_rule(bed: La
 def test_daemons_that_were_killed_are_shown_and_go_on_after_a_start(bed: Layout, tmp_path: Path) -> None:
     control.kill(layout.load(bed.directory), "cms", "daemons")
     _, cms = status.instance_statuses(layout.load(bed.directory))
-    assert cms.services["daemons"].state == "died" and not status.healthy(cms)
+    assert cms.services["daemons"].state == "died"
+    assert not status.healthy(cms)
     control.start(layout.load(bed.directory), "cms", "daemons")
     data = Copied(bed, tmp_path, "later")
     assert data.stored(data.cms) == data.files
@@ -142,4 +144,5 @@ def test_daemons_run_at_later_starts_until_they_are_turned_off(directory: Path) 
         assert not any(process.is_running() for process in processes)
     assert [one and (one["state"], one["url"]) for one in seen] == [("up", seen[0]["url"])] * 2 + [None]
     said = nsync("testbed", "logs", "--dir", directory, "atlas", "--daemons", "-n", 1000).stdout
-    assert said.count("daemons: stopped") == 2 and "Traceback" not in said
+    assert said.count("daemons: stopped") == 2
+    assert "Traceback" not in said

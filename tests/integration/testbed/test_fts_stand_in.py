@@ -113,8 +113,10 @@ def test_between_xrootd_servers_rot_behind_a_stored_checksum_costs_the_destinati
 def test_a_file_is_overwritten_only_if_the_job_says_so(stand_in: StandIn) -> None:
     stand_in.target.parent.mkdir(parents=True)
     stand_in.target.write_bytes(b"old")
-    assert "overwrite is not enabled" in stand_in.copy()["reason"] and stand_in.target.read_bytes() == b"old"
-    assert stand_in.copy(overwrite=True)["file_state"] == "FINISHED" and stand_in.target.read_bytes() == BYTES
+    assert "overwrite is not enabled" in stand_in.copy()["reason"]
+    assert stand_in.target.read_bytes() == b"old"
+    assert stand_in.copy(overwrite=True)["file_state"] == "FINISHED"
+    assert stand_in.target.read_bytes() == BYTES
 
 
 def test_nothing_outside_the_storages_is_read_or_written(stand_in: StandIn, tmp_path: Path) -> None:
@@ -128,7 +130,8 @@ def test_nothing_outside_the_storages_is_read_or_written(stand_in: StandIn, tmp_
         other.setblocking(False)
         with pytest.raises(BlockingIOError):
             other.accept()
-    assert outside.read_bytes() == b"mine" and not stand_in.target.exists()
+    assert outside.read_bytes() == b"mine"
+    assert not stand_in.target.exists()
 
 
 @pytest.mark.parametrize("storage", layout.STORAGES)
@@ -158,7 +161,8 @@ def test_an_unknown_job_is_lost_in_the_words_that_rucio_knows(stand_in: StandIn)
     assert [job["http_status"] for job in stand_in.ask("GET", "/jobs/a,b?files=reason")[1]] == ["404 Not Found"] * 2
     for method in ("POST", "DELETE"):
         status, answer = stand_in.ask(method, "/jobs/a", "{}")
-        assert status == 200 and "http_message" in answer
+        assert status == 200
+        assert "http_message" in answer
 
 
 @pytest.mark.parametrize("body", ["", "[]", '{"files": []}', '{"files": [{"sources": [], "destinations": ["a"]}]}'])

@@ -48,7 +48,8 @@ def test_a_killed_test_run_leaves_neither_server_nor_directory() -> None:
     with holder:
         assert holder.stdout is not None
         server, keeper, directory = holder.stdout.readline().split()
-        assert is_running(int(server)) and Path(directory).is_dir()
+        assert is_running(int(server))
+        assert Path(directory).is_dir()
         holder.send_signal(signal.SIGKILL)
     wait_until(lambda: not is_running(int(server)) and not is_running(int(keeper)), "the processes have ended")
     wait_until(lambda: not Path(directory).exists(), "the directory is removed")

@@ -110,14 +110,16 @@ def test_the_demonstration_ends_well(bed: Layout) -> None:
 def test_a_producer_that_is_killed_goes_on_where_it_was(bed: Layout) -> None:
     options = ("--count", 4, "--seed", 5)
     with begin(bed, *options) as producer:
-        assert producer.stdout is not None and "is public" in producer.stdout.readline()
+        assert producer.stdout is not None
+        assert "is public" in producer.stdout.readline()
         kill([*psutil.Process(producer.pid).children(recursive=True), psutil.Process(producer.pid)])
     added = produce(bed, *options)
     assert 0 < sum(added) < 24, f"some of the 24 files were there before: {added}"
     check_releases(bed, seed=5, count=4)
     assert produce(bed, *options) == [0, 0], "everything is there"
     masses = dimuon_masses(files_of(bed.instances[0], release("atlas", "atlas", 5, 1, 3))[0])
-    assert len(masses) > 20 and 85 < sorted(masses)[len(masses) // 2] < 97
+    assert len(masses) > 20
+    assert 85 < sorted(masses)[len(masses) // 2] < 97
 
 
 @pytest.mark.long
@@ -125,7 +127,8 @@ def test_a_dask_worker_that_is_killed_loses_nothing(bed: Layout) -> None:
     distributed = pytest.importorskip("distributed")
     with distributed.LocalCluster(n_workers=2, threads_per_worker=1, dashboard_address=None) as cluster:
         with begin(bed, "--count", 3, "--seed", 2, "--dask", cluster.scheduler_address) as producer:
-            assert producer.stdout is not None and "is public" in producer.stdout.readline()
+            assert producer.stdout is not None
+            assert "is public" in producer.stdout.readline()
             kill([psutil.Process(next(iter(cluster.workers.values())).pid)])
             output, errors = producer.communicate(timeout=300)
         assert producer.returncode == 0, output + errors

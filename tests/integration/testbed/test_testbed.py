@@ -69,10 +69,10 @@ def test_env_is_all_that_a_shell_needs(bed: Layout, options: tuple[str, ...], co
     shell = {"PATH": "/usr/bin:/bin"}
     done = subprocess.run(["sh", "-c", f"{exports}\n{command}"], capture_output=True, text=True, timeout=60, env=shell)
     if options:  # exit code 4, because this testbed has no nodes
-        assert (
-            json.loads(done.stdout)[0] == {"check": "database", "problem": None, "is_note": False, "codes": []}
-            and done.returncode == 4
-        ), done.stderr
+        assert json.loads(done.stdout)[0] == {"check": "database", "problem": None, "is_note": False, "codes": []}, (
+            done.stderr
+        )
+        assert done.returncode == 4, done.stderr
     else:
         assert "account    : root" in done.stdout, done.stderr
 
@@ -142,7 +142,8 @@ def test_data_outlive_a_stop_and_processes_do_not(directory: Path) -> None:
     server.send_signal(signal.SIGINT)
     server.wait(60)
     looked = nsync("testbed", "status", "--dir", directory)
-    assert looked.returncode == 1 and "PostgreSQL does not answer" in looked.stderr
+    assert looked.returncode == 1
+    assert "PostgreSQL does not answer" in looked.stderr
     assert nsync("testbed", "down", "--dir", directory).returncode == 0
     assert not any(process.is_running() for process in processes)
     assert up(directory).returncode == 0

@@ -260,7 +260,8 @@ async def test_a_store_that_is_slow_ends_the_pull_before_the_sender_hangs_up(mon
                 a.log.room += not a.log.room
                 a.gossip.applied()
             reports += await pulling
-            assert not reports[-1].error and reports[-1].pulled
+            assert not reports[-1].error
+            assert reports[-1].pulled
             a.log.room += 100
         assert len(reports) > 1, "the log comes in several pulls"
         assert sum(report.pulled for report in reports) == 300
@@ -306,7 +307,8 @@ async def test_a_store_that_stands_still_stops_the_sender() -> None:
         assert last <= 8, "most of the 19 batches are not read yet"
         a.log.opened.set()
         (report,) = await pulling
-        assert report == ("b", 56, 0, "") and b.log.batches > 15
+        assert report == ("b", 56, 0, "")
+        assert b.log.batches > 15
 
 
 @on_a_loop
@@ -380,7 +382,8 @@ async def test_the_highest_common_version_is_spoken(low: int, high: int, status:
         more = [b"new", 7] if high > messages.VERSION else []
         hello = messages.msgpack.packb([low, high, bytes(16), Roster(a.charter).digest, None, *more])
         answered, body, _ = await ask(a, b, "hello", hello)
-        assert answered == status and text in body
+        assert answered == status
+        assert text in body
         if status == 200:
             assert messages.decode_hello_reply(body, Roster(a.charter)) == (messages.VERSION, b.log.heads(), False)
 
@@ -428,7 +431,8 @@ async def test_ops_of_a_later_version_pass_and_mean_nothing(tmp_path: Path) -> N
     assert [segment.frame for segment in logs[2].segments_after({a.me.author: []}, 1 << 20)] == history.frames
     with writing(logs[2].engine) as connection:
         applied = Transaction(connection, charter).apply_next(NOW_MS + 1000)
-    assert applied is not None and (applied.first, applied.last, applied.changed, applied.void) == (1, 3, 0, 0)
+    assert applied is not None
+    assert (applied.first, applied.last, applied.changed, applied.void) == (1, 3, 0, 0)
     for log in logs:
         log.close()
 
@@ -445,7 +449,8 @@ async def test_only_what_changed_is_told_again() -> None:
         b.log.append(AUTHORS[9])
         async with client(a, b) as peer:
             before = a.gossip.meters["b"].heads
-            assert before is not None and len(before) == 36
+            assert before is not None
+            assert len(before) == 36
             reply = await peer.hello(bytes(16), sync_plan.digest(before))
             assert reply == (messages.VERSION, [Head(AUTHORS[9], 2, b.log.heads()[8].hash)], True)
         (report,) = await a.gossip.sync_once()

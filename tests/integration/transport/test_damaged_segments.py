@@ -194,12 +194,14 @@ async def test_whatever_is_damaged_is_named_and_pulled_again_and_nothing_else_ch
             assert await exchange(a, "b") == ""
             a.log.apply()
             before = a.log.rows()
-            assert a.log.check() == [] and a.log.rows() == before
+            assert a.log.check() == []
+            assert a.log.rows() == before
             for what, (break_, reason) in [*DAMAGES.items()] * 2:
                 author, first = next(places)
                 a.log.edit(author, break_, first)
                 (told,) = a.log.check()
-                assert told.startswith(f"{author.me.name} {first}-") and reason in told, (what, told)
+                assert told.startswith(f"{author.me.name} {first}-"), (what, told)
+                assert reason in told, (what, told)
                 assert await exchange(a, "b") == "", (what, author.me.name, first)
                 assert a.log.rows() == before, (what, author.me.name, first)
                 assert len(a.log.rows()["nsync_branch"]) == 2, "a segment that comes again begins no new branch"
@@ -219,14 +221,15 @@ async def test_a_damaged_segment_is_served_to_nobody_and_fixed_without_a_check(w
             await b.stop()
             a.log.edit(b, break_, 7)
             await exchange(c, "a")
-            assert await exchange(c, "a") == "" and c.log.stored(b) == 6, (
-                "the segments before the damaged one are served as usual"
-            )
+            assert await exchange(c, "a") == ""
+            assert c.log.stored(b) == 6, "the segments before the damaged one are served as usual"
             assert all(receipt.refusals == () for receipt in c.log.receipts), "c gets no segment that it must refuse"
             await b.start(gossip=False)
-            assert await exchange(a, "b") == "" and a.log.damaged() == []
+            assert await exchange(a, "b") == ""
+            assert a.log.damaged() == []
             await b.stop()
-            assert await exchange(c, "a") == "" and c.log.stored(b) == CHANGESETS * OPS
+            assert await exchange(c, "a") == ""
+            assert c.log.stored(b) == CHANGESETS * OPS
 
 
 @on_a_loop
@@ -242,7 +245,8 @@ async def test_of_a_long_log_little_more_than_what_is_damaged_is_pulled(
                 a.log.edit(b, _no_op, first)
             a.log.check()
             a.log.receipts.clear()
-            assert await exchange(a, "b") == "" and a.log.check() == []
+            assert await exchange(a, "b") == ""
+            assert a.log.check() == []
             assert len(a.log.receipts) <= 4
 
 
@@ -262,7 +266,8 @@ async def test_another_segment_that_its_author_signed_does_not_take_the_place(tm
             (told,) = a.log.check()
             assert a.log.receive([other.frame], "b").refusals == ()
             assert list(map(str, a.log.damaged())) == [told]
-            assert await exchange(a, "b") == "" and a.log.check() == []
+            assert await exchange(a, "b") == ""
+            assert a.log.check() == []
 
 
 @on_a_loop
@@ -279,10 +284,14 @@ async def test_where_no_peer_has_it_that_is_said(tmp_path: Path) -> None:
             assert damage.NOBODY_HAS_IT in told
             a.log.publish()
             for _ in range(2):
-                assert await exchange(a, "b") == "" and await exchange(b, "a") == ""
-            assert b.log.stored(a) == 6 and len(a.log.damaged()) == 1
+                assert await exchange(a, "b") == ""
+                assert await exchange(b, "a") == ""
+            assert b.log.stored(a) == 6
+            assert len(a.log.damaged()) == 1
             a.log.edit(a, _op, 7)  # this restores the segment, as a backup would
-            assert a.log.check() == [] and await exchange(a, "b") == "" and b.log.stored(a) == 5 * OPS
+            assert a.log.check() == []
+            assert await exchange(a, "b") == ""
+            assert b.log.stored(a) == 5 * OPS
 
 
 def test_the_end_of_a_log_is_righted_and_ops_in_no_segment_are_removed(store_url: str, tmp_path: Path) -> None:
@@ -294,10 +303,12 @@ def test_the_end_of_a_log_is_righted_and_ops_in_no_segment_are_removed(store_url
         for values in wrong:
             query = update(schema.branch).values(values)
             a.log.edit(a, lambda connection, id, _: connection.execute(query.where(branch.id == id)), 0)  # noqa: B023
-            assert a.log.check() == ["a: the recorded end of its log was wrong"] and a.log.rows() == before, values
+            assert a.log.check() == ["a: the recorded end of its log was wrong"], values
+            assert a.log.rows() == before, values
         stray = {"seq": 100, "stamp_ms": 1, "stamp_logical": 0, "raw": b""}
         a.log.edit(a, lambda connection, id, _: connection.execute(insert(schema.op).values(branch=id, **stray)), 0)
-        assert a.log.check() == ["a: 1 ops belonged to no segment"] and a.log.rows() == before
+        assert a.log.check() == ["a: 1 ops belonged to no segment"]
+        assert a.log.rows() == before
 
 
 def test_an_operator_checks_and_the_node_has_it_fixed(template_database: Path, tmp_path: Path) -> None:
@@ -310,7 +321,8 @@ def test_an_operator_checks_and_the_node_has_it_fixed(template_database: Path, t
         atlas.work()
         atlas.edit("UPDATE nsync_op SET stamp_ms = 1 WHERE seq = 1")
         checked = nsync(atlas, "doctor", "--segments")
-        assert checked.returncode == 4 and "damaged: cms 1-1: its row does not match" in checked.stdout, checked.stdout
+        assert checked.returncode == 4, checked.stdout
+        assert "damaged: cms 1-1: its row does not match" in checked.stdout, checked.stdout
         cms.serve()
         atlas.start("--run-once").ended()
         mended = json.loads(nsync(atlas, "doctor", "--segments", "--json").stdout)

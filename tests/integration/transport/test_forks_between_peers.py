@@ -111,7 +111,8 @@ async def test_a_newcomer_gets_a_long_log_and_its_branches_each_after_what_it_co
         assert b.log.receive(history.frames, "c").refusals == ()
     async with serving(a, b):
         assert await sync(a, "b") == (3 * ANSWER_SEGMENTS_MAX + 1 + 5 + ANSWER_SEGMENTS_MAX + 1, 0, "")
-    assert sorted(a.log.heads()) == sorted(b.log.heads()) and len(a.log.heads()) == 3
+    assert sorted(a.log.heads()) == sorted(b.log.heads())
+    assert len(a.log.heads()) == 3
     assert all(receipt.refusals == () for receipt in a.log.received)
 
 
@@ -163,7 +164,8 @@ async def test_a_restored_node_signs_at_once_and_gets_its_log_back(trio: Trio, w
     async with serving(restored, b):
         caller, callee = (restored, "b") if who_calls == "a" else (b, "a")
         assert sum((await sync(caller, callee))[:2]) == 3
-        assert restored.log.heads() == b.log.heads() and [head.seq for head in b.log.heads()] in ([2, 3], [3, 2])
+        assert restored.log.heads() == b.log.heads()
+        assert [head.seq for head in b.log.heads()] in ([2, 3], [3, 2])
         for _ in range(2):
             assert await sync(caller, callee) == (0, 0, "")
 
@@ -182,7 +184,8 @@ async def test_a_restored_node_that_signs_nothing_has_what_the_others_have(trio:
     restored, b = trio.node(0, StoreLog, "backup.db"), trio.node(1, StoreLog)
     async with serving(restored, b):
         assert await sync(restored, "b") == (2, 0, "")
-        assert restored.log.heads() == b.log.heads() and len(b.log.heads()) == 1
+        assert restored.log.heads() == b.log.heads()
+        assert len(b.log.heads()) == 1
 
 
 # ---- peers that lie
@@ -233,7 +236,8 @@ async def test_a_peer_that_lies_about_its_heads_costs_one_question_and_is_backed
         await until(lambda: a.peer("b").failures == 1, "a has noticed the lie")
         assert reason in a.peer("b").reason
         assert a.peer("b").pause_ms(a.peer("b").next_try_ms - 100) == 100
-    assert b.log.asked == (lie != "fewer") and not a.log.received, "there is one pull, and it brings nothing"
+    assert b.log.asked == (lie != "fewer")
+    assert not a.log.received, "there is one pull, and it brings nothing"
     assert len(b.log.received) == (lie == "fewer"), "there is one push, and b knows everything in it"
     for log in (a.log, b.log):
         log.close()
@@ -258,5 +262,6 @@ async def test_a_gap_is_no_fault_and_the_rest_passes(trio: Trio) -> None:
     async with serving(a, b):
         pulled, pushed, error = await sync(a, "b")
     assert (pulled, pushed) == (2, 0)
-    assert "announced segments" in error and "refused" not in error
+    assert "announced segments" in error
+    assert "refused" not in error
     assert [refusal.code for refusal in a.log.received[0].refusals] == [RefusalCode.GAP]

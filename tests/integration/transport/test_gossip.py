@@ -220,7 +220,8 @@ async def test_a_peer_goes_down_and_comes_back() -> None:
         await until(lambda: a.peer("c").failures >= 2, "a knows that c is down")
         state = a.peer("c")
         assert c.me.url in state.reason
-        assert state.since_ms is not None and state.next_try_ms is not None
+        assert state.since_ms is not None
+        assert state.next_try_ms is not None
         write(b, 5)
         await c.start()
         await until(converged(a, b, c), "c has caught up")
@@ -353,7 +354,8 @@ async def test_a_slow_peer_delays_nobody() -> None:
         await b.start()
         write(a, 10)
         await until(converged(a, b), "b has it")
-        assert not a.peer("c").failures and not b.peer("c").failures, "a and b are still waiting for c"
+        assert not a.peer("c").failures
+        assert not b.peer("c").failures, "a and b are still waiting for c"
         await a.stop()
         await b.stop()
         mute.close()
@@ -366,7 +368,8 @@ async def test_an_interrupted_pull_resumes() -> None:
         a.log.append(a.me.author, 12, size=1 << 20)
         a.log.fails_after = 2
         (report,) = await b.gossip.sync_once()
-        assert report.pulled == 6 and "could not be reached" in report.error
+        assert report.pulled == 6
+        assert "could not be reached" in report.error
         a.log.fails_after = None
         (report,) = await b.gossip.sync_once()
         assert report == ("a", 6, 0, "")
@@ -386,7 +389,8 @@ async def test_what_is_refused_is_told_once_and_the_rest_goes_on(caplog: pytest.
         await until(lambda: b.peer("a").failures >= 3, "b backs off")
         assert len(b.log.segments[other]) == 3
         assert len(a.log.segments[b.me.author]) == 2
-        assert "refused" in b.peer("a").reason and "\n" not in b.peer("a").reason
+        assert "refused" in b.peer("a").reason
+        assert "\n" not in b.peer("a").reason
     assert len([r for r in caplog.records if "a sent a segment that is refused" in r.getMessage()]) == 1
 
 
@@ -396,7 +400,8 @@ async def test_a_refused_push_stops_and_is_told() -> None:
         a.log.append(bytes(16), 8, size=1 << 20)
         b.log.refuses = {bytes(16)}
         (report,) = await a.gossip.sync_once()
-        assert "b refuses a segment that is stored here" in report.error and report.pushed == 0
+        assert "b refuses a segment that is stored here" in report.error
+        assert report.pushed == 0
         assert len(b.log.received) == 1, "the second batch is not sent"
 
 
@@ -505,7 +510,9 @@ async def test_members_are_told_what_is_wrong(
 ) -> None:
     async with federation("ab", gossip=False) as (a, b):
         answered = await ask(a, b, verb, body, **headers)
-        assert answered[0] == status and text in answered[1] and len(answered[1]) < 200
+        assert answered[0] == status
+        assert text in answered[1]
+        assert len(answered[1]) < 200
 
 
 @on_a_loop
@@ -563,7 +570,8 @@ async def test_beyond_its_request_slots_a_peer_is_asked_to_come_later() -> None:
             assert b" 200 " in await reader.readline()
             pulls.append(writer)
         status, _, headers = await ask(a, b, "pull", have)
-        assert status == 503 and headers["Retry-After"] == "1"
+        assert status == 503
+        assert headers["Retry-After"] == "1"
         assert (await ask(c, b, "pull", messages.encode_have({})))[0] == 200, "other peers are still served"
         async with client(a, b) as peer:
             with pytest.raises(TransportError, match="not able to answer now: 503 busy"):
@@ -602,7 +610,8 @@ async def test_the_client_dials_from_the_address_it_is_given_and_through_no_prox
         a.source_address = "127.0.0.2"
         await a.start(gossip=False)
         (report,) = await a.gossip.sync_once()
-        assert callers == ["127.0.0.2"] and "could not be reached" in report.error
+        assert callers == ["127.0.0.2"]
+        assert "could not be reached" in report.error
         server.close()
         await server.wait_closed()
 

@@ -50,9 +50,11 @@ async def test_a_word_goes_only_to_members_and_comes_only_from_who_was_called() 
     async with federation("ab", gossip=False) as (a, b):
         b.gossip.status_report = WORD
         status, _, headers = await post(b.me.url, "hello", io.BytesIO(HELLO))
-        assert status == 401 and COMPARED_HEADER not in headers
+        assert status == 401
+        assert COMPARED_HEADER not in headers
         status, _, headers = await ask(a, b, "hello", HELLO, **{COMPARED_HEADER: encode_status_report(WORD)})
-        assert status == 200 and headers[COMPARED_HEADER] == encode_status_report(WORD)
+        assert status == 200
+        assert headers[COMPARED_HEADER] == encode_status_report(WORD)
         assert [(record.version, record.compared) for record in b.gossip.records()] == [(None, None)]
 
 

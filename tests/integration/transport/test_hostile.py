@@ -183,7 +183,8 @@ def check(answers: dict[str, dict[str, int]]) -> None:
     }
     assert set(answers) == set(expected)
     for what, found in answers.items():
-        assert expected[what] in found and set(found) <= {
+        assert expected[what] in found, (what, found)
+        assert set(found) <= {
             expected[what],
             "429",
             "503",

@@ -175,7 +175,8 @@ async def _kill_sender(directory: Path) -> None:
         await federation.start("atlas")
         said = await federation["atlas"].ask("publish")
         atlas, cms = await federation.settled(SETTLE_S_MAX)
-        assert durable < stored(cms) and atlas["waits"] == []
+        assert durable < stored(cms)
+        assert atlas["waits"] == []
         assert len(durable) == DURABLE
         assert max(last for author, _, last, _ in stored(cms) if author == said["author"]) >= said["last"]
 
@@ -198,5 +199,6 @@ async def _one_way(directory: Path) -> None:
                 await federation[name].ask("publish")
         states = await federation.settled(SETTLE_S_MAX)
         assert len({author for author, *_ in stored(states[0])}) == len(NAMES)
-        assert federation.proxy.carried["atlas", "cms"] == 0 and federation.proxy.struck["lost"]
+        assert federation.proxy.carried["atlas", "cms"] == 0
+        assert federation.proxy.struck["lost"]
         assert federation.proxy.carried["belle2", "cms"], "it must have come through belle2"

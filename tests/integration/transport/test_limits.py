@@ -91,7 +91,8 @@ async def test_who_brings_nothing_new_uses_up_its_budget(budget: str, monkeypatc
             status, text, _ = await ask(a, b, "push", frame_stream.encode_frames(frames))
             if status == 429:
                 break
-        assert status == 429 and budget.encode() in text
+        assert status == 429
+        assert budget.encode() in text
 
 
 @on_a_loop
@@ -113,7 +114,8 @@ async def test_a_body_has_its_limit_also_when_it_does_not_say_its_length() -> No
         # The server may close the connection while the body is still being sent.
         with suppress(aiohttp.ClientConnectionError):
             status = (await post(b.me.url, "push", endless(), Authorization=sign(a, b, "push", b"")))[0]
-        assert status == 413 and hits("body_size") == before + 1
+        assert status == 413
+        assert hits("body_size") == before + 1
 
 
 @on_a_loop
@@ -124,7 +126,9 @@ async def test_segments_under_way_have_bounded_room(monkeypatch: pytest.MonkeyPa
         status, text, _ = await ask(
             a, b, "push", frame_stream.encode_frames([frame(a.me.author, seq) for seq in range(1, 11)])
         )
-        assert status == 429 and b"a has 10 segments in flight; 9 is the limit" in text and not b.log.received
+        assert status == 429
+        assert b"a has 10 segments in flight; 9 is the limit" in text
+        assert not b.log.received
         assert (await ask(a, b, "push", frame_stream.encode_frames([frame(a.me.author, 1)])))[0] == 200
 
 
@@ -189,7 +193,8 @@ async def test_a_body_that_comes_slowly_is_not_waited_for(monkeypatch: pytest.Mo
             await asyncio.wait([answer], timeout=0.05)
             if answer.done():
                 break
-        assert b" 408 " in answer.result() and hits("body_rate") == before + 1
+        assert b" 408 " in answer.result()
+        assert hits("body_rate") == before + 1
         await hung_up(reader, writer)
 
 
@@ -203,13 +208,15 @@ async def test_an_unauthenticated_client_has_one_request_and_a_member_keeps_its_
             reader, writer = await dial(b)
             writer.write(request * 2)
             said = await asyncio.wait_for(reader.read(), 3)
-            assert closes and said.count(b"HTTP/1.1 ") == 1
+            assert closes
+            assert said.count(b"HTTP/1.1 ") == 1
             writer.close()
         reader, writer = await dial(b)
         for _ in range(3):
             writer.write(head(a, b, "hello", HELLO) + HELLO)
             said = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 3)
-            assert b" 200 " in said and b"close" not in said.lower()
+            assert b" 200 " in said
+            assert b"close" not in said.lower()
             await reader.readexactly(int(said.lower().partition(b"content-length: ")[2].split()[0]))
         writer.close()
 
@@ -358,7 +365,8 @@ async def test_a_database_that_does_not_answer_is_503_and_fills_no_log(
         b.log.fails_after = None
         assert (await ask(a, b, "hello", HELLO))[0] == 200
     told = [r for r in caplog.records if r.levelno >= logging.ERROR]
-    assert 1 <= len(told) <= quotas.REFUSAL_LOG_BUDGET.burst + 10 and not [r for r in told if r.exc_info]
+    assert 1 <= len(told) <= quotas.REFUSAL_LOG_BUDGET.burst + 10
+    assert not [r for r in told if r.exc_info]
     assert "a /nsync/v1/hello: OSError: no space left" in told[0].getMessage()
 
 

@@ -97,7 +97,8 @@ async def test_a_stream_that_is_not_http_ends(rest: bytes, monkeypatch: pytest.M
     async with nodes_with_answers(respond) as (a, b):
         await a.start(gossip=False)
         (report,) = await asyncio.wait_for(a.gossip.sync_once(), ENDS_S_MAX)
-        assert report.pulled == 1 and b.me.url in report.error
+        assert report.pulled == 1
+        assert b.me.url in report.error
         (again,) = await asyncio.wait_for(a.gossip.sync_once(), ENDS_S_MAX)
         assert again.error, "b is asked again, and does not block a for ever"
 

@@ -69,7 +69,8 @@ async def reached_at(host: str) -> list[str]:
 async def test_a_wildcard_listens_on_both_families_and_an_address_on_its_own() -> None:
     for wildcard in WILDCARDS:
         assert await reached_at(wildcard) == [LOOPBACK, "::1"]
-    assert await reached_at(LOOPBACK) == [LOOPBACK] and await reached_at("::1") == ["::1"]
+    assert await reached_at(LOOPBACK) == [LOOPBACK]
+    assert await reached_at("::1") == ["::1"]
 
 
 @on_a_loop
@@ -150,7 +151,8 @@ async def test_a_proxy_that_compresses_for_those_who_ask_does_no_harm(home: Path
 
         assert len((await client.hello(bytes(16))).heads) == 1
         await client.pull({node.me.author: []}, keep)
-        assert len(pulled) == 3 and not await fetch_documents(url, pins)
+        assert len(pulled) == 3
+        assert not await fetch_documents(url, pins)
 
 
 @pytest.mark.parametrize(
@@ -174,7 +176,9 @@ async def test_a_refusal_of_a_proxy_is_one_sentence_with_the_setting(proxy: str,
         for request in requests:
             with pytest.raises(NsyncError, match="a proxy in front of the node") as raised:
                 await request()
-            assert setting in str(raised.value) and url in str(raised.value) and "<" not in str(raised.value)
+            assert setting in str(raised.value)
+            assert url in str(raised.value)
+            assert "<" not in str(raised.value)
 
 
 @on_a_loop
@@ -211,5 +215,6 @@ async def test_the_calls_of_a_member_that_does_not_answer_are_recorded_and_outla
         await a.start(gossip=False)
         a.gossip.restore(table.load())
         (record,) = a.gossip.records()
-        assert record.contact_ms is None and before_ms - 50 <= record.called_ms <= wall_ms() + 50
+        assert record.contact_ms is None
+        assert before_ms - 50 <= record.called_ms <= wall_ms() + 50
     engine.dispose()

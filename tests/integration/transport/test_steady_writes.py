@@ -78,6 +78,7 @@ async def test_questions_are_answered_while_segments_wait_for_the_write_lock() -
         shared = AsyncLog(log, reading, storing=storing)
         stored = asyncio.ensure_future(shared.receive([], "a"))
         await asyncio.sleep(0)
-        assert await shared.heads() == [] and not stored.done()
+        assert await shared.heads() == []
+        assert not stored.done()
         is_free.set()
         assert (await stored).stored == 0

@@ -74,7 +74,8 @@ async def test_a_peer_with_a_pinned_key_is_asked(tmp_path: Path) -> None:
     mine, next_ = Identity(tmp_path / "mine"), Identity(tmp_path / "next")
     for used in (mine, next_):
         async with calling(used.context, mine.pin, next_.pin) as (client, log, _):
-            assert (await client.hello(bytes(16))).heads == [] and log.asked == 1
+            assert (await client.hello(bytes(16))).heads == []
+            assert log.asked == 1
 
 
 @on_a_loop
@@ -118,7 +119,9 @@ async def test_another_key_gets_no_request(tmp_path: Path) -> None:
             await client.hello(bytes(16))
         except TransportError as error:
             reason = str(error)
-        assert peer.url in reason and "none of the pins that its manifest has" in reason and not log.asked
+        assert peer.url in reason
+        assert "none of the pins that its manifest has" in reason
+        assert not log.asked
 
 
 @on_a_loop

@@ -52,7 +52,9 @@ def test_json_has_all_formats_as_the_manual_says(url: str) -> None:
 @pytest.mark.parametrize("what", [f"{SCOPE}:withdrawn", f"{SCOPE}:private", "10.5072/none", "77", "muons"])
 def test_nothing_is_printed_if_one_record_is_not_found(url: str, what: str) -> None:
     done = cli.run("cite", "--from", url, "6004", what)
-    assert done.returncode in (1, 2) and done.stdout == "" and len(done.stderr.splitlines()) == 1
+    assert done.returncode in (1, 2)
+    assert done.stdout == ""
+    assert len(done.stderr.splitlines()) == 1
     assert what in done.stderr
 
 
@@ -60,7 +62,9 @@ def test_with_an_account_suspended_data_are_marked_and_others_refused(monkeypatc
     """Only a user with an account gets such records."""
     monkeypatch.setattr(Reader, "records", lambda _, what: iter([record(state="SUSPENDED")]))
     done = cli.run("cite", "6004")
-    assert done.returncode == 0 and "[SUSPENDED" in done.stdout and "is SUSPENDED" in done.stderr
+    assert done.returncode == 0
+    assert "[SUSPENDED" in done.stdout
+    assert "is SUSPENDED" in done.stderr
     monkeypatch.setattr(Reader, "records", lambda _, what: iter([record(state=None)]))
     with pytest.raises(DataNotFound, match="is not open data"):
         cite("cms.open:muons")

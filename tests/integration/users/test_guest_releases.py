@@ -68,7 +68,8 @@ def test_she_works_and_is_warned_if_storage_gets_her_token(
             servers.enter_context(server(instance, instance.name == released))
         command = [*NSYNC, "login", "atlas", "--json"]
         done = subprocess.run(command, env=of_release(home, released == "client"), capture_output=True, text=True)
-        assert done.returncode == 0 and (done.stderr == "" if warning is None else warning in done.stderr), done.stderr
+        assert done.returncode == 0, done.stderr
+        assert done.stderr == "" if warning is None else warning in done.stderr, done.stderr
         guest, (token_file,) = {**home, **json.loads(done.stdout)}, tmp_path.glob("nsync/atlas*.token")
 
         storage.requests.clear()

@@ -137,7 +137,8 @@ def test_she_reads_what_is_shared_and_nothing_else(alice: Guest) -> None:
     assert (alice.directory / "data" / "common.txt").read_text() == f"common data of {alice.host.name}"
     private, absent = (alice.does("did", "show", f"{alice.host.name}.private:{name}") for name in ("data", "none"))
     said = [done.stderr.partition("ERROR")[2] for done in (private, absent)]
-    assert "not found" in said[0] and said[0].replace("data", "none") == said[1]
+    assert "not found" in said[0]
+    assert said[0].replace("data", "none") == said[1]
 
 
 def test_she_writes_where_her_instance_has_a_grant(alice: Guest) -> None:
@@ -155,7 +156,9 @@ def test_she_writes_where_her_instance_has_a_grant(alice: Guest) -> None:
     operate(alice.host, "grant", "revoke", grant)
     assert "Access to the requested resource denied" in alice.does(*upload, alice.file("late.txt")).stderr
     listed = rucio(alice.host, "did", "content", "list", target)
-    assert "hers.txt" in listed and "early.txt" not in listed and "late.txt" not in listed
+    assert "hers.txt" in listed
+    assert "early.txt" not in listed
+    assert "late.txt" not in listed
     rucio(alice.host, "download", "--dir", str(alice.directory / "host"), f"{alice.scope}:hers.txt")
     (here,) = (alice.directory / "host").rglob("hers.txt")
     assert here.read_text() == Path(alice.file("hers.txt")).read_text()
@@ -164,7 +167,8 @@ def test_she_writes_where_her_instance_has_a_grant(alice: Guest) -> None:
 def test_a_refused_upload_names_its_cause_and_the_way_out(alice: Guest) -> None:
     def refusal(environment: dict[str, str], rse: str) -> str:
         done = run(environment, *NSYNC, "upload", "--rse", rse, f"{alice.scope}:data", alice.file("refused.txt"))
-        assert done.returncode == 1 and "temporary" not in done.stderr, done.stderr
+        assert done.returncode == 1, done.stderr
+        assert "temporary" not in done.stderr, done.stderr
         return done.stderr
 
     home, host = alice.home, alice.host
@@ -174,7 +178,8 @@ def test_a_refused_upload_names_its_cause_and_the_way_out(alice: Guest) -> None:
     wait_until(lambda: f"to store files at {lent_rse(home)}; ask the operator" in at_home(), at_home)
     assert f"Did you mean {lent_rse(home)!r}?" in refusal(own, lent_rse(home)[:-1])
     for_ever = refusal(client_environment(home, "prod"), f"{host.name.upper()}_{theirs}")
-    assert "can never be written" in for_ever and f"--instance {host.name} --rse {theirs}" in for_ever
+    assert "can never be written" in for_ever
+    assert f"--instance {host.name} --rse {theirs}" in for_ever
     assert "can never be written" in refusal(alice.environment, f"{home.name.upper()}_{lent_rse(home)}")
     assert f"Did you mean {theirs!r}?" in refusal(alice.environment, theirs[:-1])
     private = rse_names(host.name)[1]
@@ -196,11 +201,14 @@ def test_storage_gets_no_token_from_her_stock_client(alice: Guest, tmp_path: Pat
         add_guest_rse(host, rse, f"guest-{alice.home.name}", [inner, outer])
         program = f"from rucio.client import Client; print(Client().get_rse({rse!r}))"
         shown = succeed(alice.environment, sys.executable, "-c", program)
-        assert f"/{rse}/" in shown and "SECRET" not in shown and "INNER" not in shown
+        assert f"/{rse}/" in shown
+        assert "SECRET" not in shown
+        assert "INNER" not in shown
         alice.says("upload", "--rse", rse, "--scope", alice.scope, alice.file("watched.txt"))
         alice.says("download", "--dir", str(tmp_path), f"{alice.scope}:watched.txt")
     assert (tmp_path / alice.scope / "watched.txt").read_text() == Path(alice.file("watched.txt")).read_text()
-    assert {"PUT", "GET"} <= {method for method, _, _ in storage.requests} and storage.tokens("") == {""}
+    assert {"PUT", "GET"} <= {method for method, _, _ in storage.requests}
+    assert storage.tokens("") == {""}
 
 
 def test_her_files_are_there_together_whenever_she_is_interrupted(alice: Guest, bed: Layout) -> None:
@@ -225,7 +233,8 @@ def test_her_files_are_there_together_whenever_she_is_interrupted(alice: Guest, 
     await_arrival(alice.home, f"{alice.scope}:part0.txt")
     assert rucio(alice.home, "did", "content", "list", target).count(":part") == count
     done = run(environment, *command)
-    assert done.returncode == 0 and done.stderr == "", done.stderr
+    assert done.returncode == 0, done.stderr
+    assert done.stderr == "", done.stderr
     assert rucio(alice.host, "did", "content", "list", target).count(":part") == count
     rucio(alice.host, "download", "--dir", str(alice.directory / "parts"), f"{alice.scope}:part3.txt")
     assert [path.read_text() for path in (alice.directory / "parts").rglob("part3.txt")] == [
@@ -279,7 +288,8 @@ def test_a_damaged_replica_is_not_the_last_word(alice: Guest) -> None:
     (damaged,) = (alice.home.storage / rse / alice.scope).rglob("common.txt")
     damaged.write_text("damaged")
     done = run(home, *command)
-    assert done.returncode == 0 and "Checksum validation failed" in done.stderr, done.stderr
+    assert done.returncode == 0, done.stderr
+    assert "Checksum validation failed" in done.stderr, done.stderr
     (fetched,) = (alice.directory / "again").rglob("common.txt")
     assert fetched.read_text() == original.read_text()
     fetched.write_text("changed later")
@@ -353,7 +363,8 @@ def test_her_stock_client_moves_many_files_within_the_limits(alice: Guest, tmp_p
 def test_one_question_reaches_every_instance(alice: Guest) -> None:
     shared, private = f"{alice.scope}:data", f"{alice.host.name}.private:data"
     here, there = (set(query(alice, "data", *at)) for at in ((), ("--instance", alice.host.name)))
-    assert shared in here & there and private not in here | there
+    assert shared in here & there
+    assert private not in here | there
     operate(alice.host, "grant", "add", alice.home.name, f"{alice.host.name}.private", "read")
     assert query(alice, "data", "--instance", "all") == {
         f"{alice.home.name}.common:data": ["atlas", "cms"],
@@ -373,7 +384,8 @@ def test_an_instance_that_is_down_is_named(alice: Guest, bed: Layout) -> None:
         return done if done.returncode != 0 else None
 
     done = wait_until(failed_query, "the workers of the server have ended")
-    assert done.returncode == 5 and f"{alice.host.name} did not answer: " in done.stderr
+    assert done.returncode == 5
+    assert f"{alice.host.name} did not answer: " in done.stderr
     assert f"{alice.scope}:data" in done.stdout
 
 

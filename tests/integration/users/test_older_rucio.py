@@ -103,7 +103,8 @@ class Member:
         else:
             done = run(environment, *command)
         said = done.stdout + done.stderr
-        assert done.returncode in codes and "Traceback" not in said, f"{self.name}: {command[-4:]}\n{said}"
+        assert done.returncode in codes, f"{self.name}: {command[-4:]}\n{said}"
+        assert "Traceback" not in said, f"{self.name}: {command[-4:]}\n{said}"
         return done.stdout if done.stdout else said
 
     def user(self, account: str = "root") -> dict[str, str]:
@@ -210,7 +211,8 @@ def test_two_releases_federate(release: str, with_dependencies: bool) -> None:
             here.run(here.user(), stock.RUCIO, "download", "--dir", str(folder), f"{there.scope}:first")
             assert [file.read_text() for file in folder.rglob("*.txt")] == [f"{there.scope}:first"]
             found = json.loads(here.run(here.user("alice"), *NSYNC, "query", "first", "--instance", "all", "--json"))
-            assert {one["scope"] for one in found["dids"]} == {atlas.scope, cms.scope} and len(found["instances"]) == 2
+            assert {one["scope"] for one in found["dids"]} == {atlas.scope, cms.scope}
+            assert len(found["instances"]) == 2
         add_protocols(atlas, cms)
         at_cms = ["file", "root"] if release.startswith("38.") else ["davs", "file", "root"]
         for host, home, schemes in ((atlas, cms, ["root", "file"]), (cms, atlas, at_cms)):
@@ -251,7 +253,8 @@ def test_the_newest_rucio_has_all_that_nsync_imports(template_database: Path) ->
     folder = rucio_releases.installed(release, with_dependencies=True)
     environment = {**os.environ, "PYTHONPATH": str(folder)}
     done = subprocess.run([sys.executable, "-c", IMPORT_ALL], env=environment, capture_output=True, text=True)
-    assert done.returncode == 0 and done.stdout.split()[-1] == release, done.stderr
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.split()[-1] == release, done.stderr
 
 
 @pytest.mark.installation

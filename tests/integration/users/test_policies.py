@@ -125,7 +125,8 @@ def test_the_producer_fills_each_instance_with_the_names_of_its_experiment(bed: 
     atlas = client_environment(bed.instance("atlas"), "alice")
     for name in ("cms", "belle2"):
         release = profiles.release(name, name, 1, 1, 2, is_flat=False)
-        assert release.record.startswith("/") and f"{release.did} is public" in done.stdout
+        assert release.record.startswith("/")
+        assert f"{release.did} is public" in done.stdout
         query = (*NSYNC, "query", release.did, "--show", "files", "--instance", f"atlas,{name}", "--json")
         wait_until(
             lambda query=query: run(atlas, *query).stdout.count('"atlas"') >= 3, release.did, ARRIVAL_S, COMMAND_PAUSE_S

@@ -180,7 +180,8 @@ def test_hostile_texts_stay_text_and_fit_a_phone(page: Page) -> None:
     assert page.evaluate("document.documentElement.scrollWidth") == 375
     page.locator(".results a").click()
     expect(page.get_by_role("heading", level=1)).to_have_text(HOSTILE)
-    assert page.title().startswith(HOSTILE) and page.locator("img, b, script:not([type$=json])").count() == 0
+    assert page.title().startswith(HOSTILE)
+    assert page.locator("img, b, script:not([type$=json])").count() == 0
     assert page.evaluate("[...new Set([...document.links].map(link => link.protocol))].sort()") == ["http:", "https:"]
     expect(page.locator(".all-authors")).to_be_hidden()
     page.evaluate("document.querySelectorAll('details').forEach(one => one.open = true)")
@@ -202,7 +203,8 @@ def test_facets_narrow_a_search_and_stay_text(page, width):
     expect(page.locator("#hits")).to_have_text("1 record")
     expect(page.locator(".values")).to_have_text(HOSTILE)
     expect(page.locator("#facets li:has([aria-current])")).to_have_text([f"{HOSTILE} 1"])
-    assert page.locator("img, script").count() == 0 and page.evaluate("document.documentElement.scrollWidth") == width
+    assert page.locator("img, script").count() == 0
+    assert page.evaluate("document.documentElement.scrollWidth") == width
     page.get_by_role("searchbox").fill("the series")
     page.get_by_role("button", name="Search").click()
     expect(page.get_by_role("heading", name="No public record matches")).to_be_visible()
@@ -224,7 +226,9 @@ def test_each_file_is_listed_with_a_link_or_a_reason(page: Page) -> None:
     rows = page.locator("#files tbody td:first-child")
     first = rows.all_inner_texts()
     link = rows.first.get_by_role("link").get_attribute("href") or ""
-    assert link.startswith("https://disk.example.org:443/") and unquote(link).endswith("/a#?%.root") and "#" not in link
+    assert link.startswith("https://disk.example.org:443/")
+    assert unquote(link).endswith("/a#?%.root")
+    assert "#" not in link
     expect(rows).to_contain_text(["root://xrootd.example.org", "only on tape", "no public copy"])
     page.get_by_role("link", name="Next page").click()
     expect(page.get_by_role("link", name="First page")).to_be_visible()
@@ -238,7 +242,8 @@ def test_search_engines_read_a_dataset(client: FlaskClient) -> None:
     )
     assert (plain["@type"], plain["name"], plain["identifier"][0]) == ("Dataset", TITLE, f"https://doi.org/{DOI}")
     assert plain["creator"] == [{"@type": "Organization", "name": "CMS Collaboration"}]
-    assert plain["url"] == SERVER + path_of(PLAIN) and len(plain["distribution"]) == 3
+    assert plain["url"] == SERVER + path_of(PLAIN)
+    assert len(plain["distribution"]) == 3
     assert (hostile["name"], hostile["keywords"], of_file) == (HOSTILE, [HOSTILE], [])
 
 
@@ -299,7 +304,9 @@ def test_a_page_shows_columns_and_funders_as_text_and_links_to_the_whole_documen
     rows = [[cell.text.strip() for cell in row.select("td")] for row in shown.select("#columns tbody tr")]
     assert (len(rows), rows[0], rows[-1][0]) == (31, ["Q0", "Charge, if |η| < 2"], f"{HOSTILE} Float_t, GeV")
     funder = shown.find("dt", string="Funding").find_next("dd")
-    assert " ".join(funder.text.split()) == f"{HOSTILE} 101" and not funder.select("a") and not shown.select("img")
+    assert " ".join(funder.text.split()) == f"{HOSTILE} 101"
+    assert not funder.select("a")
+    assert not shown.select("img")
     whole = shown.find("a", string="the whole document")["href"]
     assert client.get(f"/nsync/public/{whole}").json["document"] == document
 
@@ -327,7 +334,8 @@ def test_a_search_of_an_index_from_an_earlier_release_says_what_it_may_lack(cms,
         connection.execute(schema.record.update().values(facets='{"experiment":["CMS"]}'))
     try:
         shown = client.get("/nsync/public/?facet.experiment=cms").text
-        assert TITLE in shown and "Records may be missing" in shown
+        assert TITLE in shown
+        assert "Records may be missing" in shown
     finally:
         with cms.engine.begin() as connection, searching_schema(connection):
             for name, facets in kept:
@@ -361,7 +369,8 @@ def test_an_incomplete_record_says_so(client: FlaskClient) -> None:
 def test_a_failure_is_a_page_with_its_cause(client: FlaskClient, path: str, status: int, said: str) -> None:
     answer = client.get(path)
     assert (answer.status_code, answer.mimetype, said in answer.text) == (status, "text/html", True), answer.text
-    assert "default-src 'none'" in answer.headers["Content-Security-Policy"] and "<b>" not in answer.text
+    assert "default-src 'none'" in answer.headers["Content-Security-Policy"]
+    assert "<b>" not in answer.text
 
 
 def test_too_many_requests_get_a_page(page: Page, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -369,7 +378,8 @@ def test_too_many_requests_get_a_page(page: Page, monkeypatch: pytest.MonkeyPatc
     full.enter(GuestName(READERS, "another"), 0, can_wait=False)
     monkeypatch.setattr(turns, "shares", lambda: full)
     answer = page.goto("./?text=muon")
-    assert answer is not None and (answer.status, "retry-after" in answer.headers) == (429, True)
+    assert answer is not None
+    assert (answer.status, "retry-after" in answer.headers) == (429, True)
     expect(page.get_by_role("alert")).to_contain_text("load this page again")
     expect(page.get_by_role("searchbox")).to_have_value("muon")
 
@@ -380,6 +390,9 @@ def test_any_document_and_any_input_give_a_page(client: FlaskClient, document: o
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(records, "record", lambda *_: record(document, name=PLAIN))
         answer = client.get(path_of(PLAIN))
-    assert answer.status_code == 200 and answer.text.count("<script") == 1
+    assert answer.status_code == 200
+    assert answer.text.count("<script") == 1
     answer = client.get("/nsync/public/", query_string={key: text.encode(errors="replace")})
-    assert answer.status_code in (200, 400) and answer.mimetype == "text/html" and "<script" not in answer.text
+    assert answer.status_code in (200, 400)
+    assert answer.mimetype == "text/html"
+    assert "<script" not in answer.text

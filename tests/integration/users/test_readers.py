@@ -71,7 +71,8 @@ def test_a_reader_finds_lists_cites_downloads_and_streams(bed: Layout, is_new: b
 
     def read(*arguments: str) -> str:
         done = subprocess.run([python, *arguments], env=environment, cwd=home, capture_output=True, text=True)
-        assert done.returncode == 0 and "Traceback" not in done.stderr, done.stdout + done.stderr
+        assert done.returncode == 0, done.stdout + done.stderr
+        assert "Traceback" not in done.stderr, done.stdout + done.stderr
         return done.stdout
 
     def nsync(*arguments: str) -> str:
@@ -85,7 +86,8 @@ def test_a_reader_finds_lists_cites_downloads_and_streams(bed: Layout, is_new: b
     assert all(part in citation for part in ("CMS test collaboration", "2016", "2026", RECORD.doi))
     nsync("download", LINK, "--dir", "got")
     got = list((home / "got").rglob("*.root"))
-    assert stock.digests(got) == stock.stored(cms, RECORD) and len(got) == FILES
+    assert stock.digests(got) == stock.stored(cms, RECORD)
+    assert len(got) == FILES
     assert read("-c", LIST).split() == sorted(f"cms:{name}" for name in RECORD.files)
     if is_new:
         venvs.run(python, "-m", "pip", "install", "--quiet", "--no-compile", "uproot")

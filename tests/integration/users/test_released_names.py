@@ -77,7 +77,8 @@ def test_no_answer_is_about_another_did(bed: Layout, released: str, slashes: str
             servers.enter_context(server(instance, instance.name == released))
         found = asked(alice, "by_nsync", SCOPE, "atlas")
         absent = run(alice, *NSYNC, "query", f"{SCOPE}:no/such", "--show", "files", "--instance", "atlas")
-    assert absent.returncode == 1 and "not found" in absent.stderr
+    assert absent.returncode == 1
+    assert "not found" in absent.stderr
     assert {(name, verb): said for (name, verb), said in found.items() if name not in ENDS_AS_A_PATH} == {}
     if released == "atlas":
         assert set(found.values()) == {MISREAD}

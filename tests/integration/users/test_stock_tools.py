@@ -165,16 +165,20 @@ def test_each_organisation_has_its_scopes_and_dois(bed: Layout) -> None:
 
 def test_content_and_metadata_are_listed(receiver: RucioInstance) -> None:
     listed = rucio(receiver, "did", "content", "list", RUN)
-    assert "atlas.data:f1" in listed and "atlas.data:f2" in listed
+    assert "atlas.data:f1" in listed
+    assert "atlas.data:f2" in listed
     said = rucio(receiver, "did", "metadata", "list", RUN)
-    assert "mc23" in said and "nsync-atlas" in said
+    assert "mc23" in said
+    assert "nsync-atlas" in said
 
 
 def test_replicas_are_listed_at_foreign_rses(receiver: RucioInstance) -> None:
     lines = rucio(receiver, "replica", "list", "file", RUN).splitlines()
     (first,) = [line for line in lines if " f1 " in line]
     (second,) = [line for line in lines if " f2 " in line]
-    assert ATLAS_DISK in first and "ATLAS_NDET" in second and "/some/where/f2.root" in second
+    assert ATLAS_DISK in first
+    assert "ATLAS_NDET" in second
+    assert "/some/where/f2.root" in second
 
 
 def test_private_replicas_stay_at_home_and_long_names_arrive(receiver: RucioInstance) -> None:
@@ -236,10 +240,8 @@ def test_an_upload_to_a_foreign_rse_is_refused_by_rucio(receiver: RucioInstance)
     assert f"{ATLAS_DISK} is not available for writing" in said
     assert query(receiver, f"SELECT name FROM dids WHERE scope = '{scope}'") == []
     rule = said_to(receiver, "rule", "add", RUN, "--copies", "1", "--rses", "ATLAS_NDET")
-    assert (
-        "not available for writing" in rule
-        and query(receiver, "SELECT id FROM rules WHERE rse_expression = 'ATLAS_NDET'") == []
-    ), rule
+    assert "not available for writing" in rule, rule
+    assert query(receiver, "SELECT id FROM rules WHERE rse_expression = 'ATLAS_NDET'") == [], rule
 
 
 def test_a_local_rule_covers_foreign_data_also_what_is_attached_later(receiver: RucioInstance, bed: Layout) -> None:

@@ -243,7 +243,8 @@ class VerifierPart(Part):
             assert process.ended() == 1
             require_clear(1, process.said())
         report = json.loads(self.world.type("verify", "--read", "--rse", self._rse, "--json").stdout)
-        assert report["right"] == report["files"] > 0 and not report["bad_files"], report
+        assert report["right"] == report["files"] > 0, report
+        assert not report["bad_files"], report
 
     def close(self) -> None:
         if self._process is not None:

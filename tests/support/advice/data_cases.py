@@ -208,11 +208,13 @@ def detached_file_that_nobody_offers(bed):
     data = bed.mirrored()
     file = take_out(bed, data)
     advice = bed.advice(bed.cms, "last-copy")
-    assert file in advice.paste("nsync did kept", codes=(0, 4)) and file in advice.paste("nsync log")
+    assert file in advice.paste("nsync did kept", codes=(0, 4))
+    assert file in advice.paste("nsync log")
     advice.paste("rucio rule add")
     advice.paste("nsync did release")
     daemons.judge_evaluator(bed.cms)
-    assert is_locked(bed.cms, file) and file not in {deleted.name for deleted in daemons.reaper(bed.cms)}
+    assert is_locked(bed.cms, file)
+    assert file not in {deleted.name for deleted in daemons.reaper(bed.cms)}
 
 
 @cures("withdrawn-copy", "kept-row", is_slow=True)

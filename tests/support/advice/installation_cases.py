@@ -54,7 +54,8 @@ def tables_of_a_later_release(bed):
     bed.atlas.stop()
     bed.atlas.edit(f"UPDATE {migrations.VERSION_TABLE} SET version_num = '9999'")
     advice = bed.advice(bed.atlas, "outdated-tables")
-    assert "a newer one made them" in advice and advice.commands == []
+    assert "a newer one made them" in advice
+    assert advice.commands == []
     bed.atlas.edit(f"UPDATE {migrations.VERSION_TABLE} SET version_num = '{migrations.newest()}'")
     bed.atlas.serve()
 

@@ -71,7 +71,8 @@ class Printed:
             words.append("--yes")
         done = at.run(words) if words[0] in ("nsync", "rucio") else _in_shell(at, command)
         said = done.stdout + done.stderr
-        assert done.returncode in codes and "Traceback" not in said, f"{command}: code {done.returncode}\n{said}"
+        assert done.returncode in codes, f"{command}: code {done.returncode}\n{said}"
+        assert "Traceback" not in said, f"{command}: code {done.returncode}\n{said}"
         print(f"{at.name}$ {command}\n{said}")
         return Printed(at, said)
 

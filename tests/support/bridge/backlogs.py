@@ -17,7 +17,8 @@ def announce(at, *peers):
 
 def receive(at, frames):
     receipt = at.bridge.peer_log.receive(frames, "atlas")
-    assert receipt.stored == len(frames) and not receipt.refusals
+    assert receipt.stored == len(frames)
+    assert not receipt.refusals
 
 
 def apply_singly(at):

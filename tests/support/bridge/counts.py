@@ -46,5 +46,6 @@ def agreed(instances, did=D):
     """Returns the count that all instances have."""
     settle_and_compare(instances)
     first, *others = (counted(one)[did.name]._replace(counted_ms=0, reports=()) for one in instances)
-    assert others == [first] * len(others) and not first.is_due
+    assert others == [first] * len(others)
+    assert not first.is_due
     return first

@@ -91,5 +91,6 @@ def public_files(at, did):
         assert record["length"] == len(listed)
         assert all(answer_to(client, "record", file) for file in listed)
         if (of_rucio := answer_to(client, "rucio", did)) is not None:
-            assert dids_in(of_rucio["files"]) == listed and of_rucio["files_summary"]["length"] == len(listed)
+            assert dids_in(of_rucio["files"]) == listed
+            assert of_rucio["files_summary"]["length"] == len(listed)
     return listed

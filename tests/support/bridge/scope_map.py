@@ -36,7 +36,8 @@ def check_mapped_scope(here: Instance, home: Instance) -> None:
     assert "[nsync] scope_map = cms:OTHER" in here.parked()[Did("cms", "d1")]
     here.bridge.map_scopes({"cms": MAPPED})
     assert here.bridge.retry_parked(here.now_ms).released == 1
-    assert here.parked() == {} and here.names(MAPPED) == {"f1", "f2", "f3", "d1"}
+    assert here.parked() == {}
+    assert here.names(MAPPED) == {"f1", "f2", "f3", "d1"}
     assert here.query("SELECT account FROM scopes WHERE scope = :far", far=MAPPED) == [("nsync-cms",)]
     here.work()
     assert here.rows().items() >= home.rows().items()
@@ -45,7 +46,8 @@ def check_mapped_scope(here: Instance, home: Instance) -> None:
     assert here.query(PRIVATE) == private
     here.add_files("cms", ["f2"], 7, "00000007")  # users still write in the private scope, with names of the shared one
     here.set_open("cms", "d1", False)
-    assert here.work() == 0 and here.query("SELECT count(*) FROM nsync_outbox") == [(0,)]
+    assert here.work() == 0
+    assert here.query("SELECT count(*) FROM nsync_outbox") == [(0,)]
     assert here.rows().items() >= home.rows().items()
 
 
@@ -56,9 +58,8 @@ def use_mapped_scope(here: Instance) -> None:
     with here.session() as session:
         found = list(core_replica.list_replicas([{"scope": InternalScope(MAPPED), "name": "f1"}], session=session))
         assert [one["scope"].external for one in found] == [MAPPED]
-        assert all("/cms/" in pfn for pfns in found[0]["rses"].values() for pfn in pfns) and any(
-            found[0]["rses"].values()
-        )
+        assert all("/cms/" in pfn for pfns in found[0]["rses"].values() for pfn in pfns)
+        assert any(found[0]["rses"].values())
     here.work()
 
 

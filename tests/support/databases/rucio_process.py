@@ -48,6 +48,6 @@ def start_once(instance: Instance, daemon: str, directory: Path) -> None:
     """Runs `rucio-DAEMON --run-once` on the database of `instance`, and waits for its end."""
     done = run(instance, directory, [str(Path(sys.executable).with_name(f"rucio-{daemon}")), "--run-once"])
     said = done.stdout + done.stderr
-    assert done.returncode == 0 and "Traceback" not in said and "\tERROR\t" not in said, (
-        f"{daemon} at {instance.name}: {said[-3000:]}"
-    )
+    assert done.returncode == 0, f"{daemon} at {instance.name}: {said[-3000:]}"
+    assert "Traceback" not in said, f"{daemon} at {instance.name}: {said[-3000:]}"
+    assert "\tERROR\t" not in said, f"{daemon} at {instance.name}: {said[-3000:]}"

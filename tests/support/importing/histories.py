@@ -160,7 +160,8 @@ class ImportHistory:
         if errors:
             raise errors[0]
         may_be_killed = bool(weather.killed_at or weather.failpoint)
-        assert "Traceback" not in said and code in (0, 1, 3, 4, 5, *[KILLED] * may_be_killed), f"code {code}: {said}"
+        assert "Traceback" not in said, f"code {code}: {said}"
+        assert code in (0, 1, 3, 4, 5, *[KILLED] * may_be_killed), f"code {code}: {said}"
         return code, printed or said
 
     def _decide(self, weather: Weather, process: WarmProcess, path: str) -> Optional[Mishap]:

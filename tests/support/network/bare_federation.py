@@ -170,11 +170,13 @@ class Process:
         return await self._answer(or_killed=True)
 
     def _tell(self, do: str, more: dict[str, Any]) -> None:
-        assert self._child is not None and self._child.stdin is not None, f"{self.name} is not running"
+        assert self._child is not None, f"{self.name} is not running"
+        assert self._child.stdin is not None, f"{self.name} is not running"
         self._child.stdin.write(json.dumps({"do": do, **more}).encode() + b"\n")
 
     async def _answer(self, or_killed: bool = False) -> Any:
-        assert self._child is not None and self._child.stdout is not None
+        assert self._child is not None
+        assert self._child.stdout is not None
         line = await asyncio.wait_for(self._child.stdout.readline(), ANSWER_S_MAX)
         assert line or or_killed, f"{self.name} has ended. Its log:\n{self.said()}"
         return json.loads(line or b"null")
@@ -201,7 +203,9 @@ class Process:
 
     async def _end(self) -> int:
         child, self._child = self._child, None
-        assert child is not None and child.stdin is not None and child.stdout is not None
+        assert child is not None
+        assert child.stdin is not None
+        assert child.stdout is not None
         child.stdin.close()
         try:
             await asyncio.wait_for(child.stdout.read(), STOP_S_MAX)

@@ -126,7 +126,8 @@ class Attack:
         with suppress(TimedOut):  # the test judges the answers
             await until(are_all_answered, "an answer to each kind", ANSWERED_S_MAX, pause_s=0.1)
         print(json.dumps(self.answers), flush=True)
-        assert listening.is_serving() and not any(task.done() for task in running), "an attack has ended early"
+        assert listening.is_serving()
+        assert not any(task.done() for task in running), "an attack has ended early"
         os._exit(0)  # the open connections need no orderly end
 
     async def keep(self, pause_s: float, attack: Callable[..., Awaitable[None]], *args: Any) -> None:

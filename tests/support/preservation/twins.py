@@ -64,7 +64,8 @@ def _twin_meanwhile(history: History, voids: bool) -> str:
     world.wait(lambda: not _staged(history), lambda: f"the audit has not corrected {_staged(history)}")
     history.rest()
     (alarm,) = _problems(world, at, "branched-log")
-    assert "/staging" in alarm["text"] and (tried is None or f"{tried.did} to SUSPENDED" in alarm["text"]), alarm
+    assert "/staging" in alarm["text"], alarm
+    assert tried is None or f"{tried.did} to SUSPENDED" in alarm["text"], alarm
     *_, void_newest, keep = re.findall(r"'(nsync key rotate[^']*)'", alarm["text"])
     _rotate(history, at, void_newest if voids else keep)
     if tried is not None:

@@ -163,7 +163,8 @@ class DaemonStory(Story):
         result = DAEMONS[daemon](instance)
         if daemon == "reaper":
             own = {rse for (rse,) in instance.query(f"SELECT s.rse FROM rses s WHERE {_IS_LOCAL}")}
-            assert isinstance(result, list) and {one.rse for one in result} <= own, f"{who} deleted {result}"
+            assert isinstance(result, list), f"{who} deleted {result}"
+            assert {one.rse for one in result} <= own, f"{who} deleted {result}"
             self.done["reaped"] += len(result)
         self._check(who, daemon)
 

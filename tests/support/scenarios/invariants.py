@@ -80,7 +80,8 @@ def check_rows_are_the_catalogue(story: Story) -> None:
             if fact in parked:
                 continue
             if fact not in written:
-                assert fact in changes.removed and not _decides(story, name, fact), f"{name} lacks {fact}"
+                assert fact in changes.removed, f"{name} lacks {fact}"
+                assert not _decides(story, name, fact), f"{name} lacks {fact}"
             elif not matches(entry, written[fact]):
                 excused = fact in changes.changed | changes.added and not _decides(story, name, fact)
                 assert excused, f"{name}: {fact} is {written[fact]}, not {entry}"

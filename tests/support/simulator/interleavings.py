@@ -62,7 +62,8 @@ class Explorer:
     def __init__(self, script: Sequence[ScriptedChangeset], peers: int = PEERS_MAX) -> None:
         """Takes the first `peers` names of federation.NAMES. An instance without changesets only
         receives."""
-        assert len(script) <= OPS_MAX and 2 <= peers <= PEERS_MAX
+        assert len(script) <= OPS_MAX
+        assert 2 <= peers <= PEERS_MAX
         members = federation(peers)
         self._names = NAMES[:peers]
         assert {changeset.author for changeset in script} <= set(self._names), "every author is an instance"

@@ -26,7 +26,8 @@ def log_in(home: RucioInstance, host: RucioInstance, directory: Path) -> dict[st
     before = {**client_environment(home, "alice"), "XDG_CONFIG_HOME": str(directory)}
     command = f'eval "$({sys.executable} -m nsync login {host.name})" && env'
     done = shell(before, command)
-    assert done.returncode == 0 and "warning" not in done.stderr, done.stdout + done.stderr
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "warning" not in done.stderr, done.stdout + done.stderr
     return dict(line.split("=", 1) for line in done.stdout.splitlines() if "=" in line)
 
 

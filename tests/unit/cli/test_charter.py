@@ -22,9 +22,11 @@ from tests.support.fixed_keys import ROOTS
 
 def test_keys_are_private_and_never_overwritten(tmp_path: Path) -> None:
     key = tmp_path / "root.key"
-    assert cli.run("charter", "keygen", str(key)).returncode == 0 and stat.S_IMODE(key.stat().st_mode) == 0o600
+    assert cli.run("charter", "keygen", str(key)).returncode == 0
+    assert stat.S_IMODE(key.stat().st_mode) == 0o600
     again = cli.run("charter", "keygen", str(key))
-    assert again.returncode == 1 and "never overwritten" in again.stderr
+    assert again.returncode == 1
+    assert "never overwritten" in again.stderr
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
@@ -39,13 +41,16 @@ def test_what_is_signed_is_shown_whole_however_it_was_saved(encoding: str, tmp_p
         path.write_bytes(text.replace("\n", "\r\n").encode(encoding))
     ROOTS["cms"].save(other := tmp_path / "other.key")
     unsigned = file.read_bytes()
-    assert cli.run("charter", "sign", file, "--root", other, "--yes").returncode == 1 and file.read_bytes() == unsigned
+    assert cli.run("charter", "sign", file, "--root", other, "--yes").returncode == 1
+    assert file.read_bytes() == unsigned
     done = cli.run("charter", "sign", str(file), "--root", str(root), "--yes")
     assert done.returncode == 0, done.stderr
-    assert f'+    "{public}"' in done.stderr and '+    "ska."' in done.stderr
+    assert f'+    "{public}"' in done.stderr
+    assert '+    "ska."' in done.stderr
     (signed,) = json.loads(file.read_text())["to_sign"]
     found, refused = KnownDocuments().with_documents([plain_document(signed)], verify)
-    assert refused == [] and found.charter().name == "opendata"
+    assert refused == []
+    assert found.charter().name == "opendata"
 
 
 @pytest.mark.parametrize(
@@ -64,7 +69,9 @@ def test_a_file_that_was_not_exported_is_1_with_one_text(content: str, tmp_path:
     path.write_text(content)
     ROOTS["cms"].save(tmp_path / "key")
     failed = cli.run("charter", "sign", str(path), "--root", str(tmp_path / "key"), "--yes")
-    assert failed.returncode == 1 and failed.stderr.startswith("Error: ") and len(failed.stderr.splitlines()) == 1
+    assert failed.returncode == 1
+    assert failed.stderr.startswith("Error: ")
+    assert len(failed.stderr.splitlines()) == 1
     assert path.read_text() == content
 
 

@@ -46,7 +46,8 @@ def test_the_schemes_are_taken_in_their_order(bed: MadeUpFederation) -> None:
 def test_a_member_names_no_local_file_and_no_second_line(bed: MadeUpFederation, pfn: str) -> None:
     bed.cms.files[D1][1]["replicas"] = [{"rse": "DISK", "instance": "ska", "pfn": pfn}]
     done = run("files", "atlas.open:b.root")
-    assert (done.returncode, done.stdout) == (1, "") and "has no address" in done.stderr
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "has no address" in done.stderr
 
 
 def test_json_has_all_replicas_and_what_is_missing(bed: MadeUpFederation) -> None:
@@ -57,8 +58,10 @@ def test_json_has_all_replicas_and_what_is_missing(bed: MadeUpFederation) -> Non
     missing, found = shown["files"]
     assert (missing["address"], missing["problem"]) == (None, "tape")
     assert (found["did"], found["bytes"], found["replicas"][2]["address"]) == ("atlas.open:b.root", 2, ROOT)
-    assert done.returncode == 1 and shown["problems"] == done.stderr.splitlines()
-    assert "1 file is withheld" in shown["problems"][0] and "only on tape" in shown["problems"][1]
+    assert done.returncode == 1
+    assert shown["problems"] == done.stderr.splitlines()
+    assert "1 file is withheld" in shown["problems"][0]
+    assert "only on tape" in shown["problems"][1]
 
 
 def test_a_fileset_has_the_form_that_coffea_takes(bed: MadeUpFederation) -> None:
@@ -73,9 +76,11 @@ def test_suspended_data_need_the_flag(
 ) -> None:
     bed.cms.records[D1].update(told)
     done = run("files", D1)
-    assert (done.returncode, done.stdout) == (1, "") and "add --allow-suspended" in done.stderr
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "add --allow-suspended" in done.stderr
     done = run("files", D1, "--allow-suspended")
-    assert (done.returncode, len(done.stdout.splitlines())) == (0, 2) and "SUSPENDED" in caplog.text
+    assert (done.returncode, len(done.stdout.splitlines())) == (0, 2)
+    assert "SUSPENDED" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -94,7 +99,8 @@ def test_no_answer_is_empty_without_its_cause(
 ) -> None:
     bed.publish("atlas.open:empty", {})
     done = run("files", *arguments)
-    assert (done.returncode, done.stdout) == (code, "") and said in done.stderr
+    assert (done.returncode, done.stdout) == (code, "")
+    assert said in done.stderr
 
 
 def test_a_closed_pipe_gives_no_traceback(bed: MadeUpFederation) -> None:

@@ -95,7 +95,9 @@ def test_what_a_user_can_resolve_is_told_in_one_text(
     with pytest.raises(SystemExit) as ended:
         call(failing(error), "nsync")
     said = capsys.readouterr().err
-    assert ended.value.code == 1 and said.startswith(f"Error: {text}") and len(said.splitlines()) == 1
+    assert ended.value.code == 1
+    assert said.startswith(f"Error: {text}")
+    assert len(said.splitlines()) == 1
 
 
 @pytest.mark.parametrize(
@@ -120,7 +122,8 @@ def test_what_cannot_start_is_1_with_one_text(arguments: list[str], tmp_path: Pa
     config.write_text("[database]\ndefault = sqlite://\n")
     failed = run(*arguments, config=config)
     assert failed.returncode == 1
-    assert failed.stderr.splitlines()[-1].startswith("Error: ") and "Traceback" not in failed.stderr
+    assert failed.stderr.splitlines()[-1].startswith("Error: ")
+    assert "Traceback" not in failed.stderr
     assert "rucio.cfg" in failed.stderr or "pip install 'rucio-nsync[" in failed.stderr
 
 
@@ -150,7 +153,8 @@ def test_without_a_database_commands_say_so(arguments: list[str], database: str,
     failed = run(
         *arguments, config=instance(tmp_path, database), starts_warm=False
     )  # Rucio reads this option during its import
-    assert failed.returncode == 1 and failed.stderr.startswith("Error: [database] default"), failed.stderr
+    assert failed.returncode == 1, failed.stderr
+    assert failed.stderr.startswith("Error: [database] default"), failed.stderr
 
 
 @pytest.mark.parametrize(
@@ -166,7 +170,9 @@ def test_a_database_that_cannot_be_used_is_told_in_one_line(url: str, text: str,
     config = instance(tmp_path, f"[database]\ndefault = {url}")
     for arguments in (["status"], ["bridge", "install"], ["guest", "list"]):
         failed = run(*arguments, config=config)
-        assert failed.returncode == 1 and len(failed.stderr.splitlines()) == 1 and text in failed.stderr, failed.stderr
+        assert failed.returncode == 1, failed.stderr
+        assert len(failed.stderr.splitlines()) == 1, failed.stderr
+        assert text in failed.stderr, failed.stderr
 
 
 def test_in_the_shell_of_a_client_the_servers_file_is_found_or_named(tmp_path: Path) -> None:
@@ -174,7 +180,8 @@ def test_in_the_shell_of_a_client_the_servers_file_is_found_or_named(tmp_path: P
     client.write_text("[client]\nrucio_host = https://rucio.example.org\n")
     for arguments in (["status"], ["doctor"]):
         failed = run(*arguments, config=client)
-        assert failed.returncode == 1 and f"is not set in {client}, which names no database" in failed.stderr
+        assert failed.returncode == 1
+        assert f"is not set in {client}, which names no database" in failed.stderr
     (tmp_path / "etc").mkdir()
     instance(tmp_path, "[database]\ndefault = sqlite+nsync:///{}").rename(tmp_path / "etc" / "rucio.cfg")
     found = run("status", config=client, home=tmp_path)
@@ -185,22 +192,25 @@ def test_before_the_installation_commands_name_it(tmp_path: Path) -> None:
     config = instance(tmp_path, "[database]\ndefault = sqlite+nsync:///{}")
     for arguments in (["status"], ["conflict", "list"], ["serve", "--run-once"]):
         failed = run(*arguments, config=config)
-        assert (
-            failed.returncode == 1
-            and "the nsync tables are not in this database; run 'nsync bridge install'" in failed.stderr
-        )
+        assert failed.returncode == 1
+        assert "the nsync tables are not in this database; run 'nsync bridge install'" in failed.stderr
     checked = run("doctor", "--json", config=config)
     found = {one["check"]: one["problem"] for one in json.loads(checked.stdout)}
-    assert checked.returncode == 4 and found["database"] is None and "nsync bridge install" in found["tables"]
+    assert checked.returncode == 4
+    assert found["database"] is None
+    assert "nsync bridge install" in found["tables"]
 
 
 def test_the_stock_url_is_reported_and_refused(tmp_path: Path) -> None:
     config = instance(tmp_path, "[database]\ndefault = sqlite:///{}")
     checked = run("doctor", config=config)
-    assert checked.returncode == 4 and "[unsuitable-database]" in checked.stdout and "'sqlite:'" in checked.stdout
+    assert checked.returncode == 4
+    assert "[unsuitable-database]" in checked.stdout
+    assert "'sqlite:'" in checked.stdout
     for arguments in (["bridge", "install"], ["serve", "--run-once"], ["serve"]):
         failed = run(*arguments, config=config)
-        assert failed.returncode == 1 and "write 'sqlite+nsync:' in its place" in failed.stderr, failed.stderr
+        assert failed.returncode == 1, failed.stderr
+        assert "write 'sqlite+nsync:' in its place" in failed.stderr, failed.stderr
 
 
 def test_status_names_every_instance_and_each_reason_is_told_once(tmp_path: Path) -> None:
@@ -215,7 +225,8 @@ def test_status_names_every_instance_and_each_reason_is_told_once(tmp_path: Path
     learn_documents(engine, URLS)
     shown = run("status", "--json", config=config)
     none = {"stored": 0, "applied": 0, "refused": None, "waits": None}
-    assert shown.returncode == 4 and json.loads(shown.stdout)["logs"] == dict.fromkeys(NAMES, none)
+    assert shown.returncode == 4
+    assert json.loads(shown.stdout)["logs"] == dict.fromkeys(NAMES, none)
     assert json.loads(shown.stdout)["summary"].startswith("the node is not running (it has never run here): start it")
     waits, taken = ("atlas.a", "atlas.b"), tuple(f"atlas.{letter}" for letter in "vwxyz")
     reasons = {**dict.fromkeys(waits, "waits for scope atlas.z"), **dict.fromkeys(taken, "is taken here")}
@@ -311,9 +322,9 @@ def test_status_names_what_is_damaged_and_who_can_bring_it_again(tmp_path: Path)
         peer_table.save(connection, [PeerRecord("belle2", heads=(Head(AUTHOR["atlas"], 5, bytes(16)),))])
     engine.dispose()
     shown = run("status", config=config)
+    assert shown.returncode == 4
     assert (
-        shown.returncode == 4
-        and "damaged-segment: atlas 4-5: it is missing; belle2 can send it again, and the node requests it by itself"
+        "damaged-segment: atlas 4-5: it is missing; belle2 can send it again, and the node requests it by itself"
         in shown.stdout
     )
     assert "damaged-segment: atlas 8-9: it is missing; no known peer has it" in shown.stdout

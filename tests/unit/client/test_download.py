@@ -72,7 +72,8 @@ def test_an_incomplete_record_never_ends_with_0(option: tuple[str, ...], world: 
     world.publish("s:d", {"f": b"f"}, incomplete="2 files are withheld")
     cli.run("download", "s:d")
     done = cli.run("download", "s:d", *option)
-    assert done.returncode == 1 and "s:d is incomplete: 2 files are withheld" in done.stderr
+    assert done.returncode == 1
+    assert "s:d is incomplete: 2 files are withheld" in done.stderr
     assert here() == {"d/f": b"f"}
 
 
@@ -82,10 +83,12 @@ def test_a_damaged_local_file_is_called_so_and_kept(world: MadeUpFederation) -> 
     for wrong in (b"wrong", b"mine"):
         Path("d/f").write_bytes(wrong)
         said = download("s:d", "--verify", code=1)["f"]
-        assert (said["state"], said["problem"]) == ("FAIL_VALIDATE", "local-damaged") and "d/f" in said["reason"]
+        assert (said["state"], said["problem"]) == ("FAIL_VALIDATE", "local-damaged")
+        assert "d/f" in said["reason"]
         assert "was renamed to f.old" in download("s:d")["f"]["reason"]
     assert here() == {"d/f": b"right", "d/f.old": b"wrong", "d/f.old1": b"mine"}
-    assert download("s:d")["f"]["state"] == "ALREADY_DONE" and world.atlas.asked("/data/f") == 3
+    assert download("s:d")["f"]["state"] == "ALREADY_DONE"
+    assert world.atlas.asked("/data/f") == 3
 
 
 def test_each_kind_of_checksum_is_compared(world: MadeUpFederation) -> None:
@@ -96,8 +99,10 @@ def test_each_kind_of_checksum_is_compared(world: MadeUpFederation) -> None:
     files["none"]["adler32"] = None
     world.atlas.stored["/data/long"] = world.cms.stored["/data/long"] = b"long" + LARGE
     said = download("s:d", code=1)
-    assert set(here()) == {"d/empty", "d/md5", "d/none"} and "only its size" in said["none"]["reason"]
-    assert "its md5 is" in said["bad"]["reason"] and "more than 4 bytes" in said["long"]["reason"]
+    assert set(here()) == {"d/empty", "d/md5", "d/none"}
+    assert "only its size" in said["none"]["reason"]
+    assert "its md5 is" in said["bad"]["reason"]
+    assert "more than 4 bytes" in said["long"]["reason"]
 
 
 @pytest.mark.usefixtures("threads")
@@ -111,7 +116,8 @@ def test_a_download_goes_on_inside_a_file(part: bytes, ranges: list[Any], world:
     Path("d").mkdir()
     Path("d/f~part").write_bytes(part)
     download("s:d")
-    assert here() == {"d/f": LARGE} and [one.get("Range") for one in world.atlas.headers] == ranges
+    assert here() == {"d/f": LARGE}
+    assert [one.get("Range") for one in world.atlas.headers] == ranges
 
 
 @pytest.fixture(params=["one thread", "two threads"])
@@ -136,8 +142,10 @@ def test_the_next_replica_goes_on_where_the_first_has_stopped(world: MadeUpFeder
     world.publish("s:d", {"f": LARGE})
     world.atlas.fault = lambda route, asked: Said(body=LARGE, cut_at=300_000)
     done = cli.run("download", "s:d")
-    assert done.returncode == 0 and "s:f comes from another replica" in done.stderr
-    assert here() == {"d/f": LARGE} and world.cms.sent_bytes == 400_000
+    assert done.returncode == 0
+    assert "s:f comes from another replica" in done.stderr
+    assert here() == {"d/f": LARGE}
+    assert world.cms.sent_bytes == 400_000
 
 
 def test_files_are_fetched_at_the_same_time(world: MadeUpFederation) -> None:
@@ -157,7 +165,8 @@ def test_a_file_of_two_datasets_is_fetched_once_and_names_do_not_meet(world: Mad
     world.atlas.stored["/data/..."] = b"4"
     world.publish("s:d0", {"f": b"1"})
     download("s:d1", "--filter-name", "f.part")
-    assert download("s:d0", "s:d*")["f"]["paths"] == ["d0/f", "d1/f"] and world.atlas.asked("/data/f") == 1
+    assert download("s:d0", "s:d*")["f"]["paths"] == ["d0/f", "d1/f"]
+    assert world.atlas.asked("/data/f") == 1
     assert here() == {"d1/f": b"1", "d1/f.part": b"2", "d1/MC/f": b"3", "d1/%2E%2E": b"4", "d0/f": b"1"}
 
 
@@ -197,7 +206,8 @@ def test_the_path_of_a_file_does_not_depend_on_the_filter(world: MadeUpFederatio
 )
 def test_a_repeated_selection_is_refused(command: str, option: str, world: MadeUpFederation) -> None:
     done = cli.run(command, "s:d", option, "a=1", f"{option}=b=2")
-    assert done.returncode == 2 and f"{option} is given 2 times" in done.stderr
+    assert done.returncode == 2
+    assert f"{option} is given 2 times" in done.stderr
 
 
 def test_a_query_for_a_doi_turns_to_the_home_as_a_download_does(world: MadeUpFederation) -> None:
@@ -239,14 +249,17 @@ def test_a_full_disk_ends_the_download_with_one_error(world: MadeUpFederation, m
     monkeypatch.setattr(disk.PartFile, "append", append)
     done = cli.run("download", "s:d", "--json", "--parallel", "1")
     assert (done.returncode, json.loads(done.stdout), here()) == (1, [], {})
-    assert "20 not finished" in done.stderr and done.stderr.count("has no space left") == 1
+    assert "20 not finished" in done.stderr
+    assert done.stderr.count("has no space left") == 1
 
 
 @pytest.mark.parametrize("command", ["download", "files"])
 def test_allow_suspended_is_not_advised_if_there_are_no_files(world: MadeUpFederation, command: str) -> None:
     world.publish("s:gone", {}, state="SUSPENDED")
     done = cli.run(command, "s:gone")
-    assert done.returncode == 1 and "SUSPENDED" in done.stderr and "has no files" in done.stderr
+    assert done.returncode == 1
+    assert "SUSPENDED" in done.stderr
+    assert "has no files" in done.stderr
     assert "--allow-suspended" not in done.stderr
 
 
@@ -254,7 +267,9 @@ def test_suspended_data_inside_a_container_are_marked(world: MadeUpFederation) -
     world.publish("s:gone", {"old": b"old"}, state="SUSPENDED")
     world.publish("s:all", {"old": b"old", "new": b"new"}, suspended=[{"scope": "s", "name": "gone"}])
     done = cli.run("download", "s:all")
-    assert done.returncode == 1 and "--allow-suspended" in done.stderr and here() == {}
+    assert done.returncode == 1
+    assert "--allow-suspended" in done.stderr
+    assert here() == {}
     said = download("s:all", "--allow-suspended")
     assert {name: one["suspended"] for name, one in said.items()} == {"old": True, "new": False}
 
@@ -263,7 +278,8 @@ def test_names_cannot_control_the_terminal(world: MadeUpFederation) -> None:
     world.publish("s:d", {"\x1b[2J": b"f"})["\x1b[2J"].update(replicas=[], problem="\x1b[31m")
     for options in ((), ("--verify",), ("--filter-name", "x")):
         done = cli.run("download", "s:d", *options)
-        assert done.returncode == 1 and "\x1b" not in done.stdout + done.stderr
+        assert done.returncode == 1
+        assert "\x1b" not in done.stdout + done.stderr
 
 
 def test_on_a_terminal_there_is_a_bar_and_ctrl_c_keeps_the_part(world: MadeUpFederation) -> None:
@@ -294,7 +310,8 @@ def test_on_a_terminal_there_is_a_bar_and_ctrl_c_keeps_the_part(world: MadeUpFed
             release.set()
             os.close(ours)
     assert process.returncode == 130, shown
-    assert b"1 not finished" in shown and b"run the same command to resume" in shown
+    assert b"1 not finished" in shown
+    assert b"run the same command to resume" in shown
     assert b"Traceback" not in shown
     assert here() == {"d/f~part": LARGE[:300_000]}
 

@@ -62,7 +62,9 @@ def test_a_protocol_that_is_not_read_names_the_command_that_reads_it(bed: MadeUp
 )
 def test_a_collection_is_a_directory_of_all_its_files(bed: MadeUpFederation, fs: Any, path: str) -> None:
     assert sorted(fs.ls(path, detail=False)) == fs.find(path) == fs.glob(f"{path.rstrip('/')}/*") == DIDS
-    assert fs.isdir(path) and fs.info(path)["did"] == D1 and fs.du(path) == len(DATA) + 6
+    assert fs.isdir(path)
+    assert fs.info(path)["did"] == D1
+    assert fs.du(path) == len(DATA) + 6
     assert [files for _, _, files in fs.walk(path)] == [DIDS]
     before = len(bed.ska.requests)
     assert {did.split(":")[1]: read(f"nsync://{did}") for did in DIDS} == CONTENTS
@@ -97,7 +99,8 @@ def test_any_name_opens_its_own_file_before_and_after_a_listing(bed: MadeUpFeder
         assert [read(f"nsync://atlas.open:{name}").decode() for name in ODD] == ODD
         assert [fs.cat(f"atlas.open:{name}").decode() for name in ODD] == ODD
         fs.invalidate_cache()
-        assert len(fs.ls(D1)) == 4 and len(fsspec.open_files("nsync://atlas.open:/odd/names#1/*")) == len(ODD)
+        assert len(fs.ls(D1)) == 4
+        assert len(fsspec.open_files("nsync://atlas.open:/odd/names#1/*")) == len(ODD)
 
 
 def test_ranges_are_those_of_slices(fs: Any) -> None:
@@ -138,7 +141,8 @@ def test_the_next_replica_goes_on(bed: MadeUpFederation, fs: Any, fault: str, en
         assert bed.cms.sent_bytes < 300_000, "what has come is not fetched again"
     assert fs.cat_file(A, 5, 9) == DATA[5:9]
     (said,) = caplog.messages
-    assert said.startswith(f"{A}: ATLAS_DISK: ") and said.endswith("; continuing at CMS_DISK")
+    assert said.startswith(f"{A}: ATLAS_DISK: ")
+    assert said.endswith("; continuing at CMS_DISK")
 
 
 @pytest.mark.parametrize("sums", [{}, {"adler32": None, "md5": hashlib.md5(DATA).hexdigest().upper()}])
@@ -166,7 +170,8 @@ def test_a_cache_in_front_fetches_once(bed: MadeUpFederation, tmp_path: Path, ca
         files = fsspec.open_files(f"{cache}::nsync://{D1}/*.root", **options)
         for file, data in zip(files, [b"lead", b"mc", DATA]):
             with file as opened:
-                assert opened.read() == data and len(files) == 3
+                assert opened.read() == data
+                assert len(files) == 3
     assert bed.atlas.sent_bytes < 1.1 * len(DATA)
 
 

@@ -48,12 +48,15 @@ def test_any_names_are_written_apart_within_the_folder(files: list[WantedFile], 
     with TemporaryDirectory() as directory:
         folder = Path(os.path.realpath(directory))
         for path in paths:
-            assert path.isprintable() and not path.startswith(".") and str(PurePosixPath(path)) == path
+            assert path.isprintable()
+            assert not path.startswith(".")
+            assert str(PurePosixPath(path)) == path
             assert folder in Path(os.path.realpath(folder / path)).parents
         for file, path in zip(files, paths):
             (folder / path).parent.mkdir(parents=True, exist_ok=True)
             (folder / path).write_bytes(ascii(file.did).encode())
-            assert len(os.fsencode(f"{PurePosixPath(path).name}~part")) <= 255 and "~part/" not in f"{path}/"
+            assert len(os.fsencode(f"{PurePosixPath(path).name}~part")) <= 255
+            assert "~part/" not in f"{path}/"
         assert [(folder / path).read_text() for path in paths] == [ascii(file.did) for file in files]
     shuffled = rng.sample(files, len(files))
     assert dict(zip(shuffled, local_paths(shuffled))) == dict(zip(files, paths))

@@ -126,7 +126,8 @@ def test_a_file_of_two_records_comes_once_and_what_is_incomplete_is_told(bed: Ma
     assert [file["name"] for file in reader.files("atlas.open:d*", told.append)] == [*NAMES, "g"]
     assert told == ["atlas.open:d2 is incomplete: 2 files are withheld"]
     summaries = [{"scope": "atlas.open", "name": name} for name in ("d1", "d2")]
-    assert len(list(reader.files(iter(summaries), told.append))) == 6 and len(told) == 2
+    assert len(list(reader.files(iter(summaries), told.append))) == 6
+    assert len(told) == 2
 
 
 @pytest.mark.parametrize(("length", "said"), [(6, "has 6 files, but 5 were"), (4, "has 4 files, but more were")])
@@ -159,7 +160,8 @@ def test_a_listing_goes_on_at_another_member(bed: MadeUpFederation, cause: str, 
         first, seen = next(files), True
         assert [file["name"] for file in (first, *files)] == NAMES
     (said,) = caplog.messages
-    assert said.startswith(f"{bed.cms.url} {cause}") and "; continuing with http://127.0.0.1:" in said
+    assert said.startswith(f"{bed.cms.url} {cause}")
+    assert "; continuing with http://127.0.0.1:" in said
 
 
 @pytest.mark.parametrize("cause", FAULTS)
@@ -268,7 +270,8 @@ def test_no_password_of_netrc_is_sent(bed: MadeUpFederation) -> None:
     (Path.home() / ".netrc").write_text("machine 127.0.0.1 login me password secret\n")
     moved = Said(301, headers={"Location": f"{bed.ska.url}/nsync/public/record?{QUERY}"})
     bed.cms.fault = lambda route, asked: moved if route == "record" else None
-    assert names(bed.cms.url) == NAMES and bed.ska.headers
+    assert names(bed.cms.url) == NAMES
+    assert bed.ska.headers
     assert not any("Authorization" in headers for headers in bed.cms.headers + bed.ska.headers)
 
 

@@ -106,7 +106,8 @@ def test_no_local_file_is_opened(tmp_path: Path) -> None:
     for pfn in (f"file://{path}", f"FILE://localhost{path}", str(path), f"https://{path}"):
         with pytest.raises(ReplicaFailed):
             read(pfn)
-    assert not can_read(f"file://{path}") and can_read("davs://example.org/f")
+    assert not can_read(f"file://{path}")
+    assert can_read("davs://example.org/f")
 
 
 def test_without_xrootd_the_error_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -120,7 +121,8 @@ def test_a_member_elsewhere_cannot_name_this_machine(server: MadeUpServer) -> No
     for host in ("127.0.0.1", "localhost"):
         with pytest.raises(ReplicaFailed, match="is a local address"):
             read(f"http://{host}:{server.server_port}/f", member="https://rucio.example.org")
-    assert server.requests == [] and read(f"{server.url}/f", member=server.url) == DATA
+    assert server.requests == []
+    assert read(f"{server.url}/f", member=server.url) == DATA
 
 
 def test_a_token_stays_at_its_host(server: MadeUpServer, members: MadeUpFederation) -> None:  # noqa: F811
@@ -175,7 +177,8 @@ def test_one_connection_serves_all_reads(server: MadeUpServer, monkeypatch: pyte
         for path, one in [("f", one) for one in RANGES] + [("none", (0, 1)), ("f", (0, 1))]:
             with suppress(ReplicaFailed):
                 list(storage.read({"rse": "DISK", "pfn": f"{server.url}/{path}"}, *one))
-    assert len(accepted) == 1 and len(server.requests) > len(RANGES)
+    assert len(accepted) == 1
+    assert len(server.requests) > len(RANGES)
 
 
 def test_an_unknown_certificate_is_told_once(dav: WebDav, caplog: pytest.LogCaptureFixture) -> None:
@@ -183,7 +186,8 @@ def test_an_unknown_certificate_is_told_once(dav: WebDav, caplog: pytest.LogCapt
     with StorageClient() as storage:
         assert [one for one in RANGES if b"".join(storage.read(replica, *one)) != DATA[slice(*one)]] == []
     (warning,) = [one.message for one in caplog.records if one.name.startswith("nsync")]
-    assert "cannot be verified" in warning and "NSYNC_STORAGE_CA" in warning
+    assert "cannot be verified" in warning
+    assert "NSYNC_STORAGE_CA" in warning
 
 
 def test_named_authorities_are_strict(
@@ -196,7 +200,8 @@ def test_named_authorities_are_strict(
     secure.stored["/f"], pfn = b"f", f"{secure.url}/f"
     try:
         monkeypatch.setenv("SSL_CERT_FILE", str(certificate))  # as if the system trusted it
-        assert read(pfn) == b"f" and caplog.records == []
+        assert read(pfn) == b"f"
+        assert caplog.records == []
         monkeypatch.setenv(net.STORAGE_CA, DEFAULT_CA_BUNDLE_PATH)
         with pytest.raises(ReplicaFailed, match="cannot be verified"):
             read(pfn)

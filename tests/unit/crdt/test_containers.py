@@ -57,4 +57,5 @@ def test_a_delta_cannot_rewrite_changes_that_are_known():
 
     files = ORSet()
     files.merge(adding("a", "b"))
-    assert files.merge(adding("x", "y", "c")) == {"c"} and files == {"a", "b", "c"}
+    assert files.merge(adding("x", "y", "c")) == {"c"}
+    assert files == {"a", "b", "c"}

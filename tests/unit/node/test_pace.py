@@ -37,7 +37,8 @@ def test_the_first_replicas_leave_at_once_and_further_ones_wait() -> None:
     pace = new_pace()
     assert not pace.gathers_replicas(100)
     pace.note_replicas(100)
-    assert pace.gathers_replicas(100 + REPLICAS_S - 0.01) and not pace.gathers_replicas(100 + REPLICAS_S)
+    assert pace.gathers_replicas(100 + REPLICAS_S - 0.01)
+    assert not pace.gathers_replicas(100 + REPLICAS_S)
 
 
 def test_replicas_delay_neither_other_changes_nor_comparisons() -> None:

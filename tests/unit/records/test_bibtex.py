@@ -76,13 +76,16 @@ def test_a_formula_stays_one() -> None:
 
 def test_a_long_list_of_authors_says_that_it_is_cut() -> None:
     authors = entry({"authors": [f"N{number}, A" for number in range(3000)]}).persons["author"]
-    assert len(authors) == BIBTEX_AUTHORS_MAX + 1 and str(authors[-1]) == "others"
+    assert len(authors) == BIBTEX_AUTHORS_MAX + 1
+    assert str(authors[-1]) == "others"
 
 
 def test_an_odd_doi_is_only_in_the_link() -> None:
     assert entry({}).fields["doi"] == entry({}).key == DOI
     odd = entry({}, doi="10.1/}\\input{x}", state="SUSPENDED").fields
-    assert "doi" not in odd and odd["url"] == "https://doi.org/10.1/%7D%5Cinput%7Bx%7D" and "SUSPENDED" in odd["note"]
+    assert "doi" not in odd
+    assert odd["url"] == "https://doi.org/10.1/%7D%5Cinput%7Bx%7D"
+    assert "SUSPENDED" in odd["note"]
 
 
 def test_similar_names_get_different_keys() -> None:

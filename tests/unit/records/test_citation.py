@@ -42,7 +42,8 @@ def test_a_key_of_the_portal_wins_over_the_plain_one() -> None:
 
 def test_a_doi_that_only_the_document_claims_is_not_cited() -> None:
     citation = Citation.of(record({**DOCUMENT, "doi": DOI}, doi=None))
-    assert as_text(citation).endswith(". Rucio DID cms.open:muons") and citation.missing == ("doi",)
+    assert as_text(citation).endswith(". Rucio DID cms.open:muons")
+    assert citation.missing == ("doi",)
 
 
 def test_a_suspended_record_is_marked() -> None:

@@ -42,4 +42,5 @@ def test_what_is_not_known_is_not_invented() -> None:
     found = valid({}, doi=None, state="SUSPENDED", incomplete="a file is lost")
     assert (found["creators"], found["publisher"]) == ([{"name": ":unav"}], {"name": ":unav"})
     assert (found["titles"], found["publicationYear"]) == ([{"title": ":unav"}], "9999")
-    assert not {"doi", "sizes", "rightsList"} & set(found) and "SUSPENDED" in found["descriptions"][0]["description"]
+    assert not {"doi", "sizes", "rightsList"} & set(found)
+    assert "SUSPENDED" in found["descriptions"][0]["description"]

@@ -65,4 +65,5 @@ VALUES = st.recursive(
 @given(VALUES | VALUES.map(lambda path: {"_nsync": {"paths": {"a--b": path}}}))
 def test_no_document_raises_an_error_or_leads_out_of_the_folder(document):
     assert not {"", ".", ".."} & set(TrueNames(document).of("a--b").split("/"))
-    assert shortfall(document, 0, 0) != "" and isinstance(relations_in(document), list)
+    assert shortfall(document, 0, 0) != ""
+    assert isinstance(relations_in(document), list)

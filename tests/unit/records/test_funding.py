@@ -42,6 +42,7 @@ CROSSREF = {"funderIdentifier": "https://doi.org/10.13039/1", "funderIdentifierT
 )
 def test_a_funder_comes_out_with_its_award(document, funder):
     citation = Citation.of(record(document))
-    assert as_datacite(citation)["fundingReferences"] == [funder] and schema45.validate(as_datacite(citation))
+    assert as_datacite(citation)["fundingReferences"] == [funder]
+    assert schema45.validate(as_datacite(citation))
     for_search_engines = as_schema_org(citation, "https://example.org/", [])
     assert for_search_engines["funder"] == [{"@type": "Organization", "name": "Example Council"}]

@@ -42,4 +42,5 @@ def test_only_http_is_linked(address: str) -> None:
 
 def test_a_long_text_is_cut_visibly() -> None:
     (found,) = markup.paragraphs("&#" + "9" * 10 * markup.TEXT_CHARS_MAX + ";")
-    assert len(found.text) == markup.TEXT_CHARS_MAX + 1 and found.text.endswith(markup.CUT)
+    assert len(found.text) == markup.TEXT_CHARS_MAX + 1
+    assert found.text.endswith(markup.CUT)

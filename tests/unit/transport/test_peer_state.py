@@ -47,7 +47,8 @@ def test_every_pause_is_bounded(times: int, now_ms: int, rng: random.Random) -> 
 @given(randoms)
 def test_pauses_are_spread_over_the_whole_range(rng: random.Random) -> None:
     pauses = [failing(20, rng).pause_ms(0) for _ in range(200)]
-    assert min(pauses) < BACKOFF_MS_MAX / 4 and max(pauses) > BACKOFF_MS_MAX * 3 / 4
+    assert min(pauses) < BACKOFF_MS_MAX / 4
+    assert max(pauses) > BACKOFF_MS_MAX * 3 / 4
 
 
 def test_a_peer_that_is_down_for_an_hour_is_tried_some_hundred_times() -> None:
@@ -135,7 +136,8 @@ def test_a_clock_is_compared_at_the_middle_of_the_round_trip() -> None:
 def test_what_is_no_time_is_no_clock(clock: str) -> None:
     meter = Meter()
     meter.note_answer(0, 10, clock)
-    assert meter.offset_ms(10, WALL_MS) is None and meter.round_trip_ms == 10
+    assert meter.offset_ms(10, WALL_MS) is None
+    assert meter.round_trip_ms == 10
 
 
 def test_one_wrong_answer_moves_nothing() -> None:
@@ -179,7 +181,8 @@ def test_ahead_of_the_median_of_the_peers(offsets: list[Optional[int]], ahead: O
 @example([0], [-(10**9)])
 def test_half_of_the_peers_keep_nobody_from_signing(honest: list[int], lies: list[int]) -> None:
     ahead = median_ahead_ms([*honest, *lies[: len(honest)]])
-    assert ahead is not None and ahead <= 1000
+    assert ahead is not None
+    assert ahead <= 1000
 
 
 def test_a_record_speaks_of_wall_time() -> None:
@@ -190,7 +193,8 @@ def test_a_record_speaks_of_wall_time() -> None:
     record = meter.record(state, 1000, WALL_MS)
     assert (record.contact_ms, record.heads_ms, record.since_ms) == (WALL_MS - 50, WALL_MS - 100, WALL_MS - 30)
     assert (record.offset_ms, record.round_trip_ms, record.bytes_in, record.bytes_out) == (7, 0, 10, 20)
-    assert record.next_try_ms == WALL_MS - 1000 + state.next_try_ms and record.heads == HEADS
+    assert record.next_try_ms == WALL_MS - 1000 + state.next_try_ms
+    assert record.heads == HEADS
 
 
 def test_the_next_process_goes_on_where_the_last_one_stopped() -> None:
@@ -204,4 +208,5 @@ def test_the_next_process_goes_on_where_the_last_one_stopped() -> None:
 def test_no_pause_outlasts_a_clock_that_jumped(wall_ms: int, now_ms: int) -> None:
     state = Meter().restore(FULL, now_ms, wall_ms)
     assert state.pause_ms(now_ms) <= BACKOFF_MS_MAX
-    assert state.last_contact_ms is not None and state.last_contact_ms <= now_ms
+    assert state.last_contact_ms is not None
+    assert state.last_contact_ms <= now_ms

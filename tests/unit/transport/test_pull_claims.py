@@ -28,7 +28,8 @@ def test_little_is_claimed_whole() -> None:
 def test_much_is_shared() -> None:
     pulls, given_back = register()
     shares = [pulls.claim(peer, MUCH, 0) for peer in "abc"]
-    assert [len(share) for share in shares] == [4, 4, 4] and set().union(*shares) == set(AUTHORS)
+    assert [len(share) for share in shares] == [4, 4, 4]
+    assert set().union(*shares) == set(AUTHORS)
     assert pulls.claim("d", MUCH, 0) == set()
     pulls.release("b", shares[1])
     assert given_back == [1]
@@ -59,9 +60,8 @@ def test_a_claim_that_brings_nothing_is_taken_over() -> None:
     assert pulls.claim("b", MUCH, 6 + 2 * CLAIM_MS) == claimed
     assert not pulls.renew("a", claimed, claimed, 6 + 2 * CLAIM_MS)
     pulls.release("a", claimed)
-    assert given_back == [] and pulls.claim("c", MUCH, 6 + 2 * CLAIM_MS) == set(), (
-        "a cannot release what b has taken over"
-    )
+    assert given_back == []
+    assert pulls.claim("c", MUCH, 6 + 2 * CLAIM_MS) == set(), "a cannot release what b has taken over"
 
 
 def test_what_comes_of_one_author_renews_the_claim_on_no_other() -> None:

@@ -28,7 +28,8 @@ def run(program, *words, code=0):
     done = subprocess.run(
         [sys.executable, "-c", program, *words], capture_output=True, encoding="utf-8", errors="replace"
     )
-    assert done.returncode == code and "Traceback" not in done.stderr, done.stdout + done.stderr
+    assert done.returncode == code, done.stdout + done.stderr
+    assert "Traceback" not in done.stderr, done.stdout + done.stderr
     return done.stdout
 
 

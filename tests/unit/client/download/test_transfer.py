@@ -44,7 +44,8 @@ def test_a_download_outlasts_a_failure(failure, world):
     world.cms.stored.clear()
     fail_at_first(world.atlas, FAILURES[failure])
     done = cli.run("download", "s:d")
-    assert done.returncode == 0 and len(here()) == len(done.stdout.splitlines()) == 8
+    assert done.returncode == 0
+    assert len(here()) == len(done.stdout.splitlines()) == 8
     assert "trying again for up to 120 s" in done.stderr
 
 
@@ -80,7 +81,8 @@ def test_a_busy_storage_is_not_waited_for_beside_a_free_one(world):
     world.publish("s:d", {"a": b"1", "b": b"2"})
     fail_at_first(world.atlas, Said(429, headers={"Retry-After": "60"}))
     done = cli.run("download", "s:d", "--parallel", "1")
-    assert done.returncode == 0 and "trying again" not in done.stderr
+    assert done.returncode == 0
+    assert "trying again" not in done.stderr
     assert world.atlas.asked("/data/a", "/data/b") == 1
 
 
@@ -118,18 +120,21 @@ def test_only_the_chosen_rse_is_read(world):
     for options in (["--dry-run"], []):
         said = download("s:d", "--rse", "CMS_DISK", *options, code=1)
         assert said["a"]["rses"] == ["CMS_DISK"]
-        assert said["b"]["problem"] == "no-replica" and re.findall(r"\w+_DISK", said["b"]["reason"]) == [
+        assert said["b"]["problem"] == "no-replica"
+        assert re.findall(r"\w+_DISK", said["b"]["reason"]) == [
             "CMS_DISK",
             "ATLAS_DISK",
         ]
-    assert here() == {"d/a": b"1"} and not world.atlas.asked(*world.atlas.stored)
+    assert here() == {"d/a": b"1"}
+    assert not world.atlas.asked(*world.atlas.stored)
     download("s:d", "--rse", "CMS_DISK|ATLAS_DISK")
 
 
 def test_a_limit_takes_the_first_files_that_pass_the_filter(world):
     world.publish("s:d", dict.fromkeys(("a.txt", "b.root", "c.root", "d.root"), b"1"))
     done = cli.run("download", "s:d", "--limit", "2", "--filter-name", "*.root")
-    assert done.returncode == 0 and "2 files, 2 B: 2 fetched; --limit leaves out 1 more" in done.stderr
+    assert done.returncode == 0
+    assert "2 files, 2 B: 2 fetched; --limit leaves out 1 more" in done.stderr
     assert set(here()) == {"d/b.root", "d/c.root"}
 
 
@@ -144,4 +149,6 @@ def test_progress_is_shown_without_a_terminal_while_storage_is_silent(world, mon
     world.publish("s:d", {"a": b"1", "b": b"22"})
     world.atlas.fault = hold_back
     done = cli.run("download", "s:d")
-    assert done.returncode == 0 and line in done.stderr and "Progress" not in done.stdout
+    assert done.returncode == 0
+    assert line in done.stderr
+    assert "Progress" not in done.stdout

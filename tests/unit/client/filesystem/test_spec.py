@@ -57,7 +57,8 @@ def test_a_record_is_a_tree_of_its_true_names(bed, fs, root):
     assert dict(fs.get_mapper(root)) == CONTENTS
     assert DirFileSystem(root, fs).glob("mc/*.root") == ["mc/a.root"]
     assert fs.info(f"{root}/mc/a.root")["did"] == "s:eos--mc--a.root"
-    assert fs.isdir(f"{root}/mc/2012") and not fs.exists(f"{root}/mc/none")
+    assert fs.isdir(f"{root}/mc/2012")
+    assert not fs.exists(f"{root}/mc/none")
     assert len(bed.ska.requests) == before, "one listing answers everything"
 
 
@@ -114,8 +115,10 @@ def test_nothing_is_absent_from_an_incomplete_record(bed, fs):
 
 
 def test_an_absent_record_is_told(bed, fs, caplog):
-    assert fs.glob("tree/s:/Mu/AOD/*") == [] and "begins with no record" in caplog.text
-    assert not fs.exists("tree/10.7910/DVN/NONE/a b.csv") and not fs.exists("10.7910/DVN/NONE/a b.csv")
+    assert fs.glob("tree/s:/Mu/AOD/*") == []
+    assert "begins with no record" in caplog.text
+    assert not fs.exists("tree/10.7910/DVN/NONE/a b.csv")
+    assert not fs.exists("10.7910/DVN/NONE/a b.csv")
 
 
 @pytest.mark.parametrize("tree", ["", "tree/"])
@@ -126,10 +129,13 @@ def test_an_absent_record_is_told(bed, fs, caplog):
 def test_both_kinds_of_path_take_a_record_as_it_is_pasted(bed, fs, tree, record):
     publish(bed, CONTENTS, "s:/Mu/AOD", doi="10.7910/DVN/AB1")
     root = tree + record
-    assert len(fs.glob(f"{root}/mc/a*.root")) == 1 and len(fs.find(root)) == len(CONTENTS)
-    assert fs.cat(f"{root}/README") == b"read me" and not fs.exists(f"{root}/none")
+    assert len(fs.glob(f"{root}/mc/a*.root")) == 1
+    assert len(fs.find(root)) == len(CONTENTS)
+    assert fs.cat(f"{root}/README") == b"read me"
+    assert not fs.exists(f"{root}/none")
     before = len(bed.ska.requests)
-    assert fs.exists(f"{root}/mc/a.root") and (not tree or len(bed.ska.requests) == before)
+    assert fs.exists(f"{root}/mc/a.root")
+    assert not tree or len(bed.ska.requests) == before
 
 
 def test_the_doi_of_a_version_can_begin_with_that_of_its_record(bed, fs):
@@ -140,7 +146,8 @@ def test_the_doi_of_a_version_can_begin_with_that_of_its_record(bed, fs):
     assert fs.glob(f"{ROOT}/3.0/*") == [f"{ROOT}/3.0/README"]
     assert [fs.cat(f"{ROOT}/{version}README") for version in ("", "v2/", "3.0/")] == [b"read me", b"second", b"third"]
     before = len(bed.ska.requests)
-    assert not fs.exists(f"{ROOT}/zarr.json") and not fs.exists(f"{ROOT}/v2/.zarray")
+    assert not fs.exists(f"{ROOT}/zarr.json")
+    assert not fs.exists(f"{ROOT}/v2/.zarray")
     assert len(bed.ska.requests) == before
 
 
@@ -215,7 +222,8 @@ def test_zarr_reads_a_group_without_consolidated_metadata(bed, tmp_path):
     zarr.open_group(tmp_path / "sky.zarr").create_array("image", data=pixels, chunks=(2, 2))
     publish(bed, contents_of(tmp_path))
     group = zarr.open_group(f"nsync://{ROOT}/sky.zarr", mode="r")
-    assert list(group) == ["image"] and (group["image"][:] == pixels).all()
+    assert list(group) == ["image"]
+    assert (group["image"][:] == pixels).all()
 
 
 def test_uproot_reads_the_files_of_a_pattern(bed, tmp_path):

@@ -150,14 +150,17 @@ def test_the_files_of_a_collection_come_from_a_member_that_has_all_changes(bed, 
     assert succeeds("open_files")
     bed.atlas.stop()
     assert not succeeds("open_files")
-    assert names("files", "s:d2") == ["e"] and "s:d2 is read from a member that may lack" in caplog.text
+    assert names("files", "s:d2") == ["e"]
+    assert "s:d2 is read from a member that may lack" in caplog.text
 
 
 def test_a_search_that_may_be_incomplete_gives_its_results_and_says_so(bed):
     bed.atlas.behind, bed.cms.behind, bed.ska.behind = {"cms"}, {"ska"}, {"cms"}
     done = cli.run("query", "--json")
     answer = json.loads(done.stdout)
-    assert done.returncode == 5 and len(answer["dids"]) == 2 and "problem" in answer["instances"]["cms"]
+    assert done.returncode == 5
+    assert len(answer["dids"]) == 2
+    assert "problem" in answer["instances"]["cms"]
     assert printed("dids", "query", "s:*") == ["d", "d2"], "only the home of the scope counts"
 
 
@@ -167,7 +170,9 @@ def test_a_busy_member_answers_though_it_always_lacks_some_change(bed, monkeypat
 
     monkeypatch.setattr("nsync.client.reader.backlog.CATCH_UP_S", 30)
     bed.atlas.fault = write
-    assert succeeds("search") and not bed.cms.requests and not bed.ska.requests
+    assert succeeds("search")
+    assert not bed.cms.requests
+    assert not bed.ska.requests
 
 
 def test_absence_is_told_while_the_failed_member_cannot_have_the_data(bed: MadeUpFederation) -> None:

@@ -34,4 +34,5 @@ def test_the_oldest_idle_file_is_closed_and_none_that_is_read():
         wait_until(lambda: idle[0].close.called, lambda: "the oldest file stays open")
         assert not any(file.close.called for file in idle[1:])
         files.close()
-        assert not read.close.called and all(file.close.call_count == 1 for file in idle)
+        assert not read.close.called
+        assert all(file.close.call_count == 1 for file in idle)

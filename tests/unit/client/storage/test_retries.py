@@ -47,14 +47,16 @@ def test_the_pauses_grow_and_many_files_wait_only_once(kind, caplog):
     waiting = Waiting()
     assert not any(waiting.gets_file(kind()) for _ in range(1000))
     assert 100 <= waiting.now_s() <= 100 + PAUSE_S_MAX
-    assert waiting.pauses[0] < 1 and len(waiting.pauses) < 20
+    assert waiting.pauses[0] < 1
+    assert len(waiting.pauses) < 20
     assert caplog.text.count("trying again for up to 100 s") == 2
 
 
 @pytest.mark.parametrize("kind", [FileAbsent, AccessRefused, ReplicaFailed])
 def test_a_final_answer_is_not_waited_for(kind):
     waiting = Waiting()
-    assert not waiting.gets_file(kind()) and waiting.pauses == []
+    assert not waiting.gets_file(kind())
+    assert waiting.pauses == []
 
 
 @pytest.mark.parametrize(("kind", "arrives"), [(StorageBusy, True), (ServerError, False)])

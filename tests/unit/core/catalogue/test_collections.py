@@ -41,7 +41,8 @@ def test_a_container_holds_what_its_oldest_attachment_holds() -> None:
     assert shared.content("c1") == {"d1", "d2"}
     assert shared.entry("c1").content == "DC"
     conflict = shared.conflict(is_in("c1", "c2"))
-    assert conflict is not None and conflict.rule == MIXED_RULE
+    assert conflict is not None
+    assert conflict.rule == MIXED_RULE
     assert conflict.winner == f"atlas: {did('c1')} holds datasets, since {is_in('c1', 'd2')}"
 
 
@@ -126,13 +127,16 @@ def test_a_type_that_comes_late_mixes_a_container() -> None:
     shared.sync()
     shared.atlas.say(*attach("c1", "d1"))
     shared.sync()
-    assert shared.content("c1") == {"d1"} and shared.entry("c1").content == "D"
+    assert shared.content("c1") == {"d1"}
+    assert shared.entry("c1").content == "D"
     shared.belle2.say(exists("c2"))
     shared.sync()
-    assert shared.content("c1") == {"c2"} and shared.entry("c1").content == "CD"
+    assert shared.content("c1") == {"c2"}
+    assert shared.entry("c1").content == "CD"
     shared.belle2.say(Retract(did("c2")))
     shared.acknowledge()
-    assert shared.content("c1") == {"d1"} and shared.entry("c1").content == "D"
+    assert shared.content("c1") == {"d1"}
+    assert shared.entry("c1").content == "D"
 
 
 def test_what_a_container_holds_is_not_read_again_when_it_grows(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -177,7 +181,8 @@ def test_what_is_attached_after_a_reopening_of_open_data_is_hidden() -> None:
     assert shared.entry("d1").closed is True
     assert shared.content("d1") == {"f1"}
     conflict = shared.conflict(is_in("d1", "f2"))
-    assert conflict is not None and conflict.rule == CLOSED_RULE
+    assert conflict is not None
+    assert conflict.rule == CLOSED_RULE
     assert conflict.winner == f"atlas: made {did('d1')} PUBLIC"
     assert shared.rule(did("d1")) == REOPEN_RULE
 
@@ -217,7 +222,8 @@ def test_open_data_are_closed_by_the_publication_and_hold_what_their_home_closed
     shared.begin("d1", "f1", "f2")
     shared.atlas.say(*attach("d1", "f1"))
     shared.atlas.say(publish("d1"))
-    assert shared.entry("d1").closed is True and shared.content("d1") == set()
+    assert shared.entry("d1").closed is True
+    assert shared.content("d1") == set()
     shared.atlas.say(close("d1"))
     shared.sync()
     shared.cms.say(*attach("d1", "f2"))
@@ -253,7 +259,8 @@ def test_closing_looks_at_nothing_that_the_close_has_seen() -> None:
         shared.atlas.say(close("d1", value))
         state = shared.atlas.state
         derived = derive(state.current, SlotReader(state.history), [close_key(did("d1"))])
-        assert len(derived.entries) == 1 and not derived.ends
+        assert len(derived.entries) == 1
+        assert not derived.ends
     assert len(shared.content("d1")) == 101
 
 
@@ -264,7 +271,8 @@ def test_a_monotonic_collection_loses_what_its_author_withdraws() -> None:
     shared.atlas.say(Assert(Attribute(did("d1"), fields.MONOTONIC), True))
     shared.atlas.say(*attach("d1", "f1"))
     shared.sync()
-    assert shared.entry("d1").monotonic and shared.content("d1") == {"f1"}
+    assert shared.entry("d1").monotonic
+    assert shared.content("d1") == {"f1"}
     shared.atlas.say(detach("d1", "f1"))
     shared.sync()
     assert shared.content("d1") == set()
@@ -289,7 +297,8 @@ def test_who_attaches_knowing_that_the_scope_is_not_attachable_attaches_in_vain(
     shared.sync()
     assert shared.content("d1") == {"f1", "f2"}
     conflict = shared.conflict(is_in("d1", "f3"))
-    assert conflict is not None and conflict.rule == ATTACHABLE_RULE
+    assert conflict is not None
+    assert conflict.rule == ATTACHABLE_RULE
     assert conflict.winner == f"atlas: scope {SHARED} is not attachable"
 
 
@@ -344,7 +353,8 @@ def test_a_constituent_waits_for_its_file_and_its_archive() -> None:
     assert shared.shown(one)
     shared.atlas.say(Retract(did("f1")))
     shared.sync()
-    assert not shared.shown(one) and shared.conflict(one) is None
+    assert not shared.shown(one)
+    assert shared.conflict(one) is None
     shared.atlas.say(exists("f1"))
     shared.sync()
     assert shared.shown(one)
@@ -370,7 +380,8 @@ def test_a_conflict_goes_with_what_it_is_about() -> None:
     shared.belle2.say(*attach("c2", "c1"))
     shared.sync()
     conflict = shared.conflict(is_in("c2", "c1"))
-    assert conflict is not None and conflict.rule == CYCLE_RULE
+    assert conflict is not None
+    assert conflict.rule == CYCLE_RULE
     assert conflict.stamps == "loser 2023-11-14T22:13:24.000Z"
     shared.belle2.say(detach("c2", "c1"))
     shared.acknowledge()

@@ -169,4 +169,6 @@ def test_a_replica_of_the_losing_content_is_hidden_whoever_holds_it(first: str, 
     shared.acknowledge()
     loser.say(exists("f1", size=2), Assert(wrong.rse, True), Assert(wrong, "p"))
     shared.sync()
-    assert shared.shown(right) and not shared.shown(wrong) and shared.rule(wrong) == identity.RULE
+    assert shared.shown(right)
+    assert not shared.shown(wrong)
+    assert shared.rule(wrong) == identity.RULE

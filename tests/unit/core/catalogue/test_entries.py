@@ -112,7 +112,8 @@ def test_an_entry_has_its_types_again_after_it_was_stored() -> None:
         *attach("d1", "f1"),
         Assert(Replica(did("f1"), rse), "p/f1"),
     )
-    assert shared.atlas.state.catalogue[rse].protocols and shared.entry("d1").inventory
+    assert shared.atlas.state.catalogue[rse].protocols
+    assert shared.entry("d1").inventory
     for fact, entry in shared.atlas.state.catalogue.items():
         assert repr(entry_from_wire(fact, codec.load(codec.pack(entry)))) == repr(entry)
 

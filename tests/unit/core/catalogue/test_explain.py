@@ -71,7 +71,8 @@ def test_each_statement_is_told_with_what_became_of_it() -> None:
     shared.belle2.say(field("f1", "project", "data"))
     shared.sync()
     (found,) = explained(shared.atlas, key)
-    assert found.shows == "data" and found.rule == NEWEST_RULE
+    assert found.shows == "data"
+    assert found.rule == NEWEST_RULE
     assert standings(found) == [
         ("cms", 1, "superseded by cms 2"),
         ("cms", 2, "answered by atlas 5 and belle2 1, which had seen it"),
@@ -181,7 +182,8 @@ def test_a_guid_is_shown_as_rucio_writes_it() -> None:
     shared.begin("f1")
     shared.atlas.say(field("f1", "guid", bytes(range(16))))
     (found,) = explained(shared.atlas, Attribute(did("f1"), "guid"))
-    assert found.shows == found.lines[0].said == "000102030405060708090a0b0c0d0e0f" and found.rule is None
+    assert found.shows == found.lines[0].said == "000102030405060708090a0b0c0d0e0f"
+    assert found.rule is None
 
 
 @given(HISTORIES | COLLECTION_HISTORIES)
@@ -210,7 +212,8 @@ def test_the_mark_of_a_scope_is_explained(is_attachable: bool) -> None:
     shared.begin()
     shared.atlas.say(Assert(key, is_attachable))
     (found,) = explained(shared.atlas, key)
-    assert found.shows == str(is_attachable) and found.lines[0].standing == "stands, and is shown"
+    assert found.shows == str(is_attachable)
+    assert found.lines[0].standing == "stands, and is shown"
 
 
 def test_a_state_that_the_home_has_removed_is_told_as_silenced() -> None:
@@ -220,7 +223,8 @@ def test_a_state_that_the_home_has_removed_is_told_as_silenced() -> None:
     shared.sync()
     shared.atlas.say(Retract(suspension.key))
     (found,) = explained(shared.atlas, suspension.key)
-    assert found.shows == "nothing" and found.rule == STANDS_RULE
+    assert found.shows == "nothing"
+    assert found.rule == STANDS_RULE
     assert standings(found) == [
         ("cms", 1, "silenced by atlas 5"),
         ("atlas", 5, "silences cms 1"),

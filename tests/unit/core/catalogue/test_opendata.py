@@ -40,7 +40,8 @@ def test_a_doi_is_its_delegates_whoever_was_first() -> None:
     shared.sync()
     assert dids_with_doi(shared) == {did("d2", "cms")}
     conflict = shared.conflict(did("d1", "belle2"))
-    assert conflict is not None and conflict.rule == UNIQUE_RULES[fields.DOI]
+    assert conflict is not None
+    assert conflict.rule == UNIQUE_RULES[fields.DOI]
     assert conflict.winner == f"cms: {CMS_DOI} is cms:d2"
     assert conflict.resolve == "give belle2:d1 a DOI of its own"
 
@@ -100,7 +101,8 @@ def test_a_record_id_names_one_did() -> None:
     shared.belle2.say(exists("d1", "belle2"), field("d1", fields.RECORD, 7, "belle2"))
     shared.cms.say(exists("d2", "cms"), field("d2", fields.RECORD, 7, "cms"))
     shared.sync()
-    assert shared.entry("d2", "cms").record == 7 and shared.entry("d1", "belle2").record is None
+    assert shared.entry("d2", "cms").record == 7
+    assert shared.entry("d1", "belle2").record is None
     assert shared.rule(did("d1", "belle2")) == UNIQUE_RULES[fields.RECORD]
     shared.cms.say(Retract(did("d2", "cms")))
     shared.sync()

@@ -40,5 +40,6 @@ def test_an_own_statement_counts_until_another_has_seen_it() -> None:
 
 def test_a_value_is_shown_short_and_safe_for_a_terminal() -> None:
     assert shown((3, b"\xab" * 16, b"\xcd" * 16, "")) == "3 files, digests abababab and cdcdcdcd"
-    assert shown("x" * 120) == "x" * 120 and shown("x" * 121) == "'" + "x" * 116 + "..."
+    assert shown("x" * 120) == "x" * 120
+    assert shown("x" * 121) == "'" + "x" * 116 + "..."
     assert shown("\x1b[2J") == "'\\x1b[2J'"

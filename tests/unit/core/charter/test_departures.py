@@ -50,7 +50,8 @@ def test_all_can_leave_before_anybody_approves_if_each_switches_off_when_it_is_t
                 running.remove(name)
         for name in NAMES[leaving:count]:
             members.approve(name)
-    assert departures.voters(members.known) == set(NAMES[leaving:count]) and not running
+    assert departures.voters(members.known) == set(NAMES[leaving:count])
+    assert not running
     for document in members.known:
         for other in splits.competing(members.known, document):
             assert not document.signatures.keys() & other.signatures.keys(), "nobody has signed two versions"
@@ -76,4 +77,5 @@ def test_nobody_signs_a_departure_that_ends_the_log_of_another_member():
     members.learn(after(members.first, listed("dune", left=foreign), by=[key("dune")]))
     (request,) = requests.waiting(members.known)
     assert request.obstacle == "the departure of dune would end a log of atlas"
-    assert "dune" in departures.pending(members.known) and not requests.departures_to_sign(members.known)
+    assert "dune" in departures.pending(members.known)
+    assert not requests.departures_to_sign(members.known)

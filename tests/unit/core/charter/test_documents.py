@@ -69,7 +69,8 @@ def test_half_is_not_enough_and_signatures_add_up() -> None:
     assert one.charter().version == other.charter().version == 1
     (proposal,) = one.proposals
     assert proposal.missing[0] == "1 of the 2 organisations needed have signed version 2 of the charter"
-    assert known(other, one).charter().version == 2 and known(one, other).digest == known(other, one).digest
+    assert known(other, one).charter().version == 2
+    assert known(one, other).digest == known(other, one).digest
 
 
 def test_what_only_a_newcomer_has_signed_is_not_kept() -> None:
@@ -84,7 +85,8 @@ def test_a_proposal_that_was_overtaken_asks_nobody_any_more() -> None:
     asked = known([signed(following(FIRST, entry()), "atlas")], FIRST)
     assert [one.asked for one in open_proposals(asked)] == [("cms", "belle2")]
     other = signed(following(FIRST, entry(), name="another"), "cms", "belle2")
-    assert known([other], asked).proposals and open_proposals(known([other], asked)) == []
+    assert known([other], asked).proposals
+    assert open_proposals(known([other], asked)) == []
 
 
 def test_who_leaves_keeps_the_ends_of_its_revoked_keys() -> None:
@@ -113,9 +115,12 @@ def test_what_an_organisation_of_the_other_charter_signs_is_known_and_has_no_eff
     its = new_manifest(FEDERATION, loses, 1, [instance(loses, key_entry(FEDERATION, loses, STRANGER))])
     charter = known([its.with_signature(DUNE)], both).charter()
     outsider = charter.organisation(loses)
-    assert outsider is not None and outsider.has_left and charter.home(loses) is None
+    assert outsider is not None
+    assert outsider.has_left
+    assert charter.home(loses) is None
     (key,) = outsider.keys
-    assert key.key == STRANGER.public and key.ends == (), "its segments are stored, and its statements are void"
+    assert key.key == STRANGER.public
+    assert key.ends == (), "its segments are stored, and its statements are void"
 
 
 def test_nobody_goes_back_behind_the_version_by_which_he_joined() -> None:
@@ -129,7 +134,8 @@ def test_nobody_goes_back_behind_the_version_by_which_he_joined() -> None:
     found = known(at, joined)
     assert found.charter().name == "stolen 2"
     dune = found.anchored(Anchor(joined.charter_chain()[-1], "dune")).charter().organisation("dune")
-    assert dune is not None and not dune.has_left
+    assert dune is not None
+    assert not dune.has_left
 
 
 @pytest.mark.parametrize(
@@ -181,7 +187,8 @@ def test_nobody_revokes_anothers_key() -> None:
         new_manifest(FEDERATION, "cms", 2, [instance("cms", stolen)]).with_signature(ROOTS["atlas"])
     )
     closed = known([manifest(FEDERATION, "cms", 2, [instance("cms", stolen)])], FIRST)
-    assert closed.charter().by_name("cms").is_closed and closed.charter().by_name("cms").keys[0].ends == ()
+    assert closed.charter().by_name("cms").is_closed
+    assert closed.charter().by_name("cms").keys[0].ends == ()
     again = {**stolen, "ends": [[END.seq, END.hash.hex()]]}
     assert known([manifest(FEDERATION, "cms", 3, [instance("cms", again)])], closed).charter().by_name("cms").keys[
         0
@@ -201,7 +208,8 @@ def test_a_manifest_that_leaves_out_a_key_revokes_nothing() -> None:
         for key in (DUNE, STRANGER)
     )
     cms = known([one, other], FIRST).charter().by_name("cms")
-    assert {key.key for key in cms.keys} == {KEYS["cms"].public, DUNE.public, STRANGER.public} and not cms.is_closed
+    assert {key.key for key in cms.keys} == {KEYS["cms"].public, DUNE.public, STRANGER.public}
+    assert not cms.is_closed
 
 
 def test_what_nobody_agrees_to_is_bounded() -> None:

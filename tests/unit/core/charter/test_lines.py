@@ -56,7 +56,8 @@ def test_a_node_follows_a_competing_line_once_most_of_its_members_have_signed_th
     waiting = known([other], node("cms", THREE, FOUR))
     assert waiting.rivals() == [other.hash]
     moved = known([other.with_signature(ATLAS)], waiting)
-    assert moved.charter_chain()[-1] == other.hash and not moved.rivals()
+    assert moved.charter_chain()[-1] == other.hash
+    assert not moved.rivals()
     assert known(moved, node("ska", THREE, FOUR)).rivals(), "who is not in it stays"
 
 
@@ -104,7 +105,8 @@ def test_only_an_invitation_from_after_the_lines_parted_ends_the_report() -> Non
     found = known(false_line(ONE, ATLAS, "cms", 5), node("cms", THREE))
     assert found.lines.invited(found.anchor, ONE.hash, 7) == found.anchor
     found = found.anchored(found.lines.invited(found.anchor, TWO.hash, 7))
-    assert found.anchor.version == THREE.hash and not found.rivals()
+    assert found.anchor.version == THREE.hash
+    assert not found.rivals()
     assert known(false_line(ONE, ATLAS, "cms", 6), found).rivals(), "the key is misused again"
 
 

@@ -107,7 +107,8 @@ def test_who_leaves_out_cuts_or_alters_an_op_is_refused() -> None:
                 (fitting, "the signature is not its author's"),
             ):
                 taken, refused = decode_batch([made.frame], CHARTER, verify)
-                assert not taken and why in refused[0].text, f"op {index} of {segment} {how}"
+                assert not taken, f"op {index} of {segment} {how}"
+                assert why in refused[0].text, f"op {index} of {segment} {how}"
 
 
 def dep(author: bytes = CMS, seq: int = 5) -> Dep:

@@ -175,8 +175,10 @@ def test_a_changeset_is_cut_at_the_limits(ops: list[bytes], sizes: list[int]) ->
     assert [op for s in segments for op in s.ops] == ops
     tip = EMPTY
     for segment in segments:
-        assert decode_frame(segment.frame) == segment and len(segment.frame) <= FRAME_BYTES_MAX
-        assert segment.header.prev == tip.hash and segment.hash == header_hash(segment.header_bytes)
+        assert decode_frame(segment.frame) == segment
+        assert len(segment.frame) <= FRAME_BYTES_MAX
+        assert segment.header.prev == tip.hash
+        assert segment.hash == header_hash(segment.header_bytes)
         tip = admit(segment, tip)
 
 
@@ -198,4 +200,5 @@ def test_a_changeset_at_the_greatest_stamp_goes_on() -> None:
         sign=SigningKey(bytes(32)).sign,
     )
     stamps = [decode_frame(segment.frame).header.stamp for segment in made]
-    assert stamps == sorted(set(stamps)) and len(stamps) == 3
+    assert stamps == sorted(set(stamps))
+    assert len(stamps) == 3

@@ -39,7 +39,9 @@ def test_every_value_has_one_text(value: Any) -> None:
         assert "\\u0000" in json.dumps(value)
         return
     check_json(text)
-    assert json.loads(text) == value and canonical_json(json.loads(text)) == text and is_json(text)
+    assert json.loads(text) == value
+    assert canonical_json(json.loads(text)) == text
+    assert is_json(text)
 
 
 @given(VALUES, st.booleans(), st.booleans(), st.none() | st.integers(0, 1))
@@ -50,14 +52,17 @@ def test_no_other_text_is_taken(value: Any, ascii_only: bool, unsorted: bool, in
     except RejectedSegment:
         assert not is_json(text)
     else:
-        assert is_json(text) and text == canonical_json(value)
+        assert is_json(text)
+        assert text == canonical_json(value)
 
 
 @pytest.mark.parametrize(("text", "start"), REFUSED_JSON.values(), ids=REFUSED_JSON.keys())
 def test_what_is_not_canonical_is_refused(text: str, start: str) -> None:
     with pytest.raises(RejectedSegment) as caught:
         check_json(text)
-    assert str(caught.value).startswith(start) and len(str(caught.value)) < 300 and not is_json(text)
+    assert str(caught.value).startswith(start)
+    assert len(str(caught.value)) < 300
+    assert not is_json(text)
 
 
 def test_limits_are_what_they_say() -> None:

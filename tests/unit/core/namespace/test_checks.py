@@ -28,7 +28,8 @@ def test_the_key_and_the_value_keep_their_bytes():
 def test_opened_and_unreadable_files_are_told_after_the_parts_that_released_nodes_read():
     result = RESULT._replace(is_opened=True, unreadable=1)
     value = checks.result_value(result)
-    assert value == (*VALUE[:9], True, 1) and checks.result_in(value) == result
+    assert value == (*VALUE[:9], True, 1)
+    assert checks.result_in(value) == result
     assert checks.result_in(value[:9]) == RESULT
 
 
@@ -47,7 +48,8 @@ def test_any_number_of_bad_files_fits_a_field_with_the_undeclared_ones_first(cha
     value = checks.result_value(RESULT._replace(bad_files=1000, undeclared=100, bad=tuple(many)))
     fields.check_value(KEY, value)
     declared = [one.declared for one in checks.result_in(value).bad]
-    assert declared == sorted(declared) and declared.count(False) == min(100, len(declared)) > 0
+    assert declared == sorted(declared)
+    assert declared.count(False) == min(100, len(declared)) > 0
 
 
 @pytest.mark.parametrize(

@@ -140,4 +140,5 @@ def test_every_value_comes_back(value: Any) -> None:
             codec.encode(value)
     else:
         found = codec.decode(codec.encode(value), "key")
-        assert found == value and type(found) is type(value)
+        assert found == value
+        assert type(found) is type(value)

@@ -42,12 +42,14 @@ REPLICA = Replica(FILE, DISK)
 @pytest.mark.parametrize("key", KEY_ROWS.values(), ids=KEY_ROWS.keys())
 def test_a_key_comes_back_from_its_bytes(key: Key) -> None:
     assert from_key_bytes(key_bytes(key)) == key == from_wire(to_wire(key))
-    assert str(key) and str(fact_of(key)) in str(key)
+    assert str(key)
+    assert str(fact_of(key)) in str(key)
 
 
 def test_keys_of_different_kinds_are_never_equal() -> None:
     same = [Did("cms", "DISK"), Rse("cms", "DISK")]
-    assert len({*same}) == 2 and len({key_bytes(key) for key in KEY_ROWS.values()}) == len(KEY_ROWS)
+    assert len({*same}) == 2
+    assert len({key_bytes(key) for key in KEY_ROWS.values()}) == len(KEY_ROWS)
 
 
 @pytest.mark.parametrize(
@@ -89,7 +91,8 @@ DID, OTHER, RSE = Did("a", "x"), Did("b", "y"), Rse("cms", "DISK")
 )
 def test_statements_are_indexed_under_one_node(key: Key, anchor: Any) -> None:
     for found in (anchor_of(key), anchor_of(to_wire(key))):
-        assert found == anchor and type(found) is type(anchor)
+        assert found == anchor
+        assert type(found) is type(anchor)
 
 
 @pytest.mark.parametrize(
@@ -108,9 +111,12 @@ def test_what_a_fact_hangs_on(key: Key, ends: tuple[Any, ...]) -> None:
 
 @pytest.mark.parametrize("key", KEY_ROWS.values(), ids=KEY_ROWS.keys())
 def test_a_key_is_a_value_among_others(key: Key) -> None:
-    assert hash(key) == hash(to_wire(key)) and key == to_wire(key) and type(to_wire(key)) is tuple
+    assert hash(key) == hash(to_wire(key))
+    assert key == to_wire(key)
+    assert type(to_wire(key)) is tuple
     for again in (copy.deepcopy(key), pickle.loads(pickle.dumps(key)), key_of(to_wire(key))):
-        assert again == key and type(again) is type(key)
+        assert again == key
+        assert type(again) is type(key)
     assert repr(key).startswith(type(key).__name__)
     with pytest.raises(AttributeError):
         key.scope = "other"  # type: ignore[union-attr]
@@ -156,7 +162,8 @@ WIRE = {
 def test_what_is_no_key_is_refused(wire: Any, text: str) -> None:
     with pytest.raises(RejectedSegment, match=text) as caught:
         from_wire(wire)
-    assert len(str(caught.value)) < 250 and "\n" not in str(caught.value)
+    assert len(str(caught.value)) < 250
+    assert "\n" not in str(caught.value)
 
 
 FLAGS = (fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)
@@ -291,7 +298,8 @@ BAD: list[tuple[Key, Any]] = [
 def test_values_that_no_reader_could_take(key: Key, value: Any) -> None:
     with pytest.raises(RejectedSegment) as caught:
         check_value(key, value)
-    assert len(str(caught.value)) < 250 and "\n" not in str(caught.value)
+    assert len(str(caught.value)) < 250
+    assert "\n" not in str(caught.value)
 
 
 @pytest.mark.parametrize(

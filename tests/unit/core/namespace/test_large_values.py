@@ -48,7 +48,8 @@ def test_a_later_small_value_or_removal_wins(shared, first):
     say(getattr(shared, first), document("b"))
     assert shown(shared) == document("b")
     shared.atlas.say(Retract(DOCUMENT))
-    assert shown(shared) is None and shared.atlas.state.conflicts == {}
+    assert shown(shared) is None
+    assert shared.atlas.state.conflicts == {}
 
 
 def test_a_document_is_not_validated_again_for_a_new_inventory(shared, monkeypatch):
@@ -81,7 +82,8 @@ def test_a_claim_of_another_identity_ends_no_large_value(shared):
 def test_of_concurrent_large_values_one_is_shown_whole(shared):
     say(shared.atlas, document("a"))
     say(shared.belle2, document("b", 70_000))
-    assert shown(shared) == document("b", 70_000) and shared.rule(did("d1")) == NEWEST_RULE
+    assert shown(shared) == document("b", 70_000)
+    assert shared.rule(did("d1")) == NEWEST_RULE
 
 
 @pytest.mark.parametrize("fault", ["missing", "of another value", "of another author", "altered", "no object"])
@@ -96,13 +98,15 @@ def test_a_value_that_is_not_whole_has_no_effect(shared, fault):
     elif fault != "no object":
         del said[1]
     shared.atlas.publish([encode_op([one]) for one in said])
-    assert shown(shared) == SMALL and shared.rule(did("d1")) == large_fields.RULE
+    assert shown(shared) == SMALL
+    assert shared.rule(did("d1")) == large_fields.RULE
 
 
 @pytest.mark.parametrize("value", [1, "text", (), ("doi", b"", 0), (fields.OPENDATA_META, b"", 1 << 40)])
 def test_the_new_fields_take_any_value_as_they_always_did(shared, value):
     shared.atlas.say(field("d1", large_values.DOCUMENT_FIELD, value), field("d1", fields.INVENTORY, value))
-    assert shown(shared) == SMALL and shared.entry("d1").inventory is None
+    assert shown(shared) == SMALL
+    assert shared.entry("d1").inventory is None
 
 
 @pytest.mark.parametrize("name", [fields.OPENDATA_META, "json.authors", "campaign"])

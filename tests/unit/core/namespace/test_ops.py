@@ -31,7 +31,8 @@ from tests.conformance.vocabulary import GRANT, LATER_ROWS, OP_ROWS, UNKNOWN_OP,
 @pytest.mark.parametrize("said", [*OP_ROWS.values(), *LATER_ROWS.values()], ids=[*OP_ROWS.keys(), *LATER_ROWS.keys()])
 def test_an_op_comes_back(said: tuple[OpContent, ...]) -> None:
     found = decode_op(encoded(said))
-    assert found == said and [type(one) for one in found] == [type(one) for one in said]
+    assert found == said
+    assert [type(one) for one in found] == [type(one) for one in said]
 
 
 def test_an_op_as_plain_tuples() -> None:

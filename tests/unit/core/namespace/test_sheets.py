@@ -104,7 +104,8 @@ def sheets(draw: st.DrawFn) -> Sheet:
 @given(sheets())
 def test_a_sheet_comes_back_and_is_equal_to_single_ops(sheet: Sheet) -> None:
     raw = encode_sheet(sheet)
-    assert is_sheet(raw) and count_ops(raw) == len(sheet.names)
+    assert is_sheet(raw)
+    assert count_ops(raw) == len(sheet.names)
     assert read_sheet(checked_op(raw)) == read_sheet(stored_op(raw)) == sheet
     for index, said in enumerate(decode_ops(raw)):
         assert {tuple(one.key): one.value for one in said if isinstance(one, Assert)} == sheet.statements(index)

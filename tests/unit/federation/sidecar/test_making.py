@@ -27,7 +27,8 @@ def test_the_driver_gets_what_psql_reads(rest):
     url = make_url(text)
     _, arguments = url.get_dialect()().create_connect_args(url)
     assert {name: str(value) for name, value in arguments.items()} == conninfo_to_dict(f"postgresql://{rest}")
-    assert "oracle" not in text and "mysql" not in text
+    assert "oracle" not in text
+    assert "mysql" not in text
 
 
 @pytest.mark.parametrize(
@@ -36,4 +37,5 @@ def test_the_driver_gets_what_psql_reads(rest):
 def test_what_cannot_be_read_is_not_shown(rest):
     with pytest.raises(ConfigError, match="should be postgresql://USER") as caught:
         url_for_rucio(f"postgresql://{rest}")
-    assert "s3cr" not in str(caught.value) and caught.value.__cause__ is None
+    assert "s3cr" not in str(caught.value)
+    assert caught.value.__cause__ is None

@@ -199,7 +199,8 @@ def test_a_file_has_the_name_that_its_entry_states(files, names, rules):
 def test_the_names_in_an_index_of_the_portal_keep_their_folders():
     indexed = [at_web(f"run/{n}/a{n}.root", filename=f"a{n}.root", key=f"index.json_{n}") for n in (1, 2)]
     item = mapping.mapped({"recid": 1}, "ska", Locations({}, may_add=True), None, indexed).item
-    assert true_names(item) == ["1/a1.root", "2/a2.root"] and "paths" not in item.opendata.document["_nsync"]
+    assert true_names(item) == ["1/a1.root", "2/a2.root"]
+    assert "paths" not in item.opendata.document["_nsync"]
 
 
 def test_a_corrected_file_with_a_stated_name_keeps_both_names_in_later_imports():

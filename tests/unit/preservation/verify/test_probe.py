@@ -305,12 +305,14 @@ def test_only_own_storage_with_tls_gets_a_token(dav: WebDav, server: Any) -> Non
 def test_a_storage_that_cannot_prove_its_name_is_not_asked(dav: WebDav) -> None:
     dav.requests.clear()
     found = probe(f"davs://localhost:{dav.port}/absent", access=StorageAccess(token_for={"DISK": "secret"}.get))
-    assert (found.outcome, dav.requests) == (REFUSED, []) and "X509_CERT_DIR" in found.text
+    assert (found.outcome, dav.requests) == (REFUSED, [])
+    assert "X509_CERT_DIR" in found.text
 
 
 def test_another_organisation_cannot_name_this_machine(server: Any, tmp_path: Path) -> None:
     found = play(server, has(Reply()), is_own=False, access=StorageAccess(own_url="https://nsync.example.org"))
-    assert (found.outcome, server.asked) == (DOWN, []) and "local address" in found.text
+    assert (found.outcome, server.asked) == (DOWN, [])
+    assert "local address" in found.text
     (tmp_path / "f").write_bytes(DATA)
     assert probe(f"file://{tmp_path}/f", is_own=False).outcome == UNCHECKABLE
 
@@ -353,7 +355,8 @@ def test_a_missing_mount_is_no_missing_file(tmp_path: Path) -> None:
     (tmp_path / "empty").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "nowhere")
     found = probe(f"file://{tmp_path}/link/scope/f")
-    assert found.outcome == DOWN and "is broken" in found.text
+    assert found.outcome == DOWN
+    assert "is broken" in found.text
     (fstab := tmp_path / "fstab").write_text(f"# none\n/dev/a / ext4 defaults 0 1\nse:/x {tmp_path}/empty nfs ro 0 0\n")
     assert "is not mounted" in why_unmounted(tmp_path / "empty/f", fstab)
     assert why_unmounted(tmp_path / "f", fstab) is None
@@ -364,5 +367,6 @@ def test_bytes_that_are_read_must_have_the_md5_too(server: Any) -> None:
     known = {"size": 3, "adler32": adler32, "md5": hashlib.md5(right).hexdigest(), "by_reading": True}
     assert play(server, digest(f"adler32={adler32}", right), **known).outcome == RIGHT
     found = play(server, digest(f"adler32={adler32}", forged), **known)
-    assert found.outcome == DAMAGED and "its md5 is" in found.text
+    assert found.outcome == DAMAGED
+    assert "its md5 is" in found.text
     assert gets(server) == 2, "the storage's right adler32 does not confirm the damage"

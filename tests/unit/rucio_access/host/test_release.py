@@ -35,7 +35,9 @@ def test_doctor_says_the_release_and_names_plugins_that_are_not_shared(tmp_path:
     lines = nsync(tmp_path, tmp_path, "doctor", more=f"[metadata]\nplugins = {plugins}\n").stdout.splitlines()
     assert {f"ok      rucio: release {release.installed()}", "ok      rucio packages"} <= set(lines)
     (note,) = (line for line in lines if "metadata plugins" in line)
-    assert note.startswith("note ") and "site_policy.meta.Catalogue" in note and "JSONDidMeta" not in note
+    assert note.startswith("note ")
+    assert "site_policy.meta.Catalogue" in note
+    assert "JSONDidMeta" not in note
 
 
 def test_a_newer_release_gets_a_note(tmp_path: Path) -> None:
@@ -44,7 +46,9 @@ def test_a_newer_release_gets_a_note(tmp_path: Path) -> None:
     version = tmp_path / "rucio" / "vcsversion.py"
     version.write_text(version.read_text().replace(release.installed(), "42.0.0rc1"))
     (found,) = (one for one in json.loads(nsync(tmp_path, tmp_path, "doctor", "--json").stdout) if "release" in one)
-    assert found["release"] == "42.0.0rc1" and found["is_note"] and "is newer than" in found["problem"]
+    assert found["release"] == "42.0.0rc1"
+    assert found["is_note"]
+    assert "is newer than" in found["problem"]
 
 
 @pytest.mark.installation
@@ -52,7 +56,9 @@ def test_a_newer_release_gets_a_note(tmp_path: Path) -> None:
 @pytest.mark.parametrize("command", ["doctor", "status", "serve", "bridge install", "init --url https://localhost"])
 def test_a_release_without_open_data_is_refused(old: str, command: str, tmp_path: Path) -> None:
     done = nsync(tmp_path, rucio_releases.installed(old), *command.split())
-    assert done.returncode == 1 and f"Rucio {old} is installed" in done.stderr and "38 or later" in done.stderr
+    assert done.returncode == 1
+    assert f"Rucio {old} is installed" in done.stderr
+    assert "38 or later" in done.stderr
 
 
 @pytest.mark.installation
@@ -96,4 +102,5 @@ def test_a_client_reads_priorities_as_the_host_means_them(
 
     monkeypatch.setattr(release, "installed", lambda: host)
     given = settings(stored)
-    assert release.for_client(given, f"rucio-clients/{client}") == settings(shown) and given == settings(stored)
+    assert release.for_client(given, f"rucio-clients/{client}") == settings(shown)
+    assert given == settings(stored)

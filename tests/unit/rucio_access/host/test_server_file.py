@@ -40,7 +40,8 @@ def test_a_file_that_rucio_cannot_read_is_named_and_not_passed_over(
     monkeypatch.setenv("RUCIO_CONFIG", str(path))
     monkeypatch.setenv("RUCIO_HOME", str(tmp_path))
     server_file.use_server_file()
-    assert os.environ["RUCIO_CONFIG"] == str(path) and cause in str(server_file.why_unreadable())
+    assert os.environ["RUCIO_CONFIG"] == str(path)
+    assert cause in str(server_file.why_unreadable())
 
 
 SERVER = "[database]\ndefault = oracle://\n"

@@ -108,4 +108,6 @@ def test_an_amendment_names_the_ends_that_are_applied_here(engine: Engine) -> No
     with engine.connect() as connection:
         found = applied_ends(connection, CHARTER)
     third = places(engine)[-1]
-    assert found[ATLAS] == [(third.seq, third.hash)] and found[CMS] == [] and len(found) == 3
+    assert found[ATLAS] == [(third.seq, third.hash)]
+    assert found[CMS] == []
+    assert len(found) == 3

@@ -32,7 +32,8 @@ def changed(**values: Any) -> str:
 
 
 def test_a_word_has_these_bytes() -> None:
-    assert encode_status_report(WORD) == TEXT and decode_status_report(TEXT) == WORD
+    assert encode_status_report(WORD) == TEXT
+    assert decode_status_report(TEXT) == WORD
 
 
 def test_the_keys_of_a_newer_peer_are_ignored() -> None:
@@ -42,9 +43,11 @@ def test_the_keys_of_a_newer_peer_are_ignored() -> None:
 @given(COUNTS, COUNTS, COUNTS, st.lists(st.tuples(st.text(max_size=1300), st.sampled_from(["a-b", "a b"])), max_size=5))
 def test_the_numbers_arrive_whatever_the_examples_are(a: int, b: int, c: int, examples: list[tuple[str, str]]) -> None:
     text = encode_status_report(PeerStatusReport(bytes(16), a, b, c, tuple(examples)))
-    assert len(text) <= STATUS_REPORT_BYTES_MAX and all(" " <= letter <= "~" for letter in text)
+    assert len(text) <= STATUS_REPORT_BYTES_MAX
+    assert all(" " <= letter <= "~" for letter in text)
     word = decode_status_report(text)
-    assert word is not None and word[:4] == (bytes(16), a, b, c)
+    assert word is not None
+    assert word[:4] == (bytes(16), a, b, c)
     assert all(did.isprintable() for did, _ in word.examples)
 
 
@@ -72,7 +75,8 @@ def test_a_malformed_word_is_no_word(text: str) -> None:
 
 def test_no_control_character_reaches_a_terminal() -> None:
     word = decode_status_report(changed(examples=[["cms:\x1b[2J\x9b\u202e\ud800\n", "parked"]]))
-    assert word is not None and word.examples == (("cms:?[2J????", "parked"),)
+    assert word is not None
+    assert word.examples == (("cms:?[2J????", "parked"),)
 
 
 @pytest.mark.parametrize("text", [nsync.__version__, "0.3.0", "1.0rc1+site.2"])

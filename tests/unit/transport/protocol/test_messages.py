@@ -128,7 +128,8 @@ def test_receipt_round_trip(stored: int, refusals: list[Refusal]) -> None:
 
 def test_the_unknown_code_of_a_newer_peer_is_a_plain_refusal() -> None:
     receipt = messages.decode_receipt(msgpack.packb([0, [[99, "no"], [1, "a gap"], [2, "later"]]]))
-    assert receipt.invalid == (Refusal(RefusalCode.INVALID, "no"),) and receipt.lacks_room
+    assert receipt.invalid == (Refusal(RefusalCode.INVALID, "no"),)
+    assert receipt.lacks_room
 
 
 def test_the_longest_receipt_fits() -> None:

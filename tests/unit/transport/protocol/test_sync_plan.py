@@ -91,7 +91,8 @@ def test_of_too_many_positions_the_newest_are_named_and_the_beginning() -> None:
     (question,) = sync_plan.split_pull({A: many})
     assert messages.decode_have(messages.encode_have(question)) == {A: [*many[: messages.POSITIONS_MAX - 1], BEGINNING]}
     full = list(sync_plan.split_pull({bytes([i, j]) * 8: many for i in range(9) for j in range(9)}))
-    assert len(full) > 1 and all(len(messages.encode_have(question)) <= messages.HAVE_BYTES_MAX for question in full)
+    assert len(full) > 1
+    assert all(len(messages.encode_have(question)) <= messages.HAVE_BYTES_MAX for question in full)
 
 
 def test_who_is_sent_segments_is_where_they_end() -> None:

@@ -62,15 +62,20 @@ def accepted(text: str, me: Instance = ATLAS, charter: Charter = CHARTER) -> boo
 
 def test_a_token_is_valid_at_one_instance_for_an_hour() -> None:
     issued, until_s = tokens.issue(day_key(), "cms", "alice", "atlas")
-    assert tokens.is_from_elsewhere(issued) and len(issued) < 600
-    assert accepted(issued) and 3590 < until_s - time.time() <= 3600
-    assert not accepted(issued, CMS) and not accepted(issued, CHARTER.by_name("belle2"))
+    assert tokens.is_from_elsewhere(issued)
+    assert len(issued) < 600
+    assert accepted(issued)
+    assert 3590 < until_s - time.time() <= 3600
+    assert not accepted(issued, CMS)
+    assert not accepted(issued, CHARTER.by_name("belle2"))
 
 
 def test_the_opaque_form_is_valid_as_the_jwt_is() -> None:
     hidden = tokens.opaque(token(day_key()))
-    assert "." not in hidden and tokens.is_from_elsewhere(hidden)
-    assert accepted(hidden) and not accepted(hidden, CHARTER.by_name("belle2"))
+    assert "." not in hidden
+    assert tokens.is_from_elsewhere(hidden)
+    assert accepted(hidden)
+    assert not accepted(hidden, CHARTER.by_name("belle2"))
 
 
 REFUSED: dict[str, Callable[[], str]] = {
@@ -97,7 +102,8 @@ REFUSED: dict[str, Callable[[], str]] = {
 @pytest.mark.parametrize("make", REFUSED.values(), ids=REFUSED.keys())
 def test_all_other_tokens_are_refused(make: Callable[[], str]) -> None:
     assert accepted(token(day_key())), "this test can fail"
-    assert not accepted(make()) and not accepted(tokens.opaque(make()))
+    assert not accepted(make())
+    assert not accepted(tokens.opaque(make()))
 
 
 @pytest.mark.parametrize("moved", [{"iat": 50}, {"iat": -3000, "exp": -50}])

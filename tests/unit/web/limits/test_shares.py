@@ -33,7 +33,8 @@ def test_more_names_give_an_instance_only_twice_the_rate(
     counted = ThreadShares(LIMITS)
     found = sum(admitted(counted, GuestName("cms", f"u{step % names}"), step / 200) for step in range(6000))
     assert found == pytest.approx((30 + BURST_S) * rate, abs=2)
-    assert admitted(counted, FAR, 30) and len(counted._paid_s) < 200
+    assert admitted(counted, FAR, 30)
+    assert len(counted._paid_s) < 200
 
 
 def test_a_guest_at_her_limit_leaves_room_for_her_colleague_and_is_told_when_to_come() -> None:
@@ -42,7 +43,8 @@ def test_a_guest_at_her_limit_leaves_room_for_her_colleague_and_is_told_when_to_
         pass
     with pytest.raises(OverLimit) as refused:
         counted.check(ALICE, 0, can_wait=False)
-    assert admitted(counted, BOB, 0) and admitted(counted, ALICE, refused.value.wait_s + 1e-9)
+    assert admitted(counted, BOB, 0)
+    assert admitted(counted, ALICE, refused.value.wait_s + 1e-9)
 
 
 def test_a_client_that_waits_keeps_the_rate_and_is_never_refused() -> None:

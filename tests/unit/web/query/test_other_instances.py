@@ -94,7 +94,8 @@ def test_the_others_answer_in_time(url: str, monkeypatch: pytest.MonkeyPatch) ->
         replies = ask({**questions, "is-down": question(f"http://127.0.0.1:{port}")})
     has_returned.set()
     assert [line["name"] for line in replies["good"].lines] == ["d1"]
-    assert replies["has-none"].is_absent and replies["has-none"].problem is None
+    assert replies["has-none"].is_absent
+    assert replies["has-none"].problem is None
     assert "cannot be reached" in str(replies["is-down"].problem)
     for name, (_, problem) in WAYS.items():
         assert problem in (replies[name].problem or ""), name
@@ -137,8 +138,10 @@ def test_a_busy_instance_is_asked_again_when_it_says(url: str, monkeypatch: pyte
         monkeypatch.setitem(WAYS, wait, (answer, ""))
     asked = {wait: question(f"{url}/{wait}") for wait in times}
     replies = ask(asked)
-    assert replies["1"].lines and times["1"][1] - times["1"][0] >= 1
-    assert "HTTP 429" in str(replies["3600"].problem) and "HTTP 429" in str(ask(asked)["3600"].problem)
+    assert replies["1"].lines
+    assert times["1"][1] - times["1"][0] >= 1
+    assert "HTTP 429" in str(replies["3600"].problem)
+    assert "HTTP 429" in str(ask(asked)["3600"].problem)
     assert len(times["3600"]) == 1
 
 

@@ -54,7 +54,8 @@ def test_what_is_there_all_the_time_is_found_once(
 ) -> None:
     before = set().union(*held.values())
     found = [did_in(line) for line in read_all(held, limit, added)]
-    assert found == sorted(set(found)) and before <= set(found)
+    assert found == sorted(set(found))
+    assert before <= set(found)
 
 
 @pytest.mark.parametrize(
@@ -71,7 +72,8 @@ def test_what_is_there_all_the_time_is_found_once(
 )
 def test_a_wrong_page_is_left_out(lie: Reply) -> None:
     checked = check_page(lie, DidName("a", "c"), 3)
-    assert not checked.lines and "wrong" in str(checked.problem)
+    assert not checked.lines
+    assert "wrong" in str(checked.problem)
 
 
 def test_different_answers_about_a_did_stay_apart() -> None:
