@@ -35,7 +35,8 @@ def test_what_is_stated_is_shown() -> None:
 
 
 def test_the_release_gets_the_same_order_and_no_srm() -> None:
-    assert [(one.scheme, *one[5:]) for one in STATED[fields.PROTOCOLS]] == [("davs", 6, 1, 2), ("root", 5, 2, 1)]
+    priorities = [(protocol.scheme, protocol.lan, protocol.wan, protocol.tpc) for protocol in STATED[fields.PROTOCOLS]]
+    assert priorities == [("davs", 6, 1, 2), ("root", 5, 2, 1)]
 
 
 @pytest.mark.parametrize("attribute", [storage.TAPE, storage.DOWN, ("istape", "True"), ("staging_required", "True")])

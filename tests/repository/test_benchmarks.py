@@ -151,7 +151,7 @@ def test_families_of_different_commits_each_name_their_own(checkout: Checkout) -
     before = checkout.code
     checkout.change_code()
     checkout.run("--record", "query")
-    assert f"`life`, `life.attachments` are from one run of commit {before}" in checkout.text()
+    assert f"`life`, `life.attachments`, `life.single` are from one run of commit {before}" in checkout.text()
     assert f"`query` are from one run of commit {checkout.code}" in checkout.text()
     assert "All figures" not in checkout.text()
 

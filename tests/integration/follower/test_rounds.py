@@ -261,13 +261,15 @@ def test_a_comparison_takes_own_dids_in_foreign_ones_in_several_rounds(
 
 
 def test_new_misfits_are_tried_again_only_after_their_task(site, monkeypatch):
-    site.follow(public("a", 12))
+    files = 12
+    site.follow(public("a", files))
     site.add_rule("a")
     site.options["bulk"] = 2
     written, write_page = [], dids.write_page
     monkeypatch.setattr(dids, "write_page", lambda at, page: written.extend(page) or write_page(at, page))
-    assert len(site.follow(nsync.remove("atlas.open:a", recursive=True))) == 12
-    assert len(written) == 13 + 12
+    assert len(site.follow(nsync.remove("atlas.open:a", recursive=True))) == files
+    dataset_and_files, tried_again = 1 + files, files
+    assert len(written) == dataset_and_files + tried_again
 
 
 def test_content_that_comes_during_a_task_is_waited_for(site):
