@@ -217,6 +217,23 @@ def test_what_is_attached_to_reopened_open_data_shows_once_they_are_closed_again
     assert atlas.rows() == cms.rows() == belle2.rows()
 
 
+def test_closing_open_data_again_accepts_what_a_grantee_has_attached(federation: list[Instance]) -> None:
+    """The home attaches nothing itself, and the catalogue shows the record as closed all the
+    time."""
+    atlas, cms, belle2 = federation
+    atlas.publish_dataset(SHARED, "d1")
+    atlas.add_files(SHARED, ["late"])
+    settle(federation)
+    atlas.set_open(SHARED, "d1", True)
+    settle(federation)
+    cms.publish(Assert(edge("d1", "late"), True))
+    settle(federation)
+    assert "late" not in content(belle2, "d1")
+    atlas.set_open(SHARED, "d1", False)
+    settle(federation)
+    assert "late" in content(belle2, "d1")
+
+
 # ---- add and remove
 
 

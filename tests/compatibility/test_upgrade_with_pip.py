@@ -5,22 +5,24 @@ Each member has its own virtual environment. The released code writes all config
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
 import sys
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from importlib.metadata import version
 
 import pytest
 
 import nsync
 from nsync.testbed import layout
-from nsync.testbed.instance import server_environment
+from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.programs import postgresql
 from tests.support import nodes, released
+from tests.support.follower.member import Federation
 from tests.support.preservation.world import Dataset, World
-from tests.support.programs import venvs
+from tests.support.programs import mariadb, venvs
 from tests.support.sidecars import Sidecar
 from tests.support.testbeds import open_directory, rucio, running
 from tests.support.waiting import wait_until
@@ -49,7 +51,7 @@ supervisor.run(directory / "testbed", supervisor.Plan(members, "postgresql"), {}
 
 def install_present(programs):
     """Runs the manual's command in the virtual environment that has these programs."""
-    manual = (venvs.ROOT / "docs/operator/upgrading.md").read_text()
+    manual = (venvs.ROOT / "docs/operator/installing.md").read_text()
     install = re.search(r"pip install '[^`\n]*", manual)[0]
     venvs.run("env", f"PATH={programs}:{os.environ['PATH']}", "sh", "-c", install)
 
@@ -280,3 +282,57 @@ def test_a_federation_that_also_has_an_heir_stays_whole(archive, tmp_path):
             assert "Traceback" not in heir.said()
         finally:
             heir.stop()
+
+
+def test_a_federation_with_a_sidecar_and_a_follower_stays_whole(archive, postgres_server, tmp_path):
+    with released_federation(released.RELEASE_0_5) as world, ExitStack() as stack:
+        directory, packages = world.bed.directory.parent, (f"rucio=={version('rucio')}", "psycopg[binary]", "pymysql")
+        programs = venvs.fresh(
+            sys.executable, tmp_path / "venv", str(released.source(released.RELEASE_0_5)), *packages
+        ).parent
+        sidecar_url = stack.enter_context(postgres_server.database())
+        site_url = stack.enter_context(stack.enter_context(mariadb.serve()).database("ska"))
+        site = Federation(stack, directory, world.atlas, sidecar_url, site_url, str(programs / "nsync"))
+        assert "0.5.0" in site.type("--version").stdout
+        site.add_disk()
+        site.publish_at_ska("sky", b"radio waves")
+        site.join(world.operate, [world.cms])
+        assert site.imported() == {"ska.open:sky": "created"}
+
+        def follow():
+            command = [str(programs / "rucio-nsync-follow"), "--run-once", "--json"]
+            return nodes.run(command, site.ska.environment, starts_warm=False)
+
+        def public_at_ska():
+            listed = site.ska.client("list_opendata_dids", state="PUBLIC")["dids"]
+            return {f"{did['scope']}:{did['name']}" for did in listed}
+
+        def wait_until_followed(*hidden):
+            public = {"open:sky", *(data.did for data in (*world.datasets, *holdings.public) if data not in hidden)}
+            world.wait(
+                lambda: follow().returncode == 0 and public_at_ska() == public,
+                lambda: (follow(), public_at_ska(), public),
+            )
+
+        holdings = Holdings(world, archive)
+        wait_until_followed(holdings.mistake)
+        holdings.upgrade_in_turn()
+        wait_until_followed(holdings.mistake)
+
+        site.node.stop()
+        install_present(programs)
+        assert nsync.__version__ in site.type("--version").stdout
+        assert site.type("bridge", "install").returncode == 0
+        site.serve("upgraded-node")
+        assert site.imported() == {}
+        later = world.publish(world.cms, 1)
+        wait_until_followed(holdings.mistake)
+        world.set_state(later, "suspended")
+        wait_until_followed(holdings.mistake, later)
+
+        assert json.loads(follow().stdout)["misfits"] == []
+        assert sorted(site.downloaded(site.user, holdings.mirrored.did)) == sorted(holdings.mirrored.files.values())
+        assert site.downloaded(client_environment(world.cms), "ska.open:sky") == [b"radio waves"]
+        holdings.assert_whole(tmp_path)
+        for command in ("diff", "status"):
+            world.wait(lambda c=command: site.type(c).returncode == 0, lambda c=command: site.type(c).stdout)

@@ -513,7 +513,7 @@ FAULTS = (
     Fault(
         "nothing is published when open data are closed again",
         function(accepting.with_own_reopenings, lambda tx, shown: shown),
-        f"{CONCURRENCY}::test_what_is_attached_to_reopened_open_data_shows_once_they_are_closed_again",
+        f"{CONCURRENCY}::test_closing_open_data_again_accepts_what_a_grantee_has_attached",
     ),
     Fault(
         "a grantee cannot take back what waits for the home",

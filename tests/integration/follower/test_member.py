@@ -4,102 +4,23 @@ operator runs the commands of the manual. The other member is a testbed with a n
 from __future__ import annotations
 
 import json
-import os
 import sys
-import zlib
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from nsync.testbed import federation, layout, site, stock
+from nsync.testbed import layout, site
 from nsync.testbed.instance import client_environment, server_environment
-from nsync.testbed.layout import LOOPBACK, free_ports
-from tests.support import nodes, testbeds
-from tests.support.follower.plain_rucio import VO, PlainRucio
-from tests.support.nodes import Process
+from tests.support import testbeds
+from tests.support.follower.member import WAIT_S, Federation
+from tests.support.follower.plain_rucio import VO
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.postgres, pytest.mark.servers, pytest.mark.timeout(1200)]
 
-WAIT_S = 240
 FOLLOW = str(Path(sys.executable).with_name("rucio-nsync-follow"))
 CONVEYOR = ("conveyor-submitter", "conveyor-poller", "conveyor-finisher")
-
-
-class Federation:
-    """Holds atlas, and the Rucio, sidecar and follower of ska. Ska's files lie in a directory of
-    atlas's storage, since the testbed's FTS reaches no other."""
-
-    def __init__(self, stack, directory, sidecar_url, site_url):
-        self._stack, self.directory, self._sidecar_url = stack, directory, sidecar_url
-        planned = layout.plan(directory / "bed", 1, "postgresql", "https").with_daemons()
-        self.atlas = stack.enter_context(testbeds.running(planned)).instances[0]
-        clean = {name: value for name, value in os.environ.items() if not name.startswith(("RUCIO_", "XDG_"))}
-        self._operator = {**clean, "HOME": str(directory / "operator"), "no_proxy": LOOPBACK}
-        self.ska = PlainRucio(directory / "ska", site_url, VO)
-        certificate = str(federation.client_certificate(self.atlas))
-        self.ska.write("rucio.cfg", conveyor={"scheme": "https", "usercert": certificate, "cacert": certificate})
-        self.ska.follows(sidecar_url, fts=self.atlas.fts_url)
-        stack.enter_context(self.ska.running())
-        self.ska.ask("build", VO, "ali")
-        self.ska.ask("serve", self.ska.port)
-        user = {"RUCIO_CONFIG": str(self.ska.home / "client.cfg"), "X509_USER_PROXY": certificate}
-        self.user = {**self.ska.environment, **user}
-
-    def add_disk(self):
-        protocol = site.describe(self.atlas)["rses"][0]["protocol"]
-        self.ska.client("add_rse", "DISK")
-        self.ska.client("add_protocol", "DISK", {**protocol, "prefix": "/SKA/"})
-        for key, value in (("OpenData", True), ("fts", self.atlas.fts_url)):
-            self.ska.client("add_rse_attribute", "DISK", key, value)
-        self.ska.client("set_local_account_limit", "root", "DISK", 10**9)
-
-    def publish_at_ska(self, name, data):
-        self.ska.client("add_scope", "root", "open")
-        (url,) = self.ska.client("lfns2pfns", "DISK", [f"open:{name}.fits"], scheme="https").values()
-        path = self.atlas.storage / url.split("/", 3)[3]
-        path.parent.mkdir(parents=True)
-        path.write_bytes(data)
-        self.ska.client("add_replica", "DISK", "open", f"{name}.fits", len(data), f"{zlib.adler32(data):08x}")
-        self.ska.client("add_dataset", "open", name)
-        self.ska.client("attach_dids", "open", name, [{"scope": "open", "name": f"{name}.fits"}])
-        self.ska.client("close", "open", name)
-        self.ska.client("add_opendata_did", scope="open", name=name)
-        self.ska.client("update_opendata_did", scope="open", name=name, state="PUBLIC")
-
-    def join(self):
-        invitation = json.loads(testbeds.operate(self.atlas, "invite", "--json"))["invitation"]
-        address = f"{LOOPBACK}:{free_ports(1)[0]}"
-        own = ["--url", f"https://{address}", "--listen", address, "--scope", "ska.", "--yes"]
-        joining = self.start(
-            "join", ["nsync", "join", invitation, "--sidecar", self._sidecar_url, *own], self._operator
-        )
-        wait_until(lambda: "has asked to join" in joining.said() or not joining.running(), joining.said, WAIT_S)
-        testbeds.operate(self.atlas, "approve", "ska", "--yes")
-        assert joining.ended(WAIT_S) == 0, joining.said()
-        config = self.directory / "operator/.config/nsync/sidecar/rucio.cfg"
-        config.write_text(config.read_text().replace("[nsync]\n", "[nsync]\nfollowed = true\n"))
-        node = self.start("node", ["nsync", "serve"], self._operator)
-        wait_until(lambda: "listens" in node.said(), node.said, WAIT_S)
-
-    def imported(self):
-        """Imports once, and returns the result of each DID that is not unchanged."""
-        source = [self.ska.url, "--client-config", str(self.ska.home / "client.cfg"), "--prefix", "ska."]
-        done = nodes.run(["nsync", "import", "rucio", *source, "--json"], self._operator, starts_warm=False)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return {did["did"]: did["result"] for did in json.loads(done.stdout)["dids"]}
-
-    def start(self, name, command, environment):
-        process = Process(command, self.directory / f"{name}.log", environment, "", False)
-        self._stack.callback(lambda: print(f"---- {name}\n{process.printed()}{process.said()}"))
-        self._stack.callback(process.kill)
-        return process
-
-    def downloaded(self, environment, did):
-        target = self.directory / "downloads" / did
-        testbeds.succeed(environment, stock.RUCIO, "download", "--dir", str(target), did)
-        return [path.read_bytes() for path in target.rglob("*") if path.is_file()]
 
 
 @pytest.fixture
@@ -109,7 +30,10 @@ def members(postgres_server, mariadb_server):
             stack.enter_context(postgres_server.database()),
             stack.enter_context(mariadb_server.database("ska")),
         )
-        yield Federation(stack, stack.enter_context(testbeds.open_directory()), sidecar, rucio)
+        directory = stack.enter_context(testbeds.open_directory())
+        planned = layout.plan(directory / "bed", 1, "postgresql", "https").with_daemons()
+        (atlas,) = stack.enter_context(testbeds.running(planned)).instances
+        yield Federation(stack, directory, atlas, sidecar, rucio)
 
 
 def test_a_site_with_a_sidecar_and_a_follower_is_a_full_member(members):
