@@ -66,7 +66,7 @@ def readme(results: Results) -> Iterator[str]:
         name, worst = max(workloads.items(), key=lambda item: times_logical(item[1]))
         ours, theirs = (f"{_about(us / 1000)} CPU ms" for us in (whole_us(worst), worst["logical"]))
         rival = "PostgreSQL's logical replication, which signs and merges nothing"
-        lines.append((f"the worst case: {WORKLOADS[name].title}", ours, f"{rival}: {theirs}"))
+        lines.append((f"the worst of all measured changes: {WORKLOADS[name].title}", ours, f"{rival}: {theirs}"))
     yield from table(("case", "nsync", "compared with"), lines) if lines else [f"This is {NOT_MEASURED}."]
 
 

@@ -85,8 +85,10 @@ def test_the_recipe_for_a_new_column_keeps_all_members_complete(
 
         # Rucio is upgraded, and a user fills the column before nsync captures it.
         cms.node.stop()
-        cms.edit("ALTER TABLE dids ADD COLUMN fill_number integer")
         cms.packages = [next_nsync, next_rucio]
+        assert "alembic upgrade head" in cms.says("status", codes=(4,))
+        cms.edit("ALTER TABLE dids ADD COLUMN fill_number integer")
+        assert "wrong-triggers" in [problem["code"] for problem in cms.json("status")["problems"]]
         subprocess.run([sys.executable, "-c", SET_METADATA, "early", "2"], env=cms.environment(), check=True)
         assert in_column(cms) == {"early": 2}
         cms.upgrade()

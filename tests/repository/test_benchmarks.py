@@ -64,7 +64,7 @@ def test_the_readme_gives_the_worst_workload(workload: str) -> None:
         for row in headlines.by_name(results).values()
     ]
     *_, worst = headlines.readme(results_of(*rows))
-    assert worst.startswith(f"| the worst case: {WORKLOADS[workload].title} | 990 CPU ms |")
+    assert worst.startswith(f"| the worst of all measured changes: {WORKLOADS[workload].title} | 990 CPU ms |")
 
 
 class Checkout:
@@ -129,7 +129,7 @@ def test_a_whole_run_gives_one_commit_all_results_and_the_picture(checkout: Chec
     assert "| a release of new files | 10 files | **80 µs** | 14 µs | 5.71 |" in checkout.text()
     assert "| download 10 files of 1 MB, without an account | **10 files/s** | `rucio download` |" in checkout.text()
     assert "not yet measured" not in checkout.text() + checkout.text("README.md")
-    assert "| the worst case: a release of new files |" in checkout.text("README.md")
+    assert "| the worst of all measured changes: a release of new files |" in checkout.text("README.md")
     assert "| publishing ten million new files | 8.3 minutes |" in checkout.text("docs/operator/capacity.md")
     labels = set(ElementTree.parse(checkout.root / pages.PICTURE).getroot().itertext())
     assert {workload.title for workload in WORKLOADS.values()} <= labels

@@ -22,6 +22,7 @@ from nsync.store.sql.query_cache import is_known_empty
 
 VALUE, NAME, LIMIT, SIZE, CONTENT = "value", "name", "limit", "size", "content"
 NO_HOME, NO_GRANT, REVOKED, REOPENED, WITHDRAWN = "no-home", "no-grant", "revoked", "reopened", "withdrawn"
+UNKNOWN_STATE = "state"
 TOO_MANY = "too-many"
 """What `[nsync] publish_max` has paused. These rows stay until `drain.publish_limit` removes
 them."""
@@ -43,6 +44,7 @@ FIXES = {
         "it is PUBLIC here, or in a shared collection: make it SUSPENDED, or detach it. Or share it again"
         " with 'nsync did withdraw --undo DID'"
     ),
+    UNKNOWN_STATE: "make the DID with that state PUBLIC when its time has come, or detach this",
     TOO_MANY: "if they are meant to be public, run: {allow}. Otherwise undo the change in Rucio or in rucio.cfg",
 }
 """What to do, by the code of the reason."""

@@ -6,7 +6,7 @@ from rucio.db.sqla import models
 from sqlalchemy import Integer, String
 
 from nsync.core.namespace import fields
-from nsync.rucio_access.tables import later_columns
+from nsync.rucio_access.host import later_columns
 
 IDENTITY = {"scope", "name", "did_type", "bytes", "adler32", "md5"}
 FIELDS = {"is_open", fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE}

@@ -298,7 +298,8 @@ def test_an_unknown_state_is_never_public_hides_a_record_and_is_reported(site: R
     assert f"{site.scope}:old (EMBARGOED)" in str(site.run()["warnings"])
     assert site.readable() == {"other", "other.f0"}
     assert "new" not in site.at_peer()
-    assert "secret" not in str(site.column(site.peer, "dids_opendata_meta", "meta"))
+    assert site.column(site.peer, "dids_opendata_meta", "meta") == {"old": {"title": "open"}}
+    assert site.column(site.peer, "dids_opendata_doi", "doi") == {"old": "10.5072/ATLAS.EMBARGO"}
 
     site.set_state("old", "PUBLIC")
     site.run()

@@ -5,9 +5,20 @@ from __future__ import annotations
 import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.ops import Assert
+from nsync.rucio_bridge.drain.new_files import FILES_MIN
 from tests.bridge.whole.conftest import pair, prepared_pair  # noqa: F401 - fixtures
-from tests.support.bridge.curating import causes, record_of, set_open_data, settle_and_compare, signed, status
+from tests.support.bridge.curating import (
+    causes,
+    record_of,
+    set_open_data,
+    settle_and_compare,
+    signed,
+    status,
+    withheld_at,
+)
+from tests.support.bridge.drift import repair_all
 from tests.support.web.guest_server import serving
 
 pytestmark = pytest.mark.postgres
@@ -47,17 +58,20 @@ def test_it_hides_a_public_record_everywhere_and_is_reported(members):
     assert read(peer).status_code == 200
 
     set_letter(home, "E")
+    home.edit(f"""INSERT INTO dids_opendata_meta VALUES ('{SCOPE}', 'run', '{{"title": "secret"}}', now(), now())""")
     assert read(home).status_code == 404, "before the node has run"
     settle_and_compare(members)
     assert read(peer).status_code == 404
     assert peer.query("SELECT state FROM dids_opendata WHERE name = 'run'") == [("S",)]
     assert home.query("SELECT state, doi FROM dids_opendata JOIN dids_opendata_doi USING (name)") == [("E", DOI)]
-    assert "atlas.private:run has the open-data state 'E'" in str(status(home, members).notes)
+    assert "state 'E' of 1 DID, such as atlas.private:run" in status(home, members).notes[0].text
+    assert record_of(peer, RUN)["doi"] == DOI, "so nobody else can take it"
+    assert "secret" not in signed(peer)
 
     set_letter(home, "P")
     settle_and_compare(members)
     assert read(peer).status_code == 200
-    assert record_of(peer, RUN)["doi"] == DOI
+    assert record_of(peer, RUN)["meta"] == {"title": "secret"}
     assert "open-data state" not in str(status(home, members).notes)
 
 
@@ -69,7 +83,7 @@ def test_a_record_that_never_was_public_does_not_leave(members):
     assert peer.names(SCOPE) == set()
 
 
-def test_in_a_public_container_it_is_hidden_and_its_document_stays_at_home(members):
+def test_in_a_public_container_it_stays_at_home_until_it_is_public(members):
     home, peer = members
     for name in ("run", "other"):
         home.publish_dataset(SCOPE, name, files=1)
@@ -85,7 +99,19 @@ def test_in_a_public_container_it_is_hidden_and_its_document_stays_at_home(membe
         assert read(member, name="run.f0").status_code == 404
     assert "secret" not in str(signed(peer))
     assert "other.f0" in str(signed(peer))
+    assert peer.names(SCOPE) == {"all", "other", "other.f0"}
+    assert causes(members, Did(SCOPE, "all")) == ["withheld", "withheld"]
+    assert [(row.did, row.code) for row in withheld_at(home)] == [(RUN, "state")]
+    repair_all(home)
+    settle_and_compare(members)
+    assert home.children(SCOPE, "all") == {"run", "other"}
+    assert "run" not in peer.names(SCOPE)
+
+    set_letter(home, "P")
+    settle_and_compare(members)
+    assert "run.f0" in read(peer, "files", "all").text
     assert causes(members, Did(SCOPE, "all")) == ["", ""], "it is complete"
+    assert withheld_at(home) == []
 
 
 def test_a_peer_that_gives_it_to_a_foreign_record_hides_only_its_own_rows(members):
@@ -97,3 +123,55 @@ def test_a_peer_that_gives_it_to_a_foreign_record_hides_only_its_own_rows(member
     settle_and_compare(members)
     assert [read(member).status_code for member in members] == [200, 404]
     assert record_of(home, RUN)["doi"] == DOI
+
+
+@pytest.mark.parametrize("count", [1, FILES_MIN + 1])
+def test_new_files_wait_and_shared_ones_stay(members, count):
+    home, peer = members
+    home.publish_dataset(SCOPE, "run", files=1)
+    publish_container(home, "run")
+    settle_and_compare(members)
+    set_letter(home, "E")
+    new = {f"new{number}" for number in range(count)}
+    home.set_open(SCOPE, "run", True)
+    home.add_files(SCOPE, sorted(new))
+    home.attach(SCOPE, "run", [(SCOPE, name) for name in new])
+    home.set_open(SCOPE, "run", False)
+    settle_and_compare(members)
+    assert peer.names(SCOPE) == {"all", "run", "run.f0"}
+    assert {row.did.name for row in withheld_at(home)} == new
+    set_letter(home, "P")
+    settle_and_compare(members)
+    assert peer.children(SCOPE, "run") == {"run.f0", *new}
+    assert withheld_at(home) == []
+
+
+@pytest.mark.parametrize("end", ["detach", "P", "S"])
+def test_a_file_with_it_is_listed_until_the_cause_ends(members, end):
+    home, peer = members
+    home.publish_dataset(SCOPE, "run", files=FILES_MIN + 1)
+    home.add_open_data(SCOPE, "run.f0")
+    set_letter(home, "E", "run.f0")
+    settle_and_compare(members)
+    assert [row.did.name for row in withheld_at(home)] == ["run.f0"]
+    assert "run.f0" not in peer.names(SCOPE)
+    if end == "detach":
+        home.detach(SCOPE, "run", [(SCOPE, "run.f0")])
+    else:
+        set_letter(home, end, "run.f0")
+    settle_and_compare(members)
+    assert withheld_at(home) == []
+    assert peer.children(SCOPE, "run") == home.children(SCOPE, "run")
+
+
+@pytest.mark.parametrize("letter", ["D", "E"])
+def test_the_document_follows_when_a_grantee_publishes(members, letter):
+    home, grantee = members
+    joint = Did("atlas.shared", "run")
+    home.publish_dataset(joint.scope, joint.name, files=1)
+    set_open_data(home, joint, meta={"title": "ours"})
+    set_letter(home, letter)
+    settle_and_compare(members)
+    grantee.publish(Assert(Attribute(joint, "opendata"), "PUBLIC"))
+    settle_and_compare(members)
+    assert record_of(grantee, joint)["meta"] == {"title": "ours"}

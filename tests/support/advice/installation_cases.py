@@ -85,7 +85,7 @@ def new_partition(bed):
     bed.atlas.serve()
 
 
-@cures("wrong-triggers", is_slow=True)
+@cures("wrong-triggers")
 def triggers_beside_polling(bed):
     bed.atlas.restart(capture="poll")
     bed.advice(bed.atlas, "wrong-triggers").paste("nsync bridge install")

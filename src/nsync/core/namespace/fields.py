@@ -310,7 +310,7 @@ METADATA: Mapping[str, Check] = {
 """The metadata columns of Rucio's `dids` that have fields of their own, by their names there.
 
 This list is part of log 1, and never changes: a released node refuses a sheet with another column,
-and all that follows it. Further columns are shared by `rucio_access.tables.later_columns`.
+and all that follows it. Further columns are shared by `rucio_access.host.later_columns`.
 
 Some columns are not shared, since they follow from shared facts: bytes, adler32, md5 (identity);
 length, and bytes and events of collections (content); is_archive, constituent (constituents);

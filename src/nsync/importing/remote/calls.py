@@ -35,8 +35,7 @@ from nsync.importing.remote.connection import (
     UnsureAnswer,
 )
 from nsync.importing.writer.items import OpenDataValues
-from nsync.rucio_access.host import open_states, release
-from nsync.rucio_access.tables import later_columns
+from nsync.rucio_access.host import later_columns, open_states, release
 
 DIDS_MAX = 1000
 """Limits the DIDs in one request, as Rucio's schemas do."""
@@ -73,6 +72,11 @@ class SourceRow(NamedTuple):
     def counts_content(self) -> bool:
         """Tells whether a detachment changes this row."""
         return not self.is_open and bool(self.length)
+
+
+IN_UNKNOWN_STATE = OpenDataValues(fields.SUSPENDED)
+"""The entry of each DID whose state only counts as SUSPENDED (`open_states`). Compare it by
+`is`."""
 
 
 class RucioCalls:
@@ -248,8 +252,8 @@ class RucioCalls:
                     " has no open-data states, give --no-states"
                 ) from error
             raise
-        if (name := str(answer["state"])) not in open_states.LETTERS:
-            return OpenDataValues(open_states.of_name(name))
+        if answer["state"] not in open_states.LETTERS:
+            return IN_UNKNOWN_STATE
         return OpenDataValues(
             answer["state"], _document(answer.get("meta")), answer.get("doi"), answer.get("record_id")
         )

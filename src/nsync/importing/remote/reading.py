@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, Optional, TypeVar, Union
 
 from nsync.core.namespace.fields import CONTAINER, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
-from nsync.importing.remote.calls import DIDS_MAX, RucioCalls, SourceRow
+from nsync.importing.remote.calls import DIDS_MAX, IN_UNKNOWN_STATE, RucioCalls, SourceRow
 from nsync.importing.remote.choice import ALL, COLUMNS, LocalScopes, SourceChoice, UnfitData
 from nsync.importing.remote.connection import SourceError, UnsureAnswer
 from nsync.importing.remote.plan import FAILURES_MAX, PlannedDid
@@ -327,6 +327,8 @@ class SourceReader:
         """Makes the item for the writer, by the table in `plan`. The state in `entry` decides,
         since it is newer than the planned one."""
         state = None if entry is None else entry.state
+        if entry is IN_UNKNOWN_STATE:
+            return ReadDid(planned, None, files, state, "it waits while it has a state that nsync does not know")
         if reason := _why_it_waits(planned) or _why_it_waits(planned._replace(state=state)):
             return ReadDid(planned, None, files, state, reason)
         is_open = planned.row.is_open

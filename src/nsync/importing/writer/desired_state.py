@@ -23,9 +23,9 @@ from nsync.foreign_storage import is_path_below
 from nsync.importing.writer.items import DRAFT, ImportedDid, ImportedFile, ImportedReplica, OpenDataValues
 from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.host import release
+from nsync.rucio_access.host import later_columns, release
 from nsync.rucio_access.host.naming_rules import name_problem
-from nsync.rucio_access.tables import later_columns, metadata
+from nsync.rucio_access.tables import metadata
 from nsync.rucio_access.tables.rows import foreign_state
 
 AT = "at:"

@@ -7,12 +7,13 @@ from collections.abc import Iterator
 from rucio.common.config import config_has_section
 from sqlalchemy.orm import Session
 
-from nsync.instance.checks import NAMED_MAX, Fault, Needs, Subject
+from nsync.instance.checks import Fault, Needs, Subject
 from nsync.instance.config import rucio_option
 from nsync.rucio_access.host import release
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_access.tables.rse_rows import with_wan_priority_zero, without_null
+from nsync.wording import counted
 
 _SHARED_PLUGINS = (
     "rucio.core.did_meta_plugins.did_column_meta.DidColumnMeta",
@@ -50,10 +51,11 @@ def installed_release(subject: Subject) -> Iterator[Fault]:
 
 def unknown_states(subject: Subject) -> Iterator[Fault]:
     """Finds open data in a state of a later Rucio."""
-    for did, letter in opendata.with_unknown_state(subject.connection, NAMED_MAX):
+    for letter in opendata.unknown_states(subject.connection):
+        count, example = opendata.count_with(subject.connection, letter)
         yield Fault(
-            f"{did} has the open-data state {letter!r}, which nsync does not know; it counts as SUSPENDED, and its"
-            " document, DOI and record id are not shared"
+            f"nsync does not know the open-data state {letter!r} of {counted(count, 'DID')}, such as {example}; it"
+            " counts as SUSPENDED, and nothing new is shared through it. 'rucio opendata did list' shows all states"
         )
 
 

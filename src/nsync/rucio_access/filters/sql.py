@@ -18,7 +18,7 @@ from sqlalchemy import ColumnElement, Text, and_, cast, false, func, null, or_, 
 from nsync.rucio_access.filters import json_keys
 from nsync.rucio_access.filters.json_keys import COMPARE, values_of
 from nsync.rucio_access.filters.parse import DATE_FORMS, Condition, Groups, parse, parse_arguments
-from nsync.rucio_access.tables import later_columns
+from nsync.rucio_access.host import later_columns
 from nsync.rucio_access.tables.metadata import DID_META, DIDS, SHARED_COLUMNS
 from nsync.rucio_access.tables.private_values import PRIVATE_COLUMNS, PrivateKeys
 from nsync.store import schema
@@ -147,6 +147,8 @@ def _meets(condition: Condition, keys: _KeySources) -> _Test:
     is_met = column.is_(None) if asked.is_none else and_(column.is_not(None), _column_meets(column, asked))
     if key in SHARED_COLUMNS and not asked.is_none:  # a document can have a key of the same name, such as version
         is_met = or_(is_met, and_(column.is_(None), json_keys.meets(values, asked)))
+    elif key in later_columns.HERE:
+        is_met = and_(is_met, ~json_keys.has_any(values))
     return ~is_met if is_denied else is_met
 
 

@@ -4,7 +4,8 @@
     DRAFT, or none   no state
     PUBLIC           PUBLIC
     SUSPENDED        SUSPENDED
-    any other        SUSPENDED, and its document, DOI and record id stay at home, like a draft's
+    any other        SUSPENDED; nothing enters the namespace with or through it, and peers keep
+                     the document, DOI and record id that they had
 
 A later Rucio may add a state, such as an embargo. It cannot travel, since released nodes refuse it.
 As no state it would leave a record PUBLIC at all peers, and visible in a PUBLIC container.

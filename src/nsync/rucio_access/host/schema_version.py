@@ -15,7 +15,7 @@ from typing import Optional
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from nsync.rucio_access.host import release
+from nsync.rucio_access.host import later_columns, release
 from nsync.store.sql import direct
 from nsync.store.sql.watch import BY_KEY
 
@@ -69,7 +69,7 @@ COLUMNS = {
 """All columns of Rucio that nsync names in its own SQL, by table. `rules.deleted_at` is for Rucio's
 core: it shows that the database was migrated to the installed release."""
 
-_COLUMNS = release.own_columns(COLUMNS)
+_COLUMNS = release.own_columns({**COLUMNS, "dids": " ".join((COLUMNS["dids"], *later_columns.HERE))})
 
 _NAMED = " OR ".join(
     f"EXISTS (SELECT {columns.replace(' ', ', ')} FROM {table} WHERE FALSE)" for table, columns in _COLUMNS.items()

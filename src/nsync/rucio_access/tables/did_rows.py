@@ -17,8 +17,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import normal_json
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
-from nsync.rucio_access.host import open_states, release
-from nsync.rucio_access.tables import later_columns, metadata
+from nsync.rucio_access.host import later_columns, open_states, release
+from nsync.rucio_access.tables import metadata
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.metadata import DID_META, DIDS, NoJsonEntry, supports_json
 from nsync.rucio_access.tables.opendata import DOCUMENTS, DOIS, OPEN
@@ -59,10 +59,12 @@ class _UnknownStateNoJsonEntry(UnknownStateEntry, NoJsonEntry):  # type: ignore[
 
 
 class DidState(NamedTuple):
-    """The two fields of a row's entry that decide what is shared."""
+    """The fields of a row's entry that decide what is shared."""
 
     closed: Optional[bool]
     opendata: Optional[str]
+    is_unknown: bool = False
+    """Whether its state only counts as SUSPENDED (`open_states`)."""
 
 
 class DidRows:
@@ -93,7 +95,8 @@ class DidRows:
         for row in rows:
             scope, name, kind, is_open, *_ = row
             closed = None if kind == fields.FILE else not is_open
-            states[Did(external(scope), name)] = DidState(closed, open_states.of_letter(row[_STATE_AT]))
+            state, is_unknown = open_states.of_letter(row[_STATE_AT]), open_states.is_unknown(row[_STATE_AT])
+            states[Did(external(scope), name)] = DidState(closed, state, is_unknown)
         return states
 
     def _entry(self, row: Sequence[Any]) -> tuple[Did, DidEntry]:

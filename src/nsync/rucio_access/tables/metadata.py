@@ -24,7 +24,7 @@ from nsync.core.namespace import fields, keys
 from nsync.core.namespace.canonical_json import normal_json, read_as_stored, written
 from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.core.namespace.large_values import large_field
-from nsync.rucio_access.tables import later_columns
+from nsync.rucio_access.host import later_columns
 from nsync.rucio_access.tables.lookup import Names, external, look_up, names_of
 from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, same
 

@@ -64,16 +64,21 @@ def count_marked_datasets(connection: Connection) -> int:
     return int(connection.execute(text(f"SELECT count(*) FROM ({_PUBLIC}) p WHERE kind = 'D'")).scalar_one())
 
 
-def with_unknown_state(connection: Connection, most: int) -> list[tuple[Did, str]]:
-    """Returns some DIDs whose state nsync does not know, each with the value of the column."""
-    unknown = []
-    # Each step finds the next value in the index, so the rows with known states are not read.
-    first = f"SELECT scope, name, state FROM {OPEN.name} WHERE state {{}} ORDER BY state LIMIT {most}"
-    rows = connection.execute(text(first.format("IS NOT NULL"))).all()
-    while rows:
-        unknown += [(Did(external(scope), name), state) for scope, name, state in rows if open_states.is_unknown(state)]
-        rows = connection.execute(text(first.format("> :last")), {"last": rows[-1].state}).all()
-    return unknown[:most]
+def unknown_states(connection: Connection) -> list[str]:
+    """Returns the values of the column that nsync does not know. It steps through the index from
+    one value to the next, and so reads only one row of each."""
+    first = f"SELECT state FROM {OPEN.name} WHERE state {{}} ORDER BY state LIMIT 1"
+    letters = [connection.scalar(text(first.format("IS NOT NULL")))]
+    while letters[-1] is not None:
+        letters.append(connection.scalar(text(first.format("> :last")), {"last": letters[-1]}))
+    return list(filter(open_states.is_unknown, letters))
+
+
+def count_with(connection: Connection, letter: str) -> tuple[int, Optional[str]]:
+    """Returns how many DIDs have a value in the column, and one of them."""
+    query = text(f"SELECT count(*), min(scope || ':' || name) FROM {OPEN.name} WHERE state = :letter")
+    count, example = connection.execute(query, {"letter": letter}).one()
+    return count, example
 
 
 class UniqueColumn(NamedTuple):

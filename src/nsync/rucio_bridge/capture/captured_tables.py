@@ -19,8 +19,7 @@ from sqlalchemy import Connection, text
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Scope
-from nsync.rucio_access.host import release
-from nsync.rucio_access.tables import later_columns
+from nsync.rucio_access.host import later_columns, release
 from nsync.rucio_access.tables.replica_marks import is_protected_sql
 from nsync.rucio_access.tables.rse_names import FORMER
 from nsync.rucio_access.tables.scope_names import swapped

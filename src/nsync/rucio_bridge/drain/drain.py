@@ -49,7 +49,7 @@ from nsync.store.sql import direct, query_cache
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.watch import BY_KEY
-from nsync.store.withheld import Withheld
+from nsync.store.withheld import NO_FIELD, UNKNOWN_STATE, Withheld
 
 LOG = logging.getLogger(__name__)
 
@@ -186,7 +186,9 @@ class Drain:
         self._names.add_public(rows)
 
         unshared = self.sharing.unshared(facts, rows, shown)
-        unshared_rows = {fact: rows.pop(fact) for fact in rows.keys() & (unshared.leaving | unshared.late)}
+        unshared_rows = {
+            fact: rows.pop(fact) for fact in rows.keys() & (unshared.leaving | unshared.late | unshared.barred)
+        }
         not_yet_public = self._postpone_open_data(rows)
         # A large collection that leaves is only suspended, until its content has left (ADR 38).
         compared = [fact for fact in facts if fact not in self.sharing.emptying]
@@ -208,8 +210,8 @@ class Drain:
         return self._split_by_file([*statements, *self._context(statements)], {**shown, **rows})
 
     def _missed_by_others(self, unshared: Unshared, rows: Mapping[Fact, Entry]) -> list[Withheld]:
-        """Lists the unshared `rows` that others would expect: late links, and withdrawn DIDs that
-        are PUBLIC here or lie in a shared collection."""
+        """Lists the unshared `rows` that others would expect: late and barred links, and withdrawn
+        DIDs that are PUBLIC here or lie in a shared collection."""
         withdrawn = self.sharing.withdrawn(named_dids(rows))
         links = {link for link in links_among(rows) if link.child in withdrawn and did_of(link) not in unshared.leaving}
         # Outside open data and shared scopes, others would lack the child without a withdrawal too.
@@ -217,7 +219,9 @@ class Drain:
         plain = {parent for parent, located in parents.items() if located.state is None}
         links = {link for link in links if link.child.scope in self.sharing.scopes or did_of(link) not in plain}
         records = [did for did in withdrawn if is_public(rows.get(did))]
-        return [*map(as_withdrawn, [*records, *links]), *map(as_late, unshared.late - links)]
+        reason = "one of them has an open-data state that nsync does not know"
+        barred = (Withheld(link, NO_FIELD, UNKNOWN_STATE, reason) for link in unshared.barred)
+        return [*map(as_withdrawn, [*records, *links]), *map(as_late, unshared.late - links), *barred]
 
     def _suspensions_of_emptying(self, shown: Mapping[Fact, Entry]) -> list[Statement]:
         """Suspends the PUBLIC collections among `shown` whose content is leaving in parts."""

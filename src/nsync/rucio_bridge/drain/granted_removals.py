@@ -21,7 +21,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Key, did_of
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import later_columns
+from nsync.rucio_access.host import later_columns
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.sql.queries import using_indexes

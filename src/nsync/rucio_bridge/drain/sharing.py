@@ -4,8 +4,8 @@ rows, and this one rule is applied below each name (R7.2, R7.10).
     counts    A link counts if it has a row, passes a state on (R5.9), and is neither late (R6.5)
               nor parked.
     enters    A DID enters if it is in a shared scope, or if its row is PUBLIC, or links that count
-              put it below such a row. Nothing enters through a DID that is withdrawn, parked or
-              paused, or by a state that users have set without permission.
+              put it below such a row. Nothing enters through a DID that is withdrawn, parked,
+              paused or in an unknown state, or by a state that users have set without permission.
     stays     A DID that has entered needs no reason to stay.
     leaves    It leaves if it is erased or withdrawn. An own DID also leaves if it loses a parent or
               its state, unless its scope, its own state or another shared parent holds it.
@@ -67,6 +67,8 @@ class Unshared(NamedTuple):
     leaving: set[Fact]
     """What is withdrawn or leaves, with its links and replicas."""
     late: set[Attachment]
+    barred: set[ContentLink]
+    """The links whose children stay out, because one end has an unknown state."""
     retracted: set[Key]
     """What no comparison with an entry retracts: the states of erased DIDs, and hidden links, which
     a close or the return of one end would show."""
@@ -123,17 +125,20 @@ class Sharing:
         unwanted = leaving.union(link for link in late if link.child not in shown)
         hidden = self._tx.signed_here([link for link in unshown if link not in rows or link in unwanted])
         states = map(open_data_key, self.recreated.intersection(facts))
-        return Unshared(leaving | out, late, {*hidden, *states, *leaving.intersection(self._plan.hidden_links)})
+        barred = self._barred([link for link in unshown if link in rows and link not in leaving]) - late
+        return Unshared(leaving | out, late, barred, {*hidden, *states, *leaving.intersection(self._plan.hidden_links)})
 
     # ---- what enters
 
     def _formerly_late(self, named: FactSet) -> list[Fact]:
-        """Returns the links that were late in the named collections, which may be closed now."""
-        if withheld.REOPENED not in withheld.codes(self._tx.connection):
+        """Returns the links of the named DIDs that were late or barred. These DIDs may be closed
+        now, or have another state."""
+        codes = {withheld.REOPENED, withheld.UNKNOWN_STATE}.intersection(withheld.codes(self._tx.connection))
+        if not codes:
             return []
-        links = [row.fact for row in withheld.listing(self._tx.connection, [withheld.REOPENED])]
-        parents = named.among(set(map(did_of, links)))
-        return [link for link in links if did_of(link) in parents]
+        links = [row.fact for row in withheld.listing(self._tx.connection, sorted(codes))]
+        ends = named.among(named_dids(links))
+        return [link for link in links if any(end in ends for end in ends_of(link))]
 
     def _find_roots(self, named: FactSet, whole: Collection[Did]) -> None:
         """Finds the DIDs whose rows have become PUBLIC, or have come into something public."""
@@ -228,7 +233,16 @@ class Sharing:
         return self._tx.late_among([link for link in links if did_of(link) in parents])
 
     def _admitted(self, dids: set[Did]) -> set[Did]:
-        return dids.difference(self._out(dids), self._parked(dids), self._limit.paused)
+        return dids.difference(self._out(dids), self._parked(dids), self._limit.paused, self._unknown(dids))
+
+    def _unknown(self, dids: set[Did]) -> set[Did]:
+        return {did for did, state in self._rows.read_states(dids).items() if state.is_unknown}
+
+    def _barred(self, links: Collection[ContentLink]) -> set[ContentLink]:
+        shared = self._shared({link.child for link in links})
+        to_private = [link for link in links if link.child not in shared]
+        unknown = self._unknown(named_dids(to_private))
+        return {link for link in to_private if not unknown.isdisjoint(ends_of(link))}
 
     def _opened(self, dids: set[Did]) -> set[Did]:
         """Returns those of some entering DIDs whose content enters with them."""
@@ -248,7 +262,7 @@ class Sharing:
         shared = self._shared(ends) | self.withdrawn(ends)
         compared = {fact for fact in facts | shared if self._is_shared(fact, shared)}
         others = [link for link in links_among(facts - compared) if did_of(link) in shared]
-        return compared.union(self._late(others), self._detached(others))
+        return compared.union(self._late(others), self._barred(others), self._detached(others))
 
     def _shared(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids` that have entered, now or before."""

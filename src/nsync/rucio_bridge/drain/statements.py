@@ -30,6 +30,7 @@ from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.crdt import Slot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import metadata, replica_marks
+from nsync.rucio_access.tables.private_values import OF_DRAFTS, UnknownStateEntry
 from nsync.rucio_bridge import changed_fields, parked, waiting_states
 from nsync.rucio_bridge.capture.outbox import can_leave
 from nsync.rucio_bridge.drain import accepting, granted_removals, withholding
@@ -134,6 +135,9 @@ class StatementMaker:
             if isinstance(row, DidEntry) and (public_values := self.tx.private.public_values(row)):
                 replacements[did] = public_values
         self._preserve_values_of_others(replacements, rows, shown)
+        for did, values in replacements.items():
+            if isinstance(rows[did], UnknownStateEntry):  # if its DOI were taken back, another DID could get it
+                values.update((field, getattr(shown.get(did), field, None)) for field in values.keys() & OF_DRAFTS)
         return {
             did: row.with_values(values)
             for did, values in replacements.items()

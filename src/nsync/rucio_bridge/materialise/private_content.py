@@ -23,14 +23,17 @@ from nsync.rucio_access.tables.content_links import ATTACHED, INTO_OTHER_SCOPES,
 def links_to_read(tx: RucioTransaction, resumed: set[Did]) -> set[Fact]:
     """Returns the links to own DIDs that are not shared, at any depth below the collections that
     this transaction has made PUBLIC or attached to a container. The rows of the collections in
-    `resumed` have waited until now, and nothing could enter through them.
+    `resumed` have waited until now, and nothing could enter through them. The own ones of
+    the former collections are returned too.
 
     Call it after the rows of these changes are written. It follows the links in Rucio's tables, and
     would miss those that have just come.
     """
-    to_private: set[Fact] = set()
     seen: set[Did] = set()
-    level = _newly_reached(tx) | resumed
+    reached = _newly_reached(tx)
+    # An own draft that another instance has made PUBLIC has not shared its document and DOI yet.
+    to_private: set[Fact] = {did for did in reached if not tx.inheritance.is_foreign(did.scope)}
+    level = reached | resumed
     while level:
         seen |= level
         types = _shared_types(tx, level)

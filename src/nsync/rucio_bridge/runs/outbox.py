@@ -11,7 +11,8 @@ from sqlalchemy import Connection, delete, text
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields, runs
-from nsync.rucio_access.tables import later_columns, plain_files
+from nsync.rucio_access.host import later_columns
+from nsync.rucio_access.tables import plain_files
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.rows import RSE_ID
 from nsync.rucio_bridge.capture.captured_tables import DID, REPLICA

@@ -8,7 +8,9 @@ work, and each result is checked in the instances' own databases, or on the disk
 from __future__ import annotations
 
 import json
+import os
 import shlex
+import signal
 import time
 from collections.abc import Iterable
 from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
@@ -29,6 +31,7 @@ from nsync.testbed.demo.preservation import Preservation
 from nsync.testbed.demo.waiting import PUBLIC, DemoFailed, ReleaseWatch, agree, open_files, wait
 from nsync.testbed.instance import producer_site
 from nsync.testbed.layout import Layout, RucioInstance
+from nsync.testbed.process import die_with
 from nsync.testbed.site import lent_rse
 from nsync.testbed.supervisor import Say
 
@@ -113,8 +116,15 @@ def run(layout: Layout, file_count: int, say: Say) -> Report:
         engines = {i.name: create_engine(i.database_url) for i in layout.instances}
         for engine in engines.values():
             opened.callback(engine.dispose)
-        pool = opened.enter_context(ProcessPoolExecutor(1, get_context("spawn")))
+        pool = opened.enter_context(ProcessPoolExecutor(1, get_context("spawn"), _follow, (os.getpid(),)))
+        opened.callback(pool.shutdown, cancel_futures=True)
         return _Demonstration(layout, engines, pool, file_count, say).run()
+
+
+def _follow(parent: int) -> None:
+    """Lets the producer's process end with the demonstration, which alone handles Ctrl-C."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    die_with(parent)
 
 
 class _Demonstration:

@@ -22,7 +22,7 @@ from nsync.core.namespace.keys import Did
 from nsync.records import doi
 from nsync.rucio_access.tables import private_values, scope_names
 from nsync.rucio_access.tables.metadata import COLUMNS, DID_META, supports_json
-from nsync.rucio_access.tables.opendata import DOIS, OPEN, with_unknown_state
+from nsync.rucio_access.tables.opendata import DOIS, OPEN, unknown_states
 from nsync.rucio_access.tables.visibility import Audience, Visibility, is_parked
 from nsync.store import schema
 from nsync.store.inheritance import Inheritance
@@ -57,7 +57,7 @@ class OpenData:
         withdrawn."""
         marks: dict[DidName, dict[str, Any]] = {}
         has_suspended = self._session.scalar(select(exists().where(OPEN.c.state == OpenDataDIDState.SUSPENDED)))
-        has_suspended = has_suspended or bool(with_unknown_state(self._session.connection(), 1))
+        has_suspended = has_suspended or bool(unknown_states(self._session.connection()))
         for scope, names in self._by_scope(dids):
             home = self._charter.home(scope)
             home_name = None if home is None else home.name
