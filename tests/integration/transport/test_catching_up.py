@@ -69,8 +69,7 @@ class Wire:
         try:
             yield
         finally:
-            server.close()
-            await server.wait_closed()
+            server.close()  # from Python 3.12 on, `wait_closed` would wait for the nodes' connections
 
     async def _pass(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         there, back = await asyncio.open_connection("127.0.0.1", self._to)

@@ -30,6 +30,7 @@ class _Sys:
 def imitate():
     if sys.platform != "linux":
         return
+    import asyncio  # noqa: F401 - on Linux it needs what is removed below
     import fcntl
     import subprocess  # noqa: F401 - it would take the module msvcrt for a real Windows
 
