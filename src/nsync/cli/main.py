@@ -10,6 +10,7 @@ import atexit
 import configparser
 import gc
 import io
+import logging
 import os
 import sys
 from functools import partial
@@ -173,6 +174,8 @@ def call(command: Callable[..., object], name: str) -> None:
     text, and the exit code is 1. Any other error is a bug, and shows where it is."""
     process.claim()
     os.environ.setdefault("PGCONNECT_TIMEOUT", str(CONNECT_S_MAX))
+    # Else a lost connection, which the command reports itself, can also print a traceback.
+    logging.getLogger("sqlalchemy.pool").addHandler(logging.NullHandler())
     gc.set_threshold(OBJECTS_BEFORE_GC)
     atexit.register(gc.freeze)  # otherwise Python looks for garbage once more before it ends
     try:
