@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from nsync.errors import ConfigError
-from nsync.signing import SigningKey, is_private, verify
+from nsync.signing import AbsentKey, SigningKey, is_private, verify
 
 SEED = bytes(range(32))
 
@@ -121,3 +121,9 @@ def test_whatever_is_no_signature_is_false_and_no_error(public: bytes, message: 
 def test_keys_are_random() -> None:
     assert len({SigningKey.generate().public for _ in range(8)}) == 8
     assert SEED.hex() not in repr(SigningKey(SEED))
+
+
+def test_a_key_of_another_host_signs_nothing() -> None:
+    public = SigningKey.generate().public
+    with pytest.raises(ConfigError, match=f"needs the private key of {public.hex()}"):
+        AbsentKey(public).sign("segment", b"header")

@@ -290,3 +290,17 @@ def test_everything_done_once_where_two_are_polled_keeps_the_promises(prepared_s
 @pytest.mark.parametrize("seed", range(200, 200 + times(1, 8)))
 def test_any_history_of_which_two_are_polled_keeps_the_promises(prepared_sqlite: Prepared, seed: int) -> None:
     run_seed(prepared_sqlite, seed, PolledStory)
+
+
+def test_a_rebuild_first_publishes_all_that_a_poll_finds(federation: list[Instance], monkeypatch) -> None:
+    monkeypatch.setattr(polls, "ROWS_MAX", 2)
+    atlas, cms, _ = federation
+    poll(atlas)
+    work(atlas)
+    names = {f"f{number}" for number in range(7)}
+    atlas.add_files("atlas", sorted(names))
+    atlas.bridge.rebuild(wall_ms())
+    cms.now_ms = wall_ms()
+    cms.fetch(atlas)
+    cms.work()
+    assert cms.names("atlas") == atlas.names("atlas") == names

@@ -6,6 +6,7 @@ import math
 
 import pytest
 from rucio.core import rule
+from rucio.core.rse import add_rse_attribute, del_rse_attribute, get_rse_id
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync import failpoints
@@ -258,3 +259,16 @@ def test_a_plan_is_not_stored_over_a_newer_one_nor_after_a_removal(federation: l
     remove(cms)
     assert not store(new)
     assert manage.reports(host(cms)) == []
+
+
+def test_a_mirror_can_be_removed_after_its_expression_has_lost_all_rses(federation: list[Instance]) -> None:
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "a", files=1)
+    settle_and_compare(federation)
+    with cms.session() as session:
+        add_rse_attribute(get_rse_id("DISK", session=session), "pool", "old", session=session)
+    add(cms, "atlas:a", rse_expression="pool=old")
+    with cms.session() as session:
+        del_rse_attribute(get_rse_id("DISK", session=session), "pool", session=session)
+    assert remove(cms).rules == (1, ())
+    assert cms.query("SELECT name FROM rules WHERE expires_at IS NOT NULL AND NOT locked") == [("a",)]

@@ -250,3 +250,25 @@ def test_an_approval_that_was_too_small_covers_no_later_removal(site):
     site.run(code=4)
     attach(site, "d", "d.f0")
     assert site.results(code=4) == {"d": "waiting"}
+
+
+def test_a_source_without_states_shows_a_record_again_when_its_file_is_back(site):
+    options = ("--no-states", "--select", "scope", "--publish")
+    site.dataset("d", 2, None)
+    site.run(*options)
+    detach(site, "d", "d.f0")
+    site.run(*options, code=4)
+    assert site.readable() == set()
+    attach(site, "d", "d.f0")
+    site.run(*options)
+    assert site.readable() == {"d", "d.f0", "d.f1"}
+
+
+def test_a_suspension_that_the_source_does_not_confirm_is_reported_and_tried_again(site):
+    record(site)
+    site.set_state("c", "SUSPENDED")
+    site.server.fault = failing(f"/opendata/dids/{site.scope}/c")
+    assert site.results(code=3)["c"] == "failed"
+    site.server.fault = None
+    site.run()
+    assert site.readable() == set()

@@ -25,6 +25,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from rucio.rse import rsemanager
 
 from nsync import net
+from nsync.client.download import account
 from nsync.client.download.account import TraceSender
 from tests.support import cli
 from tests.support.databases.instances import ROOT
@@ -240,6 +241,22 @@ def test_an_archive_is_fetched_once_for_its_files(site: Site) -> None:
     assert "in/lost  FAILED  DAV: the file cannot be extracted from the archive" in done.stdout
     assert here() == {f"{SCOPE}/{name}": name for name in names[:2]}
     assert sum(path.endswith("all.zip") for _, path, _ in site.dav.requests) == 1
+
+
+def test_archives_make_room_and_a_wrong_file_in_one_is_dropped(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(account, "ARCHIVES_MAX", 1)
+    for name, content in (("first", "right"), ("second", "right"), ("third", "wrong")):
+        with zipfile.ZipFile(packed := io.BytesIO(), "w") as archive:
+            archive.writestr(f"each/{name}", content)
+        site.store("DAV", f"{name}.zip", packed.getvalue())
+        with site.atlas.session() as session:
+            core_did.attach_dids(
+                InternalScope(SCOPE), f"{name}.zip", [described(f"each/{name}", b"right")], ROOT, session=session
+            )
+    done = download("account", f"{SCOPE}:each/*")
+    assert done.returncode == 1
+    assert "each/third  FAILED" in done.stdout
+    assert here() == {f"{SCOPE}/each/first": "right", f"{SCOPE}/each/second": "right"}
 
 
 def test_named_authorities_are_not_bypassed_by_rucios_protocol(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,6 +12,7 @@ import pytest
 
 import nsync
 from nsync import ConfigError, Namespace, NoEffectWarning, SigningKey, attach, dataset, file
+from nsync.core.namespace.keys import Scope
 from nsync.library import duties
 from nsync.testbed.layout import free_ports
 from tests.support.waiting import wait_until
@@ -101,3 +102,18 @@ def test_a_copy_of_a_program_signs_nothing_while_the_original_gossips(tmp_path):
             atlas.publish(dataset(D))
             assert D in atlas
             assert D not in copy
+
+
+def test_a_program_takes_back_a_scope_with_its_last_did(pair):
+    atlas, cms = pair
+
+    def scopes():
+        with cms._database.reading() as tx:
+            return {fact.scope for fact in tx.catalogue.entries([Scope("atlas.typo"), Scope("atlas.right")])}
+
+    with atlas.gossip(), cms.gossip():
+        atlas.publish(dataset("atlas.typo:d"), dataset("atlas.right:d"))
+        wait_until(lambda: scopes() == {"atlas.typo", "atlas.right"}, scopes)
+        atlas.publish(nsync.remove("atlas.typo:d"))
+        wait_until(lambda: "atlas.typo" not in scopes(), scopes)
+        assert scopes() == {"atlas.right"}
