@@ -125,7 +125,8 @@ class Sharing:
         unwanted = leaving.union(link for link in late if link.child not in shown)
         hidden = self._tx.signed_here([link for link in unshown if link not in rows or link in unwanted])
         states = map(open_data_key, self.recreated.intersection(facts))
-        barred = self._barred([link for link in unshown if link in rows and link not in leaving]) - late
+        to_new = (link for link in unshown if link in rows and link.child not in shown)
+        barred = self._barred([link for link in to_new if link not in leaving]) - late
         return Unshared(leaving | out, late, barred, {*hidden, *states, *leaving.intersection(self._plan.hidden_links)})
 
     # ---- what enters
@@ -312,7 +313,9 @@ class Sharing:
         candidates = FactSet(link.child for link in self._plan.hidden_links)
         for part in facts.parts():
             dids = {fact for fact in part if isinstance(fact, Did) and self._is_own(fact)}
-            for did in self.lacking_their_state(dids):
+            entries = self._catalogue.entries(dids)  # once, since most may be packed files
+            records = {did for did in dids if isinstance(entry := entries.get(did), DidEntry) and entry.opendata}
+            for did in self.lacking_their_state(records):
                 # An audit cannot tell whether a state that others have signed has ever had a row.
                 if not is_audit or self._tx.signed_here([open_data_key(did)]):
                     self.recreated.add(did)
@@ -320,7 +323,7 @@ class Sharing:
             candidates.update(
                 map(child_of, self._detached([link for link in links_among(part) if self._may_leave(link.child)]))
             )
-            for links in self._links_in_doubt(dids):
+            for links in self._links_in_doubt(dids, dids.intersection(entries)):
                 detached = self._detached(links)
                 dropped.update(detached)
                 candidates.update(map(child_of, detached))
@@ -348,10 +351,9 @@ class Sharing:
         lacking = {did for did, row in rows.items() if row.opendata is None}
         return lacking.difference(self._parked(lacking), waiting_states.among(self._tx.connection, lacking))
 
-    def _links_in_doubt(self, dids: set[Did]) -> Iterator[list[ContentLink]]:
+    def _links_in_doubt(self, dids: set[Did], shown: set[Did]) -> Iterator[list[ContentLink]]:
         """Yields the stated links that may have lost their rows unnoticed: those that a close of
         `dids` would accept, those that their return would show, and the content of erased ones."""
-        shown = dids & self._shown(dids)
         returning = self._admitted(dids.intersection(self._catalogue.names.without_new(dids - shown)))
         erased = shown - self._rows.read_states(shown).keys()
         yield [*self._catalogue.tables.attachment_conflicts(shown), *links_among(self._stated_about(returning))]
