@@ -25,6 +25,7 @@ from nsync.library.packing import encode
 from nsync.signing import verify
 from nsync.store.peer_log import PeerLog
 from tests.support.bridge import held_copies, storage
+from tests.support.bridge.curating import withheld_at
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import CHARTER, KEYS
@@ -50,7 +51,8 @@ def counted(engine, work):
         driver.set_progress_handler(None, 0)
     assert steps
     calls = sum(entry.callcount for entry in profile.getstats())
-    return {"calls": calls, "statements": len(statements), "steps": len(steps)}
+    sent = [sql for sql in statements if not sql.startswith("--")]  # the text index merges its parts now and then
+    return {"calls": calls, "statements": len(sent), "steps": len(steps)}
 
 
 def set_campaign(at, name):
@@ -131,13 +133,35 @@ def parked_facts(atlas, cms, names):
     assert len(cms.parked()) >= len(names)
 
 
+def withheld_attachments(atlas, cms, names):
+    record, late = f"r{names[0]}", [f"l{name}.{number}" for name in names for number in range(10)]
+    atlas.publish_dataset("atlas.private", record, 1)
+    atlas.work()
+    atlas.set_open("atlas.private", record, True)
+    atlas.add_files("atlas.private", late)
+    atlas.attach("atlas.private", record, [("atlas.private", name) for name in late])
+    atlas.work()
+    assert len(withheld_at(atlas)) >= len(late)
+
+
 def old_changesets(atlas, cms, names):
     for name in names:
         atlas.edit(f"UPDATE dids SET campaign = '{name}' WHERE name = 'first'")
         atlas.work()
 
 
-UNRELATED = (siblings, files, scopes, rses, grants, withdrawals, parked_facts, old_changesets, ops_of_a_grantee)
+UNRELATED = (
+    siblings,
+    files,
+    scopes,
+    rses,
+    grants,
+    withdrawals,
+    parked_facts,
+    withheld_attachments,
+    old_changesets,
+    ops_of_a_grantee,
+)
 
 
 def costs(atlas, cms, name):

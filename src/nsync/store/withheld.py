@@ -15,7 +15,7 @@ from sqlalchemy import Connection, Row, delete, func, insert, select
 from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, key_of, scope_of
 from nsync.store import schema
-from nsync.store.sql.bound_rows import is_among
+from nsync.store.sql.bound_rows import BoundQuery, is_among
 from nsync.store.sql.long_keys import key_column, key_columns, prefix_bytes
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.query_cache import is_known_empty
@@ -55,6 +55,11 @@ COUNT_MAX = 10_000
 """How many rows are counted for a summary, which must not take longer with a million."""
 
 _WITHHELD = schema.withheld.c
+_BETWEEN = BoundQuery(
+    ("low bytea", "high bytea"),
+    lambda sql: sql.select("w.*", f"{schema.withheld.name} w", "w.key >= s.low AND w.key < s.high"),
+    sets_planner=False,
+)
 
 
 NO_FIELD = ""
@@ -139,6 +144,12 @@ def in_collection(connection: Connection, did: Did, most: int) -> list[Withheld]
     low = key_column(Attachment(did, did))[: prefix_bytes(did)]
     query = select(schema.withheld).where(_WITHHELD.key >= low, _WITHHELD.key < low + b"\xff")
     return list(map(_withheld, connection.execute(query.order_by(_WITHHELD.key).limit(most))))
+
+
+def content_of(connection: Connection, dids: Collection[Did]) -> Iterator[Withheld]:
+    """Yields the withheld links from `dids` to their content."""
+    lows = {key_column(link(did, did))[: prefix_bytes(did)] for did in dids for link in (Attachment, Constituent)}
+    return map(_withheld, _BETWEEN.named_rows(connection, [(low, low + b"\xff") for low in lows]))
 
 
 def add(connection: Connection, withheld: Iterable[Withheld]) -> None:

@@ -137,9 +137,14 @@ class Sharing:
         codes = {withheld.REOPENED, withheld.UNKNOWN_STATE}.intersection(withheld.codes(self._tx.connection))
         if not codes:
             return []
-        links = [row.fact for row in withheld.listing(self._tx.connection, sorted(codes))]
-        ends = named.among(named_dids(links))
-        return [link for link in links if any(end in ends for end in ends_of(link))]
+        links = []
+        for part in named.parts():
+            dids = {fact for fact in part if isinstance(fact, Did)}
+            rows = list(withheld.content_of(self._tx.connection, dids))
+            if withheld.UNKNOWN_STATE in codes:
+                rows += withheld.of(self._tx.connection, links_among(self._rows.links_of(dids)))
+            links += [row.fact for row in rows if row.code in codes]
+        return links
 
     def _find_roots(self, named: FactSet, whole: Collection[Did]) -> None:
         """Finds the DIDs whose rows have become PUBLIC, or have come into something public."""
