@@ -13,6 +13,7 @@ from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import as_json
 from nsync.core.catalogue.readings import shown
+from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.curation.drift import Differences
@@ -142,7 +143,7 @@ def _text(value: Any) -> str:
 
 
 def _repair_lines(repaired: RepairResult) -> Sequence[str]:
-    lines = [f"repaired: {len(repaired.written)} rows now match the catalogue again"]
+    lines = [f"repaired: {counted(len(repaired.written), 'row')}"]
     lines += [f"  left: {fact}: {reason}" for fact, reason in repaired.left.items()]
     if repaired.more:
         lines.append("  this was too much for one transaction: run --repair again for the rest")

@@ -9,7 +9,7 @@ from nsync.cli.output import TextTable
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace.keys import SUSPENDED
 from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX
-from nsync.wording import age, size
+from nsync.wording import age, counted, size
 
 if TYPE_CHECKING:
     from nsync.curation.did_report import DidStatus
@@ -42,7 +42,7 @@ def _scopes(home: str, scopes: Sequence[str]) -> str:
 
 def _progress(progress: PeerProgress) -> str:
     if progress.ops:
-        return f"{progress.ops} ops {progress.state}"
+        return f"{counted(progress.ops, 'op')} {progress.state}"
     return {"same": "all", "unknown": "?"}.get(progress.state, progress.state)
 
 

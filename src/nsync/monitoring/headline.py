@@ -118,7 +118,8 @@ def _data(here: InstanceSummary) -> str:
 def _work_left(here: InstanceSummary) -> str:
     """Names the first step that a node which is behind has not finished."""
     if here.waiting:
-        return f"still catching up ({here.waiting} changes wait)"
+        waiting = "1 change waits" if here.waiting == 1 else f"{here.waiting} changes wait"
+        return f"still catching up ({waiting})"
     if here.tally.due:
         return f"still comparing {here.tally.due}"
     if here.uncounted:

@@ -98,7 +98,7 @@ def get(port: int, path: str, method: str = "GET", host: str = "localhost") -> t
 def says(page: Page, sentence: str) -> None:
     """Waits until the page shows this sentence, in which `N` stands for any number. The clock of
     the page goes five times as fast."""
-    pattern = re.compile(re.escape(sentence).replace("N", r"\d+") + "$")
+    pattern = re.compile(re.escape(sentence).replace("N", r"\d+").replace(r"changes\ wait", "changes? waits?") + "$")
     shown = page.locator("#summary")
 
     def holds() -> bool:
