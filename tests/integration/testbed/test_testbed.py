@@ -181,6 +181,14 @@ def test_a_process_number_used_again_is_another_process() -> None:
     assert not ProcessId(own.pid, own.created - 60).alive()
 
 
+def test_a_process_stays_the_same_when_the_clock_is_set(monkeypatch) -> None:
+    own = ProcessId.of(os.getpid())
+    booted, created = psutil.boot_time(), psutil.Process().create_time()
+    monkeypatch.setattr(psutil, "boot_time", lambda: booted + 60)
+    monkeypatch.setattr(psutil.Process, "create_time", lambda _: created + 60)
+    assert own.alive()
+
+
 class Exchange:
     """Holds two instances and the network between them. Their nodes are echo servers, which send
     back what they get."""
