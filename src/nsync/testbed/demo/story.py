@@ -313,7 +313,7 @@ class _Demonstration:
             if not home.in_containers:
                 control.kill(self._layout, home.name, "server")
                 outage.callback(control.start, self._layout, home.name, "server")
-                self._say(f"the Rucio server of {home.name} is killed; she still knows no other address")
+                self._say(f"the Rucio server of {home.name} is killed; her client turns to another member")
             hits = json.loads(read("-m", "nsync", "query", "--text", word, "--json"))["dids"]
             titles = {f"{hit['scope']}:{hit['name']}": hit["title"] for hit in hits}
             if release.did not in titles:

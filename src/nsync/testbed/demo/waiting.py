@@ -101,7 +101,7 @@ class ReleaseWatch:
     @property
     def reach(self) -> str:
         peers = [name for name in self._engines if name != self.origin]
-        return f"at {' and '.join(peers)}" if peers else "at home alone"
+        return f"at {' and '.join(peers)}" if peers else "only at its home"
 
     def missing(self) -> str:
         return f"{self.release.did} is not complete at {', '.join(sorted({*self._engines} - {*self._seen}))}"
