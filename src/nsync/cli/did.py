@@ -155,12 +155,14 @@ def _print_undone(did: str, result: Withdrawn) -> None:
 def _print_withdrawn(did: str, result: Withdrawn) -> None:
     if result.shared:
         return
-    click.echo(f"{did} is withdrawn; the node notifies the peers. 'nsync did withdraw --undo {did}' shares it again")
+    click.echo(
+        f"{did} is withdrawn; the node notifies the peers. 'nsync did withdraw --undo {did}' ends the withdrawal"
+    )
     click.echo("'nsync did withdrawn' shows which members still hold its rows or files")
     if did in map(str, result.open_here):
-        click.echo(f"the open-data listing of this Rucio still shows it: make {did} SUSPENDED")
+        click.echo(f"the users of this Rucio still see it as open data: make {did} SUSPENDED")
     if parents := ", ".join(open_did for open_did in map(str, result.open_here) if open_did != did):
-        click.echo(f"the open-data listing of this Rucio still shows it, through {parents}: suspend that, or detach it")
+        click.echo(f"the users of this Rucio still see it in the open data {parents}: suspend that, or detach it")
 
 
 @click.command(short_help="List the withdrawn DIDs.", epilog=examples("nsync did withdrawn"))

@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.canonical_json import written
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.ops import Assert
 from nsync.curation import taking_back, withdrawn_data
 from nsync.curation.taking_back import TakingBack
 from nsync.errors import ConfigError
@@ -94,6 +96,9 @@ def test_several_records_take_what_they_share_and_a_restored_home_undoes_one(pai
 
 def test_the_reaper_gets_the_own_files_and_none_that_others_need(pair):
     atlas, _ = pair
+    atlas.add_files("atlas", ["7-0f.d--old", "d--saved"])
+    atlas.attach(*D.names, [("atlas", "7-0f.d--old"), ("atlas", "d--saved")])
+    atlas.detach(*D.names, [("atlas", "d--saved")])
     mirror(atlas, C, locked=False)  # the only rule of the files that stay
     locked, record = mirror(atlas, OWN), taking(atlas, C)
     with pytest.raises(ConfigError, match="--state suspended atlas:c"):
@@ -101,10 +106,14 @@ def test_the_reaper_gets_the_own_files_and_none_that_others_need(pair):
     atlas.set_open_data(*C.names, OpenDataDIDState.SUSPENDED)
     confirmed = record.confirm_deletion()
     record.withdraw("", with_content=True)
-    assert (record.delete_files(confirmed), deleted(atlas)) == ((1, (locked,)), {"d--old"})
+    assert (record.delete_files(confirmed), deleted(atlas)) == ((2, (locked,)), {"d--old", "7-0f.d--old"})
     atlas.edit("UPDATE rules SET locked = false")
+    told = Warnings()
+    TakingBack(atlas.bridge, [C], told).confirm_deletion()
+    assert "atlas:d is not deleted" in told.text, "the reaper detaches a dataset that has lost a file"
+    record = taking(atlas, C, D)
     assert (record.delete_files(record.confirm_deletion()), deleted(atlas)) == ((1, ()), {"own"})
-    assert sorted(atlas.query("SELECT name, lock_cnt FROM replicas")) == [("common", 1), ("open", 1)]
+    assert sorted(atlas.query("SELECT name, lock_cnt FROM replicas")) == [("common", 1), ("d--saved", 0), ("open", 1)]
 
 
 def test_a_private_draft_is_deleted_and_its_name_stays_private(pair):
@@ -138,3 +147,54 @@ def test_a_moved_doi_stays_with_the_successor_also_at_a_holder(pair):
         settle(pair)
         assert [at.query("SELECT name FROM dids_opendata_doi") for at in pair] == [[("next",)]] * 2
     assert cms.conflicts() == {}
+
+
+class Warnings(Dialogue):
+    text = ""
+
+    def warn(self, text):
+        self.text += f"{text}\n"
+
+
+@pytest.mark.parametrize("afterwards", ["nothing", "erased", "history emptied"])
+def test_a_file_that_was_detached_to_save_it_is_named_and_not_deleted(pair, afterwards):
+    atlas, _ = pair
+    record, secret, saved = (Did("atlas", name) for name in ("q", "q--secret", "q--saved"))
+    atlas.add_files("atlas", [secret.name, saved.name])
+    publish(atlas, record, [secret, saved])
+    atlas.work()
+    atlas.detach(*record.names, [saved.names])
+    atlas.set_open_data(*record.names, OpenDataDIDState.SUSPENDED)
+    if afterwards == "erased":
+        atlas.delete_did(*record.names)
+    elif afterwards == "history emptied":
+        atlas.edit("DELETE FROM contents_history")
+    atlas.work()
+    told = Warnings()
+    assert TakingBack(atlas.bridge, [record], told).confirm_deletion() == {record, secret}
+    assert "atlas:q--saved is not deleted" in told.text
+
+
+def test_a_withdrawal_says_that_no_node_tells_the_peers(pair):
+    told = Warnings()
+    TakingBack(pair[0].bridge, [E], told).withdraw("", with_content=False)
+    assert "no node is working" in told.text
+    assert "document" not in told.text
+
+
+@pytest.mark.parametrize(
+    ("document", "advice"),
+    [
+        ({"_nsync": {"paths": {"common": "salary of a person.txt"}}}, "nsync upload --publish atlas:e"),
+        ({"files": [{"uri": "root://eos.example.org//open/common"}]}, "'files'"),
+    ],
+)
+def test_a_withdrawal_names_the_document_that_still_has_the_name_of_a_file(pair, document, advice):
+    atlas, _ = pair
+    atlas.detach(*E.names, [COMMON.names])
+    atlas.work()
+    atlas.publish(Assert(Attribute(E, "opendata_meta"), written(document)))
+    told = Warnings()
+    TakingBack(atlas.bridge, [COMMON], told).withdraw("", with_content=False)
+    assert "document of atlas:e" in told.text
+    assert advice in told.text

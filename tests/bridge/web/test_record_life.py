@@ -158,6 +158,23 @@ def test_the_whole_life_of_a_record(site, cms, scope):
     assert len(life.public) == 2
 
 
+def test_an_upload_without_files_takes_the_name_of_a_detached_file_out_of_the_document(site, cms):
+    life = RecordLife(site, cms)
+    planted(life.folder, {"salary of a person": "aca", "b c": "bab"})
+    life.begin(PRIVATE)
+    life.publish()
+    record = life.did.names
+    (secret,) = (name for name in site.atlas.children(*record) if "salary" in name)
+    site.atlas.set_open(*record, True)
+    site.atlas.detach(*record, [(PRIVATE, secret)])
+    site.atlas.set_open(*record, False)
+    assert "salary" in str(cms.query("SELECT meta FROM dids_opendata_meta"))
+    assert run("--publish", "--yes", life.did).exit_code == 0
+    del life.drafted["salary of a person"]
+    life.compare()
+    assert "salary" not in str(cms.query("SELECT meta FROM dids_opendata_meta"))
+
+
 def test_random_lives(site, cms):
     limits = settings(
         max_examples=times(3, 40),
