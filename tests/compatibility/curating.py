@@ -12,6 +12,7 @@ from pathlib import Path
 from nsync.testbed import layout
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import RucioInstance
+from nsync.testbed.site import lent_rse
 from tests.compatibility.observed import Notes, Operator, found
 from tests.support import testbeds
 from tests.support.idle_nodes import wait_until_idle
@@ -34,13 +35,15 @@ def curators(template: Path, empty_rucio_url: str, directory: Path) -> set[str]:
         for step in (found, _copy, _mirror, _keep, _take_back):
             step(ska, dune)
     with (
-        testbeds.running(layout.plan(directory / "testbed", 1, "sqlite", "https")) as bed,
+        testbeds.open_directory() as parent,
+        testbeds.running(layout.plan(parent / "testbed", 1, "postgresql", "https")) as bed,
         closing(Operator(directory, "lhcb", notes, url=empty_rucio_url)) as lhcb,
     ):
         (atlas,) = bed.instances
         notes.run(client_environment(atlas), "produce", "--testbed", bed.directory, "--count=1", "--files=2")
         _read_and_verify(atlas, notes)
         _import(lhcb, atlas)
+        _curate(atlas, directory / "muons", notes)
     _inherit(template, directory / "succession", notes)
     return notes.lines
 
@@ -129,3 +132,23 @@ def _import(lhcb: Operator, source: RucioInstance) -> None:
     lhcb.json("import rucio", source.server_url, "--client-config", config, "--prefix", "lhcb.")
     lhcb.json("import source list")
     lhcb.json("status")
+
+
+def _curate(atlas: RucioInstance, folder: Path, notes: Notes) -> None:
+    curator, did = client_environment(atlas), "atlas.curated:dimuon-events"
+    testbeds.rucio(atlas, "scope", "add", "atlas.curated", "--account", "root")
+    folder.mkdir()
+    for name in ("changed", "removed", "excluded"):
+        (folder / name).write_text(name)
+    upload = ("upload", "--rse", lent_rse(atlas), "--exclude", "excluded", "--record", did, folder)
+    notes.run(curator, *upload, "--dry-run")
+    notes.run(curator, *upload)
+    (folder / "changed").write_text("corrected")
+    (folder / "removed").unlink()
+    notes.run(curator, *upload, "--replace", "--doi", "10.5072/atlas.muons", "--publish", "--yes")
+    search = ("query", "--text", "dimuon events unicorn", "--closest", "--from", atlas.server_url)
+    wait_until(lambda: Notes().run(curator, *search)["dids"], lambda: "a close hit")
+    wait_until_idle(atlas)
+    notes.run(curator, *search)
+    testbeds.rucio(atlas, "opendata", "did", "update", "--state", "suspended", did)
+    notes.run(server_environment(atlas), "did withdraw", did, "--with-content", "--delete-files", "--yes")

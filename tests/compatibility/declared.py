@@ -218,11 +218,10 @@ def commands() -> Iterator[tuple[str, click.Command]]:
 
 
 def program_lines() -> list[str]:
-    """Returns the lines about all commands, and about the follower in a release that has it."""
-    programs = list(commands())
-    if importlib.util.find_spec("nsync.cli.follow") is not None:
-        programs.append(("rucio-nsync-follow", pkgutil.resolve_name("nsync.cli.follow.follow")))
-    return [line for name, command in programs for line in command_lines(name, command)]
+    """Returns the lines about all commands, and about the follower and its options."""
+    programs = [*commands(), ("rucio-nsync-follow", pkgutil.resolve_name("nsync.cli.follow.follow"))]
+    options = [f"option [nsync-follow] {name}" for name in pkgutil.resolve_name("nsync.follower.daemon.OPTIONS")]
+    return [line for name, command in programs for line in command_lines(name, command)] + options
 
 
 def command_lines(name: str, command: click.Command) -> Iterator[str]:

@@ -45,7 +45,7 @@ def section(name: str, lines: Iterable[str]) -> str:
 
 
 def test_write(template_database: Path, postgres_server: Any, rucio_on_postgres: str, tmp_path: Path) -> None:
-    from tests.compatibility import curating, declared, observed  # they import Rucio, which `main` has not configured
+    from tests.compatibility import curating, declared, observed, rest  # `main` has not configured Rucio
 
     root = HERE.parents[1]
     assert Path(nsync.__file__).is_relative_to(root), "the nsync of the commit is imported"
@@ -60,6 +60,7 @@ def test_write(template_database: Path, postgres_server: Any, rucio_on_postgres:
         f"# Written by: python -m tests.compatibility.make {commit}\n",
         section("python", declared.python_lines(root)),
         section("commands", [*declared.program_lines(), *entry_points(root)]),
+        section("rest", rest.rest_lines(root)),
         section("operators", observed.operators(template_database, tmp_path)),
         section("users", observed.users(tmp_path)),
         section("curators", curators),

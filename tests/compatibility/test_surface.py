@@ -15,7 +15,7 @@ import pytest
 
 import nsync
 from nsync import daemon, exit_codes
-from tests.compatibility import curating, declared, make, observed
+from tests.compatibility import curating, declared, make, observed, rest
 from tests.support import json_page
 
 ROOT = Path(__file__).parents[2]
@@ -43,6 +43,10 @@ def test_commands_and_their_options_hold() -> None:
     present = set(declared.program_lines())
     present.update(make.entry_points(ROOT))
     assert [line for line in pinned("commands") if not declared.command_holds(line, present)] == []
+
+
+def test_the_parameters_and_keys_of_routes_hold() -> None:
+    assert missing("rest", rest.rest_lines(ROOT)) == []
 
 
 def test_the_exit_codes_keep_their_numbers() -> None:
