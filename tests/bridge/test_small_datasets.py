@@ -56,6 +56,9 @@ def test_small_datasets_end_the_same_with_sheets_and_without(
             atlas.attach(scope, "withdrawn", [(scope, "d007.f0")])
             settle([atlas, cms])
             files = {name for number in range(0 if scope == SHARED else 1, 9) for name in files_of(number)}
+            assert files <= cms.names(scope)
+            if scope == SHARED:
+                files.remove("d007.f0")  # the scope alone does not decide on a link to a withdrawn dataset
             assert packed(cms) == (files - {"d006.f0", "d008.f1"} if least == 10 else set())
             assert ("d000" in cms.names(scope)) is (scope == SHARED)
             assert "withdrawn" not in cms.names(scope)
