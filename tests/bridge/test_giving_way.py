@@ -7,6 +7,7 @@ transaction asks for all other rows, and must get them although nsync has not en
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 from rucio.db.sqla.constants import DIDType
@@ -17,6 +18,7 @@ from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
 from nsync.importing.writer.items import OpenDataValues
 from nsync.rucio_access.host.schema_version import unknown_schema
+from nsync.rucio_bridge.materialise import row_locks
 from nsync.store.sql import lock_waits, transactions
 from nsync.store.sql.transactions import StillLocked, retry_conflicts, writing
 from tests.support.bridge.curating import set_meta
@@ -167,6 +169,31 @@ def test_a_changeset_whose_rows_are_never_free_together_arrives(members, caplog,
     assert len(corrected(cms)) == len(FILES)
     assert "Rucio's writes to dids wait" in caplog.text
     assert bool(while_writing) == keeps_table
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_the_time_to_lock_many_rows_is_no_wait(members, monkeypatch, is_large):
+    """A large changeset is not even parked, since that would delay all others for longer."""
+    atlas, cms = members
+    atlas.edit("UPDATE dids SET project = 'new' WHERE did_type = 'F'")
+    send(atlas, cms)
+    try_all, spent_s = row_locks.try_all, []
+
+    def slowly(*arguments, **named):
+        spent_s.append(2 * lock_waits.LONG_WAIT_S)
+        return try_all(*arguments, **named)
+
+    clock = SimpleNamespace(sleep=time.sleep, monotonic=lambda: time.monotonic() + sum(spent_s))
+    monkeypatch.setattr(row_locks, "time", clock)
+    monkeypatch.setattr(row_locks, "try_all", slowly)
+    monkeypatch.setattr(row_locks, "IMPATIENT_S", 0)
+    if is_large:
+        monkeypatch.setattr(row_locks, "LARGE_FACTS_MIN", len(FILES))
+    with never_free_together(cms, TOUCH):
+        cms.work()
+        assert bool(cms.parked()) != is_large
+        wait_until(lambda: is_large or cms.bridge.retry_parked(cms.now_ms).released, "a retry")
+    assert len(corrected(cms)) == len(FILES)
 
 
 def test_one_long_transaction_is_no_reason_to_lock_a_table(members, monkeypatch, caplog):

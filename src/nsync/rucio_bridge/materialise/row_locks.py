@@ -11,7 +11,7 @@ other work. If the transaction holds rows from before, all of it gives way (`loc
 All later changesets wait meanwhile. So it gives up after a few seconds, and the batch is parked.
 
 Users who never pause would keep a large batch from ever having all its rows. So as a last resort a
-retry blocks the writers of their table (`_try_without_writers`).
+retry, or a large batch, blocks the writers of their table (`_try_without_writers`).
 """
 
 from __future__ import annotations
@@ -52,8 +52,11 @@ ROW_WAIT_MS = 500
 """How long it waits for a row at a time. A migration that waits meanwhile for a table which this
 transaction has read gets it before PostgreSQL's usual `deadlock_timeout` of 1 s."""
 TABLE_AFTER_TRIES = 3
-"""After how many tries a retry locks a table, if each had got the row which it waited for, and
+"""After how many tries a table is locked, if each had got the row which it waited for, and
 failed at another one. So one long transaction of Rucio is no reason."""
+LARGE_FACTS_MIN = 10_000
+"""From how many facts or files on a batch does that before it is parked. To park it would delay the
+later ones for longer, and its retry would keep the table for longer."""
 TABLE_WAIT_MS = 2000
 """How long it waits for that table. Rucio's writers queue behind it. An autovacuum gives the table
 up after `deadlock_timeout`."""
@@ -161,13 +164,12 @@ def lock_changed(tx: RucioTransaction, patience: Patience) -> bool:
     if tx.has_snapshot:  # the rows stay as they were read anyway
         return True
     may_wait = patience.may_wait
-    if not may_wait and lock_waits.locked_tables(
-        tx.connection
-    ):  # to wait for one again and again may end its migration
-        return False
-    began_s = waits_since_s = time.monotonic() - lock_waits.present().paused_s
+    if not may_wait and lock_waits.locked_tables(tx.connection):
+        return False  # to wait for one again and again may end its migration
+    insists = patience.is_retry or len(tx.catalogue.changes) >= LARGE_FACTS_MIN
     failures_by_table: Counter[str] = Counter()
-    busy = try_all(tx)
+    busy = try_all(tx)  # for many rows, this alone takes longer than the wait
+    began_s = waits_since_s = time.monotonic() - lock_waits.present().paused_s
     while busy is not None:
         if not may_wait or time.monotonic() - waits_since_s >= lock_waits.LONG_WAIT_S:
             patience.give_up(_while_held(tx, busy))
@@ -184,7 +186,7 @@ def lock_changed(tx: RucioTransaction, patience: Patience) -> bool:
         # No row is locked at this point, so waiting for this one cannot make a deadlock.
         if wait_for(tx.connection, busy.lock, ROW_WAIT_MS):
             busy = try_all(tx, has_savepoint=True)
-            if busy is not None and patience.is_retry:
+            if busy is not None and insists:
                 failures_by_table[busy.table] += 1
                 waits_since_s = time.monotonic()
     return True
