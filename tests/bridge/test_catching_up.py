@@ -1,10 +1,12 @@
 """Tests that a node which is behind shows the present, and writes its rows once (R7.3, R7.21)."""
 
 import json
+import sqlite3
 from contextlib import suppress
 
 import pytest
 from sqlalchemy import event
+from sqlalchemy.exc import OperationalError
 
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
@@ -221,6 +223,25 @@ def test_the_wait_is_not_given_up_for_a_local_cause(federation, cause):
     cms.now_ms += applier.SKIP_MS
     settle(federation)
     assert cms.names(SCOPE) == set()
+
+
+def test_an_outage_is_counted_also_if_several_changesets_wait(federation):
+    atlas, cms, _ = federation
+    for name in ("a", "b"):
+        atlas.add_did("atlas", name)
+        atlas.work()
+    cms.fetch(atlas)
+
+    def fail(point):
+        if point == "apply-state-moved":
+            raise OperationalError("INSERT", None, sqlite3.OperationalError("database or disk is full"))
+
+    for _ in range(applier.FAILURES_MIN + 1):
+        with watched(fail), pytest.raises(OperationalError):
+            cms.work()
+    assert "retried-changeset" in found(cms, federation)
+    cms.work()
+    assert cms.names("atlas") == {"a", "b"}
 
 
 def test_states_wait_across_a_restart_and_are_written_in_parts(federation, monkeypatch):

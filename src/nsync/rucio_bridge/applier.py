@@ -62,6 +62,7 @@ class Applier:
                 self._merge_and_write(tx, now_ms, has_time, merged)
         except Exception as error:
             if failures.is_passing(error) and not failures.is_in_use(error):
+                self._singly = 1  # only then is a failure counted and reported
                 raise
             LOG.debug("%d changesets are applied singly: %r", len(merged), error)
             self._singly = max(len(merged), 1)
