@@ -150,5 +150,6 @@ def _curate(atlas: RucioInstance, folder: Path, notes: Notes) -> None:
     wait_until(lambda: Notes().run(curator, *search)["dids"], lambda: "a close hit")
     wait_until_idle(atlas)
     notes.run(curator, *search)
+    notes.run(curator, "cite", did, "--from", atlas.server_url)  # without a document, parts are missing
     testbeds.rucio(atlas, "opendata", "did", "update", "--state", "suspended", did)
     notes.run(server_environment(atlas), "did withdraw", did, "--with-content", "--delete-files", "--yes")

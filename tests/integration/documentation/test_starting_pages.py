@@ -152,7 +152,7 @@ def test_a_curator_publishes_a_folder_and_changes_it_later(bed: Layout, curator:
     assert re.search(r"\bcms\b", play(curator, page.inline("nsync did status")))
 
     document.write_text(json.dumps({**json.loads(document.read_text()), "title": "A better title"}))
-    change(upload)
+    change(f"{page.inline('nsync upload --document')} --yes")
     assert "A better title" in play(curator, look)
 
     change(page.inline("rucio did update --open"))
@@ -206,6 +206,23 @@ def _install(reader: Shell, lines: list[str], home: Path) -> None:
     assert play(reader, "command -v nsync").strip() == f"{home}/nsync-client/bin/nsync"
 
 
+def found_and_join(page: Page, shell: Shell, directory: Path) -> str:
+    """Returns what the second program prints, once the first has approved it."""
+    first, second = map(str, layout.free_ports(2))
+    founder, joiner = (
+        page.block(call).replace("8441", first).replace("8442", second)
+        for call in ("Namespace.found", "Namespace.join")
+    )
+    command = [sys.executable, "-uc", f"import time, nsync\n{founder}"]
+    with subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as lab:
+        try:
+            invitation = lab.stdout.readline().strip()
+            print("yes", file=lab.stdin, flush=True)
+            return run_python(shell, f"import nsync\ninvitation = {invitation!r}\n{joiner}")
+        finally:
+            lab.kill()
+
+
 def test_the_programs_of_a_programmer_run(bed: Layout, reader: Shell, curator: Shell, tmp_path: Path) -> None:
     page, cms = Page("programmer"), bed.instance("cms")
     printed = run_python(reader, page.block("Reader(url)").replace(SERVER, cms.server_url))
@@ -214,6 +231,8 @@ def test_the_programs_of_a_programmer_run(bed: Layout, reader: Shell, curator: S
     assert files_in(tmp_path / "data/muons") == files_in(bed.directory.parent / "muons")
 
     assert run_python(reader, page.block("trial_charter")).split() == ["lab.open:a.root", "1024"]
+
+    assert "portal.open:notes" in found_and_join(page, reader, tmp_path)
 
     output, program = tmp_path / "changes", [sys.executable, "-c", page.block("of_rucio")]
     with output.open("w") as file, subprocess.Popen(program, env=server_environment(cms), stdout=file) as following:
