@@ -5,6 +5,8 @@
 3. *True.* The peer has only what the source has offered: no draft, and no private replica.
 4. *Equal.* After a round that claims success, the peer has what the source offers.
 
+Open data are SUSPENDED at the peer while they hold something that the source has taken out.
+
 A node shares no new DID that lies in nothing PUBLIC (R7.2). So SUSPENDED data may lack what was
 added to them, and no more is asked of them until they are PUBLIC again.
 
@@ -151,6 +153,8 @@ class PeerOracle:
         self._versions: list[Seen] = [{}]
         self._first = 0
         self._lost_files: Collection[str] = ()
+        self._reopened: set[str] = set()
+        """The collections whose lost files may count as detached."""
         self.peer: Seen = {}
         self.lost = 0
         """Counts what the peer has rightly lost."""
@@ -162,6 +166,7 @@ class PeerOracle:
     def source_is(self, seen: Seen, lost_files: Collection[str]) -> None:
         """Notes the source after a transaction, and all files that it has lost so far."""
         self._lost_files = set(lost_files)
+        self._reopened.update(name for name in self.peer if name in seen and seen[name].is_open)
         self._versions = [_without(version, lost_files) for version in (*self._versions, seen)]
         self.peer = _without(self.peer, lost_files)
 
@@ -171,6 +176,7 @@ class PeerOracle:
 
     def peer_is(self, seen: Seen) -> None:
         """Checks the first three promises."""
+        hidden = {name for name in self.peer if name in seen and self._holds_what_has_left(name, seen)}
         seen = _without(seen, self._lost_files)
         public = offered(seen, "open-data", ())
         for name, one in seen.items():
@@ -180,14 +186,28 @@ class PeerOracle:
         self.lost += len(lost)
         for version in self._versions[self._first :]:
             lost &= claims(offered(version, self._select, self.peer))
+        lost -= {(name, "is", "PUBLIC") for name in hidden}
         assert not lost, f"not kept: {sorted(lost)}"
         untrue = claims(seen) - claims(self.peer)
         for version in self._versions:
             untrue -= claims(offered(version, self._select, seen))
         # Open data cannot lose their state at a peer, so they are suspended on their way out.
-        untrue -= {(name, "is", "SUSPENDED") for name in self.peer if name not in self.source}
+        untrue -= {(name, "is", "SUSPENDED") for name in self.peer if name not in self.source or name in hidden}
         assert not untrue, f"not true: {sorted(untrue)}"
         self.peer = seen
+
+    def _holds_what_has_left(self, name: str, seen: Seen) -> bool:
+        """Tells whether the peer has something below `name` that the source lacked in this
+        round."""
+        collection = seen[name]
+        for version in self._versions[self._first :]:
+            if name not in version:
+                return True
+            left = {child[0] for child in collection.content - version[name].content}
+            if left.difference(self._lost_files) or (left and name in self._reopened):
+                return True
+        children = [] if collection.is_dataset else collection.children
+        return any(self._holds_what_has_left(child, seen) for child in children)
 
     def require_equal(self) -> None:
         """Checks the last promise."""

@@ -153,7 +153,7 @@ class Hiding:
         is_sealed = not now.is_open and now.length == len(files)
         if not is_sealed and self._calls.count(row.at_source)[0] != len(files):
             raise UnsureAnswer("its files do not agree with the source's count")
-        return min(removals.detached_files(self._calls, row.at_source, now, len(files), lacking), default=None)
+        return min(removals.detached_files(self._calls, now, len(files), lacking), default=None)
 
     def _lacking(self, row: SourceDid, children: Collection[Did]) -> removals.SourceNames:
         """Returns what was imported with a collection, and is not among its `children` now."""

@@ -121,13 +121,11 @@ def lost_files(calls: RucioCalls, dataset: ReadDid, unlisted: SourceNames) -> li
     return sorted(lost)
 
 
-def detached_files(calls: RucioCalls, dataset: Did, row: SourceRow, listed: int, unlisted: SourceNames) -> set[Did]:
-    """Returns those that no daemon has taken out of a dataset, which now has `listed` files."""
+def detached_files(calls: RucioCalls, row: SourceRow, listed: int, unlisted: SourceNames) -> set[Did]:
+    """Returns those that no daemon is known to have taken out of a dataset, which now has `listed`
+    files. The reaper leaves no trace in an open one: it does not set a `complete` that is NULL."""
     lost, erased = _marked_lost_and_erased(calls, unlisted)
-    if row.is_open:  # its length tells nothing, but the reaper marks it as incomplete
-        is_reaped = calls.columns([dataset]).get(dataset, {}).get("complete") is False
-    else:
-        is_reaped = len(erased) <= _shortfall(row, listed)
+    is_reaped = len(erased) <= _shortfall(row, listed)
     return unlisted.keys() - lost - (erased if is_reaped else set())
 
 
