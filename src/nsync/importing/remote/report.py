@@ -37,11 +37,10 @@ class RoundReport:
         self.files_read: Callable[[], int] = lambda: 0
 
     def add(self, outcome: ImportOutcome) -> None:
-        """Counts an outcome. A DID that fails for several reasons counts once."""
-        is_trouble = outcome.result in (FAILED, REFUSED)
-        if not is_trouble or outcome.did not in self._troubled:
+        """Counts an outcome. A DID that needs attention already does not count as failed again."""
+        if outcome.result != FAILED or outcome.did not in self._troubled:
             self.results[outcome.result] += 1
-        if is_trouble:
+        if outcome.result in (FAILED, REFUSED):
             self._troubled.add(outcome.did)
             self.problem = self.problem or f"{outcome.did}: {'; '.join(text for _, text in outcome.notes)}"
         elif outcome.result not in (SKIPPED, WAITING) and outcome.notes:
