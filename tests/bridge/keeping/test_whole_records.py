@@ -156,7 +156,7 @@ class Warnings(Dialogue):
         self.text += f"{text}\n"
 
 
-@pytest.mark.parametrize("afterwards", ["nothing", "erased", "history emptied"])
+@pytest.mark.parametrize("afterwards", ["nothing", "erased", "history emptied", "erased, history emptied"])
 def test_a_file_that_was_detached_to_save_it_is_named_and_not_deleted(pair, afterwards):
     atlas, _ = pair
     record, secret, saved = (Did("atlas", name) for name in ("q", "q--secret", "q--saved"))
@@ -165,13 +165,15 @@ def test_a_file_that_was_detached_to_save_it_is_named_and_not_deleted(pair, afte
     atlas.work()
     atlas.detach(*record.names, [saved.names])
     atlas.set_open_data(*record.names, OpenDataDIDState.SUSPENDED)
-    if afterwards == "erased":
+    if "erased" in afterwards:
         atlas.delete_did(*record.names)
-    elif afterwards == "history emptied":
+    if "history emptied" in afterwards:
         atlas.edit("DELETE FROM contents_history")
     atlas.work()
     told = Warnings()
-    assert TakingBack(atlas.bridge, [record], told).confirm_deletion() == {record, secret}
+    confirmed = TakingBack(atlas.bridge, [record], told).confirm_deletion()
+    assert confirmed == ({record} if "erased" in afterwards else {record, secret})
+    assert ("atlas:q--secret is not deleted" in told.text) == (secret not in confirmed)
     assert "atlas:q--saved is not deleted" in told.text
 
 
