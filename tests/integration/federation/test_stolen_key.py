@@ -96,16 +96,9 @@ def test_a_copy_signs_nothing_while_the_original_runs(bed: Bed) -> None:
     wait_until(lambda: "this is a copy of cms" in bed.nodes[copy].said(), bed.said)
     for command in ("grant add atlas cms replica", "key rotate --stolen --yes", "leave --yes", "bridge rebuild"):
         done = nsync(copy, *command.split())
-        assert done.returncode == 1, (
-            command,
-            done.stdout,
-            done.stderr,
-        )
-        assert "this is a copy of cms" in done.stderr, (
-            command,
-            done.stdout,
-            done.stderr,
-        )
+        assert done.returncode == 1, done
+        assert "this is a copy of cms" in done.stderr, done
+        assert "waiting" not in done.stdout + done.stderr, done
     assert nsync(cms, "grant", "add", "atlas", "cms", "replica").returncode == 0
     cms.publish_dataset("cms", "x2")
     wait_until(lambda: public(atlas) == {"x1", "x2"}, bed.said)

@@ -7,10 +7,13 @@ from collections.abc import Collection
 from typing import Optional
 
 from nsync.core.charter.charter import Organisation
+from nsync.instance import config
 from nsync.instance.dialogue import Dialogue
 from nsync.preservation.copies import report
 from nsync.preservation.copies.report import CopyFilter, CopyList
 from nsync.preservation.copies.tables import PublicDataset
+from nsync.rucio_access.host.engine import get_engine
+from nsync.transport import clone_check
 from nsync.wording import counted, size
 
 LISTED_MAX = 50
@@ -45,7 +48,8 @@ def warn_of_storage(dialogue: Dialogue, instance: str) -> None:
 
 def _wait_for_counts(dialogue: Dialogue) -> None:
     """Waits while the node is about to count anew. Otherwise the warning would miss the newest
-    datasets, and name some that have a copy."""
+    datasets, and name some that have a copy. Raises ConfigError in a clone, whose node never
+    publishes what it would wait for."""
     deadline_s = time.monotonic() + COUNT_S_MAX
     has_announced = False
     while time.monotonic() < deadline_s:
@@ -53,6 +57,7 @@ def _wait_for_counts(dialogue: Dialogue) -> None:
             if not counts.staleness.is_counting:
                 return
         if not has_announced:
+            clone_check.require_original(get_engine(), counts.settings.me.key, config.egress_proxy())
             dialogue.note("waiting until the node has counted the copies")
             has_announced = True
         time.sleep(POLL_S)
