@@ -15,6 +15,7 @@ from collections import Counter
 import pytest
 
 from nsync.core.namespace import runs
+from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.drain import new_files
 from nsync.store.sql import fact_set
 from nsync.store.update import affected, deriver
@@ -36,6 +37,12 @@ def test_a_guid_leaves_the_events_of_closed_collections(prepared_sqlite: Prepare
     """Rucio writes 0 events when it closes a collection without any. When a grantee set a GUID,
     nsync once computed the sum again and wrote NULL."""
     run_history(prepared_sqlite, (*FIRST_STEPS, *everybody_hears(), act("belle2", "meta", F2, METADATA[1])))
+
+
+def test_a_constituent_gets_its_events_and_guid_after_it_was_packed(prepared_sqlite: Prepared) -> None:
+    later = [act("atlas", "meta", F2, value) for value in METADATA[:2]]
+    done = run_history(prepared_sqlite, (*FIRST_STEPS, act("atlas", "pack", Did(F2.scope, "a1.zip"), F2), *later))
+    assert (done["pack"], done["meta"]) == (2, 2)
 
 
 @pytest.fixture

@@ -66,8 +66,9 @@ _QUERIES = {
             bytes, lower(adler32), lower(md5), {_guid("guid")}, events
         FROM contents {_shown("contents")}
         """,
+    # Rucio copies the GUID and the events of a constituent once, and never updates or returns them.
     "archive_contents": f"""
-        SELECT a.scope, a.name, child_scope, child_name, bytes, lower(adler32), lower(md5), {_guid("guid")}, length
+        SELECT a.scope, a.name, child_scope, child_name, bytes, lower(adler32), lower(md5)
         FROM archive_contents a {_shown("a")}
         """,
     "dids_opendata": f"SELECT o.scope, o.name, o.state FROM dids_opendata o {_shown('o')} WHERE o.state <> 'D'",
