@@ -23,6 +23,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import CursorResult, Dialect, Engine, Table, create_engine, event, text
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import Session, sessionmaker
+from sqlalchemy.util import LRUCache
 
 from nsync.core.catalogue.entries import Conflict, Entry
 from nsync.core.charter.charter import Place
@@ -63,7 +64,9 @@ OWN_DISK = text(
     "UPDATE rse_protocols SET prefix = substr(prefix, 1, length(prefix) - 1) || :end WHERE prefix LIKE '%/rse/'"
 )
 
-_COMPILED: dict[Any, Any] = {}
+_COMPILED: LRUCache[Any, Any] = LRUCache(1500)
+"""It needs a limit. Rucio maps a new class for each temporary table, a cached statement keeps it
+alive, and each of them slows down the later tests."""
 _DIALECTS: dict[str, Dialect] = {}
 
 
