@@ -18,7 +18,7 @@ from tests.support.histories.worlds import STARTS, WALKED, WORLDS
 from tests.support.plugins.repetitions import times
 
 EACH_ENCODING = pytest.mark.parametrize("is_bulk", [False, True], ids=["singly", "bulk"])
-WALKS = times(2, 14)
+WALKS = times(1, 14)
 """How many walks visit each world, with each encoding."""
 ALONE = {
     **{world: {"world": world, "is_bulk": False} for world in REPLAYS},
@@ -56,7 +56,7 @@ def test_random_walks_end_as_the_model_says(world, is_bulk, request):
     ("world", "depth", "is_bulk"),
     [
         ("container", 2, True),
-        ("two", 2, False),
+        pytest.param("two", 2, False, marks=LONG),
         pytest.param("container", 2, False, marks=LONG),
         pytest.param("two", 2, True, marks=LONG),
         *(

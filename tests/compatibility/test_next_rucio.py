@@ -69,6 +69,7 @@ def of_files(dataset, value):
     return {f"{dataset}.f{number}": value for number in range(FILES)}
 
 
+@pytest.mark.long
 def test_the_recipe_for_a_new_column_keeps_all_members_complete(
     postgres_server, rucio_on_postgres, tmp_path, next_nsync, next_rucio
 ):

@@ -16,7 +16,7 @@ SEEDS = range(times(1, 10))
 ROUNDS_BEYOND_MAX = 4.0
 
 
-@pytest.mark.parametrize("peers", [2, 3, 8, 20, pytest.param(50, marks=pytest.mark.long)])
+@pytest.mark.parametrize("peers", [2, 3, 8, *(pytest.param(many, marks=pytest.mark.long) for many in (20, 50))])
 def test_anti_entropy_alone_takes_logarithmically_many_rounds(peers: int) -> None:
     found = [rounds(peers, seed) for seed in SEEDS]
     assert max(found) <= math.log2(peers) + ROUNDS_BEYOND_MAX, f"{peers} instances: {found} rounds"

@@ -70,7 +70,8 @@ def admit(world, newcomer):
     world.instances += (newcomer,)
 
 
-@pytest.mark.parametrize("with_kills", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("with_kills", [False, True])
 def test_data_outlive_their_home(world, with_kills, tmp_path):
     atlas, cms, belle2, newcomer = world.bed.instances
     data = world.mirrored(2, cms)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from nsync.core.charter import amendments
 from nsync.core.charter.documents import key_entry
 from nsync.core.charter.unanchored import UnanchoredDocuments
@@ -72,6 +74,7 @@ def test_offline_keys_sign_both_steps(bed, tmp_path):  # noqa: F811
     assert "manifest 2 of atlas is in effect" in sign_offline()
 
 
+@pytest.mark.long
 def test_all_that_the_thief_of_a_root_key_has_listed_is_undone(bed):  # noqa: F811
     known = bed.known(bed.atlas)
     right, keys = known.manifest("atlas").hash.hex(), valid_keys(known.charter())

@@ -208,7 +208,7 @@ def test_a_change_during_the_check_of_a_collection_counts(site, children_read, l
     assert (site.state("a") == "PUBLIC") == (later == "PUBLIC")
 
 
-@pytest.mark.parametrize("changes_count", [1, 50])
+@pytest.mark.parametrize("changes_count", [1, pytest.param(50, marks=pytest.mark.long)])
 @pytest.mark.parametrize("is_catching_up", [False, True])
 def test_many_suspensions_take_several_rounds_and_come_first(site, monkeypatch, changes_count, is_catching_up):
     names = [f"d{number:02}" for number in range(50)]

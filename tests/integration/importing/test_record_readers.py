@@ -111,6 +111,7 @@ def on_disk(folder):
     return {path.relative_to(folder).as_posix(): path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
+@pytest.mark.long
 def test_a_record_without_its_data_says_so_to_everybody_until_it_is_expanded(portal, tmp_path):
     data = [portal.store(f"open/run/{number}/AO2D.root") for number in range(3)]
     index = portal.store("open/run/file-indexes/a.json", data, type="index.json")
@@ -170,6 +171,7 @@ def test_an_answer_of_the_api_gives_the_files_that_the_portals_client_lists(port
     assert [(file["path"], file["problem"]) for file in listed if not file["address"]] == [("0.root", "tape")]
 
 
+@pytest.mark.long
 def test_a_release_leads_to_its_parts_and_their_files_keep_their_names(portal, tmp_path):
     paths, of_release = ("BuildFile.xml", "year=2012/a.root"), [{"type": "isChildOf", "recid": "10"}]
     parts = [

@@ -19,7 +19,7 @@ ACCIDENTS = {
     "standby is promoted": Accident(Service.failed_over, "takes no writes: .*(during recovery|read-only)"),
     "disk is full": Accident(Service.disk_full, "takes no writes: .*No space left", Service.move_to_small_disk),
 }
-IN_SYSTEM_TIER = ("sequences restart", "read-only spell")
+IN_SYSTEM_TIER = ("sequences restart",)
 
 
 @pytest.fixture(scope="module")
