@@ -132,6 +132,12 @@ def by_undo_in_parts(atlas, cms):
     return undo
 
 
+def by_undo_link_by_link(atlas, cms):
+    undo = by_undo(atlas, cms)
+    atlas.bridge.publisher.links_max = 1
+    return undo
+
+
 def by_audit(atlas, cms):
     make_public(atlas, INNER)
     atlas.edit("DELETE FROM nsync_outbox")
@@ -164,6 +170,7 @@ OTHER_WAYS = [
     by_end_of_suspension,
     by_undo,
     by_undo_in_parts,
+    by_undo_link_by_link,
     by_audit,
     by_allowance,
     by_publication_of_a_grantee,
@@ -220,3 +227,31 @@ def test_each_write_arrives_however_its_did_enters(pair, way, commits, encoding,
 
     assert rows(cms) == {row for row in rows(atlas) if row[0] not in UNSHARED}
     assert {("set.file", "new"), ("clear.file", None), ("attach.dataset", "extra")} <= rows(cms)
+
+
+def test_the_audit_after_a_large_undo_finds_its_links_and_reads_no_other_record(pair):
+    """The files that come and go here are public anyway, so they get no audit of their own."""
+    atlas, cms = pair
+    large, unrelated = Did(SCOPE, "set.dataset"), Did(SCOPE, "json.file")
+    coming, going = content(Did(SCOPE, "bad.dataset"))
+    attach(atlas, large, [going])
+    by_publication(atlas, cms)()
+    withdraw(atlas, large)
+    settle(pair)
+    act(atlas, "meta", unrelated.name, ("campaign", "unheard"))
+    atlas.edit("DELETE FROM nsync_outbox")
+    atlas.bridge.publisher.links_max = 1
+
+    with Session(atlas.engine) as session:
+        user = copy.copy(atlas)
+        user.session = lambda: nullcontext(session)
+        act(user, "attach", large.name, coming)
+        act(user, "detach", large.name, going)
+        act(user, "meta", large.name, ("campaign", "new"))
+        session.flush()
+        withdraw(atlas, large, undo=True)
+        session.commit()
+    settle(pair)
+
+    assert {(large.name, coming.name), (large.name, "new")} <= rows(cms)
+    assert rows(cms) - rows(atlas) == {(unrelated.name, None)}

@@ -34,19 +34,19 @@ import json
 import logging
 from collections.abc import Collection, Sequence
 from enum import Enum
+from functools import cache
+from itertools import chain, islice
 from typing import Any, NamedTuple, Optional, Union
 
 from sqlalchemy import ColumnElement, Connection, Row, delete, insert, or_, select, text, true, update
 
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Attribute, Did, Fact
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture import withdrawal_parts
-from nsync.rucio_bridge.capture.audit_parts import AuditPart, MayWriteIn, Unit
-from nsync.rucio_bridge.capture.captured_tables import (
-    CLOSURE,
-)
+from nsync.rucio_bridge.capture.audit_parts import AuditPart, Unit
+from nsync.rucio_bridge.capture.captured_tables import CLOSURE, OutboxRow, outbox_row, rse_ids
 from nsync.store import backlog, schema
-from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import named_values, query_cache, running_transactions
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import chunks
@@ -158,30 +158,30 @@ def request_sql(reason: str) -> list[str]:
 
 def request_for_dids(connection: Connection, dids: Collection[Did], large: Collection[Did] = ()) -> None:
     """Requests an audit of `dids` and all that is in them, after the transactions that are running
-    now. Those that are too `large` for one drain are audited with their scopes, in parts.
+    now. Of those that are too `large` for one drain, it covers only their own rows and links: their
+    content enters later, with marks of its own. A mark of large DIDs also names their scope.
 
     Where a scope is not shared, triggers know of a DID only when the transaction that shows it has
     committed. That transaction does not see what others changed in the meantime.
     """
-    marks = schema.audit.c
-    waiting = select(marks.id).where(marks.kind == AuditKind.PUBLISHED.value, marks.place.is_(None))
-    for scope in sorted({did.scope for did in dids if did in large}):
-        if connection.execute(waiting.where(marks.scope == scope)).first() is None:
-            request(connection, PUBLISHED, scope)
-    for some in chunks(sorted(set(dids).difference(large)), ROOTS_MAX):
-        names = json.dumps([(swapped(did.scope), did.name) for did in some])
-        connection.execute(insert(schema.audit).values(**PUBLISHED.columns(), roots=names))
+    by_scope: dict[Optional[str], list[Did]] = {}
+    for did in sorted(dids):
+        by_scope.setdefault(did.scope if did in large else None, []).append(did)
+    for scope, roots in by_scope.items():
+        for some in chunks(roots, ROOTS_MAX):
+            names = json.dumps([(swapped(did.scope), did.name) for did in some])
+            connection.execute(insert(schema.audit).values(**PUBLISHED.columns(), scope=scope, roots=names))
 
 
-def request_for_rses(connection: Connection, rse_ids: Sequence[str]) -> None:
+def request_for_rses(connection: Connection, rses: Sequence[str]) -> None:
     """Requests an audit of these RSEs and their replicas."""
-    connection.execute(insert(schema.audit).values(**OTHER_RSES.columns(), rses=json.dumps(rse_ids)))
+    connection.execute(insert(schema.audit).values(**OTHER_RSES.columns(), rses=json.dumps(rses)))
 
 
 def request_for_replicas(connection: Connection, scope: str) -> None:
     """Requests an audit of this instance's replicas in a scope of another organisation."""
-    rse_ids = connection.execute(select(schema.lent.c.rse_id).order_by(schema.lent.c.rse_id)).scalars().all()
-    connection.execute(insert(schema.audit).values(**GRANTED.columns(), scope=scope, rses=json.dumps(rse_ids)))
+    rses = connection.execute(select(schema.lent.c.rse_id).order_by(schema.lent.c.rse_id)).scalars().all()
+    connection.execute(insert(schema.audit).values(**GRANTED.columns(), scope=scope, rses=json.dumps(rses)))
 
 
 def reason_to_run(connection: Connection, now_ms: int) -> Optional[str]:
@@ -301,14 +301,7 @@ def _can_pause(mark: Row[Any]) -> bool:
 # ---- the audit
 
 
-def fill_outbox(
-    catalogue: Catalogue,
-    instance: str,
-    may_write_in: MayWriteIn,
-    now_ms: int,
-    rows_max: int = ROWS_MAX,
-    once_shared: Collection[str] = (),
-) -> bool:
+def fill_outbox(tx: RucioTransaction, now_ms: int, rows_max: int, once_shared: Collection[str]) -> bool:
     """Puts the next part of an audit into the outbox, which covers about `rows_max` rows of Rucio.
     Returns False if there is none, or if it waits for other transactions. `once_shared` has the ids
     of the RSEs that are no longer shared.
@@ -316,7 +309,7 @@ def fill_outbox(
     Call it only when no part of a withdrawal waits: those are marks in the same table, and would be
     taken for audits.
     """
-    connection = catalogue.connection
+    connection = tx.connection
     mark = _next(connection, now_ms)
     if mark is None:
         return False
@@ -327,18 +320,36 @@ def fill_outbox(
     if progress.unit is None and not _begin(connection, mark, progress):
         return False
 
-    if roots is not None:  # the drain itself reads all that is in them, so there is only one part
-        rows = [(CLOSURE, scope, name) for scope, name in roots]
-        bulk_insert(connection, schema.outbox.name, ("kind", "a", "b"), rows)
+    if roots is not None:
+        if mark.scope is None:  # the drain itself reads all that is in them, so there is only one part
+            rows: list[OutboxRow] = [(CLOSURE, scope, name, None, None) for scope, name in roots]
+        else:
+            rows = _without_content(tx, {Did(mark.scope, name) for _, name in roots})
+        bulk_insert(connection, schema.outbox.name, ("kind", *"abcd"), rows)
         connection.execute(delete(schema.audit).where(schema.audit.c.id == mark.id))
         return True
-    part = AuditPart(catalogue, instance, may_write_in, mark, once_shared, reads_absent=mark.kind != AuditKind.PERIODIC)
+    reads_absent = mark.kind != AuditKind.PERIODIC
+    part = AuditPart(tx.catalogue, tx.me.name, cache(tx.may_write_in), mark, once_shared, reads_absent)
     stopped_at = part.fill(progress.unit, progress.after, rows_max)
     if stopped_at is None:
         _end(connection, mark, now_ms)
     else:
         _save_progress(connection, mark, _Progress(*stopped_at))
     return True
+
+
+def _without_content(tx: RucioTransaction, dids: set[Did]) -> list[OutboxRow]:
+    """Names `dids`, their links to content that only Rucio has, and their links and replicas that
+    only the catalogue has."""
+    named = set[Fact](dids)
+    for links in tx.rows.content_of(dids):
+        named.update(set(links).difference(tx.catalogue.entries(links)))
+    keys = (key for about in tx.catalogue.about(dids).values() for key in about.slots)
+    stated = chain(tx.catalogue.links_to(dids), (key for key in keys if not isinstance(key, Attribute)))
+    while part := set(islice(stated, ROWS_MAX)):
+        named.update(tx.catalogue.entries(part.difference(tx.rows.read(part))))
+    rses = rse_ids(tx.connection)
+    return [row for fact in named if (row := outbox_row(fact, tx.me.name, rses)) is not None]
 
 
 def _gather_roots(connection: Connection, mark: Row[Any]) -> list[list[str]]:
@@ -350,7 +361,7 @@ def _gather_roots(connection: Connection, mark: Row[Any]) -> list[list[str]]:
     marks, taken_ids = schema.audit.c, []
     later = select(marks.id, marks.roots).where(marks.id > mark.id, marks.roots.is_not(None), marks.place.is_(None))
     for later_mark in connection.execute(
-        later.where(_can_begin(connection)).order_by(marks.id).limit(GATHERED_MAX)
+        later.where(marks.scope == mark.scope, _can_begin(connection)).order_by(marks.id).limit(GATHERED_MAX)
     ).all():
         later_roots = json.loads(later_mark.roots)
         if len(roots) + len(later_roots) > ROOTS_MAX:
