@@ -10,6 +10,8 @@ import copy
 from contextlib import nullcontext
 
 import pytest
+from rucio.common.types import InternalScope
+from rucio.core.did import attach_dids
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
@@ -18,7 +20,7 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.drain import new_files, publish_limit
 from tests.support.bridge.foreign_links import attach, collection, container, grant, make_public, suspend
 from tests.support.bridge.taking_back import withdraw
-from tests.support.databases.instances import settle
+from tests.support.databases.instances import ROOT, settle
 from tests.support.databases.polled import ask_for_audit
 from tests.support.scenarios.steps import add_tape
 from tests.support.scenarios.user_actions import ACTIONS
@@ -255,3 +257,34 @@ def test_the_audit_after_a_large_undo_finds_its_links_and_reads_no_other_record(
 
     assert {(large.name, coming.name), (large.name, "new")} <= rows(cms)
     assert rows(cms) - rows(atlas) == {(unrelated.name, None)}
+
+
+def test_the_audit_after_the_undo_of_a_large_archive_finds_its_replicas_and_constituents(pair):
+    atlas, cms = pair
+    archive = Did(SCOPE, "all.zip")
+    constituents = "SELECT child_name FROM archive_contents ORDER BY child_name"
+    atlas.add_files(SCOPE, [archive.name], adler32="00000010")
+    with atlas.session() as session:
+        files = [{"scope": InternalScope(SCOPE), "name": name, "bytes": 1, "adler32": "00000010"} for name in "abc"]
+        attach_dids(InternalScope(SCOPE), archive.name, files, ROOT, session=session)
+    act(atlas, "tape", archive.name, 10)
+    attach(atlas, DATASETS[0], [archive])
+    by_publication(atlas, cms)()
+    settle(pair)
+    assert (archive.name, "TAPE") in rows(cms)
+    withdraw(atlas, archive)
+    settle(pair)
+    atlas.bridge.publisher.links_max = 1
+
+    with Session(atlas.engine) as session:
+        user = copy.copy(atlas)
+        user.session = lambda: nullcontext(session)
+        act(user, "untape", archive.name, None)
+        session.execute(text("DELETE FROM archive_contents WHERE child_name = 'c'"))
+        session.flush()
+        withdraw(atlas, archive, undo=True)
+        session.commit()
+    settle(pair)
+
+    assert {row for row in rows(cms) if row[0] == archive.name} == {(archive.name, None), (archive.name, "DISK")}
+    assert cms.query(constituents) == [("a",), ("b",)]
