@@ -26,7 +26,7 @@ test-system: .venv/dev.stamp  ## the other tests that each change must pass: pro
 	$(PYTEST) --tier=system --numprocesses 3 $(TESTS)  # these tests often wait for servers
 
 test-oldest: $(OLDEST)/stamp  ## the library and the daemon on Python 3.9, which Rucio's images have
-	$(OLDEST)/bin/python -m pytest --numprocesses 2 --dist loadfile -rfE tests/conformance tests/integration/library \
+	$(OLDEST)/bin/python -m pytest --numprocesses 3 --dist loadfile -rfE tests/conformance tests/integration/library \
 		tests/integration/documentation/test_examples.py tests/integration/node/test_daemon.py tests/integration/transport/test_limits.py
 
 test-long: .venv/dev.stamp  ## both tiers with full numbers, and the long tests, such as planted faults; always the same cases
