@@ -625,7 +625,7 @@ class Namespace:
         """Returns how much this database has of all that this instance and its peers have."""
         with self._database.reading() as tx:
             theirs = progress.believed_heads(peer_table.load(tx.connection), self.log.charter)
-            return progress.progress(tx.connection, theirs)
+            return progress.progress(tx.connection, tx.branches, theirs)
 
     def applied_ops(self) -> dict[str, int]:
         """Returns how many ops of each log are applied, by the log's id. A number falls only if the

@@ -89,9 +89,9 @@ def assert_all_is_well(federation: Sequence[Instance]) -> None:
     settle(federation)
     assert common_rows(*federation)
     for one in federation:
-        with one.engine.connect() as connection:
-            assert not progress.has_work(connection), one.name
-            assert not progress.progress(connection, []).behind, one.name
+        with one.bridge.database.reading() as tx:
+            assert not progress.has_work(tx.connection, tx.branches), one.name
+            assert all(log.applied == log.stored for log in progress.status(tx.connection).logs), one.name
         assert not problems(one)
         assert one.catalogue() == federation[0].catalogue()
 

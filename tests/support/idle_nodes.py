@@ -10,11 +10,12 @@ from sqlalchemy import Engine, NullPool, create_engine
 
 from nsync.node import comparing
 from nsync.rucio_bridge.capture import audit
-from nsync.store.logs import progress
 from nsync.store.sql.transactions import reading
 from nsync.testbed.layout import RucioInstance
 from tests.support.databases.instances import Instance
 from tests.support.waiting import wait_until
+
+_UNPUBLISHED_OR_UNAPPLIED = "SELECT 1 FROM nsync_outbox UNION SELECT 1 FROM nsync_branch WHERE applied < last"
 
 
 def wait_until_idle(*sites: Instance | RucioInstance) -> None:
@@ -27,7 +28,7 @@ def unfinished_work(*sites: Instance | RucioInstance) -> list[str]:
     work, logs = [], []
     for site in sites:
         with reading(_engine_of(site)) as connection:  # one snapshot, since work moves from queue to queue
-            if progress.has_work(connection):
+            if connection.exec_driver_sql(_UNPUBLISHED_OR_UNAPPLIED).first():
                 work.append(f"{site.name}: changes to publish or apply")
             if audits := audit.pending(connection):
                 work.append(f"{site.name}: audits: {audits}")

@@ -191,6 +191,8 @@ def _unapplied(tx: Transaction, settings: Settings, instance: Instance) -> Optio
     waiting = {changeset.branch.author for changeset in WaitingChangesets(tx.connection, tx.branches).complete()}
     last_key = _last_key(settings, instance.name).public
     for key in instance.keys:
+        if key.key != last_key and tx.branches.is_finished(key.author):
+            continue
         if key.author in waiting or (key.key != last_key and tx.branches.missing(key.author, key.ends or ())):
             return f"the log of {instance.name} is not applied here to its end; 'nsync status' shows the progress"
     return None

@@ -110,7 +110,7 @@ def read_report(connection: Connection, settings: PublicSettings, now_ms: int, k
     # The work to do is all that peers are believed to have, and what the node is catching up with.
     peer_heads = progress.believed_heads(records, charter)
     awaited = backlog.load(connection)
-    overall = progress.progress(connection, [*peer_heads, *awaited.targets])
+    overall = progress.progress(connection, log.branches, [*peer_heads, *awaited.targets])
     lacking_ops = overall.known - min(overall.stored, overall.applied)
 
     nodes = _read_nodes(connection, now_ms)
@@ -216,7 +216,8 @@ def _homes(
         authors = [key.author for key in organisation.keys]
         if organisation.name in scopes or any(log.branches.of(author) for author in authors):
             peers = {record.name: peer_progress(connection, log.branches, authors, record.heads) for record in records}
-            here = local_progress(logs, authors, peer_heads)
+            unfinished = [author for author in authors if not log.branches.is_finished(author)]
+            here = local_progress(logs, unfinished, peer_heads)
             homes[organisation.name] = HomeStatus(tuple(scopes.get(organisation.name, ())), here, peers)
     return homes
 

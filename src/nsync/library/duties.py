@@ -96,7 +96,7 @@ def status_report(tx: Transaction) -> PeerStatusReport:
     did = schema.did.c
     public = select(func.count()).where(_RECORD.state == fields.PUBLIC, did.type != fields.FILE)
     count = tx.connection.execute(public.where(did.scope == _RECORD.scope, did.name == _RECORD.name)).scalar_one()
-    is_busy = progress.has_work(tx.connection) or _cursor(tx) != feed.newest(tx.connection)
+    is_busy = progress.has_work(tx.connection, tx.branches) or _cursor(tx) != feed.newest(tx.connection)
     return PeerStatusReport(
         heads_digest(tx.stored_heads()), pending=1 if is_busy else 0, uncompared=count, incomplete=0, examples=()
     )

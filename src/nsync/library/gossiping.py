@@ -27,7 +27,6 @@ from nsync.library.database import LibraryDatabase
 from nsync.net import EgressProxy
 from nsync.signing import verify
 from nsync.store import documents, feed
-from nsync.store.logs import progress
 from nsync.store.peer_log import PeerLog
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.clone_check import CloneCheck
@@ -359,7 +358,7 @@ class _Session:
         with self._database.reading() as tx:
             if tx.charter.hash != self._charter.hash:
                 raise CharterChanged("another charter or manifest is in effect")
-            has_work = progress.has_work(tx.connection)
+            has_work = any(branch.applied < branch.last for branch in tx.branches.by_id.values())
         return has_work and self._database.apply_some() > 0
 
     def _do_duties(self) -> object:

@@ -235,7 +235,7 @@ def add_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:
 def list_new_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:
     """Lists a new key, and revokes the old ones after all that they have signed on any branch. Call
     `newest_key` after the COMMIT. Raises ConfigError."""
-    if any(branch.applied < branch.last for key in me.keys for branch in tx.branches.of(key.author)):
+    if any(map(tx.branches.is_awaited, tx.branches.all_of(me))):
         raise ConfigError("the key was not rotated, since not all that it has signed is applied here; try again later")
     entry = amendments.instance_entry(stored.known(tx.connection), me.name, me.organisation)
     ends = applied_ends(tx.connection, tx.charter)

@@ -214,10 +214,10 @@ def status_report_of(
 ) -> PeerStatusReport:
     """Returns what this instance tells its peers. Call it within one snapshot."""
     tally = tally or comparisons.tally(connection)
-    is_busy = progress.has_work(connection) or bool(audit.pending(connection))
+    log = Transaction(connection, charter)
+    is_busy = progress.has_work(connection, log.branches) or bool(audit.pending(connection))
     examples = comparisons.incomplete(connection, EXAMPLES_MAX) if tally.faulty else ()
     causes = _newest_parked(connection, charter)
-    log = Transaction(connection, charter)
     applied = backlog.applied_seqs(log.branches)
     authors = [key.author for instance in charter.instances for key in instance.keys if key.ends is None]
     return PeerStatusReport(

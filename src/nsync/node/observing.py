@@ -37,6 +37,7 @@ from nsync.node.outage import DOES_NOT_ANSWER, TAKES_NO_WRITES, Outage, OutageLo
 from nsync.rucio_access.failures import first_line
 from nsync.store import backlog
 from nsync.store.logs import progress
+from nsync.store.logs.branches import Branches
 from nsync.store.peers import running_nodes
 from nsync.store.peers.running_nodes import NodeRecord, this_process
 from nsync.store.sql import single_statements
@@ -214,7 +215,8 @@ class Observing:
 
     def _progress(self, heads: Sequence[Head]) -> progress.Progress:
         with single_statements.connect(self._engine) as connection:
-            return progress.progress(connection, [*heads, *backlog.load(connection).targets])
+            branches = Branches(connection, self._settings.charter)
+            return progress.progress(connection, branches, [*heads, *backlog.load(connection).targets])
 
     # ---- checks
 

@@ -82,12 +82,17 @@ class CatchingUp:
 
     def is_behind(self, tx: RucioTransaction) -> bool:
         """Tells whether a log lags, also before a transaction has noted that."""
-        positions = _positions(tx.branches)
+        return bool(self._lags_now(tx.branches) or tx.backlog.lags)
+
+    def _lags_now(self, branches: Branches) -> dict[bytes, Lag]:
+        """Returns the logs that are known to go on, and for which the node still waits."""
+        positions, lags = _positions(branches), {}
         for author, target in _known_seqs(positions, self.announced).items():
             position = positions.get(author, _Position())
-            if position.applied < target and self._given_up.get(author) != position:
-                return True
-        return bool(tx.backlog.lags)
+            is_given_up = self._given_up.get(author) == position
+            if position.applied < target and not is_given_up and not branches.is_finished(author):
+                lags[author] = Lag(position.applied, target)
+        return lags
 
     def note_local_failure(self) -> None:
         """Notes that this node could not store or apply segments since its last transaction."""
@@ -100,14 +105,11 @@ class CatchingUp:
         stored, positions = tx.backlog, _positions(tx.branches)
         lags = stored.lagging(tx.branches)
         self._count_idle_time(tx, positions, now_ms, is_failing)
-        for author, target in _known_seqs(positions, self.announced).items():
-            position = positions.get(author, _Position())
-            if position.applied >= target or self._given_up.get(author) == position:
-                continue
+        for author, lag in self._lags_now(tx.branches).items():
             if author not in lags:
-                lags[author] = Lag(position.applied, target)
+                lags[author] = lag
             elif self._is_starting:  # the peers have gone on while this node was off
-                lags[author] = lags[author]._replace(target=max(target, lags[author].target))
+                lags[author] = lags[author]._replace(target=max(lag.target, lags[author].target))
         for author in [author for author in lags if self._given_up.get(author) == positions.get(author, _Position())]:
             del lags[author]
         tx.backlog = stored._replace(lags=lags)

@@ -54,9 +54,10 @@ class StoredBacklog(NamedTuple):
         return [Head(author, lag.target, b"") for author, lag in self.lags.items()]
 
     def lagging(self, branches: Branches) -> dict[bytes, Lag]:
-        """Returns the logs that have not reached their targets."""
+        """Returns the unfinished logs that have not reached their targets."""
         applied = applied_seqs(branches) if self.lags else {}
-        return {author: lag for author, lag in self.lags.items() if applied.get(author, 0) < lag.target}
+        short = {author: lag for author, lag in self.lags.items() if applied.get(author, 0) < lag.target}
+        return {author: lag for author, lag in short.items() if not branches.is_finished(author)}
 
     def blocked_scopes(self, catalogue: Catalogue, scopes: Iterable[str]) -> set[str]:
         """Returns those of `scopes` in which the author of a lagging log may take data back."""

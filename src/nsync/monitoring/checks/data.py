@@ -77,7 +77,7 @@ def refused_logs(subject: Subject) -> Iterator[Fault]:
     """Finds the logs of which nothing more is applied, unless they are revoked before that."""
     charter, me = subject.settings.charter, subject.settings.me
     for name, log in subject.report.logs.items():
-        if not log.refused or _is_applied_to_its_end(subject, log.author):
+        if not log.refused or Branches(subject.connection, charter).is_finished(log.author):
             continue
         text, author = f"nothing more of {name} is applied: {log.refused}", charter.by_author(log.author)
         cure = "'nsync key rotate', with --stolen unless one of its own programs has signed that"
@@ -87,13 +87,6 @@ def refused_logs(subject: Subject) -> Iterator[Fault]:
             yield Fault(f"{text}. This instance begins a new log with {cure}", "nsync key rotate", names_fix=True)
         else:
             yield Fault(f"{text}. {author.name} begins a new log with {cure}", who=author.name)
-
-
-def _is_applied_to_its_end(subject: Subject, author: bytes) -> bool:
-    key = subject.settings.charter.key_of(author)
-    if key is None or key.ends is None:
-        return False
-    return not Branches(subject.connection, subject.settings.charter).missing(key.author, key.ends)
 
 
 def retried_changesets(subject: Subject) -> Iterator[Fault]:

@@ -152,12 +152,10 @@ def _has_own_ops(tx: RucioTransaction, peer: PeerRecord, seq: int) -> bool:
 def _is_applied(tx: RucioTransaction, peer: PeerRecord) -> bool:
     """Tells whether this database has the peer's own log up to the heads that the peer has sent."""
     for head in peer.heads or ():
-        key = tx.charter.key_of(head.author)
-        if key is None or tx.charter.name_of(head.author) != peer.name:
+        if tx.charter.key_of(head.author) is None or tx.charter.name_of(head.author) != peer.name:
             continue
-        # What a revoked key has signed beyond its ends has no effect, and may never be applied.
-        has_all_valid_ops = key.ends is not None and not tx.branches.missing(head.author, key.ends)
-        if not has_all_valid_ops and tx.branches.find(head.author, Place(head.seq, head.hash)) is None:
+        is_here = tx.branches.find(head.author, Place(head.seq, head.hash)) is not None
+        if not is_here and not tx.branches.is_finished(head.author):
             return False
     return True
 

@@ -219,9 +219,7 @@ def _lacks_own_ops(tx: RucioTransaction) -> bool:
     """Tells whether ops of this organisation wait to be applied, as after a restore. They may hold
     grants, and revocations by hand."""
     home = tx.charter.organisation(tx.me.organisation)
-    return home is not None and any(
-        branch.applied < branch.last and not branch.refused for branch in tx.branches.all_of(home)
-    )
+    return home is not None and any(map(tx.branches.is_awaited, tx.branches.all_of(home)))
 
 
 # ---- Finds the scopes of this organisation that hold public data.

@@ -253,6 +253,16 @@ class Branches:
         applied = [position for position in positions if position is not None]
         return trees.counted_until(tree, applied if len(applied) == len(positions) else None)
 
+    def is_finished(self, author: bytes) -> bool:
+        """Tells whether a key is revoked, and all of its log that stays valid is applied. Nothing
+        waits for the rest, which has no effect and may never be applicable (R4.4)."""
+        key = self.charter.key_of(author)
+        return key is not None and key.ends is not None and not self.missing(author, key.ends)
+
+    def is_awaited(self, branch: BranchRow) -> bool:
+        """Tells whether a branch has stored ops that may still take effect."""
+        return branch.applied < branch.last and not branch.refused and not self.is_finished(branch.author)
+
     def counts(self, position: LogPosition) -> bool:
         """Tells whether the op at `position` lies within the valid part of its log."""
         return position.seq <= self.counted_until(self.by_id[position.branch].author)[position.branch]

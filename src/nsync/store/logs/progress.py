@@ -15,7 +15,7 @@ from nsync.core.namespace.keys import Key
 from nsync.crdt.clock import Stamp
 from nsync.peer_record import PeerRecord
 from nsync.store import schema
-from nsync.store.logs.branches import BranchRow
+from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.parked_codes import BatchKind
 from nsync.store.sql.long_keys import key_in
 from nsync.store.transaction import Transaction
@@ -70,13 +70,12 @@ def status(connection: Connection) -> Status:
     )
 
 
-def has_work(connection: Connection) -> bool:
-    """Tells whether anything waits to be published or applied."""
-    return bool(
-        connection.execute(
-            select(exists(schema.outbox.select()) | exists().where(_BRANCH.applied < _BRANCH.last))
-        ).scalar()
-    )
+def has_work(connection: Connection, branches: Branches) -> bool:
+    """Tells whether anything waits to be published, or is not applied although it is valid."""
+    if connection.scalar(select(exists(schema.outbox.select()))):
+        return True
+    behind = {branch.author for branch in branches.by_id.values() if branch.applied < branch.last}
+    return not all(map(branches.is_finished, behind))
 
 
 class Progress(NamedTuple):
@@ -122,16 +121,19 @@ def believed_heads(records: Iterable[PeerRecord], charter: Charter) -> list[Head
     ]
 
 
-def progress(connection: Connection, theirs: Iterable[Head]) -> Progress:
-    """Compares the logs here with the heads that peers reported (`believed_heads`)."""
+def progress(connection: Connection, branches: Branches, theirs: Iterable[Head]) -> Progress:
+    """Compares the logs here with the heads that peers reported (`believed_heads`). A finished log
+    counts as far as it is applied."""
     stored: dict[bytes, int] = {}
     applied: dict[bytes, int] = {}
-    for row in connection.execute(select(_BRANCH.author, _BRANCH.last, _BRANCH.applied)):
+    for row in branches.by_id.values():
         stored[row.author] = max(stored.get(row.author, 0), row.last)
         applied[row.author] = max(applied.get(row.author, 0), row.applied)
     furthest = dict(stored)
     for head in theirs:
         furthest[head.author] = max(furthest.get(head.author, 0), head.seq)
+    for author in filter(branches.is_finished, furthest):
+        furthest[author] = stored[author] = applied.get(author, 0)
     segments = connection.execute(select(func.count()).select_from(schema.segment)).scalar_one()
     return Progress(segments, sum(stored.values()), sum(applied.values()), sum(furthest.values()))
 

@@ -5,22 +5,23 @@ Everything that an instance had published this many seconds ago is shown here.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import Any, Optional
+from collections.abc import Iterator
+from typing import Optional
 
-from sqlalchemy import Connection, Row, exists, select
+from sqlalchemy import Connection, exists, select
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.branches import LogPosition
 from nsync.crdt.clock import AHEAD_MS_MAX
 from nsync.store import schema
+from nsync.store.backlog import applied_seqs
 from nsync.store.logs.branches import Branches
 from nsync.store.peers import peer_table
 
 LEFT, SILENT = "left", "silent"
 """The ways in which an instance can be absent."""
 
-_BRANCH, _PEER = schema.branch.c, schema.peer.c
+_PEER = schema.peer.c
 
 
 def silent(connection: Connection, branches: Branches, limit_ms: int) -> set[str]:
@@ -46,7 +47,7 @@ def silent(connection: Connection, branches: Branches, limit_ms: int) -> set[str
 
 def ages_s(connection: Connection, charter: Charter, me: Instance, now_ms: int) -> dict[str, Optional[int]]:
     """Returns the age for each instance, by name; None if nothing of it is here."""
-    branches = connection.execute(select(_BRANCH.author, _BRANCH.applied, _BRANCH.applied_stamp_ms)).all()
+    branches = Branches(connection, charter)
     complete_at_ms = _newest_stamps_ms(charter, branches, now_ms)
     # An instance that has published nothing for long has old stamps, although its data are current.
     for name, contact_ms in _contacts_with_nothing_new(connection, charter, branches):
@@ -61,10 +62,10 @@ def ages_s(connection: Connection, charter: Charter, me: Instance, now_ms: int) 
     return ages
 
 
-def _newest_stamps_ms(charter: Charter, branches: Sequence[Row[Any]], now_ms: int) -> dict[str, int]:
+def _newest_stamps_ms(charter: Charter, branches: Branches, now_ms: int) -> dict[str, int]:
     """Returns the newest applied stamp of each instance, without stamps that lie in the future."""
     newest_ms: dict[str, int] = {}
-    for branch in branches:
+    for branch in branches.by_id.values():
         instance, stamp_ms = charter.by_author(branch.author), branch.applied_stamp_ms or 0
         if instance is not None and stamp_ms <= now_ms + AHEAD_MS_MAX:
             newest_ms[instance.name] = max(newest_ms.get(instance.name, 0), stamp_ms)
@@ -72,17 +73,15 @@ def _newest_stamps_ms(charter: Charter, branches: Sequence[Row[Any]], now_ms: in
 
 
 def _contacts_with_nothing_new(
-    connection: Connection, charter: Charter, branches: Sequence[Row[Any]]
+    connection: Connection, charter: Charter, branches: Branches
 ) -> Iterator[tuple[str, int]]:
     """Yields the name and the time of the last contact of each peer whose own logs are applied here
     as far as it has reported them."""
-    applied: dict[bytes, int] = {}
-    for branch in branches:
-        applied[branch.author] = max(applied.get(branch.author, 0), branch.applied)
+    applied = applied_seqs(branches)
     for peer in peer_table.load(connection):
         instance = charter.by_name(peer.name)
         if instance is None or peer.heads is None or peer.contact_ms is None:
             continue
-        authors = {key.author for key in instance.keys}
+        authors = {key.author for key in instance.keys if not branches.is_finished(key.author)}
         if all(head.seq <= applied.get(head.author, 0) for head in peer.heads if head.author in authors):
             yield instance.name, peer.contact_ms
