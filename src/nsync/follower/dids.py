@@ -83,7 +83,8 @@ class _Page:
         """A collection is not whole here if a part of it is not chosen."""
         site = self._site
         parents = {parent for details in site.namespace.details(left_out).values() for parent in details.parents}
-        cut = site.with_ancestors(did for did, shown in site.details(parents).items() if shown.entry.did_type != "FILE")
+        collections = [did for did, shown in site.details(parents).items() if shown.entry.did_type != "FILE"]
+        cut = site.with_ancestors(site.did_rows(collections))
         opendata.suspend(site, cut)
         for did, row in site.did_rows(cut).items():
             if site.is_followed(row) and row.is_open is False:

@@ -132,7 +132,7 @@ def _hide_withdrawn(site: Site, state: State, gone: list[Did]) -> dict[Did, Did]
     Returns what is withdrawn of `gone`."""
     if withdrawn := site.namespace.withdrawn_with(gone):
         site.has_met_withdrawal = True
-        _suspend(site, state, site.with_ancestors(withdrawn))
+        _suspend(site, state, site.with_ancestors(site.did_rows(withdrawn)))
         state.replace(Kind.DID, [], withdrawals.duties(site, withdrawn).values())
     return withdrawn
 

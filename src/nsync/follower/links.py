@@ -41,7 +41,7 @@ def write(site: Site, children: Followed, parents: Mapping[Did, DIDType], note: 
                 note(child, Code.WAITING, f"it waits for {parent}, which contains it and does not fit")
     # Old links go first, so that they form no cycle with the new ones.
     for parent, row in site.did_rows(extra).items():
-        if parent in extra and site.is_followed(row):
+        if site.is_followed(row):
             _detach(site, parent, row.did_type, extra[parent], note)
     # Archives come last, since `_add_constituents` marks the datasets that contain them.
     for parent, new_children in sorted(missing.items(), key=lambda item: parents[item[0]] == DIDType.FILE):

@@ -139,12 +139,15 @@ class Site:
         return [did for did in dids if did not in self.added]
 
     def did_rows(self, dids: Collection[Did]) -> dict[Did, Row[Any]]:
-        """Returns the rows of those DIDs that exist here, whoever has made them."""
+        """Returns the rows of those DIDs that exist here under exactly these names, whoever has
+        made them."""
         rows = self.rows(select(DataIdentifier.__table__), DataIdentifier.scope, DataIdentifier.name, dids)
-        return {did_of(row): row for row in rows}
+        found = {did_of(row): row for row in rows}
+        return {did: found[did] for did in dids if did in found}
 
     def with_ancestors(self, dids: Iterable[Did]) -> set[Did]:
-        """Returns `dids` with all collections that contain them here, at any depth."""
+        """Returns `dids` with all collections that contain them here, at any depth. For a name that
+        `did_rows` lacks, MySQL finds those of a name in another case."""
         link = DataIdentifierAssociation
         level = set(dids)
         reached = set(level)

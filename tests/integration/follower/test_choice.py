@@ -73,3 +73,14 @@ def test_after_the_removal_rucio_deletes_the_foreign_rse_and_a_site_can_come_bac
     assert (site.follow(public("later"), compare=True), site.rows()) == ({}, before)
     assert (choose(site, "*"), site.state("a"), len(site.urls("a"))) == ({}, "PUBLIC", 1)
     assert len(site.rows(models.Distance)["distances"]) == 1
+
+
+def test_a_cut_collection_suspends_none_whose_name_differs_in_case(site):
+    whole, cut = "atlas.open:all", "atlas.open:ALL"
+    tree = [nsync.container(whole), nsync.attach(whole, "atlas.open:a"), nsync.opendata(whole, "PUBLIC")]
+    top = [nsync.container("atlas.open:top"), nsync.attach("atlas.open:top", whole)]
+    choose(site, "atlas.open", public("a"), simulation(), tree, top, nsync.opendata("atlas.open:top", "PUBLIC"))
+    with site.statements() as sent:
+        site.follow(nsync.container(cut), nsync.attach(cut, MC))
+    assert not [statement for statement in sent if statement.startswith("UPDATE") and "dids_opendata" in statement]
+    assert (site.state("all"), site.state("top")) == ("PUBLIC", "PUBLIC")

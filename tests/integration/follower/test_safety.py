@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import contextmanager
 
 import pytest
@@ -29,8 +30,9 @@ def add_dataset(site, name, vo=VO):
         did.add_did(**site.key(name, vo), did_type="DATASET", account=InternalAccount("root", vo=vo), session=session)
 
 
-def unchanged(before, after):
-    return all(rows <= after[table] for table, rows in before.items())
+def changed(before, after):
+    """Returns the earlier rows that are changed or gone, by table."""
+    return {table: gone for table, rows in before.items() if (gone := rows - after[table])}
 
 
 def test_another_vo_and_local_rows_of_the_same_names_stay_as_they_are(site):
@@ -58,7 +60,7 @@ def test_another_vo_and_local_rows_of_the_same_names_stay_as_they_are(site):
     assert [site.state(name) for name in "abc"] == ["PUBLIC", "DRAFT", "DRAFT"]
     assert site.content("b") == []
     assert site.follow(withdrawal("a"), withdrawal("b"), withdrawal("c"), compare=True) == {}
-    assert unchanged(before, site.rows())
+    assert changed(before, site.rows()) == {}
 
 
 def test_a_misfit_is_written_once_its_cause_is_gone(site):
@@ -93,7 +95,7 @@ def test_a_local_rse_of_the_same_name_is_not_used(site):
         rse.add_rse("ATLAS_DISK", VO, session=session)
     before = site.rows()
     assert (site.follow(public("a")), site.urls("a")) == ({"atlas:DISK": "local-name"}, [])
-    assert unchanged(before, site.rows())
+    assert changed(before, site.rows()) == {}
     with site.session() as session:
         other = rse.add_rse("FAR_AWAY", VO, session=session)
         for key, value in (("nsync_origin", "atlas"), ("nsync_rse", "DISK")):
@@ -202,10 +204,11 @@ def test_a_letter_that_the_database_lacks_costs_only_the_metadata_columns(site):
 def test_names_that_differ_in_case_are_never_taken_for_each_other(site):
     site.follow(public("a", meta={"of": "a"}))
     before = site.rows()
+    time.sleep(1)  # MariaDB's updated_at counts whole seconds
     misfits = site.follow(public("A", meta={"of": "A"}))
     assert bool(misfits) == (site.engine.dialect.name == "mysql")
     assert site.follow(withdrawal("A")) == {}
-    assert unchanged(before, site.rows())
+    assert changed(before, site.rows()) == {}
 
 
 def test_no_did_is_deleted_with_its_last_replica(site):
@@ -304,7 +307,7 @@ def test_own_data_are_only_attached_to_foreign_collections(site):
     site.sidecar.pull(site.atlas)
     site.sidecar.publish(nsync.remove(f"ska.open:mine.00{number}") for number in range(3))
     assert (site.follow(compare=True), site.content("picks")) == ({}, [])
-    assert unchanged(before, site.rows())
+    assert changed(before, site.rows()) == {}
 
 
 @pytest.mark.parametrize("compare", [False, True])
