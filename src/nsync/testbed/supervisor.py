@@ -288,11 +288,10 @@ class Supervisor:
 
     async def _start_again(self, instance: RucioInstance, role: str) -> None:
         """Starts a service that has ended, and waits until it answers."""
-        ended = [
-            child
-            for child in self._children
-            if (child.instance, child.role) == (instance.name, role) and child.exit_code is not None
-        ]
+        in_role = [child for child in self._children if (child.instance, child.role) == (instance.name, role)]
+        while any(child.exit_code is None and not child.id.alive() for child in in_role):
+            await asyncio.sleep(POLL_S)  # the exit code of a forked process comes a moment after its end
+        ended = [child for child in in_role if child.exit_code is not None]
         try:
             if ended:
                 self._children = [child for child in self._children if child not in ended]
