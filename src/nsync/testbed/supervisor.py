@@ -289,8 +289,8 @@ class Supervisor:
     async def _start_again(self, instance: RucioInstance, role: str) -> None:
         """Starts a service that has ended, and waits until it answers."""
         in_role = [child for child in self._children if (child.instance, child.role) == (instance.name, role)]
-        while any(child.exit_code is None and not child.id.alive() for child in in_role):
-            await asyncio.sleep(POLL_S)  # the exit code of a forked process comes a moment after its end
+        if any(child.exit_code is None and not child.id.alive() for child in in_role):
+            return  # the request stays, since the exit code of a forked process comes a moment after its end
         ended = [child for child in in_role if child.exit_code is not None]
         try:
             if ended:
