@@ -321,7 +321,7 @@ def test_the_steps_of_the_manual_take_mirrored_data_back(world: World, tmp_path:
     rucio(cms, "did", "content", "remove", "--from-did", derived.did, file)
     rucio(cms, "did", "update", "--close", derived.did)
     operate(cms, "did", "release", "--last-copies", data.did)
-    rucio(cms, "rule", "update", rule_of_mirror, "--lifetime", "1")
+    world.wait(lambda: not world.query(cms, "SELECT 1 FROM rules WHERE id = :id", id=rule_of_mirror))
     world.wait(lambda: holders() == {"cms": "nothing", "belle2": "nothing"}, holders, pause_s=5)
     world.wait(lambda: data.stored(cms) == data.stored(atlas) == {})
 
