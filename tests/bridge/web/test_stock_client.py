@@ -263,14 +263,13 @@ def test_an_upload_that_cannot_end_does_not_begin(mixed: StockClient) -> None:
     def advice() -> set[str]:
         return {refusal(shell, line).partition("ask for: ")[2].split(" --rse")[0] for line in UPLOADS}
 
-    asking, quota = f"nsync grant add belle2 {SHARED}", "rucio account limit set guest-belle2"
-    assert advice() == {f"{asking} create", f"{asking} upload", quota}
+    asking, quota = f"nsync grant add belle2 {SHARED} write", "rucio account limit set guest-belle2"
+    assert advice() == {asking, quota}
     mixed.set_quota("belle2", "LENT")
-    assert advice() == {f"{asking} create", f"{asking} upload"}
-    grant(mixed.atlas, "belle2", "create")
-    assert advice() == {f"{asking} attach", f"{asking} upload"}
-    grant(mixed.atlas, "belle2", "attach")
-    assert advice() == {f"{asking} upload"}
+    assert advice() == {asking}
+    for verb in ("create", "attach"):
+        grant(mixed.atlas, "belle2", verb)
+        assert advice() == {asking}
     grant(mixed.atlas, "belle2", *VERB_SETS["write"])
     mixed.atlas.edit("DELETE FROM account_limits WHERE account = 'guest-belle2'")
     assert advice() == {quota}

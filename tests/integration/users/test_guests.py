@@ -145,7 +145,7 @@ def test_she_writes_where_her_instance_has_a_grant(alice: Guest) -> None:
     target, rse = f"{alice.scope}:data", lent_rse(alice.host)
     upload = ("upload", "--rse", rse, "--scope", alice.scope, target)
     refused = alice.does(*upload, alice.file("early.txt"))
-    assert f"nsync grant add {alice.home.name} {alice.scope} create" in refused.stderr
+    assert f"nsync grant add {alice.home.name} {alice.scope} write" in refused.stderr
     grant = operate(alice.host, "grant", "add", alice.home.name, alice.scope, "write").split()[1].rstrip(":")
     refused = alice.does(*upload, alice.file("early.txt"))
     assert f"guest-{alice.home.name} has no quota at {rse}" in refused.stderr

@@ -32,6 +32,7 @@ from rucio.db.sqla import models
 from sqlalchemy import ColumnElement, Row, exists, or_, select
 from sqlalchemy.orm import Session
 
+from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace import fields
 from nsync.core.namespace.ops import Grant
 from nsync.rucio_access.tables.rse_names import ORIGIN
@@ -216,7 +217,8 @@ class Call:
     def no_grant(self, verb: str, did: DidName, before: str = "") -> AccessDenied:
         """Returns the error that tells the guest which grant to ask for."""
         home = self.rights.guest.visitor.instance.name
-        command = f"nsync grant add {home} {did.scope} {verb}"
+        wanted = "write" if verb in VERB_SETS["write"] else verb  # an upload needs several of these
+        command = f"nsync grant add {home} {did.scope} {wanted}"
         return AccessDenied(f"{before}{home} has no grant to {verb} in {did.scope}; ask for: {command}")
 
     def refused(self, what: str) -> AccessDenied:
