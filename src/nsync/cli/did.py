@@ -155,9 +155,8 @@ def _print_undone(did: str, result: Withdrawn) -> None:
 def _print_withdrawn(did: str, result: Withdrawn) -> None:
     if result.shared:
         return
-    click.echo(
-        f"{did} is withdrawn; the node notifies the peers. 'nsync did withdraw --undo {did}' ends the withdrawal"
-    )
+    undo = f"'nsync did withdraw --undo {did}' ends the withdrawal"
+    click.echo(f"{did} is withdrawn; if it was ever shared, the node notifies the peers. {undo}")
     click.echo("'nsync did withdrawn' shows which members still hold its rows or files")
     if did in map(str, result.open_here):
         click.echo(f"the users of this Rucio still see it as open data: make {did} SUSPENDED")

@@ -116,7 +116,7 @@ def test_the_reaper_gets_the_own_files_and_none_that_others_need(pair):
     assert sorted(atlas.query("SELECT name, lock_cnt FROM replicas")) == [("common", 1), ("d--saved", 0), ("open", 1)]
 
 
-def test_a_private_draft_is_deleted_and_its_name_stays_private(pair):
+def test_a_private_draft_is_deleted_and_its_name_stays_private(pair, caplog):
     atlas, _ = pair
     draft = Did("atlas.private", "draft")
     atlas.add_files(draft.scope, ["f"])
@@ -127,8 +127,9 @@ def test_a_private_draft_is_deleted_and_its_name_stays_private(pair):
     atlas.work()
     record, frames = taking(atlas, draft), atlas.frames()
     confirmed = record.confirm_deletion()
-    record.withdraw("", with_content=True)
+    record.withdraw("private", with_content=True)
     record.delete_files(confirmed)
+    assert "the reason stays" not in caplog.text
     assert record.staying() == {OWN: "was detached from atlas.private:draft before"}
     assert (deleted(atlas), atlas.frames()) == ({"f"}, frames)
 
@@ -200,3 +201,10 @@ def test_a_withdrawal_names_the_document_that_still_has_the_name_of_a_file(pair,
     TakingBack(atlas.bridge, [COMMON], told).withdraw("", with_content=False)
     assert "document of atlas:e" in told.text
     assert advice in told.text
+
+
+def test_a_typo_among_several_dids_says_that_none_is_withdrawn(pair):
+    atlas, _ = pair
+    with pytest.raises(ConfigError, match=r"none of the 2 DIDs is changed: .*atlas:typo"):
+        taking(atlas, C, Did("atlas", "typo")).withdraw("", with_content=False)
+    assert C in atlas.catalogue()

@@ -60,11 +60,16 @@ def check(
     """Raises ConfigError if one of several DIDs would be refused, before the first is changed."""
     with database.reading() as tx:
         for did in dids:
-            _require_right(tx, publisher, did)
-            if is_undo:
-                _require_withdrawn(tx, did)
-            else:
-                _require_known(tx, did, even_private)
+            try:
+                _require_right(tx, publisher, did)
+                if is_undo:
+                    _require_withdrawn(tx, did)
+                else:
+                    _require_known(tx, did, even_private)
+            except ConfigError as error:
+                if len(dids) == 1:
+                    raise
+                raise ConfigError(f"none of the {len(dids)} DIDs is changed: {error}") from error
 
 
 def _require_known(tx: RucioTransaction, did: Did, even_private: bool) -> None:
