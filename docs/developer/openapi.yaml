@@ -347,8 +347,9 @@ paths:
           description: >-
             The `document` and `doi` that the record would have, the DIDs that are in the dataset now (`content`),
             whether anything `changes`, and `warnings` about what readers would miss. Also the true name, size and
-            checksums of these DIDs (`files`), the detached ones (`former`), why none can leave (`why_fixed`), whether a
-            draft `is_shared`, and the `metadata` that its citation would take.
+            checksums of these DIDs (`files`), the detached ones (`former`), the sizes and checksums of `withdrawn`
+            files, why none can leave (`why_fixed`), whether a draft `is_shared`, and the `metadata` that its citation
+            would take.
           content: {application/json: {schema: {type: object}}}
         default: {$ref: '#/components/responses/error'}
     put:

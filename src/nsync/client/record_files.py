@@ -34,10 +34,23 @@ class StoredFiles:
         self.why_fixed: Optional[str] = answer.get("why_fixed", "Give a new version another name")
         """Why no file can be replaced or removed, and what to do."""
         self.dids: set[str] = set(answer["content"])
+        self._withdrawn_by_size: dict[int, list[Mapping[str, Any]]] = {}
+        for content in answer.get("withdrawn", ()):
+            self._withdrawn_by_size.setdefault(content["bytes"], []).append(content)
 
     def __contains__(self, path: object) -> bool:
         """Tells whether the dataset has a file of this true name."""
         return self.did(self.name(str(path))) in self.dids or path in self.sizes
+
+    def is_withdrawn(self, file: FileToUpload) -> bool:
+        """Tells whether a file would bring the bytes of a withdrawn one into the record. Reads it
+        only if one has its size."""
+        if file.bytes not in self._withdrawn_by_size:
+            return False
+        local = {**file.checksums(), "bytes": file.bytes}
+        if self.did(self.name_of_content(file.name, local)) in self.dids:  # the upload adds nothing
+            return False
+        return any(_is_same(content, local) for content in self._withdrawn_by_size[file.bytes])
 
     @cached_property
     def sizes(self) -> dict[str, int]:
@@ -47,6 +60,14 @@ class StoredFiles:
     def name(self, path: str, prefix: str = "") -> str:
         """Returns the name of the DID for a true name."""
         return name_for(f"{self.dataset}/{path}", prefix, _fits, NAME_CHARS_MAX)
+
+    def name_of_content(self, path: str, content: Mapping[str, Any]) -> str:
+        """Returns the name of the DID for a size and checksums at a true name that is taken. A
+        corrected name has no counter, so a repeated upload chooses the same."""
+        first = self.name(path)
+        if _is_same(self.described.get(self.did(first)), content):
+            return first
+        return self.name(path, f"{content['bytes']}-{content['md5'][:MARK_CHARS]}.")
 
     def did(self, name: str) -> str:
         return f"{self.scope}:{name}"
@@ -82,12 +103,10 @@ class RecordFiles:
         return first in self._stored.described or first in self._stored.former or path in self._stored.sizes
 
     def _named(self, file: FileToUpload) -> FileToUpload:
-        """A corrected name has no counter, so a repeated upload chooses the same."""
-        stored, checksums = self._stored, file.known_checksums
-        first = stored.name(file.name)
-        if checksums is None or _is_same(stored.described.get(stored.did(first)), {**checksums, "bytes": file.bytes}):
-            return file._replace(name=first)
-        return file._replace(name=stored.name(file.name, f"{file.bytes}-{checksums['md5'][:MARK_CHARS]}."))
+        if file.known_checksums is None:
+            return file._replace(name=self._stored.name(file.name))
+        content = {**file.known_checksums, "bytes": file.bytes}
+        return file._replace(name=self._stored.name_of_content(file.name, content))
 
     def refuse_changes(self, replace: bool) -> None:
         """Raises UploadRefused if files would leave, unless that is possible and wanted."""

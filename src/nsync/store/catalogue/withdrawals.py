@@ -73,10 +73,11 @@ def note_changed(catalogue: Catalogue, changed_keys: Iterable[Any]) -> None:
     bulk_insert(catalogue.connection, schema.about.name, INDEX_COLUMNS, sorted(rows), skip_known=True)
 
 
-def in_effect(catalogue: Catalogue) -> dict[Did, StatedWithdrawal]:
-    """Returns the withdrawals of all members."""
+def in_effect(catalogue: Catalogue, scope: Optional[str] = None) -> dict[Did, StatedWithdrawal]:
+    """Returns the withdrawals of all members, or those in one scope."""
     ops = catalogue.statements.ops(catalogue.statements.at([_common_key(catalogue)]))
-    return of(catalogue, _dids_in(wire_key for _, op in ops for wire_key in op.values))
+    dids = _dids_in(wire_key for _, op in ops for wire_key in op.values)
+    return of(catalogue, [did for did in dids if scope in (None, did.scope)])
 
 
 def of(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, StatedWithdrawal]:

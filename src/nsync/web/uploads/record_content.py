@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Any, Optional
 
 from rucio.common.types import InternalScope
@@ -15,9 +16,11 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.records.citation import CITED_KEYS
 from nsync.records.true_names import TrueNames, may_have_true_name
 from nsync.rucio_access.tables import private_values
+from nsync.rucio_access.tables.lookup import Search, look_up_all
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.rucio_access.tables.scope_names import stored_swaps
-from nsync.store import documents, schema
+from nsync.store import documents, schema, withdrawn
+from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import Inheritance
 from nsync.store.records import rows
 from nsync.store.transaction import Transaction
@@ -26,6 +29,11 @@ from nsync.web.guests.rights import DidName
 from nsync.web.guests.taking_back import with_ancestors
 
 _LINK, _FORMER = models.DataIdentifierAssociation, models.DataIdentifierAssociationHistory
+_CONTENT_OF_LINKS = tuple(
+    Search("bytes, adler32, md5", table, ("scope", "name", "child_scope", "child_name"))
+    for table in ("contents", "contents_history")
+)
+"""A link keeps the size and checksums of its file, also after the reaper has deleted that."""
 
 
 class RecordContent:
@@ -48,12 +56,8 @@ class RecordContent:
         query = select(_LINK.child_scope, _LINK.child_name, _LINK.bytes, _LINK.adler32, _LINK.md5)
         true_names, files = TrueNames(document), {}
         for row in self._session.execute(query.filter_by(**self._key).limit(limit)):
-            files[f"{row.child_scope.external}:{row.child_name}"] = {
-                "path": true_names.of(row.child_name),
-                "bytes": row.bytes,
-                "adler32": _hex(row.adler32, 4),
-                "md5": _hex(row.md5, 16),
-            }
+            did = f"{row.child_scope.external}:{row.child_name}"
+            files[did] = {"path": true_names.of(row.child_name), **_content_of(row)}
         return files
 
     def former(self) -> list[str]:
@@ -61,6 +65,30 @@ class RecordContent:
         query = select(_FORMER.child_name).filter_by(**self._key, child_scope=self._key["scope"]).distinct()
         names = self._session.scalars(query)
         return [f"{self._did.scope}:{name}" for name in names if may_have_true_name(name)]
+
+    @cached_property
+    def withdrawn(self) -> set[Did]:
+        """Returns the DIDs of the scope that were withdrawn by name, not as the content of another.
+        Only the logs tell a grantee of them, and only the home's list has those that never left."""
+        if self.catalogue is None:
+            return set()
+        scope = self.common(self._did).scope
+        stated = withdrawals.in_effect(self.catalogue, scope)
+        listed = {did for did, _ in withdrawn.listing(self.catalogue.connection) if did.scope == scope}
+        as_content = {did for did, withdrawal in stated.items() if withdrawal.within is not None}
+        return (listed | stated.keys()) - as_content
+
+    def withdrawn_content(self, of_other_datasets: bool) -> list[dict[str, Any]]:
+        """Returns the size and checksums of the withdrawn files that are or were in this dataset,
+        or in another of its scope. An upload would publish the same bytes under a new DID."""
+        record = self.common(self._did)
+        links = {Attachment(record, did) for did in self.withdrawn}
+        if of_other_datasets and self.catalogue is not None:
+            for about in self.catalogue.about(self.withdrawn).values():
+                links.update(key for key in about.slots if isinstance(key, Attachment) and key.child in self.withdrawn)
+        scope = self._did.scope
+        names = {(scope, link.parent.name, scope, link.child.name) for link in links}
+        return [_content_of(row) for row in set(look_up_all(self._session, _CONTENT_OF_LINKS, names)) if row.bytes]
 
     def why_fixed(self) -> Optional[str]:
         """Says why no file may leave, and what to do; None for a draft that can follow its
@@ -111,6 +139,10 @@ class RecordContent:
             values = {key: cited.get(key) if value == stated.get(key) else value for key, value in values.items()}
         private = private_values.stored(self._session.connection())
         return {key: value for key, value in values.items() if key in CITED_KEYS and value and not private.has(key)}
+
+
+def _content_of(link: Any) -> dict[str, Any]:
+    return {"bytes": link.bytes, "adler32": _hex(link.adler32, 4), "md5": _hex(link.md5, 16)}
 
 
 def _hex(stored: Optional[str], length: int) -> Optional[str]:

@@ -1,0 +1,118 @@
+"""Tests that the upload of a folder does not publish a withdrawn file under a new DID."""
+
+from __future__ import annotations
+
+import json
+from itertools import count
+
+import pytest
+
+from nsync.client import NsyncClient
+from nsync.clocks import wall_ms
+from nsync.core.namespace.keys import Did
+from nsync.curation.taking_back import TakingBack
+from nsync.instance.dialogue import Dialogue
+from tests.support.web.uploaded_records import PRIVATE, RSE, SCOPE, planted, run, site
+
+__all__ = ["site"]  # a fixture
+pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
+
+NUMBERS = count()
+
+
+class Record:
+    """A record with a harmless file and a secret one. No other test has the same secret."""
+
+    def __init__(self, site, folder, scope=PRIVATE, option="--publish"):
+        self.site, self.did = site, Did(scope, f"muons{next(NUMBERS)}")
+        self.secret, self.text = Did(scope, f"{self.did.name}--patients"), f"the secret of {self.did.name}"
+        self.folder = planted(folder, {"README": "harmless", "patients": self.text})
+        assert run(option, "--yes", self.did, self.folder).exit_code == 0
+
+    def withdraw(self, *dids):
+        atlas = self.site.atlas
+        atlas.now_ms = wall_ms()
+        atlas.work()
+        taking_back = TakingBack(atlas.bridge, dids, Dialogue())
+        taking_back.withdraw("", with_content=True)
+
+    def detach_secret(self):
+        self.site.atlas.set_open(*self.did.names, True)
+        self.site.atlas.detach(*self.did.names, [self.secret.names])
+
+    def upload(self, *options, name=None):
+        return run("--publish", "--yes", *options, Did(self.did.scope, name or self.did.name), self.folder)
+
+    def texts(self, name=None):
+        """Returns what the storage has for the files of a dataset."""
+        storage = self.site.dav.directory / RSE / self.did.scope
+        children = self.site.atlas.children(self.did.scope, name or self.did.name)
+        return sorted((storage / child).read_text() for child in children)
+
+
+@pytest.mark.parametrize("scope", [SCOPE, PRIVATE])
+@pytest.mark.parametrize("version", ["", "-v2"], ids=["the same record", "its next version"])
+@pytest.mark.parametrize("path", ["patients", "sub/renamed"])
+def test_a_withdrawn_file_that_stays_in_the_folder_is_refused_or_skipped(site, tmp_path, scope, version, path):
+    record = Record(site, tmp_path, scope)
+    record.withdraw(record.secret)
+    record.detach_secret()
+    (tmp_path / "patients").unlink()
+    planted(tmp_path, {path: record.text, "new": "x" * len(record.text)})
+    name = record.did.name + version
+
+    refused = record.upload(name=name)
+    assert f"{path}' (withdrawn file)" in str(refused.exception)
+    assert record.texts(name) == ([] if version else ["harmless"])
+
+    done = record.upload("--skip", "--json", name=name)
+    assert json.loads(done.stdout)["skipped"] == [{"path": str(tmp_path / path), "kind": "withdrawn file"}]
+    assert record.texts(name) == ["harmless", "x" * len(record.text)]
+
+
+def test_a_corrected_file_passes_and_so_does_one_that_the_curator_includes(site, tmp_path):
+    record = Record(site, tmp_path)
+    record.withdraw(record.secret)
+    record.detach_secret()
+    planted(tmp_path, {"patients": record.text.upper(), "renamed": record.text})
+    assert record.upload("--include", "renamed").exit_code == 0
+    assert record.upload().exit_code == 0
+    assert record.texts() == [record.text.upper(), "harmless", record.text]
+
+
+@pytest.mark.parametrize("scope", [SCOPE, PRIVATE])
+def test_the_successor_of_a_withdrawn_record_loses_only_the_files_that_were_named(site, tmp_path, scope):
+    record = Record(site, tmp_path, scope)
+    record.withdraw(record.did, record.secret)
+    assert record.upload("--skip", name=f"{record.did.name}-clean").exit_code == 0
+    assert record.texts(f"{record.did.name}-clean") == ["harmless"]
+
+
+def test_a_file_of_a_private_draft_is_refused_after_its_row_is_deleted(site, tmp_path):
+    record = Record(site, tmp_path, option="--record")
+    site.atlas.detach(*record.did.names, [record.secret.names])
+    taking_back = TakingBack(site.atlas.bridge, [record.secret], Dialogue())
+    confirmed = taking_back.confirm_deletion()
+    taking_back.withdraw("", with_content=True)
+    taking_back.delete_files(confirmed)
+    for table in ("replicas", "dids"):
+        site.atlas.edit(f"DELETE FROM {table} WHERE name = '{record.secret.name}'")
+    assert "patients' (withdrawn file)" in str(record.upload().exception)
+    assert record.texts() == ["harmless"]
+
+
+def test_an_instance_that_knows_the_withdrawal_only_from_the_log_refuses_the_file(site, tmp_path):
+    record = Record(site, tmp_path)
+    record.withdraw(record.secret)
+    record.detach_secret()
+    site.atlas.edit(f"DELETE FROM nsync_withdrawn WHERE name = '{record.secret.name}'")  # as at a grantee
+    assert "patients' (withdrawn file)" in str(record.upload().exception)
+
+
+def test_an_upload_warns_of_a_withdrawn_file_that_is_still_attached(site, tmp_path):
+    record = Record(site, tmp_path)
+    record.withdraw(record.secret)
+    for paths in ([tmp_path], None):
+        uploaded = NsyncClient().upload_record(RSE, *record.did.names, paths, publish=True)
+        assert len([warning for warning in uploaded.warnings if str(record.secret) in warning]) == 1
+    assert site.atlas.children(*record.did.names) == {f"{record.did.name}--README", record.secret.name}
