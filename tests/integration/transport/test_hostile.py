@@ -182,6 +182,7 @@ def check(answers: dict[str, dict[str, int]]) -> None:
         "everything": "200",
     }
     assert set(answers) == set(expected)
+    assert answers["replay"].get("200", 0) <= 1
     for what, found in answers.items():
         assert expected[what] in found, (what, found)
         assert set(found) <= {

@@ -121,7 +121,8 @@ class Attack:
         await asyncio.get_running_loop().run_in_executor(None, sys.stdin.read)
 
         def are_all_answered() -> bool:
-            return all(set(self.answers.get(kind, ())) - {"429", "503"} for kind in self.kinds)
+            has_replayed = "401" in self.answers.get("replay", ())  # the first use of that request is valid
+            return has_replayed and all(set(self.answers.get(kind, ())) - {"429", "503"} for kind in self.kinds)
 
         with suppress(TimedOut):  # the test judges the answers
             await until(are_all_answered, "an answer to each kind", ANSWERED_S_MAX, pause_s=0.1)
