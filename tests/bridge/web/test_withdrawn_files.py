@@ -97,8 +97,31 @@ def test_a_file_of_a_private_draft_is_refused_after_its_row_is_deleted(site, tmp
     taking_back.delete_files(confirmed)
     for table in ("replicas", "dids"):
         site.atlas.edit(f"DELETE FROM {table} WHERE name = '{record.secret.name}'")
-    assert "patients' (withdrawn file)" in str(record.upload().exception)
+    for name in (record.did.name, f"{record.did.name}-v2"):
+        assert "patients' (withdrawn file)" in str(record.upload(name=name).exception)
     assert record.texts() == ["harmless"]
+
+
+@pytest.mark.parametrize("scope", [SCOPE, PRIVATE])
+def test_a_withdrawn_draft_takes_no_files(site, tmp_path, scope):
+    record = Record(site, tmp_path, scope, "--record")
+    site.atlas.now_ms = wall_ms()
+    site.atlas.work()
+    taking_back = TakingBack(site.atlas.bridge, [record.did], Dialogue())
+    taking_back.confirm_deletion()
+    taking_back.withdraw("", with_content=True)
+    site.atlas.detach(*record.did.names, [record.secret.names])  # as the reaper does
+    assert f"--undo {record.did}" in str(run("--record", "--yes", record.did, tmp_path).exception)
+    assert record.texts() == ["harmless"]
+
+
+@pytest.mark.parametrize("scope", [SCOPE, PRIVATE])
+def test_the_deletion_of_a_file_names_the_version_that_it_has_replaced(site, tmp_path, scope, caplog):
+    record = Record(site, tmp_path, scope, "--record")
+    assert run("--record", "--replace", "--yes", record.did, planted(tmp_path, {"patients": "more"})).exit_code == 0
+    (newest,) = (Did(scope, name) for name in site.atlas.children(*record.did.names) if "patients" in name)
+    assert TakingBack(site.atlas.bridge, [newest], Dialogue()).confirm_deletion() == {newest}
+    assert f"{record.secret} is not deleted, since it is another version of {newest}" in caplog.text
 
 
 def test_an_instance_that_knows_the_withdrawal_only_from_the_log_refuses_the_file(site, tmp_path):

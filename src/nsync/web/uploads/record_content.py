@@ -16,24 +16,19 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.records.citation import CITED_KEYS
 from nsync.records.true_names import TrueNames, may_have_true_name
 from nsync.rucio_access.tables import private_values
-from nsync.rucio_access.tables.lookup import Search, look_up_all
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store import documents, schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import Inheritance
 from nsync.store.records import rows
+from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
 from nsync.web.guests.record_uploads import any_is_published
 from nsync.web.guests.rights import DidName
 from nsync.web.guests.taking_back import with_ancestors
 
 _LINK, _FORMER = models.DataIdentifierAssociation, models.DataIdentifierAssociationHistory
-_CONTENT_OF_LINKS = tuple(
-    Search("bytes, adler32, md5", table, ("scope", "name", "child_scope", "child_name"))
-    for table in ("contents", "contents_history")
-)
-"""A link keeps the size and checksums of its file, also after the reaper has deleted that."""
 
 
 class RecordContent:
@@ -81,14 +76,15 @@ class RecordContent:
     def withdrawn_content(self, of_other_datasets: bool) -> list[dict[str, Any]]:
         """Returns the size and checksums of the withdrawn files that are or were in this dataset,
         or in another of its scope. An upload would publish the same bytes under a new DID."""
-        record = self.common(self._did)
-        links = {Attachment(record, did) for did in self.withdrawn}
-        if of_other_datasets and self.catalogue is not None:
-            for about in self.catalogue.about(self.withdrawn).values():
-                links.update(key for key in about.slots if isinstance(key, Attachment) and key.child in self.withdrawn)
-        scope = self._did.scope
-        names = {(scope, link.parent.name, scope, link.child.name) for link in links}
-        return [_content_of(row) for row in set(look_up_all(self._session, _CONTENT_OF_LINKS, names)) if row.bytes]
+        scope = self._key["scope"]
+        within = {"scope": scope} if of_other_datasets else self._key
+        rows: set[Any] = set()
+        # A former link keeps its size and checksums, also after the reaper has deleted the file.
+        for link in (_LINK, _FORMER):
+            query = select(link.bytes, link.adler32, link.md5).filter_by(**within, child_scope=scope)
+            for names in chunks([did.name for did in self.withdrawn]):
+                rows.update(self._session.execute(query.where(link.child_name.in_(names), link.bytes > 0)))
+        return list(map(_content_of, rows))
 
     def why_fixed(self) -> Optional[str]:
         """Says why no file may leave, and what to do; None for a draft that can follow its
