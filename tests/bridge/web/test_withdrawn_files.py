@@ -139,3 +139,12 @@ def test_an_upload_warns_of_a_withdrawn_file_that_is_still_attached(site, tmp_pa
         uploaded = NsyncClient().upload_record(RSE, *record.did.names, paths, publish=True)
         assert len([warning for warning in uploaded.warnings if str(record.secret) in warning]) == 1
     assert site.atlas.children(*record.did.names) == {f"{record.did.name}--README", record.secret.name}
+
+
+def test_the_other_version_is_also_found_if_its_name_has_no_room_for_the_dataset(site, tmp_path, caplog):
+    did = Did(PRIVATE, "long-names")
+    for text in ("first", "second"):
+        assert run("--record", "--replace", "--yes", did, planted(tmp_path, {"x" * 225: text})).exit_code == 0
+    (newest,) = (Did(PRIVATE, name) for name in site.atlas.children(*did.names))
+    TakingBack(site.atlas.bridge, [newest], Dialogue()).confirm_deletion()
+    assert f"is another version of {newest}" in caplog.text
