@@ -141,10 +141,14 @@ def test_an_upload_warns_of_a_withdrawn_file_that_is_still_attached(site, tmp_pa
     assert site.atlas.children(*record.did.names) == {f"{record.did.name}--README", record.secret.name}
 
 
-def test_the_other_version_is_also_found_if_its_name_has_no_room_for_the_dataset(site, tmp_path, caplog):
-    did = Did(PRIVATE, "long-names")
+@pytest.mark.parametrize("is_detached", [False, True])
+@pytest.mark.parametrize("path", ["a/b", "a b", "x" * 225], ids=["plain", "with a hash", "cut"])
+def test_the_other_version_is_found_whatever_its_name_says_of_the_dataset(site, tmp_path, caplog, path, is_detached):
+    did = Did(PRIVATE, f"versions{next(NUMBERS)}")
     for text in ("first", "second"):
-        assert run("--record", "--replace", "--yes", did, planted(tmp_path, {"x" * 225: text})).exit_code == 0
+        assert run("--record", "--replace", "--yes", did, planted(tmp_path, {path: text})).exit_code == 0
     (newest,) = (Did(PRIVATE, name) for name in site.atlas.children(*did.names))
+    if is_detached:
+        site.atlas.detach(*did.names, [newest.names])
     TakingBack(site.atlas.bridge, [newest], Dialogue()).confirm_deletion()
     assert f"is another version of {newest}" in caplog.text
