@@ -94,6 +94,14 @@ def test_a_record_takes_a_secret_only_if_it_is_included_or_there_already(checkou
     assert chosen == harmless | {"raw/.env", ".git/config"}
 
 
+def test_local_settings_are_secrets_but_their_templates_are_not(run):
+    for name in (".env.local", ".env.production.local", ".env.example"):
+        (run / name).touch()
+    skipped = {}
+    assert ".env.example" in names(skipped.__setitem__, in_record=())
+    assert skipped == {"./.env.local": "credentials", "./.env.production.local": "credentials"}
+
+
 def test_a_plain_upload_only_warns(checkout, caplog):
     assert "run/raw/.env" in names(None, FileChoice(exclude=[".git", "*.tpm"]))
     assert "'./raw/.env' (credentials) is uploaded too" in caplog.text
