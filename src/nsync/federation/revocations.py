@@ -125,7 +125,7 @@ def final_ends(connection: Connection, known: KnownDocuments, organisation: str,
     branches = Branches(connection, known.charter())
     ends = applied_ends(connection, branches.charter)
     for key in _keys(known, organisation):
-        if key.ends is not None and not branches.missing(key.author, key.ends):
+        if key.ends is not None and branches.is_finished(key.author):
             ends[key.author] = list(key.ends)
     return ends
 
