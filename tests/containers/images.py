@@ -23,8 +23,8 @@ ROOT = Path(__file__).parents[2]
 STAND_INS = Path(__file__).with_name("stand_ins")
 
 (RUCIO_RELEASE,) = re.findall(r"^rucio==(\S+)", (ROOT / "constraints.txt").read_text(), re.MULTILINE)
-LAST_RELEASE = "04876da1"
-"""The commit of nsync 0.4.0, from which a member is upgraded."""
+OLD_RELEASE = "04876da1"
+"""The commit of nsync 0.4.0, from which a member is upgraded: the last whose chart needs root."""
 
 # podman would put localhost/ before a short name, and Compose looks for docker.io/.
 POSTGRES = "docker.io/library/postgres:16"
@@ -34,7 +34,7 @@ RUCIO_INIT = f"docker.io/rucio/rucio-init:release-{RUCIO_RELEASE}"
 SERVER = f"docker.io/library/rucio-nsync-server:{RUCIO_RELEASE}"
 NODE = f"docker.io/library/rucio-nsync:{RUCIO_RELEASE}"
 TESTBED = f"docker.io/library/rucio-nsync-testbed:{RUCIO_RELEASE}"
-RELEASED_NODE = f"docker.io/library/rucio-nsync:{LAST_RELEASE}"
+RELEASED_NODE = f"docker.io/library/rucio-nsync:{OLD_RELEASE}"
 
 _FOREIGN = {"postgres": POSTGRES, "server": RUCIO_SERVER, "daemons": RUCIO_DAEMONS, "init": RUCIO_INIT}
 """The images of others, by the target of their stand-in."""
@@ -56,7 +56,7 @@ def build_stand_ins(cache: Path) -> None:
 def build_own() -> None:
     for target, image in _OWN.items():
         _build_target(image, ROOT, target)
-    build_node(LAST_RELEASE, RELEASED_NODE)
+    build_node(OLD_RELEASE, RELEASED_NODE)
 
 
 def build_node(commit: str, image: str) -> None:

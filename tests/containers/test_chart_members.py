@@ -66,7 +66,7 @@ def rotates(site: Site, federation: Federation) -> None:
     assert list(is_valid.values()) == [True]
 
 
-def join_with_the_last_release(site: Site, federation: Federation) -> None:
+def join_with_release_0_4(site: Site, federation: Federation) -> None:
     """Makes a member as the manual of 0.4.0 says. That chart has no Job, and needs root."""
     host, (repository, _, tag) = f"nsync.{site.name}.example.org", images.RELEASED_NODE.rpartition(":")
     site.write_rucio_cfg()
@@ -85,16 +85,16 @@ def join_with_the_last_release(site: Site, federation: Federation) -> None:
     site.edit({"image": {"repository": repository, "tag": tag}, "config": {"nsync": {"instance": site.name}}})
     site.shell("kubectl create secret generic nsync-keys --from-file=nsync.key")
     site.shell(f"kubectl create ingress by-hand --rule '{host}/*=nsync:peers,tls=nsync-tls'")
-    site.shell(f"helm install nsync {released_chart(images.LAST_RELEASE)} --values my-values.yaml --wait")
+    site.shell(f"helm install nsync {released_chart(images.OLD_RELEASE)} --values my-values.yaml --wait")
 
 
-def test_a_member_of_the_last_release_is_upgraded_and_rotates(site_of: dict[str, Site], federation: Federation) -> None:
+def test_a_member_of_release_0_4_is_upgraded_and_rotates(site_of: dict[str, Site], federation: Federation) -> None:
     def revision() -> str:
         return docker("exec", dune.database, "psql", "--username=rucio", "--command=TABLE nsync_alembic_version")
 
     dune = site_of["dune"]
     dune.install_rucio()
-    join_with_the_last_release(dune, federation)
+    join_with_release_0_4(dune, federation)
     publishes_from_a_new_pod(dune, federation, "joined")
 
     before = revision()
