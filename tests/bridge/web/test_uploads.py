@@ -318,7 +318,7 @@ def test_the_largest_upload_is_registered(atlas: Served) -> None:
     """The parts are reserved without their trials, which would take twice as long."""
     instance, token, parts = atlas[0], root_token(atlas), []
     with instance.sessions.begin() as session, searching_schema(session.connection()):
-        nothing = Missing(get_rse_id("DISK", session=session), [], [], [])
+        nothing = Missing(get_rse_id("DISK", session=session), [], [], [], [])
         for part in range(PARTS_MAX):
             given = files(*(f"largest/{part}/{number}" for number in range(FILES_MAX)))["files"]
             upload = Upload("DISK", SHARED, "largest", True, given, "root", "root")

@@ -6,12 +6,14 @@ import json
 from itertools import count
 
 import pytest
+from rucio.core.rule import delete_rule
 
 from nsync.client import NsyncClient
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation.taking_back import TakingBack
 from nsync.instance.dialogue import Dialogue
+from tests.support.bridge.kept_copies import deleted
 from tests.support.web.uploaded_records import PRIVATE, RSE, SCOPE, planted, run, site
 
 __all__ = ["site"]  # a fixture
@@ -95,8 +97,7 @@ def test_a_file_of_a_private_draft_is_refused_after_its_row_is_deleted(site, tmp
     confirmed = taking_back.confirm_deletion()
     taking_back.withdraw("", with_content=True)
     taking_back.delete_files(confirmed)
-    for table in ("replicas", "dids"):
-        site.atlas.edit(f"DELETE FROM {table} WHERE name = '{record.secret.name}'")
+    assert record.secret.name in deleted(site.atlas)
     for name in (record.did.name, f"{record.did.name}-v2"):
         assert "patients' (withdrawn file)" in str(record.upload(name=name).exception)
     assert record.texts() == ["harmless"]
@@ -152,3 +153,31 @@ def test_the_other_version_is_found_whatever_its_name_says_of_the_dataset(site, 
         site.atlas.detach(*did.names, [newest.names])
     TakingBack(site.atlas.bridge, [newest], Dialogue()).confirm_deletion()
     assert f"is another version of {newest}" in caplog.text
+
+
+def test_files_that_wait_for_their_deletion_are_neither_published_nor_saved(site, tmp_path):
+    record = Record(site, tmp_path, option="--record")
+    taking_back = TakingBack(site.atlas.bridge, [record.did], Dialogue())
+    confirmed = taking_back.confirm_deletion()
+    taking_back.withdraw("", with_content=True)
+    taking_back.delete_files(confirmed)
+    taking_back.undo()
+    assert "is being deleted" in str(record.upload().exception)
+    assert "name its folder" in str(run("--publish", "--yes", record.did).exception)
+    assert record.secret.name in deleted(site.atlas)
+
+    assert record.upload().exit_code == 0
+    assert deleted(site.atlas) == set()
+    assert record.texts() == ["harmless", record.text]
+
+
+def test_an_upload_protects_a_stored_file_whose_rule_has_ended(site, tmp_path):
+    record = Record(site, tmp_path, option="--record")
+    ((rule,),) = site.atlas.query(f"SELECT id FROM rules WHERE name = '{record.secret.name}'")
+    with site.atlas.session() as session:
+        delete_rule(rule.hex, session=session)
+    assert str(record.secret) in str(run("--publish", "--yes", record.did).exception)
+    for _ in range(2):
+        assert record.upload().exit_code == 0
+    assert deleted(site.atlas) == set()
+    assert site.atlas.query(f"SELECT lock_cnt FROM replicas WHERE name LIKE '{record.did.name}--%'") == [(1,), (1,)]

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from rucio.common.exception import DataIdentifierAlreadyExists, UnsupportedOperation
-from rucio.db.sqla.constants import DIDAvailability, DIDType, ReplicaState
+from rucio.db.sqla.constants import OBSOLETE, DIDAvailability, DIDType, ReplicaState
 from sqlalchemy.orm import Session
 
 from nsync.peer_texts import RENAME_YOUR_FILE
@@ -32,26 +32,32 @@ class Missing(NamedTuple):
     """The files without a replica at the RSE."""
     to_attach: UploadedFiles
     """The files that are not in the dataset."""
+    to_protect: UploadedFiles
+    """The files whose replica at the RSE has lost its rules, so that the reaper may take it."""
+
+    @property
+    def is_nothing(self) -> bool:
+        return not (self.to_store or self.to_attach or self.to_protect)
 
     @property
     def bytes(self) -> int:
-        """Returns how much the RSE gets."""
-        return sum(file["bytes"] for file in self.to_store)
+        """Returns how much the new rules lock at the RSE."""
+        return sum(file["bytes"] for file in (*self.to_store, *self.to_protect))
 
 
 def find(session: Session, upload: Upload) -> Missing:
     """Returns what is missing. Raises DataIdentifierAlreadyExists if a name has other content."""
     rse_id = rse_errors.id_of(session, upload.rse)
-    files = {(file["scope"], file["name"]): file for file in upload.files}
+    files: dict[Names, Mapping[str, Any]] = {(file["scope"], file["name"]): file for file in upload.files}
     existing = {(row.scope, row.name): row for row in look_up(session, _OF_DIDS, "dids", _KEY, list(files))}
-    replica_states = _replica_states(session, rse_id, existing)
+    replicas = _replicas(session, rse_id, existing)
     attached = _attached(session, upload, existing)
 
     for name, row in existing.items():
         did = ":".join(name)
         _refuse_other(did, row, files[name])
-        if name in replica_states and replica_states[name] != ReplicaState.AVAILABLE.value:
-            raise DataIdentifierAlreadyExists(f"{did} is currently being copied to {upload.rse}")
+        if name in replicas:
+            _refuse_in_transit(did, replicas[name], upload.rse)
         if row.availability == DIDAvailability.LOST.value and name not in attached:
             raise UnsupportedOperation(f"{did} is LOST, and Rucio cannot attach a lost file; give yours another name")
         files[name] = {**files[name], "adler32": row.adler32, "md5": row.md5, "is_archive": row.is_archive}
@@ -59,13 +65,23 @@ def find(session: Session, upload: Upload) -> Missing:
     def files_not_in(names: Collection[Names]) -> UploadedFiles:
         return [file for name, file in files.items() if name not in names]
 
-    return Missing(rse_id, files_not_in(existing), files_not_in(replica_states), files_not_in(attached))
+    unprotected = [files[name] for name, replica in replicas.items() if replica.tombstone and not replica.lock_cnt]
+    return Missing(rse_id, files_not_in(existing), files_not_in(replicas), files_not_in(attached), unprotected)
 
 
-def _replica_states(session: Session, rse_id: str, files: Collection[Names]) -> dict[Names, str]:
-    """Returns the state of each of these files that has a replica at the RSE."""
-    rows = look_up(session, "scope, name, rse_id, state", "replicas", _KEY, list(files))
-    return {(row.scope, row.name): row.state for row in rows if UUID(str(row.rse_id)) == UUID(rse_id)}
+def _replicas(session: Session, rse_id: str, files: Collection[Names]) -> dict[Names, Any]:
+    """Returns the replicas of these files at the RSE."""
+    rows = look_up(session, "scope, name, rse_id, state, tombstone, lock_cnt", "replicas", _KEY, list(files))
+    return {(row.scope, row.name): row for row in rows if UUID(str(row.rse_id)) == UUID(rse_id)}
+
+
+def _refuse_in_transit(did: str, replica: Any, rse: str) -> None:
+    """Somebody has ordered the deletion of an obsolete replica, and a rule would cancel that."""
+    is_obsolete = str(replica.tombstone).startswith(str(OBSOLETE))  # SQLite gives text
+    if is_obsolete and not replica.lock_cnt:
+        raise DataIdentifierAlreadyExists(f"{did} is being deleted at {rse}; try again when Rucio's reaper has run")
+    if replica.state != ReplicaState.AVAILABLE.value:
+        raise DataIdentifierAlreadyExists(f"{did} is currently being copied to {rse}")
 
 
 def _attached(session: Session, upload: Upload, files: Collection[Names]) -> set[Names]:

@@ -7,7 +7,7 @@ from typing import Any, Optional
 
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
-from sqlalchemy import select
+from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
@@ -54,6 +54,15 @@ class RecordContent:
             did = f"{row.child_scope.external}:{row.child_name}"
             files[did] = {"path": true_names.of(row.child_name), **_content_of(row)}
         return files
+
+    def unprotected(self) -> list[str]:
+        """Returns the DIDs of the files all of whose replicas the reaper may delete."""
+        replica = models.RSEFileAssociation
+        of_file = (replica.scope == _LINK.child_scope) & (replica.name == _LINK.child_name)
+        file = (_LINK.child_scope, _LINK.child_name)
+        query = select(*file).filter_by(**self._key).join(replica, of_file).group_by(*file)
+        rows = self._session.execute(query.having(func.count(replica.tombstone) == func.count()))
+        return sorted(f"{row.child_scope.external}:{row.child_name}" for row in rows)
 
     def former(self) -> list[str]:
         """Returns the DIDs of earlier uploads that were detached."""

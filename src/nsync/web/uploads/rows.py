@@ -76,17 +76,17 @@ class UploadRows:
         first, *rest = files
         self._add_replicas(rse_id, [first])
         if not rest:
-            self._add_rules([first])
+            self.add_rules([first])
             return
         self._put(rest)
         if are_new:
             self._copy(models.DataIdentifier, _internal(first), _FILE)
-        (rule_id,) = self._add_rules([first])
+        (rule_id,) = self.add_rules([first])
         if self._can_copy_rule(rule_id, are_new):
             self._copy_replica_and_rule(rse_id, rule_id, first, rest)
         elif not is_trial:
             self._add_replicas(rse_id, rest)
-            self._add_rules(rest)
+            self.add_rules(rest)
 
     def _can_copy_rule(self, rule_id: str, are_new: bool) -> bool:
         """Tells whether the rule of the first file would be the same for the others. Tape may need
@@ -115,7 +115,8 @@ class UploadRows:
         ]
         add_replicas(rse_id, replicas, self._account, False, session=self._session)
 
-    def _add_rules(self, files: UploadedFiles) -> list[str]:
+    def add_rules(self, files: UploadedFiles) -> list[str]:
+        """Gives each file a rule at the RSE, and returns their ids."""
         dids, rse = list(map(_internal, files)), self._upload.rse
         return list(add_rule(dids=dids, account=self._account, rse_expression=rse, **RULE, session=self._session))
 

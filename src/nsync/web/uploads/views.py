@@ -111,7 +111,7 @@ def _reserve() -> tuple[dict[str, Any], int]:
     """Tries the upload, and then reserves its names in another transaction, which commits."""
     upload = request.upload(request.files(request.DESCRIBED))
     missing = _try(upload)
-    if not missing.to_store and not missing.to_attach:
+    if missing.is_nothing:
         return _DONE, 200
 
     def reserve_names(session: Session) -> Iterator[dict[str, Any]]:
@@ -132,7 +132,7 @@ def _try(upload: Upload) -> Missing:
     def rehearse(session: Session) -> Iterator[Missing]:
         registration = UploadRegistration(session, upload, request.bytes_before())
         missing = registration.prepare(upload.files)
-        if missing.to_store or missing.to_attach:
+        if not missing.is_nothing:
             registration.write(missing, is_trial=True)
             reservations.refuse_taken(session, upload, missing)
         yield missing
@@ -183,7 +183,7 @@ def _write(upload: Upload, parts: Sequence[str]) -> Iterator[int]:
         all_files = (reservations.part(session, upload.owner, part) for part in parts) if parts else [upload.files]
         for number, files in enumerate(all_files):
             missing = registration.prepare(files)
-            if missing.to_store or missing.to_attach:
+            if not missing.is_nothing:
                 reservations.end(session, upload.owner, missing.rse_id, files)
                 registration.write(missing, is_large=len(parts) > 1)
             yield number, len(files)
