@@ -148,7 +148,8 @@ def _print_content(dids: Iterable[Did], staying: Mapping[Did, str], deleted: Opt
 
 
 def _print_undone(did: str, result: Withdrawn) -> None:
-    state = "is shared again" if result.shared else "will be shared when it is PUBLIC, or in a PUBLIC collection"
+    later = "will be shared when it is PUBLIC, or in a PUBLIC collection or a shared scope"
+    state = "is shared again" if result.shared else later
     click.echo(f"the withdrawal is undone: {did} {state}")
 
 

@@ -208,3 +208,32 @@ def test_a_typo_among_several_dids_says_that_none_is_withdrawn(pair):
     with pytest.raises(ConfigError, match=r"none of the 2 DIDs is changed: .*atlas:typo"):
         taking(atlas, C, Did("atlas", "typo")).withdraw("", with_content=False)
     assert C in atlas.catalogue()
+
+
+def test_the_deletion_of_an_attached_file_says_how_its_datasets_stay_whole(pair):
+    atlas, _ = pair
+    from_open = "rucio did content remove --from-did atlas:d atlas:common"
+    from_closed = (
+        "rucio did update --open atlas:e && rucio did content remove --from-did atlas:e atlas:common"
+        " && rucio did update --close atlas:e"
+    )
+    with pytest.raises(ConfigError, match=f"{from_open} && {from_closed}$"):
+        taking(atlas, COMMON).confirm_deletion()
+    for record in (C, E):
+        atlas.set_open_data(*record.names, OpenDataDIDState.SUSPENDED)
+    told = Warnings()
+    TakingBack(atlas.bridge, [C, COMMON], told).confirm_deletion()
+    assert from_closed in told.text
+    assert from_open not in told.text, "that dataset is deleted too"
+
+
+def test_no_upload_is_advised_for_the_document_of_a_suspended_record(pair):
+    atlas, _ = pair
+    atlas.set_open_data(*E.names, OpenDataDIDState.SUSPENDED)
+    atlas.detach(*E.names, [COMMON.names])
+    atlas.work()
+    atlas.publish(Assert(Attribute(E, "opendata_meta"), written({"_nsync": {"paths": {"common": "a person"}}})))
+    told = Warnings()
+    TakingBack(atlas.bridge, [COMMON], told).withdraw("", with_content=False)
+    assert "rucio opendata did update --meta" in told.text
+    assert "nsync upload" not in told.text
