@@ -181,3 +181,13 @@ def test_an_upload_protects_a_stored_file_whose_rule_has_ended(site, tmp_path):
         assert record.upload().exit_code == 0
     assert deleted(site.atlas) == set()
     assert site.atlas.query(f"SELECT lock_cnt FROM replicas WHERE name LIKE '{record.did.name}--%'") == [(1,), (1,)]
+
+
+def test_a_draft_is_published_only_without_its_withdrawn_file(site, tmp_path):
+    record = Record(site, tmp_path, SCOPE, "--record")
+    record.withdraw(record.secret)
+    for refused in (record.upload(), run("--publish", "--yes", record.did)):
+        assert f"not published with withdrawn files: {record.secret}" in str(refused.exception)
+    (tmp_path / "patients").unlink()
+    assert record.upload("--replace").exit_code == 0
+    assert record.texts() == ["harmless"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import cached_property
 from typing import Any, Optional
 
@@ -12,6 +13,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import open_data_key
+from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.records.citation import CITED_KEYS
 from nsync.records.true_names import TrueNames, may_have_true_name
@@ -93,7 +95,17 @@ class RecordContent:
             query = select(link.bytes, link.adler32, link.md5).filter_by(**within, child_scope=scope)
             for names in chunks([did.name for did in self.withdrawn]):
                 rows.update(self._session.execute(query.where(link.child_name.in_(names), link.bytes > 0)))
-        return list(map(_content_of, rows))
+        return [*map(_content_of, rows), *(self._claimed_content() if of_other_datasets else ())]
+
+    def _claimed_content(self) -> Iterator[dict[str, Any]]:
+        """Yields what the logs say of the withdrawn files. A grantee has no rows of them."""
+        for dids in chunks(self.withdrawn):
+            assert self.catalogue is not None
+            for claim in (claim for about in self.catalogue.about(dids).values() for claim in about.claims):
+                file = Identity(*claim.value)
+                if file.size and (file.adler32 or file.md5):
+                    adler32, md5 = (None if value is None else value.hex() for value in (file.adler32, file.md5))
+                    yield {"bytes": file.size, "adler32": adler32, "md5": md5}
 
     def why_fixed(self) -> Optional[str]:
         """Says why no file may leave, and what to do; None for a draft that can follow its

@@ -1,0 +1,96 @@
+"""Refuses what an upload would do in this Rucio, and in no other.
+
+Rucio lets its admins write in every scope. Without a grant, files would be registered or detached
+here, and no other instance would ever follow (R5.2).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import NamedTuple, Optional
+
+from rucio.common.exception import AccessDenied, UnsupportedOperation
+from sqlalchemy.orm import Session
+
+from nsync.clocks import wall_ms
+from nsync.core.charter.charter import Instance
+from nsync.core.charter.verbs import REMOVE, VERB_SETS
+from nsync.core.namespace.keys import Attachment, Did
+from nsync.errors import some_of
+from nsync.rucio_access.tables.scope_names import stored_swaps
+from nsync.store import documents, token_key
+from nsync.store.catalogue import withdrawals
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.sql.queries import chunks
+from nsync.store.transaction import Transaction
+from nsync.web.guests.rights import DidName
+
+
+class _Member(NamedTuple):
+    me: Instance
+    catalogue: Catalogue
+    swaps: dict[str, str]
+
+    def common(self, did: DidName) -> Did:
+        return Did(self.swaps.get(did.scope, did.scope), did.name)
+
+
+def _member(session: Session) -> Optional[_Member]:
+    """Returns None if this Rucio is in no federation yet."""
+    connection = session.connection()
+    charter, key = documents.in_effect(connection), token_key.load(connection)
+    me = charter.by_author(key.author) if charter is not None and key is not None else None
+    if charter is None or me is None:
+        return None
+    return _Member(me, Transaction(connection, charter).catalogue, stored_swaps(connection))
+
+
+def check_grants(session: Session, dataset: DidName, new_files: Sequence[DidName], is_new: bool) -> None:
+    """Raises AccessDenied unless this instance may attach to `dataset`, make it if it `is_new`,
+    and make `new_files`."""
+    of_dataset = [(dataset, verb) for verb in (("create", "attach") if is_new else ("attach",))]
+    require_grants(session, [*of_dataset, *((file, verb) for file in new_files for verb in ("create", "replica"))])
+
+
+def require_grants(session: Session, needed: Sequence[tuple[DidName, str]], what: str = "") -> None:
+    """Raises AccessDenied unless this instance may use each verb with its DID. The error names
+    `what`, or else the DID."""
+    if (member := _member(session)) is None:
+        return
+    me, catalogue, now_ms = member.me, member.catalogue, wall_ms()
+    for did, verb in needed:
+        scope = member.common(did).scope
+        home = catalogue.charter.home(scope)
+        if home is not None and not (ruling := catalogue.rulings.may(me, scope, did.name, verb, now_ms)).effective:
+            raise AccessDenied(
+                f"{what or did} would not reach other instances: {ruling.reason}; ask {home.name} for: nsync grant add"
+                f" {me.name} {scope} {'write' if verb in VERB_SETS['write'] else verb}"
+            )
+
+
+def check_removals(session: Session, dataset: DidName, staying: Collection[DidName]) -> None:
+    """Raises AccessDenied if other instances would keep more files in `dataset` than `staying`.
+    Without the grant `remove`, a grantee detaches only what it has attached itself (R3.4)."""
+    if (member := _member(session)) is None:
+        return
+    catalogue, parent, kept = member.catalogue, member.common(dataset), set(map(member.common, staying))
+    if catalogue.charter.is_home(member.me, parent.scope):
+        return
+    links = [link for link in catalogue.links_to([parent]) if isinstance(link, Attachment) and link.parent == parent]
+    of_others = []
+    for leaving in chunks([link for link in links if link.child not in kept]):
+        shown, slots = catalogue.entries(leaving), catalogue.slots(leaving)
+        for link in filter(shown.__contains__, leaving):
+            authors = (catalogue.charter.by_author(slot.dot.author) for slot in slots[link] if not slot.retract)
+            if any(author is None or author.name != member.me.name for author in authors):
+                of_others.append(str(link.child))
+    if of_others:
+        require_grants(session, [(dataset, REMOVE)], f"the removal of {some_of(sorted(of_others))} from {dataset}")
+
+
+def refuse_withdrawn(session: Session, new_files: Sequence[DidName]) -> None:
+    """Raises UnsupportedOperation for a name that is free here only because it is withdrawn."""
+    if not new_files or (member := _member(session)) is None:
+        return
+    for withdrawal in withdrawals.of(member.catalogue, list(map(member.common, new_files))).values():
+        raise UnsupportedOperation(f"{withdrawal}, so a new file of that name would not be shared; rename yours")
