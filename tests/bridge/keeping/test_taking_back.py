@@ -172,6 +172,17 @@ def test_a_withdrawn_dataset_takes_along_what_only_it_had_shared(either, scope):
     assert cms.children(*dataset[1:]) == atlas.children(*dataset[1:]) == {"n1", *ALL} - {"d"}
 
 
+def test_a_holder_is_told_of_a_rule_on_a_withdrawn_file_itself(published):
+    atlas, cms = published
+    rule = mirror(cms, F0, locked=False)
+    withdraw(atlas, D)
+    settle_and_compare(published)
+    assert f"rucio rule update {rule} --lifetime 1" in found(cms, published)["withdrawn-copy"]
+    cms.edit("UPDATE rules SET expires_at = '2000-01-01 00:00:00.000000'")
+    assert deleted(cms) == {F0.name}
+    assert "withdrawn-copy" not in found(cms, published)
+
+
 def test_another_member_keeps_its_attachment_and_its_copy_and_is_told(published):
     atlas, cms = published
     mirror(cms, D)

@@ -8,7 +8,7 @@ from shlex import quote
 
 from nsync.instance.checks import NAMED_MAX, Fault, Needs, Subject
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.keeping import COUNT_MAX, KeptGroup, changesets_of_files
+from nsync.rucio_bridge.keeping import COUNT_MAX, KeptGroup, changesets_of_files, rules_of_withdrawn_files
 from nsync.rucio_bridge.parked import LeftoverRows
 from nsync.store.logs import stamps
 from nsync.store.logs.branches import Branches
@@ -156,7 +156,19 @@ def withdrawn_copies(subject: Subject) -> Iterator[Fault]:
                 text += f", then 'rucio rule update {group.example.rule} --lifetime 1'"
         return text
 
-    return _kept(subject, lambda group: group.files, advice, withdrawn=True)
+    yield from _kept(subject, lambda group: group.files, advice, withdrawn=True)
+    if subject.report.counts.parked:
+        yield from _with_own_rules(subject)
+
+
+def _with_own_rules(subject: Subject) -> Iterator[Fault]:
+    charter, me = subject.settings.charter, subject.settings.me
+    rules = rules_of_withdrawn_files(subject.connection)
+    foreign = [(file, rule) for file, rule in rules if not charter.is_home(me, file.scope)]
+    for file, rule in foreign[:NAMED_MAX]:
+        yield Fault(f"a rule keeps the withdrawn {file}. To delete it, run 'rucio rule update {rule} --lifetime 1'")
+    if rest := len(foreign[NAMED_MAX:]):
+        yield Fault(f"at least {rest} more rules keep withdrawn files", things=rest, is_rest=True)
 
 
 def _kept(

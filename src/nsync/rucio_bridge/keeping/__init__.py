@@ -25,6 +25,7 @@ from nsync.rucio_bridge.keeping.kept_copies import (
     listing,
     locks_of,
     release,
+    rules_of_withdrawn_files,
 )
 
 __all__ = [
@@ -39,4 +40,5 @@ __all__ = [
     "listing",
     "locks_of",
     "release",
+    "rules_of_withdrawn_files",
 ]

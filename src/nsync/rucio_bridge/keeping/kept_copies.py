@@ -20,6 +20,7 @@ from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, Keeping
 from nsync.rucio_bridge.storage import readable
 from nsync.store import schema
+from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.bound_rows import has_row
 
 COUNT_MAX = 10_000
@@ -104,6 +105,14 @@ def _with_withdrawal(connection: Connection, keeping: Keeping, group: KeptGroup)
         is_whole_withdrawn=bool(stated.get(whole)),
         is_of_mirror=connection.execute(of_mirror).first() is not None,
     )
+
+
+def rules_of_withdrawn_files(connection: Connection) -> list[tuple[Did, str]]:
+    """Returns withdrawn files with the rules on the files themselves, as an upload makes them. Such
+    a rule needs no container to keep its copy. There are at most COUNT_MAX."""
+    collation = ' COLLATE "default"' if connection.dialect.name == "postgresql" else ""
+    query = text(_FILE_RULES.format(collation=collation))
+    return sorted((Did(row.scope, row.name), row.rule) for row in connection.execute(query))
 
 
 def changesets_of_files(connection: Connection) -> set[str]:
@@ -234,6 +243,12 @@ _FILES = f"""
     LEFT JOIN locks k ON k.scope = f.scope AND k.name = f.name AND k.rule_id = u.id
     LEFT JOIN rses s ON s.id = k.rse_id
     ORDER BY f.scope, f.name, u.id, s.rse
+    """
+_FILE_RULES = f"""
+    SELECT w.scope, w.name, {plain_id("u.id")} AS rule
+    FROM nsync_parked w LEFT JOIN nsync_scope_name m ON m.scope = w.scope{{collation}}
+    JOIN rules u ON u.scope = coalesce(m.local{{collation}}, w.scope{{collation}}) AND u.name = w.name{{collation}}
+    WHERE w.code = '{ReasonCode.WITHDRAWN.value}' AND CAST(u.did_type AS VARCHAR(1)) = 'F' LIMIT {COUNT_MAX}
     """
 _CHANGESETS = text(
     f"""
