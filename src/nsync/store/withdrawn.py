@@ -14,6 +14,10 @@ from nsync.store import schema
 from nsync.store.sql.bound_rows import among_dids
 from nsync.store.sql.query_cache import is_known_empty
 
+WITH_COLLECTION_MS = 0
+"""Stands for the time of content that was withdrawn with its collection before it had left this
+Rucio. Of other content, the logs say that it is not withdrawn for its own sake."""
+
 _ROW = schema.withdrawn.c
 
 
@@ -33,9 +37,24 @@ def among(connection: Connection, dids: Collection[Did]) -> set[Did]:
 
 
 def listing(connection: Connection) -> Iterator[tuple[Did, int]]:
-    """Yields each withdrawn DID with the time (ms) since which it is."""
-    for scope, name, since_ms in connection.execute(select(schema.withdrawn).order_by(_ROW.scope, _ROW.name)):
+    """Yields each withdrawn DID with the time (ms) since which it is, but no `unsent_content`."""
+    query = select(schema.withdrawn).where(_ROW.since_ms != WITH_COLLECTION_MS).order_by(_ROW.scope, _ROW.name)
+    for scope, name, since_ms in connection.execute(query):
         yield Did(scope, name), since_ms
+
+
+def has_unsent_content(connection: Connection) -> bool:
+    """Tells whether there is any `unsent_content`."""
+    return connection.scalar(select(_ROW.name).where(_ROW.since_ms == WITH_COLLECTION_MS).limit(1)) is not None
+
+
+def unsent_content(connection: Connection, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` that stay in this Rucio only with their collection."""
+    query = select(_ROW.scope, _ROW.name).where(_ROW.since_ms == WITH_COLLECTION_MS)
+    unsent: set[Did] = set()
+    for named in among_dids(connection, schema.withdrawn, dids) if dids else ():
+        unsent.update(Did(*row) for row in connection.execute(query.where(named)))
+    return unsent
 
 
 def since_ms(connection: Connection, did: Did) -> int:

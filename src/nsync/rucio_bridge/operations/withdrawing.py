@@ -23,6 +23,7 @@ from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
 from nsync.rucio_bridge.capture.withdrawal_parts import PartPlan
 from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.operations.own_content import own_content
+from nsync.rucio_bridge.operations.unsent import may_leave, release_content
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
@@ -72,10 +73,16 @@ def check(
                 raise ConfigError(f"none of the {len(dids)} DIDs is changed: {error}") from error
 
 
+def check_reason(reason: str) -> None:
+    """Raises ConfigError if a log cannot take this text."""
+    if not withdrawals.is_reason(reason):
+        raise ConfigError(f"a reason must be one line of at most {withdrawals.REASON_CHARS_MAX} printable characters")
+
+
 def _require_known(tx: RucioTransaction, did: Did, even_private: bool) -> None:
     if even_private and tx.rows.read_states([did]):
         return
-    if not withdrawn.among(tx.connection, [did]) and not withdrawals.was_shared(tx.catalogue, did):
+    if not (withdrawn.among(tx.connection, [did]) or withdrawals.was_shared(tx.catalogue, did) or may_leave(tx, did)):
         raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
 
 
@@ -95,9 +102,8 @@ def withdraw(
     even_private: bool = False,
 ) -> Withdrawn:
     """Publishes that `did` is withdrawn, and keeps it out. It may have left the shared namespace
-    before, or with `even_private` never have been in it. Raises ConfigError."""
-    if not withdrawals.is_reason(reason):
-        raise ConfigError(f"a reason must be one line of at most {withdrawals.REASON_CHARS_MAX} printable characters")
+    before, be on its way into it, or with `even_private` be private. Raises ConfigError."""
+    check_reason(reason)
 
     def begin(tx: RucioTransaction) -> None:
         """Lists the DID as withdrawn, so that the drain retracts it, and publishes the first
@@ -118,6 +124,8 @@ def withdraw(
 
 def _list(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> None:
     since_ms = signing_ms(tx.connection, now_ms)  # it is compared with stamps
+    for did in withdrawn.unsent_content(tx.connection, dids):  # it no longer returns with its collection
+        withdrawn.remove(tx.connection, did)
     for did in sorted(set(dids) - withdrawn.among(tx.connection, dids)):
         withdrawn.add(tx.connection, did, since_ms)
     _capture(tx, dids)
@@ -205,6 +213,7 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
     if is_leaving:  # what is being emptied must have left before it can return
         _run(database, publisher, did, now_ms, lambda _: None, tell)
+    release_content(database, did)
     _undo_content(database, publisher, did, now_ms, tell)  # first, so that it is whole when it is PUBLIC
     return _run(database, publisher, did, now_ms, begin, tell)
 
