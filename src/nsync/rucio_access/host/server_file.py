@@ -124,7 +124,10 @@ def not_set(option: str) -> ConfigError:
     read = Path(Config().configfile)
     if _names_database(read):
         return ConfigError(f"{option} is not set in {read}")
+    found = _of_server()
+    folders = ", ".join(str(path.parent) for path in _candidates())
+    hint = f"such as {found}" if found else f"there is none that can be read in {folders}"
     return ConfigError(
         f"{option} is not set in {read}, which names no database: set RUCIO_CONFIG to the rucio.cfg of the Rucio server"
-        f" (there is none that can be read in {', '.join(str(path.parent) for path in _candidates())})"
+        f" ({hint})"
     )
