@@ -109,7 +109,8 @@ def _with_withdrawal(connection: Connection, keeping: Keeping, group: KeptGroup)
 
 def rules_of_withdrawn_files(connection: Connection) -> list[tuple[Did, str]]:
     """Returns withdrawn files with the rules on the files themselves, as an upload makes them. Such
-    a rule needs no container to keep its copy. There are at most COUNT_MAX."""
+    a rule needs no container to keep its copy. There are at most COUNT_MAX, and none of the files
+    that `groups` counts."""
     collation = ' COLLATE "default"' if connection.dialect.name == "postgresql" else ""
     query = text(_FILE_RULES.format(collation=collation))
     return sorted((Did(row.scope, row.name), row.rule) for row in connection.execute(query))
@@ -244,11 +245,13 @@ _FILES = f"""
     LEFT JOIN rses s ON s.id = k.rse_id
     ORDER BY f.scope, f.name, u.id, s.rse
     """
+_KEEPS_ITS_FILE = f"c.child_scope = u.scope AND c.child_name = u.name AND c.scope = '{KEPT_SCOPE}'"
 _FILE_RULES = f"""
     SELECT w.scope, w.name, {plain_id("u.id")} AS rule
     FROM nsync_parked w LEFT JOIN nsync_scope_name m ON m.scope = w.scope{{collation}}
     JOIN rules u ON u.scope = coalesce(m.local{{collation}}, w.scope{{collation}}) AND u.name = w.name{{collation}}
-    WHERE w.code = '{ReasonCode.WITHDRAWN.value}' AND CAST(u.did_type AS VARCHAR(1)) = 'F' LIMIT {COUNT_MAX}
+    WHERE w.code = '{ReasonCode.WITHDRAWN.value}' AND CAST(u.did_type AS VARCHAR(1)) = 'F'
+    AND NOT {has_row("contents", "c", _KEEPS_ITS_FILE)} LIMIT {COUNT_MAX}
     """
 _CHANGESETS = text(
     f"""
