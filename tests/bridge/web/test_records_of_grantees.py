@@ -13,10 +13,11 @@ from nsync.clocks import wall_ms
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Grant, encode_grant
+from nsync.rucio_bridge.capture import triggers
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle
 from tests.support.databases.rucio_postgres import PostgresInstance
-from tests.support.web.uploaded_records import planted, run, site
+from tests.support.web.uploaded_records import SCOPE, planted, run, site
 
 __all__ = ["site"]  # a fixture
 pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
@@ -61,7 +62,8 @@ class Draft:
         settle([self.atlas, self.cms])
 
     def upload(self, option):
-        done = run(option, "--replace", "--yes", self.did, self.folder)
+        document = planted(self.folder.parent, {"record.json": '{"title": "Muons"}'}) / "record.json"
+        done = run(option, "--document", document, "--replace", "--yes", self.did, self.folder)
         self.settle()
         return done
 
@@ -73,7 +75,9 @@ class Draft:
 
 @pytest.fixture
 def draft(site, cms, tmp_path):
-    return Draft(site.atlas, cms, tmp_path)
+    with site.atlas.engine.begin() as connection:
+        triggers.share(connection, {SCOPE, "cms"})  # as the node of a grantee does
+    return Draft(site.atlas, cms, tmp_path / "data")
 
 
 def test_a_file_of_the_home_leaves_only_with_the_grant_remove(draft):
@@ -91,17 +95,18 @@ def test_a_file_that_is_detached_only_at_the_grantee_is_not_published(draft, is_
     draft.settle()
     if is_granted_later:
         draft.grant("remove")
-    refusal = draft.upload("--publish").exception
-    if is_granted_later:
-        assert (refusal, draft.at_home()) == (None, ({"README"}, True))
-    else:
-        assert str(draft.secret) in str(refusal)
-        assert draft.at_home() == ({"patients"}, False)
+    assert str(draft.secret) in str(draft.upload("--publish").exception)
+    assert draft.at_home() == ({"patients"}, False)
+    draft.cms.detach(*draft.did.names, [draft.secret.names])
+    draft.settle()
+    assert draft.upload("--publish").exit_code == 0
+    assert draft.at_home() == ({"README"}, True)
 
 
 def test_a_grantee_removes_its_own_file_without_that_grant(draft):
     planted(draft.folder, {"patients": draft.text, "typo": "x"})
     assert draft.upload("--record").exit_code == 0
+    assert draft.at_home() == ({"README", "patients", "typo"}, False)
     (draft.folder / "typo").unlink()
     assert draft.upload("--publish").exit_code == 0
     assert draft.at_home() == ({"README", "patients"}, True)
@@ -116,3 +121,25 @@ def test_a_grantee_brings_back_nothing_of_a_withdrawn_file(draft, same):
     planted(draft.folder, {"patients": "other"} if same == "name" else {"renamed": draft.text})
     assert "withdrawn" in str(draft.upload("--record").exception)
     assert draft.at_home() == (set(), False)
+
+
+def test_the_document_of_the_homes_draft_is_not_replaced_by_none(draft):
+    planted(draft.folder, {"patients": draft.text})
+    for _ in range(2):  # the second time, the grantee has a draft too
+        assert "--document" in str(run("--publish", "--yes", draft.did, draft.folder).exception)
+        done = run("--record", "--yes", draft.did, draft.folder)
+        assert done.exception is None
+        assert "cms has made" in done.output
+    draft.settle()
+    assert draft.at_home() == ({"README", "patients"}, False)
+
+
+def test_a_draft_whose_file_another_instance_has_replaced_needs_its_folder(draft):
+    planted(draft.folder, {"patients": draft.text})
+    assert draft.upload("--record").exit_code == 0
+    corrected = Did("cms", f"10-0f.{draft.secret.name}")
+    draft.cms.add_files("cms", [corrected.name])
+    draft.cms.attach(*draft.did.names, [corrected.names])
+    draft.cms.detach(*draft.did.names, [draft.secret.names])
+    draft.settle()
+    assert "has changed since" in str(run("--publish", "--yes", draft.did).exception)

@@ -113,6 +113,8 @@ def test_a_withdrawn_draft_takes_no_files(site, tmp_path, scope):
     taking_back.withdraw("", with_content=True)
     site.atlas.detach(*record.did.names, [record.secret.names])  # as the reaper does
     assert f"--undo {record.did}" in str(run("--record", "--yes", record.did, tmp_path).exception)
+    if scope == SCOPE:
+        assert f"--undo {record.did}" in str(run(record.did, tmp_path / "README").exception)
     assert record.texts() == ["harmless"]
 
 
@@ -191,3 +193,16 @@ def test_a_draft_is_published_only_without_its_withdrawn_file(site, tmp_path):
     (tmp_path / "patients").unlink()
     assert record.upload("--replace").exit_code == 0
     assert record.texts() == ["harmless"]
+
+
+@pytest.mark.parametrize("is_detached", [False, True])
+def test_the_document_with_the_name_of_a_file_that_never_left_is_named(site, tmp_path, caplog, is_detached):
+    did, atlas = Did(PRIVATE, f"unsent{next(NUMBERS)}"), site.atlas
+    assert run("--publish", "--yes", did, planted(tmp_path, {"README": "a", "a person": did.name})).exit_code == 0
+    (file,) = (Did(PRIVATE, name) for name in atlas.children(*did.names) if "person" in name)
+    taking_back = TakingBack(atlas.bridge, [file], Dialogue())
+    if is_detached:
+        atlas.detach(*did.names, [file.names])
+        taking_back.confirm_deletion()
+    taking_back.withdraw("", with_content=False)
+    assert f"document of {did} still has the name of {file}" in caplog.text

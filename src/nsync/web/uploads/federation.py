@@ -13,10 +13,10 @@ from rucio.common.exception import AccessDenied, UnsupportedOperation
 from sqlalchemy.orm import Session
 
 from nsync.clocks import wall_ms
+from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Instance
-from nsync.core.charter.verbs import REMOVE, VERB_SETS
+from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.keys import Attachment, Did
-from nsync.errors import some_of
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store import documents, token_key
 from nsync.store.catalogue import withdrawals
@@ -33,6 +33,9 @@ class _Member(NamedTuple):
 
     def common(self, did: DidName) -> Did:
         return Did(self.swaps.get(did.scope, did.scope), did.name)
+
+    def local(self, did: Did) -> str:
+        return f"{self.swaps.get(did.scope, did.scope)}:{did.name}"
 
 
 def _member(session: Session) -> Optional[_Member]:
@@ -68,24 +71,32 @@ def require_grants(session: Session, needed: Sequence[tuple[DidName, str]], what
             )
 
 
-def check_removals(session: Session, dataset: DidName, staying: Collection[DidName]) -> None:
-    """Raises AccessDenied if other instances would keep more files in `dataset` than `staying`.
-    Without the grant `remove`, a grantee detaches only what it has attached itself (R3.4)."""
+def attached_by_others(session: Session, dataset: DidName, staying: Collection[str]) -> set[str]:
+    """Returns the files of a foreign dataset, apart from `staying`, that other instances have
+    attached. Only a detachment under the grant `remove` takes these out for everybody (R3.4)."""
     if (member := _member(session)) is None:
-        return
-    catalogue, parent, kept = member.catalogue, member.common(dataset), set(map(member.common, staying))
+        return set()
+    catalogue, parent = member.catalogue, member.common(dataset)
     if catalogue.charter.is_home(member.me, parent.scope):
-        return
+        return set()
     links = [link for link in catalogue.links_to([parent]) if isinstance(link, Attachment) and link.parent == parent]
-    of_others = []
-    for leaving in chunks([link for link in links if link.child not in kept]):
+    of_others = set()
+    for leaving in chunks([link for link in links if member.local(link.child) not in staying]):
         shown, slots = catalogue.entries(leaving), catalogue.slots(leaving)
         for link in filter(shown.__contains__, leaving):
             authors = (catalogue.charter.by_author(slot.dot.author) for slot in slots[link] if not slot.retract)
             if any(author is None or author.name != member.me.name for author in authors):
-                of_others.append(str(link.child))
-    if of_others:
-        require_grants(session, [(dataset, REMOVE)], f"the removal of {some_of(sorted(of_others))} from {dataset}")
+                of_others.add(member.local(link.child))
+    return of_others
+
+
+def other_origin(session: Session, dataset: DidName) -> Optional[str]:
+    """Returns the instance that has made a shared dataset, unless it is this one."""
+    if (member := _member(session)) is None:
+        return None
+    did = member.common(dataset)
+    entry = member.catalogue.entries([did]).get(did)
+    return entry.origin if isinstance(entry, DidEntry) and entry.origin != member.me.name else None
 
 
 def refuse_withdrawn(session: Session, new_files: Sequence[DidName]) -> None:

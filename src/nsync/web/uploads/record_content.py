@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from functools import cached_property
 from typing import Any, Optional
 
+from rucio.common.exception import UnsupportedOperation
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
 from sqlalchemy import func, select
@@ -106,6 +107,23 @@ class RecordContent:
                 if file.size and (file.adler32 or file.md5):
                     adler32, md5 = (None if value is None else value.hex() for value in (file.adler32, file.md5))
                     yield {"bytes": file.size, "adler32": adler32, "md5": md5}
+
+    def refuse_withdrawn(self) -> None:
+        """Refuses a record that no reader would find. In a shared scope even a draft would share
+        its files again, under new DIDs."""
+        catalogue, did = self.catalogue, self.common(self._did)
+        if catalogue is None:
+            return
+        if withdrawal := withdrawals.covering(catalogue, [did]).get(did):
+            cause, named = str(withdrawal), withdrawal.did
+        elif withdrawn.among(catalogue.connection, [did]):  # no log names a private draft
+            cause, named = f"the operator has withdrawn {did}", did
+        else:
+            return
+        raise UnsupportedOperation(
+            f"{cause}, so no reader would find {self._did}; choose another name for the dataset, or ask the"
+            f" operator for 'nsync did withdraw --undo {named}'"
+        )
 
     def why_fixed(self) -> Optional[str]:
         """Says why no file may leave, and what to do; None for a draft that can follow its
