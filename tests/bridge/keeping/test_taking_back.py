@@ -183,6 +183,17 @@ def test_a_holder_is_told_of_a_rule_on_a_withdrawn_file_itself(published):
     assert "withdrawn-copy" not in found(cms, published)
 
 
+def test_a_kept_file_is_not_reported_again_for_its_own_rule(published):
+    atlas, cms = published
+    mirror(cms, D)
+    rule = mirror(cms, F0, locked=False)
+    withdraw(atlas, F0)
+    settle_and_compare(published)
+    said = found(cms, published)["withdrawn-copy"]
+    assert "nsync did release" in said
+    assert rule not in said
+
+
 def test_another_member_keeps_its_attachment_and_its_copy_and_is_told(published):
     atlas, cms = published
     mirror(cms, D)
