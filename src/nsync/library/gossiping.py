@@ -21,6 +21,7 @@ from typing import NamedTuple, Optional, TypeVar
 from urllib.parse import urlsplit
 
 from nsync.clocks import wait_for_event
+from nsync.core.log.heads import Head
 from nsync.errors import CharterChanged, ConfigError, NsyncError
 from nsync.library import duties, guards
 from nsync.library.database import LibraryDatabase
@@ -50,6 +51,8 @@ CLOSE_S = 0.05
 """How long the loop runs on, since asyncio closes the socket of a TLS connection later."""
 LAST_SYNC_S_MAX = 10.0
 """How long the end waits for the peers to take what was published."""
+LAST_SYNC_PAUSE_S = 0.5
+"""The pause between its attempts."""
 
 T = TypeVar("T")
 
@@ -265,7 +268,7 @@ class _Session:
         self._woken, self._began_s = asyncio.Event(), time.monotonic()
         self._told: object = None
         """The state of the database that `Gossip.status_report` describes."""
-        self._own_heads: object = None
+        self._own_heads: Optional[list[Head]] = None
         self._problems: set[str] = set()
         log = (PeerLog if self._follows_documents else _GivenCharterLog)(database.log.engine, charter, verify)
         self._gossip = Gossip(
@@ -361,7 +364,7 @@ class _Session:
             has_work = any(branch.applied < branch.last for branch in tx.branches.by_id.values())
         return has_work and self._database.apply_some() > 0
 
-    def _do_duties(self) -> object:
+    def _do_duties(self) -> list[Head]:
         """Returns the heads of the own log after them."""
         if self._database.clock_problem is None:
             duties.answer_grantees(self._database)
@@ -399,15 +402,28 @@ class _Session:
     async def sync_at_end(self) -> None:
         """Exchanges once more, and warns of the peers that may lack something."""
         await self._work()
-        try:
-            reports = await asyncio.wait_for(self._gossip.sync_once(), LAST_SYNC_S_MAX)
-            failures = [f"{report.peer}: {report.error}" for report in reports if report.error]
-        except asyncio.TimeoutError:
-            failures = [f"the last exchange took over {LAST_SYNC_S_MAX:g} s"]
+        failures = [f"the last exchange took over {LAST_SYNC_S_MAX:g} s"]
+        end_s = time.monotonic() + LAST_SYNC_S_MAX
+        with suppress(asyncio.TimeoutError):
+            while True:
+                reports = await asyncio.wait_for(self._gossip.sync_once(), end_s - time.monotonic())
+                failures = [f"{report.peer}: {report.error}" for report in reports if report.error]
+                if not self._waits_for_a_peer(reports):
+                    break
+                await asyncio.sleep(LAST_SYNC_PAUSE_S)
         await self._peer_table.write()
         await self._work()
         if failures:
             LOG.warning("the gossip ends, and peers may lack what was published here: %s", "; ".join(failures))
+
+    def _waits_for_a_peer(self, reports: Sequence[SyncReport]) -> bool:
+        """Tells whether the end asks again, since no peer is known to have all that was published
+        here. New documents, such as those of a join, restart all peers at the same time. One peer
+        is enough, because it passes the log on."""
+        if not self._follows_documents or not reports or not all(report.error for report in reports):
+            return False
+        own_heads = set(self._own_heads or ())
+        return not any(own_heads.issubset(meter.heads or ()) for meter in self._gossip.meters.values())
 
 
 def _address(url: str, options: GossipOptions) -> tuple[str, int]:

@@ -5,11 +5,13 @@ Each history has a founder, an early and a late member, a partition, a rotation 
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import tempfile
 import warnings
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from hypothesis import Phase, settings
@@ -17,7 +19,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from nsync import ConfigError, Namespace, NoEffectWarning, TransportError, attach, dataset, file, grant, remove
+from nsync.library import gossiping
 from nsync.testbed.layout import free_ports
+from nsync.transport.gossip import Gossip
 from tests.support.plugins.repetitions import times
 from tests.support.waiting import wait_until
 
@@ -161,6 +165,47 @@ def test_a_backup_from_before_a_rotation_gets_a_new_key(request):
     programs.write("early", 1)
     programs.heal()
     assert [key.ends is None for key in programs.namespaces["lab"].log.charter.by_name("early").keys].count(True) == 1
+
+
+@pytest.fixture
+def cut_off_pair(request):
+    """Provides two members of which none gossips. "early" has published what "lab" lacks."""
+    programs = Programs()
+    request.addfinalizer(programs.close)
+    programs.found()
+    programs.cut_off("early")
+    programs.cut_off("lab")
+    programs.namespaces["early"].publish(dataset("early.open:last"))
+    yield programs.namespaces["lab"], programs.namespaces["early"]
+    with patch.object(gossiping, "LAST_SYNC_S_MAX", 0.1):  # no peer will answer any more
+        programs.namespaces["lab"].close()
+
+
+def test_the_end_of_a_gossip_waits_for_peers_that_restart(cut_off_pair, monkeypatch):
+    lab, early = cut_off_pair
+    sync_once = Gossip.sync_once
+
+    async def start_lab_after_a_failure(gossip):
+        reports = await sync_once(gossip)
+        if gossip.me.name == "early" and reports[0].error:
+            await asyncio.to_thread(lab.gossip().__enter__)
+        return reports
+
+    monkeypatch.setattr(Gossip, "sync_once", start_lab_after_a_failure)
+    monkeypatch.setattr(Gossip, "run", lambda _: asyncio.Event().wait())  # only the last exchange can send it
+    monkeypatch.setattr(gossiping, "MEET_S_MAX", 0)
+    with early.gossip():
+        pass
+    assert set(early.log.heads()) <= set(lab.log.heads())
+
+
+def test_the_end_of_a_gossip_names_the_peers_that_stay_silent(cut_off_pair, monkeypatch, caplog):
+    _, early = cut_off_pair
+    monkeypatch.setattr(gossiping, "LAST_SYNC_S_MAX", 2.0)
+    caplog.clear()
+    with early.gossip():
+        pass
+    assert "peers may lack what was published here: lab" in caplog.text
 
 
 TestPrograms = Programs.TestCase
