@@ -221,10 +221,36 @@ def test_the_deletion_of_an_attached_file_says_how_its_datasets_stay_whole(pair)
         taking(atlas, COMMON).confirm_deletion()
     for record in (C, E):
         atlas.set_open_data(*record.names, OpenDataDIDState.SUSPENDED)
-    told = Warnings()
-    TakingBack(atlas.bridge, [C, COMMON], told).confirm_deletion()
-    assert from_closed in told.text
-    assert from_open not in told.text, "that dataset is deleted too"
+    with pytest.raises(ConfigError, match=f"deleted: {from_closed}$"):  # the other dataset is deleted too
+        taking(atlas, C, COMMON).confirm_deletion()
+
+
+@pytest.mark.parametrize("state", [OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED, None])
+def test_a_deletion_erases_no_container_that_was_not_named(pair, state):
+    atlas, _ = pair
+    container, record, file = (Did("atlas", name) for name in ("all", "q", "q--f"))
+    atlas.add_files("atlas", [file.name])
+    publish(atlas, record, [file])
+    atlas.add_did(*container.names, DIDType.CONTAINER)
+    atlas.attach(*container.names, [record.names])
+    atlas.set_open(*container.names, False)
+    if state is not None:
+        atlas.add_open_data(*container.names)
+        atlas.set_open_data(*container.names, OpenDataDIDState.PUBLIC)
+        atlas.set_open_data(*container.names, state)
+    atlas.set_open_data(*record.names, OpenDataDIDState.SUSPENDED)
+    taking_back = taking(atlas, record)
+    with pytest.raises(ConfigError, match=r"--from-did atlas:all atlas:q && rucio did update --close atlas:all$"):
+        taking_back.confirm_deletion()
+
+    atlas.set_open(*container.names, True)
+    atlas.detach(*container.names, [record.names])
+    atlas.set_open(*container.names, False)
+    confirmed = taking_back.confirm_deletion()
+    taking_back.withdraw("", with_content=True)
+    taking_back.delete_files(confirmed)
+    assert file.name in deleted(atlas)
+    assert atlas.query("SELECT name FROM dids WHERE name IN ('all', 'q')") == [("all",)]
 
 
 def test_no_upload_is_advised_for_the_document_of_a_suspended_record(pair):

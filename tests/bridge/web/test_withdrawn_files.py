@@ -123,6 +123,7 @@ def test_the_deletion_of_a_file_names_the_version_that_it_has_replaced(site, tmp
     record = Record(site, tmp_path, scope, "--record")
     assert run("--record", "--replace", "--yes", record.did, planted(tmp_path, {"patients": "more"})).exit_code == 0
     (newest,) = (Did(scope, name) for name in site.atlas.children(*record.did.names) if "patients" in name)
+    site.atlas.detach(*record.did.names, [newest.names])
     assert TakingBack(site.atlas.bridge, [newest], Dialogue()).confirm_deletion() == {newest}
     assert f"{record.secret} is not deleted, since it is another version of {newest}" in caplog.text
 
@@ -144,15 +145,13 @@ def test_an_upload_warns_of_a_withdrawn_file_that_is_still_attached(site, tmp_pa
     assert site.atlas.children(*record.did.names) == {f"{record.did.name}--README", record.secret.name}
 
 
-@pytest.mark.parametrize("is_detached", [False, True])
 @pytest.mark.parametrize("path", ["a/b", "a b", "x" * 225], ids=["plain", "with a hash", "cut"])
-def test_the_other_version_is_found_whatever_its_name_says_of_the_dataset(site, tmp_path, caplog, path, is_detached):
+def test_the_other_version_is_found_whatever_its_name_says_of_the_dataset(site, tmp_path, caplog, path):
     did = Did(PRIVATE, f"versions{next(NUMBERS)}")
     for text in ("first", "second"):
         assert run("--record", "--replace", "--yes", did, planted(tmp_path, {path: text})).exit_code == 0
     (newest,) = (Did(PRIVATE, name) for name in site.atlas.children(*did.names))
-    if is_detached:
-        site.atlas.detach(*did.names, [newest.names])
+    site.atlas.detach(*did.names, [newest.names])
     TakingBack(site.atlas.bridge, [newest], Dialogue()).confirm_deletion()
     assert f"is another version of {newest}" in caplog.text
 
