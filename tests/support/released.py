@@ -50,7 +50,7 @@ RELEASES = {
     "7a2bc27c": "0.3.1.dev0",
     RELEASE_0_4: "0.4.0",
     RELEASE_0_5: "0.5.0",
-    "7235e0ae": "0.6.0",
+    "ce0bd486": "0.6.0",
 }
 """All released commits with their versions, the oldest first."""
 UNRELEASED = "bfa53e5"
