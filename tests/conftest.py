@@ -27,7 +27,7 @@ from nsync.cli.main import OBJECTS_BEFORE_GC
 from nsync.store.sql.stand_alone import create_tables, open_store
 from tests.support.programs import postgres
 
-pytest_plugins = ["tests.support.plugins.repetitions", "tests.support.plugins.tiers", "tests.support.plugins.whole_run"]
+pytest_plugins = [f"tests.support.plugins.{name}" for name in ("costs", "repetitions", "tiers", "whole_run")]
 
 # An `assert` in these helpers shows its values when it fails, as one in a test does.
 pytest.register_assert_rewrite(*(f"tests.support.{name}" for name in ("bridge", "network", "stores", "web")))
