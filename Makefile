@@ -29,8 +29,11 @@ test-oldest: $(OLDEST)/stamp  ## the library and the daemon on Python 3.9, which
 	$(OLDEST)/bin/python -m pytest --numprocesses 3 --dist loadfile -rfE tests/conformance tests/integration/library \
 		tests/integration/documentation/test_examples.py tests/integration/node/test_daemon.py tests/integration/transport/test_limits.py
 
-test-long: .venv/dev.stamp  ## both tiers with full numbers, and the long tests, such as planted faults; always the same cases
-	NSYNC_LONG=1 $(PYTEST) $(TESTS)
+test-long: .venv/dev.stamp  ## what the two tiers leave out: full numbers, further cases and planted faults; it takes hours
+	NSYNC_LONG=1 $(PYTEST) --numprocesses 3 $(TESTS)
+
+test-long-%: .venv/dev.stamp  ## one part of that, such as test-long-core; docs/developer/testing.md lists the parts
+	NSYNC_LONG=1 $(PYTEST) --numprocesses 3 --part=$* $(TESTS)
 
 test-installation: .venv/dev.stamp  ## installs from the package index: other Rucios, other Pythons, the oldest dependencies, the images
 	NSYNC_LONG=1 $(PYTEST) --tier=installation $(TESTS)

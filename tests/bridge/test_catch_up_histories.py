@@ -19,7 +19,7 @@ from tests.support.bridge.foreign_links import collection, container, files, mak
 from tests.support.bridge.taking_back import change, withdraw
 from tests.support.databases.instances import REFUSALS, settle
 from tests.support.databases.prepared import SHARED, copied
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import seeds
 
 pytestmark = pytest.mark.usefixtures("untimed_turns")
 
@@ -120,7 +120,7 @@ def result(at):
     }
 
 
-@pytest.mark.parametrize("seed", range(times(3, 40)))
+@pytest.mark.parametrize("seed", seeds(3, 40))
 def test_a_member_that_catches_up_shows_the_present_and_ends_like_one_that_applies_singly(
     seed, request, tmp_path_factory
 ):

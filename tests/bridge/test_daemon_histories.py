@@ -11,7 +11,7 @@ from nsync.rucio_bridge.completeness.causes import Causes
 from nsync.rucio_bridge.keeping.keeper import Keeper
 from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import Prepared
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import seeds
 from tests.support.scenarios.daemons_histories import FIRST_STEPS, choose
 from tests.support.scenarios.daemons_steps import DaemonStory, check_promises
 from tests.support.scenarios.histories import act, everybody_hears, run_history, run_seed
@@ -22,7 +22,7 @@ def play(prepared: Prepared, seed: int) -> None:
     assert done["foreign copies"] >= 3, f"the rules have copied nearly nothing: {done}"
 
 
-@pytest.mark.parametrize("seed", range(times(1, 60)))
+@pytest.mark.parametrize("seed", seeds(1, 60))
 def test_any_history_beside_the_daemons_on_sqlite(prepared_sqlite: Prepared, seed: int) -> None:
     play(prepared_sqlite, seed)
 

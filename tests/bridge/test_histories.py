@@ -20,12 +20,10 @@ from nsync.rucio_bridge.drain import new_files
 from nsync.store.sql import fact_set
 from nsync.store.update import affected, deriver
 from tests.support.databases.prepared import Prepared
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import seeds
 from tests.support.scenarios.everything_once import EVERYTHING_ONCE, F2
 from tests.support.scenarios.histories import FIRST_STEPS, METADATA, act, everybody_hears, run_history, run_seed
 from tests.support.scenarios.user_actions import ACTIONS
-
-SEEDS = {"sqlite": range(times(4, 150)), "mixed": range(1000, 1000 + times(1, 25))}
 
 
 def test_everything_done_once_keeps_the_promises(prepared_sqlite: Prepared) -> None:
@@ -57,13 +55,13 @@ def sheets(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runs, "STATEMENTS_MIN", 1)
 
 
-@pytest.mark.parametrize("seed", SEEDS["sqlite"])
+@pytest.mark.parametrize("seed", seeds(4, 150))
 def test_any_history_on_sqlite_keeps_the_promises(prepared_sqlite: Prepared, seed: int, sheets: None) -> None:
     assert_busy(run_seed(prepared_sqlite, seed))
 
 
 @pytest.mark.postgres
-@pytest.mark.parametrize("seed", SEEDS["mixed"])
+@pytest.mark.parametrize("seed", seeds(1, 25, first=1000))
 def test_any_history_on_both_kinds_keeps_the_promises(prepared_mixed: Prepared, seed: int, sheets: None) -> None:
     assert_busy(run_seed(prepared_mixed, seed))
 

@@ -33,7 +33,7 @@ from tests.support.bridge.kept_copies import kept, mirror
 from tests.support.databases.instances import REFUSALS, ROOT, settle
 from tests.support.databases.killed_processes import at, failpoint
 from tests.support.databases.polled import ask_for_audit, poll
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import seeds, times
 from tests.support.scenarios import daemons
 from tests.support.waiting import wait_until
 
@@ -475,7 +475,7 @@ def change_at_random(atlas, rng, number):
 
 
 @pytest.mark.parametrize("members", ["triggers", pytest.param("poll", marks=pytest.mark.long)], indirect=True)
-@pytest.mark.parametrize("seed", range(times(1, 10)))
+@pytest.mark.parametrize("seed", seeds(1, 10))
 def test_any_history_arrives_while_users_and_daemons_go_on(members, seed):
     """atlas hears nothing before the end, and its clock is behind. So each last value of a user at
     cms must win."""

@@ -18,7 +18,6 @@ from tests.support.bridge.curating import causes, keep_private, settle_and_compa
 from tests.support.bridge.drift import diff
 from tests.support.databases.instances import Instance, common_rows, settle
 from tests.support.databases.prepared import EACH_KIND, Prepared
-from tests.support.plugins.repetitions import times
 from tests.support.scenarios import bulk_histories as bulk
 from tests.support.scenarios.bulk_histories import NAMES, BulkHistory, ops_in_runs, packed, seen
 from tests.support.scenarios.user_actions import TAPE
@@ -221,8 +220,12 @@ def test_the_home_does_not_derive_the_replicas_of_a_mirror_again(
 @pytest.mark.parametrize(
     ("kind", "seed"),
     [
-        *(("sqlite", seed) for seed in range(times(1, 120))),
-        *(pytest.param("postgresql", seed, marks=pytest.mark.postgres) for seed in range(1000, 1000 + times(0, 30))),
+        ("sqlite", 0),
+        *(pytest.param("sqlite", seed, marks=pytest.mark.long) for seed in range(1, 120)),
+        *(
+            pytest.param("postgresql", seed, marks=[pytest.mark.long, pytest.mark.postgres])
+            for seed in range(1000, 1030)
+        ),
     ],
 )
 @pytest.mark.usefixtures("untimed_turns")

@@ -31,7 +31,7 @@ from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import ROOT, Instance, cycle, settle
 from tests.support.databases.prepared import Prepared
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import seeds
 
 NAMES = [f"f{number:02}" for number in range(40)]
 ALONE = {"2": (2,)}
@@ -164,7 +164,7 @@ def grow_tree(at: Instance, rng: random.Random) -> Iterator[None]:
     yield from (step() for step in rng.sample(steps, len(steps)))
 
 
-@pytest.mark.parametrize("seed", range(times(3, 100)))
+@pytest.mark.parametrize("seed", seeds(3, 100))
 def test_sheets_do_not_change_what_is_shared(
     seed: int, prepared_sqlite: Prepared, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from tests.property.contests import contest
 from tests.property.histories import COLLECTION_HISTORIES, HISTORIES
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import seeds
 from tests.support.stores.database import reference_contents
 from tests.support.stores.outcomes import by_the_rules
 from tests.support.stores.reference_writers import everything, in_order, play
@@ -40,7 +40,7 @@ def test_what_is_shown_and_reported_is_what_the_rules_say(history: Any) -> None:
         assert writer.state.outcome == by_the_rules(writer.state.history)
 
 
-@pytest.mark.parametrize("seed", range(times(10, 200)))
+@pytest.mark.parametrize("seed", seeds(10, 200))
 def test_each_round_of_a_contest_ends_as_the_rules_say(seed: int) -> None:
     for writers in contest(seed):
         for writer in writers:

@@ -20,7 +20,7 @@ from nsync.store.sql.stand_alone import create_tables, open_store
 from tests.property.contests import contest
 from tests.property.histories import HISTORIES
 from tests.support.fixed_keys import Writer
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import seeds, times
 from tests.support.stores.database import (
     apply_all,
     contents,
@@ -60,7 +60,7 @@ def test_sql_equals_reference_in_any_order_and_grouping(history: object, rng: ra
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("seed", range(times(10, 100)))
+@pytest.mark.parametrize("seed", seeds(10, 100))
 def test_sql_equals_reference_after_a_contest(seed: int) -> None:
     *_, writers = contest(seed)
     with disposed(memory_engine()) as engine:

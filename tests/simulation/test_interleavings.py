@@ -72,9 +72,7 @@ SCRIPTS = {
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "script", list(SCRIPTS.values())[: times(1, len(SCRIPTS))], ids=list(SCRIPTS)[: times(1, len(SCRIPTS))]
-)
+@pytest.mark.parametrize("script", list(SCRIPTS.values()), ids=list(SCRIPTS))
 def test_every_order_gives_one_state(script: list[ScriptedChangeset]) -> None:
     assert Explorer(script).run() == Explored(orders=1_182_720, states=2994, transitions=625)
 

@@ -13,7 +13,7 @@ from functools import lru_cache
 import pytest
 
 from nsync.errors import ConfigError
-from tests.support.plugins.repetitions import LONG
+from tests.support.plugins.repetitions import sampled
 from tests.support.simulator import Simulation, SimulationResult
 from tests.support.simulator.faults import HOSTILE, KINDS
 from tests.support.simulator.host import PLACES
@@ -22,7 +22,7 @@ SAMPLE = (3, 15, 23)
 """Seeds in which every kind of fault happens, with three, four and five instances."""
 BLOCK = 5
 """How many seeds one test runs. So a long run can go on after the tests that have passed."""
-BLOCKS = [SAMPLE, *(tuple(range(first, first + BLOCK)) for first in range(0, 300, BLOCK) if LONG)]
+BLOCKS = [SAMPLE, *(tuple(range(first, first + BLOCK)) for first in range(0, 300, BLOCK))]
 
 
 # ---- everything at once
@@ -33,7 +33,7 @@ def results(seeds: tuple[int, ...]) -> list[SimulationResult]:
     return [Simulation(seed).run() for seed in seeds]
 
 
-@pytest.mark.parametrize("seeds", BLOCKS, ids=str)
+@pytest.mark.parametrize("seeds", sampled([SAMPLE], BLOCKS), ids=str)
 def test_after_any_faults_everything_comes_right(seeds: tuple[int, ...]) -> None:
     assert all(result.changesets for result in results(seeds))
 

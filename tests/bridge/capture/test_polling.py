@@ -22,7 +22,7 @@ from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.polled import ask_for_audit, poll, published, stop_polling, work, work_with_audit
 from tests.support.databases.prepared import Prepared, single_instance
 from tests.support.fixed_keys import GRANTS
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import seeds
 from tests.support.scenarios.everything_once import EVERYTHING_ONCE
 from tests.support.scenarios.histories import run_history, run_seed
 from tests.support.scenarios.one_instance import acts
@@ -237,7 +237,7 @@ def test_what_users_did_unheard_is_not_overwritten(template_database: Path, tmp_
 # ---- histories
 
 
-@pytest.mark.parametrize("seed", range(1, 1 + times(1, 8)))
+@pytest.mark.parametrize("seed", seeds(1, 8, first=1))
 @pytest.mark.usefixtures("untimed_turns")
 def test_any_history_ends_as_with_triggers(
     request: pytest.FixtureRequest, back_end: str, tmp_path: Path, seed: int
@@ -287,7 +287,7 @@ def test_everything_done_once_where_two_are_polled_keeps_the_promises(prepared_s
     run_history(prepared_sqlite, EVERYTHING_ONCE, PolledStory)
 
 
-@pytest.mark.parametrize("seed", range(200, 200 + times(1, 8)))
+@pytest.mark.parametrize("seed", seeds(1, 8, first=200))
 def test_any_history_of_which_two_are_polled_keeps_the_promises(prepared_sqlite: Prepared, seed: int) -> None:
     run_seed(prepared_sqlite, seed, PolledStory)
 

@@ -24,7 +24,7 @@ from tests.support.databases.filled import (
     insert_replica,
 )
 from tests.support.databases.instances import Instance, settle
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import seeds
 
 # ---- the edits
 
@@ -159,7 +159,7 @@ def test_each_edit_is_found_by_entry_and_field_fixed_and_then_not_found(cms: Ins
         assert cms.work() == 0, "a repair is not published"
 
 
-@pytest.mark.parametrize("seed", range(times(2, 9)))
+@pytest.mark.parametrize("seed", seeds(2, 9))
 def test_random_edits_are_all_found_and_fixed_at_once(cms: Instance, seed: int) -> None:
     """Of edits that touch the same field, only one is done."""
     rng, before = random.Random(seed), cms.rows()

@@ -36,7 +36,7 @@ from tests.support.databases.killed_processes import (
     failpoint,
     observed,
 )
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import sampled
 from tests.support.programs.pg_proxy import PgProxy, at_commit, at_message
 from tests.support.programs.postgres import Server
 
@@ -238,7 +238,7 @@ def stopping(postgres_server: Server, both: PairWithUsers) -> Server:
     return postgres_server
 
 
-@pytest.mark.parametrize("name", STOPS[:: times(6, 1)])
+@pytest.mark.parametrize("name", sampled(STOPS[::6], STOPS))
 def test_an_immediate_stop_at(name: str, stopping: Server, both: PairWithUsers) -> None:
     frames = both.users_write()
     instance = both.survivor

@@ -16,7 +16,7 @@ from nsync.core.namespace.keys import Did
 from tests.support.bridge.curating import settle_and_compare, signed
 from tests.support.bridge.foreign_links import WRITE, answer_to, attach, audit, grant, make_public, revoke, suspend
 from tests.support.databases.instances import REFUSALS, settle
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import seeds
 from tests.support.web.guest_server import serving
 
 SCOPES = {"atlas": ["atlas", "atlas.private"], "cms": ["cms", "cms.private"], "belle2": ["belle2"]}
@@ -144,7 +144,7 @@ def names_for_readers(at):
     return hits.union(NAME_OF_ATLAS.findall(repr(answers)))
 
 
-@pytest.mark.parametrize("seed", range(times(1, 24)))
+@pytest.mark.parametrize("seed", seeds(1, 24))
 def test_a_member_without_a_grant_makes_nothing_of_the_home_shared_or_public(seed, request, tmp_path_factory):
     prepared = request.getfixturevalue("prepared_postgresql" if seed % 2 else "prepared_sqlite")
     history = History(seed)

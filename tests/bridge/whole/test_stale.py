@@ -17,7 +17,7 @@ from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.store import schema
 from tests.support.databases.instances import settle
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import seeds
 from tests.support.scenarios import bulk_histories as bulk
 
 SCOPE = "atlas"
@@ -109,7 +109,7 @@ def test_a_drain_marks_sheets_runs_and_single_facts(federation, monkeypatch):
         assert_all_marked(found)
 
 
-@pytest.mark.parametrize("seed", range(times(1, 20)))
+@pytest.mark.parametrize("seed", seeds(1, 20))
 def test_a_drain_marks_all_that_it_has_read_in_any_history(federation, monkeypatch, seed):
     found = watch_drains(monkeypatch)
     bulk.BulkHistory(federation, seed).run()

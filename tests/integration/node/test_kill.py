@@ -34,7 +34,7 @@ from nsync.core.namespace.ops import decode_op
 from nsync.errors import TransportError
 from tests.support.databases.instances import cycle
 from tests.support.nodes import Federation, Peer, Process, Site, applied, ask, damage, everything, stored
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import sampled
 from tests.support.simulator.host import PLACES
 from tests.support.waiting import wait_until
 
@@ -322,7 +322,7 @@ def receiver(survivors: Survivors, bed: Federation, story: Story) -> Receiver:
     return found
 
 
-@pytest.mark.parametrize("name", list(RECEIVING)[:: times(4, 1)])
+@pytest.mark.parametrize("name", sampled(list(RECEIVING)[::4], RECEIVING))
 def test_a_receiver_killed_at(name: str, bed: Federation, story: Story, survivors: Survivors) -> None:
     survivor = receiver(survivors, bed, story)
     node = survivor.site.start(failpoint=f"{name}:{RECEIVING[name]}", program=SERVE_SINGLY)
@@ -491,7 +491,7 @@ def publisher(survivors: Survivors, bed: Federation) -> Publisher:
     return found
 
 
-@pytest.mark.parametrize("name", PUBLISHING[:: times(2, 1)])
+@pytest.mark.parametrize("name", sampled(PUBLISHING[::2], PUBLISHING))
 def test_a_publisher_killed_at(name: str, bed: Federation, survivors: Survivors) -> None:
     survivor = publisher(survivors, bed)
     survivor.users_write()

@@ -19,7 +19,7 @@ from nsync.core.namespace.ops import Assert, encode_op
 from nsync.store import schema
 from nsync.store.sql.stand_alone import create_tables, open_store
 from tests.support.fixed_keys import Writer
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import sampled
 from tests.support.stores.batches import BATCHES, apply_one, batches
 from tests.support.stores.database import apply_all, contents, memory_engine, receive
 from tests.support.stores.faults import disk_full, killed_at
@@ -91,7 +91,7 @@ def engine(store_url: str) -> Iterator[Engine]:
     engine.dispose()
 
 
-@pytest.mark.parametrize("place", PLACES[:: times(3, 1)])
+@pytest.mark.parametrize("place", sampled(PLACES[::3], PLACES))
 def test_a_killed_process_leaves_whole_batches_and_changesets_and_all_that_it_acknowledged(
     engine: Engine, store_url: str, place: str
 ) -> None:

@@ -2,14 +2,22 @@
 
 Usually it tries a sample. With the variable NSYNC_LONG it tries the full number. Both are the same
 cases in each run. With NSYNC_RANDOM, Hypothesis draws the full number of new examples.
+
+`times` gives a size within a test, which then runs in both tiers. `sampled` and `seeds` give the
+parameters of a test, each of which runs in one tier.
 """
 
 from __future__ import annotations
 
+import ast
 import os
+from collections import defaultdict
+from collections.abc import Collection
+from functools import cache
+from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import is_hypothesis_test, settings
 
 RANDOM = "NSYNC_RANDOM" in os.environ
 LONG = RANDOM or "NSYNC_LONG" in os.environ
@@ -20,6 +28,50 @@ LONG_TEST_S_MAX = 1800
 def times(sample: int, full: int) -> int:
     """Returns how often to try something: `sample` times, or `full` times in a long run."""
     return full if LONG else sample
+
+
+def sampled(sample: Collection[object], full: Collection[object]) -> list[object]:
+    """Returns `full` as the values of a parameter. Those outside `sample` are in the long tier."""
+    if unknown := [value for value in sample if value not in full]:
+        raise ValueError(f"the sample has values that are no cases: {unknown}")
+    return [value if value in sample else pytest.param(value, marks=pytest.mark.long) for value in full]
+
+
+def seeds(sample: int, full: int, first: int = 0) -> list[object]:
+    """Returns `full` seeds as the values of a parameter. All but `sample` are in the long tier."""
+    return sampled(range(first, first + sample), range(first, first + full))
+
+
+def grows(test: pytest.Function) -> bool:
+    """Tells whether a test does more with full numbers than as a sample."""
+    names = {test.cls.__name__ if test.cls else test.originalname, *test.fixturenames}
+    return is_hypothesis_test(test.obj) or bool(names & _users_of_times(test.path))
+
+
+@cache
+def _users_of_times(path: Path) -> set[str]:
+    """Returns the functions, classes and constants of a file that use `times`, directly or through
+    one another. Only files of tests may import it, so no other file needs to be read."""
+    users_by_name = defaultdict(set)
+    for statement in ast.parse(path.read_text(encoding="utf-8")).body:
+        for name in _names_in(statement):
+            users_by_name[name] |= _defined_by(statement)
+    found, new = set(), users_by_name["times"]
+    while new:
+        found |= new
+        new = {user for name in new for user in users_by_name[name]} - found
+    return found
+
+
+def _defined_by(statement: ast.stmt) -> set[str]:
+    if isinstance(statement, (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)):
+        return {statement.name}
+    targets = [node for node in ast.walk(statement) if isinstance(getattr(node, "ctx", None), ast.Store)]
+    return {name for target in targets for name in _names_in(target)}
+
+
+def _names_in(tree: ast.AST) -> set[str]:
+    return {node.id for node in ast.walk(tree) if isinstance(node, ast.Name)}
 
 
 settings.register_profile(

@@ -1,7 +1,8 @@
 """Puts each test into exactly one tier, and runs the tiers that `--tier` names: a plugin of pytest.
 
-Without the option, pytest runs `quick` and `system`, and with full numbers also `long`
-(tests.support.plugins.repetitions). docs/developer/testing.md says what belongs in each tier.
+Without the option, pytest runs `quick` and `system`. With full numbers
+(tests.support.plugins.repetitions) it runs what such a run leaves undone: the tier `long`, and the
+tests of those two that then do more. docs/developer/testing.md says what belongs in each tier.
 """
 
 from __future__ import annotations
@@ -21,6 +22,20 @@ ROOT = Path(__file__).parents[3]
 TIERS = ("quick", "system", "long", "installation", "containers")
 """The names of the tiers, and of their markers."""
 QUICK_PATHS = ("conformance/", "property/", "unit/core/", "unit/test_crdt.py")
+PARTS = {
+    "core": ("conformance/", "fuzz/", "property/", "simulation/", "unit/", "integration/store/"),
+    "sharing": ("bridge/test_short_histories.py",),
+    "histories": ("bridge/test_histories.py", "bridge/test_catch_up_histories.py", "bridge/test_daemon_histories.py"),
+    "users": ("bridge/web/", "bridge/remote/", "integration/users/", "unit/client/"),
+    "copies": ("bridge/copies/", "bridge/keeping/", "integration/preservation/"),
+    "imports": ("bridge/importing/", "integration/follower/", "integration/importing/", "integration/sidecar/"),
+    "bridge": ("bridge/",),
+    "commands": ("integration/cli/", "integration/federation/"),
+    "nodes": ("integration/library/", "integration/node/", "integration/transport/"),
+    "planted": ("planted/",),
+    "sites": ("",),
+}
+"""The parts of the long run, with the prefixes of their paths. The longest match decides."""
 
 
 def tier_of(path: str, shows_a_rule: bool, markers: Sequence[str]) -> str:
@@ -40,6 +55,13 @@ def tier_of(path: str, shows_a_rule: bool, markers: Sequence[str]) -> str:
     return "quick" if path.startswith(QUICK_PATHS) else "system"
 
 
+def part_of(path: str) -> str:
+    """Returns the part of the long run to which a file below tests/ belongs."""
+    parts_by_prefix = {prefix: part for part, prefixes in PARTS.items() for prefix in prefixes}
+    fitting = [prefix for prefix in parts_by_prefix if path.startswith(prefix)]
+    return parts_by_prefix[max(fitting, key=len)]
+
+
 @cache
 def tests_of_promises() -> frozenset[str]:
     """Returns the first test of each rule, as FILE::FUNCTION."""
@@ -52,12 +74,13 @@ def tests_of_promises() -> frozenset[str]:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", action="append", choices=TIERS, help="run the tests of this tier; can be repeated")
+    parser.addoption("--part", choices=list(PARTS), help="run only the files of this part of the long run")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> Optional[bool]:
     """Spares the quick tier the import of files that have no test for it."""
     is_test_file = collection_path.match("test_*.py") and collection_path.is_relative_to(ROOT / "tests")
-    if list(_wanted_tiers(config)) != ["quick"] or not is_test_file:
+    if config.getoption("tier") != ["quick"] or not is_test_file:
         return None
     path = collection_path.relative_to(ROOT / "tests").as_posix()
     if path.startswith(QUICK_PATHS) or any(test.startswith(f"tests/{path}::") for test in tests_of_promises()):
@@ -66,7 +89,6 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> Optio
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
-    wanted = _wanted_tiers(config)
     selected, deselected = [], []
     rules_left = set(tests_of_promises())
     for item in items:
@@ -75,7 +97,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
         tier = tier_of(item.nodeid.removeprefix("tests/"), function in rules_left, markers)
         if tier == "quick":
             rules_left.discard(function)  # one case of it is enough
-        if tier in wanted:
+        if _is_wanted(config, item, tier):
             selected.append(item)
         else:
             deselected.append(item)
@@ -83,7 +105,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
     items[:] = selected
 
 
-def _wanted_tiers(config: pytest.Config) -> Sequence[str]:
+def _is_wanted(config: pytest.Config, item: pytest.Function, tier: str) -> bool:
+    part = config.getoption("part")
+    if part and part != part_of(item.nodeid.removeprefix("tests/")):
+        return False
     if named := config.getoption("tier"):
-        return named
-    return ("quick", "system", "long") if repetitions.LONG else ("quick", "system")
+        return tier in named
+    if tier in ("quick", "system"):
+        return not repetitions.LONG or repetitions.grows(item)
+    return tier == "long" and repetitions.LONG
