@@ -120,7 +120,7 @@ def result(at):
     }
 
 
-@pytest.mark.parametrize("seed", seeds(3, 40))
+@pytest.mark.parametrize("seed", seeds(1, 40))
 def test_a_member_that_catches_up_shows_the_present_and_ends_like_one_that_applies_singly(
     seed, request, tmp_path_factory
 ):

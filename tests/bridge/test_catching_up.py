@@ -336,6 +336,7 @@ def test_a_rule_does_not_copy_what_a_lagging_log_attaches_and_detaches(either):
     assert stored_backlog(cms).is_empty
 
 
+@pytest.mark.long
 def test_a_small_changeset_of_a_net_result_takes_few_statements(either):
     atlas, cms, _ = either
     (file,) = files(atlas, "atlas", "f")

@@ -55,7 +55,7 @@ def sheets(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runs, "STATEMENTS_MIN", 1)
 
 
-@pytest.mark.parametrize("seed", seeds(4, 150))
+@pytest.mark.parametrize("seed", seeds(1, 150))
 def test_any_history_on_sqlite_keeps_the_promises(prepared_sqlite: Prepared, seed: int, sheets: None) -> None:
     assert_busy(run_seed(prepared_sqlite, seed))
 

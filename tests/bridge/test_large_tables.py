@@ -52,6 +52,7 @@ def noting_long_reads(instance: Instance, found: set[str]) -> Iterator[None]:
     event.remove(instance.engine, "do_execute", execute)
 
 
+@pytest.mark.long
 @pytest.mark.postgres
 def test_small_changes_read_few_rows(prepared_postgresql: Prepared, tmp_path: Path) -> None:
     found: set[str] = set()

@@ -16,6 +16,7 @@ from tests.support.bridge.curating import key, set_meta, set_open_data, settle_a
 from tests.support.bridge.foreign_links import WRITE, audit, files, grant, suspend
 from tests.support.databases.instances import ROOT, settle
 from tests.support.databases.polled import poll
+from tests.support.plugins.repetitions import sampled
 
 pytestmark = pytest.mark.postgres
 
@@ -52,7 +53,9 @@ def finish(members):
 
 
 @AT_BOTH
-@pytest.mark.parametrize("then", ["a drain", "a retry", "another changeset", "another changeset, without triggers"])
+@pytest.mark.parametrize(
+    "then", sampled(["a retry"], ["a drain", "a retry", "another changeset", "another changeset, without triggers"])
+)
 def test_only_what_the_holder_has_changed_is_published(members, order, then):
     writer, holder = members[::order]
     if then.endswith("triggers"):

@@ -29,11 +29,14 @@ from tests.support.databases import rucio_postgres
 from tests.support.databases.filled import GROWN
 from tests.support.databases.instances import Instance, common_rows, engine_of, settle
 from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.plugins.repetitions import sampled
 from tests.support.programs.postgres import Server
 from tests.support.scenarios import bulk_histories as bulk
 from tests.support.stores.database import differences_to_schema
 
 STORED = Path(__file__).with_name("releases")
+DATABASES = sorted(STORED.iterdir())
+"""Two for each release, the oldest first."""
 SUFFIXES = {"sqlite": ".db.gz", "postgresql": ".sql.gz"}
 
 
@@ -95,7 +98,7 @@ def upgrade(engine: Engine) -> None:
     engine.dispose()
 
 
-@pytest.fixture(params=sorted(STORED.iterdir()), ids=lambda path: path.name)
+@pytest.fixture(params=sampled([*DATABASES[:2], *DATABASES[-2:]], DATABASES), ids=lambda path: path.name)
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Instance]:
     """Provides cms on an upgraded database of an older release."""
     content = gzip.decompress(request.param.read_bytes())

@@ -45,7 +45,7 @@ DATASET = Did(SCOPE, "d")
 FILES = [Did(SCOPE, f"d.f{number}") for number in range(8)]
 
 
-@pytest.fixture(params=["triggers", "poll"])
+@pytest.fixture(params=["triggers", pytest.param("poll", marks=pytest.mark.long)])
 def members(request, prepared_postgresql, tmp_path):
     with prepared_postgresql.copied(tmp_path) as made:
         made[0].publish_dataset(SCOPE, "d", len(FILES))
@@ -268,7 +268,10 @@ def test_a_copy_that_arrives_while_its_file_is_detached_is_kept(members):
 # ---- what is one
 
 
-@pytest.mark.parametrize("which", ["name = 'd.f0'", "did_type = 'F'"], ids=["one file", "a run"])
+@pytest.mark.parametrize("members", ["triggers", "poll"], indirect=True)
+@pytest.mark.parametrize(
+    "which", [pytest.param("name = 'd.f0'", marks=pytest.mark.long), "did_type = 'F'"], ids=["one file", "a run"]
+)
 def test_a_change_amid_a_changeset_is_published_before_it(members, which):
     atlas, cms, _ = members
     atlas.edit(f"UPDATE dids SET project = 'theirs' WHERE {which}")
@@ -474,7 +477,6 @@ def change_at_random(atlas, rng, number):
             atlas.edit(f"UPDATE replicas SET state = '{rng.choice('AT')}' WHERE name = '{file.name}' AND {disk}")
 
 
-@pytest.mark.parametrize("members", ["triggers", pytest.param("poll", marks=pytest.mark.long)], indirect=True)
 @pytest.mark.parametrize("seed", seeds(1, 10))
 def test_any_history_arrives_while_users_and_daemons_go_on(members, seed):
     """atlas hears nothing before the end, and its clock is behind. So each last value of a user at
@@ -487,7 +489,7 @@ def test_any_history_arrives_while_users_and_daemons_go_on(members, seed):
     rng, users = random.Random(seed), Users(cms, seed)
     cms.now_ms += 1_000_000
     with users.at_work():
-        for number in range(times(8, 15)):
+        for number in range(times(2, 15)):
             change_at_random(atlas, rng, number)
             send(atlas, cms)
             for _ in range(20):

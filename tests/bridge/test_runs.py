@@ -40,6 +40,7 @@ def entries(at: Instance) -> int:
     return len(at.query("SELECT key FROM nsync_entry WHERE kind <> 5"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sites", EACH_KIND, indirect=True)
 def test_files_stay_packed_through_their_whole_life(sites: list[Instance]) -> None:
     atlas, cms, belle2 = sites
@@ -69,6 +70,7 @@ def test_files_stay_packed_through_their_whole_life(sites: list[Instance]) -> No
     assert not any(diff(one).differences for one in sites)
 
 
+@pytest.mark.long
 @pytest.mark.postgres
 @pytest.mark.parametrize("sites", ["postgresql"], indirect=True)
 def test_json_keys_come_and_go_as_runs_and_local_and_private_ones_stay(sites: list[Instance]) -> None:

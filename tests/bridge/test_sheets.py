@@ -98,9 +98,8 @@ def _with_names(line: str, rses: dict[str, str]) -> str:
     )
 
 
-@pytest.mark.parametrize(
-    "kind", [pytest.param("sqlite", marks=pytest.mark.long), pytest.param("postgresql", marks=pytest.mark.postgres)]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)])
 @pytest.mark.usefixtures("untimed_turns")
 def test_every_row_of_rucio_is_the_same_with_sheets_and_without(
     kind: str, request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -164,7 +163,7 @@ def grow_tree(at: Instance, rng: random.Random) -> Iterator[None]:
     yield from (step() for step in rng.sample(steps, len(steps)))
 
 
-@pytest.mark.parametrize("seed", seeds(3, 100))
+@pytest.mark.parametrize("seed", seeds(1, 100))
 def test_sheets_do_not_change_what_is_shared(
     seed: int, prepared_sqlite: Prepared, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

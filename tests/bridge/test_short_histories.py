@@ -43,8 +43,15 @@ def test_the_known_histories_end_as_the_model_says(world, is_bulk, request):
         require_none(map(search.replay, REPLAYS[world].values()))
 
 
-@EACH_ENCODING
-@pytest.mark.parametrize("world", [*STARTS, *WALKED])
+def walked_worlds():
+    """Yields each world with each encoding. In the system tier the encodings alternate."""
+    for number, world in enumerate([*STARTS, *WALKED]):
+        is_odd = number % 2 == 1
+        yield pytest.param(world, False, id=f"{world}-singly", marks=() if is_odd else LONG)
+        yield pytest.param(world, True, id=f"{world}-bulk", marks=LONG if is_odd else ())
+
+
+@pytest.mark.parametrize(("world", "is_bulk"), list(walked_worlds()))
 def test_random_walks_end_as_the_model_says(world, is_bulk, request):
     first_seed = WALKS if is_bulk else 0
     with search_in(world, request, is_bulk) as search:

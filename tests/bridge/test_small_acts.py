@@ -187,11 +187,12 @@ def costs(atlas, cms, name):
     return {(*cell, unit): count for cell, counts in cells.items() for unit, count in counts.items()}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "things",
     [
         pytest.param(UNRELATED, id="all"),
-        *(pytest.param([thing], id=thing.__name__, marks=pytest.mark.long) for thing in UNRELATED),
+        *(pytest.param([thing], id=thing.__name__) for thing in UNRELATED),
     ],
 )
 def test_no_count_grows_with_unrelated_things(prepared_sqlite, tmp_path, things):

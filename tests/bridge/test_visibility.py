@@ -20,6 +20,7 @@ from nsync.store.catalogue.withdrawals import was_shared
 from nsync.store.records import index
 from tests.support.databases.filled import insert_constituent, insert_open_data
 from tests.support.databases.instances import REFUSALS, settle
+from tests.support.plugins.repetitions import times
 
 LEVELS = (["top0", "top1"], ["box0", "box1"], ["set0", "set1", "set2"], ["file0", "file1", "file2", "file3"])
 NAMES = [name for level in LEVELS for name in level]
@@ -60,7 +61,7 @@ def act(rng, at, action):
             at.bridge.hide(Did("cms", name), at.now_ms)
 
 
-def history(seed, atlas, cms, rounds=3):
+def history(seed, atlas, cms, rounds):
     """Yields at each moment at which atlas is to be judged. With an odd seed atlas maps cms.twin,
     and with an even one it parks what cms publishes there."""
     rng = random.Random(seed)
@@ -183,7 +184,7 @@ def check_audience(tx, oracle, audience):
 
 
 def check_history(seed, atlas, cms):
-    for _ in history(seed, atlas, cms):
+    for _ in history(seed, atlas, cms, rounds=times(1, 3)):
         oracle = Oracle(atlas)
         with atlas.bridge.database.reading() as tx:
             for audience in Audience:

@@ -11,6 +11,7 @@ from tests.support.released import RELEASE_0_5, mixed, wait_for
 pytestmark = pytest.mark.postgres
 
 
+@pytest.mark.long
 def test_a_released_node_is_incomplete_until_its_upgrade(postgres_server, rucio_on_postgres, tmp_path):
     with mixed(postgres_server, rucio_on_postgres, tmp_path, (RELEASE_0_5, None)) as sites:
         old, new = sites

@@ -15,7 +15,8 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize("commit", [pytest.param("f882d60", marks=pytest.mark.long), "7a2bc27c"])
+@pytest.mark.long
+@pytest.mark.parametrize("commit", ["f882d60", "7a2bc27c"])
 def test_a_released_node_finds_the_data_of_a_program_complete(commit, postgres_server, rucio_on_postgres, tmp_path):
     with released.mixed(postgres_server, rucio_on_postgres, tmp_path, (commit, None)) as (atlas, _):
         atlas.serve()

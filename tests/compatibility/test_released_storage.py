@@ -50,7 +50,8 @@ def wait_until_same(atlas: ReleaseSite, cms: ReleaseSite) -> None:
     assert cms.parked() == {}
 
 
-@pytest.mark.parametrize("first", ["cms", pytest.param("atlas", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("first", ["cms", "atlas"])
 def test_upgrades_put_right_what_the_release_did(
     postgres_server: Server, rucio_on_postgres: str, tmp_path: Path, first: str
 ) -> None:

@@ -16,6 +16,7 @@ from nsync.core.namespace.ops import GRANT_KIND, STATEMENTS_KIND, encode_op
 from nsync.crdt.clock import Stamp
 from tests.support import released
 from tests.support.fixed_keys import CHARTER, KEYS
+from tests.support.plugins.repetitions import sampled
 
 NEW_OPS = {
     "field": (STATEMENTS_KIND, (to_wire(Attribute(Did("atlas", "before"), "of_the_future")), 1)),
@@ -66,7 +67,7 @@ def log_with(op: tuple[Any, ...]) -> list[str]:
     return frames
 
 
-@pytest.mark.parametrize("commit", released.RELEASES)
+@pytest.mark.parametrize("commit", sampled([released.RELEASED, list(released.RELEASES)[-1]], released.RELEASES))
 def test_a_release_skips_new_fields_and_kinds_of_ops_and_stops_at_new_keys_and_verbs(commit: str) -> None:
     logs = {name: log_with(op) for name, op in NEW_OPS.items()}
     results = json.loads(released.python(commit, RECEIVE, json.dumps(logs)))

@@ -9,10 +9,11 @@ from tests.support.released import RELEASES, mixed, wait_for
 
 pytestmark = pytest.mark.postgres
 
-*EARLIER, NEWEST = list(RELEASES)[:3]  # later releases read the field
+EARLIER = list(RELEASES)[:3]  # later releases read the field
 
 
-@pytest.mark.parametrize("commit", [*(pytest.param(commit, marks=pytest.mark.long) for commit in EARLIER), NEWEST])
+@pytest.mark.long
+@pytest.mark.parametrize("commit", EARLIER)
 def test_a_released_node_drops_the_did_and_cannot_tell_until_its_upgrade(
     commit, postgres_server, rucio_on_postgres, tmp_path
 ):

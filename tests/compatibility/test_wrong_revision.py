@@ -22,6 +22,7 @@ print(answer.status_code, answer.text)
 """
 
 
+@pytest.mark.long
 def test_init_and_rucios_server_ask_for_the_upgrade(
     postgres_server: Server, rucio_on_postgres: str, tmp_path: Path
 ) -> None:

@@ -37,6 +37,7 @@ def lend_another_rse(site, name: str) -> None:
         rse.add_rse_attribute(made, "OpenData", True, session=session)
 
 
+@pytest.mark.long
 def test_each_missing_right_is_named_and_the_printed_sql_grants_it(new_site):
     site = new_site("ska")
     assert "'nsync bridge install --dry-run' prints" in site.says("init", *site.description(), codes=(1,))
@@ -97,6 +98,7 @@ def test_a_statement_may_take_longer_than_the_role_allows(new_site):
     assert site.shares("d1")
 
 
+@pytest.mark.long
 def test_an_audit_waits_only_for_this_database_and_status_names_the_session(new_site):
     site = new_site("ska")
     with ExitStack() as elsewhere:
@@ -120,6 +122,7 @@ def test_an_audit_waits_only_for_this_database_and_status_names_the_session(new_
         wait_for(lambda: not site.json("status")["audits"], site)
 
 
+@pytest.mark.long
 def test_a_dump_with_a_waiting_audit_works_in_a_new_cluster(new_site, tmp_path):
     site = new_site("ska")
     site.server.execute("DO $$ BEGIN FOR i IN 1..50000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$")
@@ -184,12 +187,13 @@ def test_what_leaves_a_partition_directly_leaves_the_namespace(new_site):
     assert "no difference" in site.says("diff")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "columns",
     [
         {"contents": ["child_name", "child_scope"]},
-        pytest.param({"dids": ["name", "scope"]}, marks=pytest.mark.long),
-        pytest.param({"dids_opendata": ["name"], "contents": ["name"], "replicas": ["name"]}, marks=pytest.mark.long),
+        {"dids": ["name", "scope"]},
+        {"dids_opendata": ["name"], "contents": ["name"], "replicas": ["name"]},
     ],
     ids=str,
 )
@@ -232,6 +236,7 @@ def test_a_name_that_is_too_long_for_a_peer_is_named_at_both_sites(new_site):
     wait_for(lambda: "later" in dune.names(ska.scope), ska, dune)
 
 
+@pytest.mark.long
 def test_an_outage_of_the_database_takes_a_few_lines_of_the_log(new_site):
     ska, dune = new_site("ska"), new_site("dune")
     for site in (ska, dune):

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import signal
 
+import pytest
+
 from tests.sites.site import ROLE, configure, wait_for
 
 
@@ -11,6 +13,7 @@ def doctor(site) -> str:
     return " ".join(site.says("doctor", codes=(4,)).split())
 
 
+@pytest.mark.long
 def test_after_sighup_the_options_take_effect_unless_one_is_wrong(new_site):
     site = new_site("ska")
     site.add_did(site.scope, "not-public")
@@ -35,6 +38,7 @@ def test_replicas_leave_with_their_rse_although_a_full_audit_begins_at_that_mome
     assert "no difference" in site.says("diff")
 
 
+@pytest.mark.long
 def test_the_commands_say_what_is_to_be_done(new_site):
     ska, dune = new_site("ska"), new_site("dune")
     ska.found()

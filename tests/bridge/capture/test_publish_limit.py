@@ -133,7 +133,10 @@ def test_a_container_counts_all_its_files_and_one_command_lets_them_pass(pair):
     assert cms.names(SCOPE) == atlas.names(SCOPE)
 
 
-@pytest.mark.parametrize(("sizes", "held"), [({"secret": 5, "small": 1}, SECRET), ({"secret": 3, "secret2": 3}, BOX)])
+@pytest.mark.parametrize(
+    ("sizes", "held"),
+    [pytest.param({"secret": 5, "small": 1}, SECRET, marks=pytest.mark.long), ({"secret": 3, "secret2": 3}, BOX)],
+)
 def test_datasets_that_are_attached_to_a_public_container_are_counted(pair, sizes, held):
     atlas, cms = pair
     add_dataset(atlas, "open", 1)

@@ -83,6 +83,7 @@ def test_grants_in_other_scopes_cost_a_mirrors_replica_and_its_count_nothing(eit
     assert files_of(agreed([atlas, cms])) == {"atlas": 5, "cms": 4}
 
 
+@pytest.mark.long
 def test_a_copy_is_an_organisation_with_every_file_on_any_of_its_open_rses(either):
     atlas, cms, _ = either
     atlas.publish_dataset("atlas", "d")
@@ -199,6 +200,7 @@ def test_a_holder_is_told_what_another_has_found_until_it_has_checked_itself(fed
         assert copies.reported(connection, 10) == []
 
 
+@pytest.mark.long
 def test_public_datasets_are_those_that_a_reader_sees(either):
     atlas = either[0]
     for name in ("a", "b", "c"):

@@ -308,6 +308,7 @@ def test_files_that_arrive_while_the_other_copies_are_read_are_guarded_too(feder
     assert reap(cms) == 0
 
 
+@pytest.mark.long
 def test_a_copy_counts_again_after_a_killed_command_and_under_a_new_rule(either):
     atlas, cms, _ = either
     mirrored([atlas, cms], cms)

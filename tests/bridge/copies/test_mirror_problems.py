@@ -42,6 +42,7 @@ def set_quota(at: Instance, size: int) -> None:
         account_limit.set_local_account_limit(InternalAccount("keeper"), disk, size, session=session)
 
 
+@pytest.mark.long
 def test_each_step_that_a_transfer_lacks_is_named_until_the_file_is_here(either: list[Instance]) -> None:
     atlas, cms, _ = either
     atlas.publish_dataset("atlas", "a", files=1)

@@ -121,6 +121,7 @@ def test_a_mirror_obeys_the_permissions_of_the_site(
 # ---- moves
 
 
+@pytest.mark.long
 def test_a_mirror_moves_and_its_old_copies_stay_until_they_are_removed(either: list[Instance]) -> None:
     atlas, cms, _ = published(either)
     add_disk(cms, "NEW")
@@ -176,6 +177,7 @@ def test_a_node_makes_no_rule_at_the_rse_that_a_mirror_has_just_left(
     assert rules.make_some(cms.bridge.database, before, pending) == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_there_already", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_mirror_follows_a_rule_that_somebody_has_moved(either: list[Instance], is_there_already: bool) -> None:
     _, cms, _ = published(either)

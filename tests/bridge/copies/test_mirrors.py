@@ -62,6 +62,7 @@ def test_a_mirror_copies_present_and_later_data_and_its_removal_needs_a_word(eit
     assert manage.reports(host(cms)) == []
 
 
+@pytest.mark.long
 def test_the_budget_counts_a_shared_file_once_and_growth_deletes_nothing(either: list[Instance]) -> None:
     atlas, cms, _ = either
     atlas.publish_dataset("atlas", "a", files=3)
@@ -178,6 +179,7 @@ def test_nothing_that_the_home_says_costs_a_copy(either: list[Instance]) -> None
     assert reap(cms) == ["lost.f0", "lost.f1", "suspended.f0"]
 
 
+@pytest.mark.long
 def test_a_filter_and_containers_choose_under_another_name_of_the_scope(either: list[Instance]) -> None:
     atlas, cms, _ = either
     cms.bridge.map_scopes({"atlas.open": "far"})

@@ -171,6 +171,7 @@ def test_no_row_changes_unless_rucio_can_repair(pair):
     assert (atlas.verify().right, atlas.status(), atlas.signed("d").bad_files) == (4, {}, 0)
 
 
+@pytest.mark.long
 def test_both_holders_are_told_if_both_copies_are_bad(pair):
     atlas, cms = pair
     files = mirrored(atlas, cms)
@@ -348,6 +349,7 @@ def test_a_scope_with_another_name_here_is_repaired_and_signed_by_its_common_nam
     assert cms.verify().right == 3
 
 
+@pytest.mark.long
 def test_a_declaration_waits_for_a_daemon_that_holds_the_rule(prepared_postgresql, tmp_path, monkeypatch):
     with prepared_postgresql.copied(tmp_path) as made, holders(made[:2]) as (atlas, cms):
         atlas.damage(mirrored(atlas, cms, count=1)[0])

@@ -49,6 +49,7 @@ def killed_after(holder, count):
         holder.verify(threads=1)
 
 
+@pytest.mark.long
 def test_a_killed_run_goes_on_within_a_dataset(either, small_pages):
     with holders(either[:2]) as (atlas, cms):
         small, large = atlas.publish("a", 2), atlas.publish("b", 10)

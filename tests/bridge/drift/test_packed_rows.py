@@ -157,7 +157,7 @@ def test_random_drift_is_found_as_fact_by_fact(either: list[Instance]) -> None:
     found: Counter[str] = Counter()
     for at, statement in product(pair, OF_MANY[:3]):
         assert_equal_findings(at, random.Random(0), [[statement]])
-    rounds = times(2, 60)
+    rounds = times(1, 60)
     for seed in range(rounds):
         rng = random.Random(seed)
         if seed == rounds // 2:

@@ -311,6 +311,7 @@ def test_a_receiver_killed_at(point: str, story: Publications, receivers: PairIn
     assert set(left) == wanted, "nothing is stored, or the segments are, or everything has taken effect"
 
 
+@pytest.mark.long
 def test_a_receiver_killed_amid_a_net_result(story: Publications, ground: DatabaseCopier) -> None:
     """It also has a change of its own users to publish."""
     source, frames = ground.instance("cms"), story.frames[: story.first]
@@ -323,7 +324,7 @@ def test_a_receiver_killed_amid_a_net_result(story: Publications, ground: Databa
     assert done.passed["apply-state-moved"] == 1
     assert ("cms", "local") in twin.query("SELECT scope, name FROM nsync_did")
     places = [failpoint(name, count) for name, count in done.passed.items()] + spread(done.statements)
-    for place in places[:: times(7, 1)]:
+    for place in places:
         survivor = ground.instance("cms", source)
         run_and_kill(survivor, place, together, receive_and_work, frames)
         transactions_done(done, survivor, place)
@@ -505,6 +506,7 @@ def bare(ground: DatabaseCopier) -> KillableInstance:
     return instance
 
 
+@pytest.mark.long
 def test_killed_amid_an_installation(ground: DatabaseCopier, bare: KillableInstance) -> None:
     """Rucio works with whatever a killed installation has left. What users write then is not
     lost."""

@@ -25,6 +25,7 @@ from nsync.store.sql.transactions import writing
 from tests.support.bridge.importing import HTTPS, ImportSite
 from tests.support.bridge.parking import batches
 from tests.support.databases.instances import Instance, settle
+from tests.support.plugins.repetitions import sampled
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.postgres
@@ -109,7 +110,7 @@ def removed(site: ImportSite, **options: bool) -> None:
 
 
 @pytest.mark.parametrize("is_dry", [False, True])
-@pytest.mark.parametrize("run", [new_rse, changed, corrected, removed])
+@pytest.mark.parametrize("run", sampled([removed], [new_rse, changed, corrected, removed]))
 def test_a_suspension_does_not_wait_for_a_paused_import(site: ImportSite, run, is_dry: bool) -> None:
     site.write(site.dataset("d", "f", "g"), site.dataset("draft", "x", opendata=DRAFT))
     site.settle()
@@ -145,7 +146,9 @@ def takes_the_same_doi(site: ImportSite, scope: str) -> Callable[[], object]:
     return lambda: site.importer(dry_run=True).write([site.dataset("e", "j", opendata=values)])
 
 
-@pytest.mark.parametrize("collide", [attaches_what_the_import_removes, takes_the_same_doi])
+@pytest.mark.parametrize(
+    "collide", [attaches_what_the_import_removes, pytest.param(takes_the_same_doi, marks=pytest.mark.long)]
+)
 def test_a_changeset_that_needs_the_rows_of_an_import_does_not_hold_up_its_log(site: ImportSite, collide) -> None:
     site.write(site.dataset("d", "f"))
     site.settle()

@@ -183,6 +183,7 @@ def test_a_holder_is_told_of_a_rule_on_a_withdrawn_file_itself(published):
     assert "withdrawn-copy" not in found(cms, published)
 
 
+@pytest.mark.long
 def test_a_kept_file_is_not_reported_again_for_its_own_rule(published):
     atlas, cms = published
     mirror(cms, D)
@@ -360,7 +361,9 @@ def test_parts_follow_what_happens_between_them(federation, undo, event, names):
     assert atlas.parked() == cms.parked() == {}
 
 
-@pytest.mark.parametrize("scope", [SCOPE, "atlas"], ids=["shared by the dataset", "in a shared scope"])
+@pytest.mark.parametrize(
+    "scope", [SCOPE, pytest.param("atlas", marks=pytest.mark.long)], ids=["shared by the dataset", "in a shared scope"]
+)
 def test_the_home_keeps_all_its_rows_while_a_dataset_is_emptied(either, scope):
     pair = atlas, cms = either[:2]
     dataset = Did(scope, "d")

@@ -42,7 +42,12 @@ def play(old, home, history):
 
 @pytest.mark.parametrize(
     ("role", "has_caught_up"),
-    [("an heir", True), ("a second instance", True), ("a restored home", True), ("a restored home", False)],
+    [
+        ("an heir", True),
+        pytest.param("a second instance", True, marks=pytest.mark.long),
+        pytest.param("a restored home", True, marks=pytest.mark.long),
+        pytest.param("a restored home", False, marks=pytest.mark.long),
+    ],
 )
 def test_nothing_that_was_rightly_shared_leaves(role, has_caught_up, template_database):
     with old_node(released.RELEASE_0_5) as old, members(WORLD, Template(template_database)) as made:

@@ -43,7 +43,7 @@ def taking(at, *dids):
     return TakingBack(at.bridge, dids, Dialogue())
 
 
-@pytest.mark.parametrize("links_max", [1000, 1], ids=["whole", "in parts"])
+@pytest.mark.parametrize("links_max", [pytest.param(1000, marks=pytest.mark.long), 1], ids=["whole", "in parts"])
 def test_own_content_leaves_and_returns_with_its_record(pair, links_max):
     atlas, cms = pair
     atlas.bridge.publisher.links_max = links_max

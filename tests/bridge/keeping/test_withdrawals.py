@@ -54,7 +54,7 @@ def states(at):
 # ---- the home
 
 
-@pytest.mark.parametrize("links_max", [1000, 1], ids=["whole", "in parts"])
+@pytest.mark.parametrize("links_max", [1000, pytest.param(1, marks=pytest.mark.long)], ids=["whole", "in parts"])
 def test_a_restored_home_learns_its_withdrawals_and_can_undo_them(either, machines, links_max):
     atlas, cms, _ = either
     atlas.publish_dataset(*D.names)

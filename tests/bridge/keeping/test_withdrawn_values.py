@@ -57,7 +57,7 @@ def test_no_account_reads_the_value_of_a_collected_record(either, monkeypatch, h
     assert keys_of(cms, DATASET) == {"note": "local"}
 
 
-@pytest.mark.parametrize("links_max", [1000, 1], ids=["whole", "in parts"])
+@pytest.mark.parametrize("links_max", [1000, pytest.param(1, marks=pytest.mark.long)], ids=["whole", "in parts"])
 def test_content_loses_its_values_and_an_undo_brings_them_back(either, links_max):
     pair = atlas, cms = either[:2]
     files = [FILE, Did(FILE.scope, "d.f1"), Did(FILE.scope, "d.f2")]

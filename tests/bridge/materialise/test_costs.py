@@ -88,6 +88,7 @@ def rows_handled(node: dict[str, Any]) -> float:
     return each * node["Actual Loops"]
 
 
+@pytest.mark.long
 @pytest.mark.postgres
 @pytest.mark.parametrize(
     "analysed_after",

@@ -8,6 +8,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from nsync.rucio_bridge import parked
 from nsync.store.parked_codes import Reason, ReasonCode
 from tests.support.databases.instances import Instance
@@ -54,6 +56,7 @@ def asked(cms: Instance, directory: Path) -> Any:
     return ask(cms, directory, ASKED, metadata={"plugins": "nsync.rucio_bridge.plugin.NsyncDidMeta"})
 
 
+@pytest.mark.long
 def test_rucios_core_tells_where_a_did_comes_from_and_nothing_can_be_set(cms: Instance, tmp_path: Path) -> None:
     before = asked(cms, tmp_path)
     assert before["open"] == {}, "no charter is in effect yet"

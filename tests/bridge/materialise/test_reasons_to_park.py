@@ -22,6 +22,7 @@ from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attribute, Did, Identity, Protocol, Replica, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract
 from tests.support.databases.instances import Instance, everything, settle
+from tests.support.plugins.repetitions import sampled
 
 PROXY = InternalAccount("nsync-cms")
 DISK = Rse("cms", "DISK")
@@ -226,7 +227,7 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", sampled(list(CASES)[::4], CASES))
 def test_what_waits_is_written_once_its_cause_is_gone_and_nothing_loops_before(
     either: list[Instance], name: str
 ) -> None:

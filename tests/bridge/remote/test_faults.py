@@ -18,6 +18,7 @@ from nsync.monitoring.checks.table import CHECKS
 from tests.support import cli
 from tests.support.bridge.remote import Fault, RemoteSite, cut
 from tests.support.bridge.storage import subject_of
+from tests.support.plugins.repetitions import times
 
 FREELY = ("--max-removals", "100")
 STREAMS = ("/dids/bulkmeta", "/dids/bulkfiles", "/replicas/list", "/c/dids", "/rses/")
@@ -44,7 +45,7 @@ def test_a_stream_that_ends_early_gives_no_part_of_a_dataset(site: RemoteSite) -
     site.dataset("a", 3, None)
     site.dataset("b", 3, None)
     site.container("c", "a", "b")
-    for path in STREAMS[1:4]:
+    for path in STREAMS[1 : times(2, 4)]:
         site.server.fault = cut(path, 1)
         assert "failed" in site.results(code=3).values()
         assert site.home.names(site.scope) == set()
@@ -91,7 +92,7 @@ def test_no_error_and_no_empty_answer_removes_anything(site: RemoteSite) -> None
         answering("/meta", 500),
         answering("/ping", 302),
     ]
-    for site.server.fault in faults:
+    for site.server.fault in faults[:: times(5, 1)]:
         done = cli.run(*site.arguments(*FREELY))
         assert done.returncode != 0, done.stdout + done.stderr
         assert site.home.rows() == before

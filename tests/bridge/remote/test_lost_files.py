@@ -19,7 +19,7 @@ def files_at_peer(site):
     return site.peer.children(site.scope, "d")
 
 
-@pytest.mark.parametrize("lose", [necromancer, reaper])
+@pytest.mark.parametrize("lose", [necromancer, pytest.param(reaper, marks=pytest.mark.long)])
 def test_a_lost_file_stays_without_its_replica_until_a_curator_accepts_the_loss(site, lose):
     site.dataset("d", 3)
     with site.source.session() as session:

@@ -45,6 +45,7 @@ def serving(site, package, home, slashes=NO_DECODE):
             process.stop()
 
 
+@pytest.mark.long
 def test_a_container_of_cms_is_imported_with_its_block_and_files(site, tmp_path):
     cms = site._replace(scope="cms")
     site.source.add_scope("cms")

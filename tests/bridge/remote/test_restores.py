@@ -46,6 +46,7 @@ def restore(sidecar, machines, monkeypatch):
     return restored
 
 
+@pytest.mark.long
 def test_a_backup_from_before_the_first_import(sidecar, machines, restore):
     backup = machines.back_up(sidecar.home)
     for name in ("hidden", "suspended", "erased", "open", "same"):
@@ -77,6 +78,7 @@ def test_nothing_is_imported_before_the_node_has_written_what_it_got_back(sideca
     assert (sidecar.rse,) in sidecar.home.query("SELECT rse FROM rses")
 
 
+@pytest.mark.long
 def test_a_file_that_was_removed_after_the_backup_is_attached_again(sidecar, machines, restore):
     sidecar.dataset("old")
     sidecar.run()

@@ -14,6 +14,7 @@ from tests.support import cli
 from tests.support.bridge.remote import cut
 from tests.support.bridge.source_changes import FREELY, STRICTLY, attach, detach
 from tests.support.bridge.source_losses import necromancer, reaper
+from tests.support.plugins.repetitions import sampled
 from tests.support.waiting import wait_until
 
 RECORD = {"c", "d", "d.f0", "d.f1"}
@@ -66,7 +67,7 @@ def forget(site, names):
         site.home.edit(f"DELETE FROM {table} WHERE scope = '{site.scope}' AND name ~ '{names}'")
 
 
-@pytest.mark.parametrize("obstacle", ["guard", "no replicas", "no files", "refusal", None])
+@pytest.mark.parametrize("obstacle", sampled(["guard"], ["guard", "no replicas", "no files", "refusal", None]))
 def test_a_record_is_never_public_again_with_the_file_that_was_taken_out(site, ever_readable, obstacle):
     record(site)
     site.set_state("c", "SUSPENDED")
@@ -137,7 +138,7 @@ def test_data_without_a_state_are_hidden_only_as_drafts(site):
     assert site.readable() == {"a", "a.f0", "b", "b.f0"}
 
 
-@pytest.mark.parametrize("lose", [necromancer, reaper])
+@pytest.mark.parametrize("lose", [pytest.param(necromancer, marks=pytest.mark.long), reaper])
 def test_a_lost_file_hides_nothing_and_excuses_no_other(site, lose):
     site.dataset("d", 3)
     site.run()
@@ -165,7 +166,14 @@ def test_a_renamed_scope_hides_nothing_and_gets_its_suspensions(site):
     assert site.readable() == RECORD - {"d.f0"}
 
 
-@pytest.mark.parametrize(("select", "is_first"), [("open-data", False), ("scope", True), ("rse", False)])
+@pytest.mark.parametrize(
+    ("select", "is_first"),
+    [
+        ("open-data", False),
+        pytest.param("scope", True, marks=pytest.mark.long),
+        pytest.param("rse", False, marks=pytest.mark.long),
+    ],
+)
 def test_a_suspended_file_is_hidden_until_it_is_public_again(site, ever_readable, select, is_first):
     site.dataset("d")
     site.add_rule("d")

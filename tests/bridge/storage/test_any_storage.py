@@ -167,7 +167,7 @@ def _has_replicas_without_path(at: Instance) -> bool:
 
 @pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=[pytest.mark.postgres, pytest.mark.long])])
 @pytest.mark.timeout(3600)  # Rucio's own listings take several seconds for each history on PostgreSQL
-@settings(max_examples=times(3, 150), suppress_health_check=list(HealthCheck))
+@settings(max_examples=times(2, 150), suppress_health_check=list(HealthCheck))
 @given(history=HISTORIES, is_polled=st.booleans())
 def test_a_peer_answers_as_the_origin(
     request: pytest.FixtureRequest, kind: str, history: list[list[Step]], is_polled: bool

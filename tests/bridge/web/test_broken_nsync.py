@@ -57,6 +57,7 @@ FAULTS = [
         "overwriting an existing endpoint",
         503,
         id="Flask refuses a rule",
+        marks=LONG,
     ),
     pytest.param("sys.modules['nacl'] = None", "nacl", 503, id="a package is missing", marks=LONG),
     pytest.param(

@@ -110,7 +110,7 @@ def rucios(at: Described, text: str) -> Optional[set[str]]:
 
 
 @pytest.mark.timeout(900)
-@settings(max_examples=times(40, 1500), deadline=None)
+@settings(max_examples=times(15, 1500), deadline=None)
 @given(joined(OF_COLUMNS) | joined(OF_JSON) | OF_OLD_KEYS)
 @example('datatype="AOD"')
 @example("campaign!=mc16")

@@ -24,7 +24,7 @@ from tests.support.web.guest_server import application, ask, guest_token, tell_o
 
 __all__ = ["atlas"]
 
-EVERY = times(11, 1)
+EVERY = times(97, 1)
 """Which share of the requests is sent: one in so many."""
 DEEP = "[" * 5000 + "]" * 5000
 TEXTS = ("", "a\x1b9", "a\nb", "a\0", "a\ud800", "\U0001f600\x85", "%", "²", "-1", "9" * 30, "9" * 5000, "[" * 1500)

@@ -41,11 +41,13 @@ def test_own_users_ask_about_them(site: Site, monkeypatch: pytest.MonkeyPatch) -
     assert wrong(answers(by_nsync(SCOPE))) == {}
 
 
+@pytest.mark.long
 def test_guests_ask_about_them_with_the_stock_client(site: Site) -> None:
     site.log_in(guest_token("cms", "atlas"), "guest-cms")
     assert wrong(answers(by_stock_client(SCOPE))) == {}
 
 
+@pytest.mark.long
 def test_the_released_routes_know_them(site: Site) -> None:
     """Release 0.2.0 encodes slashes in its client, and not when it asks another instance."""
     client, token = application().test_client(), guest_token("cms", "atlas")

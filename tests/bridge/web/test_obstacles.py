@@ -19,6 +19,7 @@ from tests.support.bridge.taking_back import change, withdraw
 from tests.support.databases.crossing import never_free_together
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import AUTHOR
+from tests.support.plugins.repetitions import sampled
 from tests.support.web import doors
 from tests.support.web.guest_server import listening, serving
 
@@ -123,6 +124,7 @@ def readable(client):
     return "\n".join(answer.text for answer in answers if answer.status_code == 200)
 
 
+@pytest.mark.long
 def test_without_an_obstacle_the_doors_give_all_that_will_be_taken_back(members):
     with serving(members[1]) as client:
         said = readable(client)
@@ -130,7 +132,7 @@ def test_without_an_obstacle_the_doors_give_all_that_will_be_taken_back(members)
 
 
 @pytest.mark.parametrize("is_together", [True, pytest.param(False, marks=pytest.mark.long)], ids=["together", "singly"])
-@pytest.mark.parametrize("obstacle", OBSTACLES)
+@pytest.mark.parametrize("obstacle", sampled(["their own rows"], OBSTACLES))
 def test_no_door_gives_what_was_taken_back(members, obstacle, is_together):
     atlas, cms = members
     with serving(cms) as client:

@@ -61,7 +61,7 @@ def checking(operation: str) -> Any:
     """Returns the test of one operation. In one test for all, schemathesis gives them one id."""
 
     @schema.include(name=operation).parametrize()
-    @settings(max_examples=times(20, 300), deadline=None)
+    @settings(max_examples=times(3, 300), deadline=None)
     def test(case: Any, url: str) -> None:
         excluded = [positive_data_acceptance]  # no schema describes a filter
         if "X-Rucio-Auth-Token" not in (case.headers or {}):  # the case is not valid for that, but it gets one here

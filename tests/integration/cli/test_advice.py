@@ -98,6 +98,7 @@ def test_a_node_that_restarts_with_a_new_manifest_is_not_taken_for_down(beds):
     beds.give_back(bed)
 
 
+@pytest.mark.long
 def test_a_command_starts_again_if_a_manifest_takes_effect_meanwhile(beds):
     bed = beds.take(is_new=False)
     atlas = bed.atlas

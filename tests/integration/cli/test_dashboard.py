@@ -275,6 +275,7 @@ def test_names_are_only_text_and_a_phone_and_a_keyboard_are_enough(hostile: tupl
     assert page.evaluate("document.documentElement.scrollWidth") == 360, "nothing is wider than the screen"
 
 
+@pytest.mark.long
 def test_datasets_are_listed_and_found_by_a_part_of_their_name(hostile: tuple[Site, int], page: Page) -> None:
     page.goto(f"http://{LOOPBACK}:{hostile[1]}")
     listed = page.locator("#datasets tbody tr")
@@ -299,6 +300,7 @@ def test_datasets_are_listed_and_found_by_a_part_of_their_name(hostile: tuple[Si
     assert "open data: SUSPENDED" in nsync(hostile[0], "did", "status", "atlas:embargoed").stdout
 
 
+@pytest.mark.long
 def test_the_picture_of_copies_has_the_sums_of_the_command(template_database: Path, tmp_path: Path, page: Page) -> None:
     with closing(Federation(template_database, tmp_path)) as bed:
         sites = atlas, _, belle2 = [bed.site(name) for name in NAMES]
@@ -375,6 +377,7 @@ def test_what_several_problems_have_in_common_is_said_once() -> None:
     ]
 
 
+@pytest.mark.long
 def test_the_sentence_is_true_whatever_happens(
     template_database: Path, tmp_path: Path, page: Page, monkeypatch
 ) -> None:
@@ -473,6 +476,7 @@ def test_the_sentence_is_true_whatever_happens(
         expect(page.locator("#state")).to_have_class("old")
 
 
+@pytest.mark.long
 def test_no_odd_value_is_a_failure_of_the_dashboard(template_database, postgres_server, rucio_on_postgres, tmp_path):
     bed = Federation(template_database, tmp_path)
     with postgres_server.database(template=rucio_on_postgres) as url:

@@ -40,6 +40,7 @@ def says(site: Site, text: str) -> None:
     wait_until(lambda: said(site, "status")["summary"].startswith(text), lambda: nsync(site, "status").stdout)
 
 
+@pytest.mark.long
 def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
     atlas, cms = bed.site("atlas", ["atlas"]), bed.site("cms")
     for site in (atlas, cms):

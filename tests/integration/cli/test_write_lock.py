@@ -15,6 +15,7 @@ from nsync.store.sql import transactions
 from nsync.store.sql.transactions import writing
 from tests.support.network.postgres_nodes import PostgresSite, places
 from tests.support.nodes import Federation, nsync
+from tests.support.plugins.repetitions import times
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.postgres
@@ -88,8 +89,9 @@ def test_on_sqlite_the_reports_need_no_write_lock_either(template_database, tmp_
         atlas.add_scope(SCOPE)
         atlas.publish_dataset(SCOPE, "d")
         atlas.work()
+        reports = [command for command in WITHOUT_THE_LOCK if IMPORT not in command]
         with writing(atlas.engine):
-            for command in (command for command in WITHOUT_THE_LOCK if IMPORT not in command):
+            for command in reports[:: times(4, 1)]:
                 done = nsync(atlas, *command.split())
                 assert "database is locked" not in done.stdout + done.stderr, command
 

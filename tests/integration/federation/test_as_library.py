@@ -53,6 +53,7 @@ def call(member: NewMember, expression: str) -> Any:
     return result(start(member, expression))
 
 
+@pytest.mark.long
 def test_a_refused_question_changes_nothing(template_database: Path, tmp_path: Path) -> None:
     ska = NewMember(tmp_path, "ska", template_database)
     before = ska.config.read_bytes()

@@ -103,6 +103,7 @@ def test_a_new_member_joins_with_a_root_key_that_is_elsewhere(
     assert not (dune.home / "nsync" / "root.key").exists(), joining.said()
 
 
+@pytest.mark.long
 def test_two_who_founded_a_federation_each_come_together(member: Callable[[str], NewMember]) -> None:
     ska, dune = member("ska"), member("dune")
     for one in (ska, dune):

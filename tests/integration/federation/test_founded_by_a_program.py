@@ -10,6 +10,7 @@ from tests.support.new_members import NewMember
 from tests.support.waiting import wait_until
 
 
+@pytest.mark.long
 @pytest.mark.servers
 @pytest.mark.usefixtures("collecting_sockets")
 @pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")

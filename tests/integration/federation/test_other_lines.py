@@ -118,6 +118,7 @@ def test_the_root_key_of_the_founder_gives_nobody_else_a_key(two: Two) -> None:
     assert "other-charter" not in reports(ska)
 
 
+@pytest.mark.long
 def test_who_joined_by_a_losing_version_is_admitted_again_only_with_approval(two: Two) -> None:
     ska, dune = two.ska, two.dune
     two.restore_founder(with_files=False)
@@ -146,6 +147,7 @@ def ask_to_join(at: NewMember, newcomer: NewMember):
     return joining
 
 
+@pytest.mark.long
 def test_nobody_signs_two_versions_unawares_and_divided_votes_block_nothing(two: Two) -> None:
     ska, dune = two.ska, two.dune
     before = known(ska)
@@ -173,6 +175,7 @@ def test_nobody_signs_two_versions_unawares_and_divided_votes_block_nothing(two:
     assert "the change for km3 still needs" in said
 
 
+@pytest.mark.long
 def test_both_sides_and_a_newcomer_are_told_of_a_split(two: Two, member) -> None:  # noqa: F811
     ska, dune, cta = two.ska, two.dune, member("cta")
     joining = ask_to_join(ska, cta)
@@ -203,6 +206,7 @@ def test_both_sides_and_a_newcomer_are_told_of_a_split(two: Two, member) -> None
     assert "other-charter" not in reports(dune), "an invitation also settles a line that loses"
 
 
+@pytest.mark.long
 def test_a_leave_that_fails_keeps_the_triggers_or_says_that_they_are_gone(two: Two) -> None:
     ska, dune = two.ska, two.dune
     impatient = (

@@ -130,6 +130,7 @@ def test_a_proposal_outlives_another_change_of_the_charter(bed: Federation) -> N
     assert (scopes_of(cms, "atlas")[-1], scopes_of(cms, "cms")[-1], waiting(cms)) == ("moreatlas.", "morecms.", [])
 
 
+@pytest.mark.long
 def test_a_member_that_joins_again_proposes_its_new_prefix(member: Callable[[str], NewMember]) -> None:  # noqa: F811
     ska, dune = member("ska"), member("dune")
     ska.says("init", *ska.described)

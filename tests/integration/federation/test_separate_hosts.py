@@ -95,6 +95,7 @@ def test_a_command_names_each_key_that_it_makes_and_each_answer_that_the_node_ne
     assert "keep a copy" in ska.says("charter", "keygen", str(ska.home / "spare.key"))
 
 
+@pytest.mark.long
 def test_a_job_founds_and_rotates_with_nothing_to_write_to(member: Members, tmp_path: Path) -> None:
     ska, root = member("ska"), tmp_path / "root.key"
     new_key(root)
@@ -218,6 +219,7 @@ def served_pin(at: NewMember) -> str:
     return tls.pin(at.home / "served.pem").hex()
 
 
+@pytest.mark.long
 def test_a_renewed_certificate_is_pinned_before_the_node_shows_it(member: Members, tmp_path: Path) -> None:
     ska, host = member("ska"), tmp_path / "host"
     host.mkdir()
@@ -282,6 +284,7 @@ def test_an_invitation_has_the_new_address_and_pins_before_the_node_has_run(memb
     assert (invitation.url, invitation.pins) == (url, ())
 
 
+@pytest.mark.long
 def test_a_node_moves_behind_a_proxy_whose_certificate_a_ca_has_signed(member: Members) -> None:
     ska, dune = pair(member)
     (port,) = free_ports(1)

@@ -30,7 +30,7 @@ from tests.support.scenarios.steps import Story
 pytestmark = [pytest.mark.postgres, pytest.mark.servers, pytest.mark.timeout(1200)]
 
 OLDEST = release.TESTED[0]
-PARTS, CHOICES = times(2, 8), 25
+PARTS, CHOICES = times(2, 8), times(10, 25)
 
 
 @pytest.fixture(scope="module")

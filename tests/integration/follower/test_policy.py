@@ -25,6 +25,7 @@ SCHEMAS.update(r_name=R_NAME, r_did=_READ, r_dids={{"type": "array", "items": _R
 """
 
 
+@pytest.mark.long
 def test_a_vo_with_the_rules_of_cms_receives_after_the_change_of_the_manual(postgres_server, tmp_path):
     (package := tmp_path / "cms_policy").mkdir()
     (package / "__init__.py").write_text("")

@@ -16,6 +16,7 @@ from nsync.follower import changes, content, dids, links, rounds, state
 from nsync.follower import site as follower_site
 from nsync.store import feed
 from tests.support.follower.site import VO, files, public, sidecar_in, withdrawal
+from tests.support.plugins.repetitions import sampled, times
 
 GUID = "0123456789abcdef0123456789abcdef"
 
@@ -119,7 +120,7 @@ def follow_until_checked(site, follower, children_read):
         assert follower.round().has_more
 
 
-@pytest.mark.parametrize("accident", [None, "restart", "retries"])
+@pytest.mark.parametrize("accident", sampled(["restart"], [None, "restart", "retries"]))
 def test_the_check_of_a_large_collection_takes_several_rounds(site, children_read, accident):
     site.publish(public("a", 70), nsync.container("atlas.open:0"), nsync.attach("atlas.open:0", "atlas.open:a"))
     site.publish(nsync.opendata("atlas.open:0", "PUBLIC"))
@@ -135,6 +136,7 @@ def test_the_check_of_a_large_collection_takes_several_rounds(site, children_rea
     assert (site.state("0"), site.state("a"), report.has_more, report.misfits) == ("PUBLIC", "PUBLIC", False, [])
 
 
+@pytest.mark.long
 def test_large_collections_that_are_not_whole_hold_nothing_up(site, children_read):
     """Each lacks only its last file, so both checks take several rounds, also in a retry."""
     site.follow(files("first", 0))
@@ -181,37 +183,39 @@ def test_a_large_collection_that_fits_at_a_retry_becomes_public(site, children_r
 
 
 def test_a_file_that_is_withdrawn_during_the_check_is_never_public(site, children_read):
-    site.publish(public("a", 50))
+    count = times(30, 50)  # a round checks at most 25
+    site.publish(public("a", count))
     follower = rounds.Follower(site.sidecar, VO, bulk=2)
     follow_until_checked(site, follower, children_read)
     name = children_read[0][0].name
     site.publish(withdrawal(name))
     while follower.round().has_more:
         assert site.state("a") != "PUBLIC" or name not in site.content("a")
-    assert (site.state("a"), len(site.content("a"))) == ("PUBLIC", 49)
+    assert (site.state("a"), len(site.content("a"))) == ("PUBLIC", count - 1)
 
 
 @pytest.mark.parametrize("later", ["SUSPENDED", "withdrawn", "PUBLIC"])
 def test_a_change_during_the_check_of_a_collection_counts(site, children_read, later):
+    count = times(30, 50)  # a round checks at most 25
     site.follow()
-    site.publish(files("a", 50), nsync.opendata("atlas.open:a", doi="10.5072/A"), nsync.close("atlas.open:a"))
+    site.publish(files("a", count), nsync.opendata("atlas.open:a", doi="10.5072/A"), nsync.close("atlas.open:a"))
     if later != "PUBLIC":
         site.publish(nsync.opendata("atlas.open:a", "PUBLIC"))
     follower = rounds.Follower(site.sidecar, VO, bulk=2)
     follow_until_checked(site, follower, children_read)
     if later == "PUBLIC":
         site.publish(nsync.reopen("atlas.open:a"))
-        site.publish(files("a", 53)[151:])
+        site.publish(files("a", count + 3)[1 + 3 * count :])
     site.publish(withdrawal("a") if later == "withdrawn" else nsync.opendata("atlas.open:a", later))
     while follower.round().has_more:
-        assert site.state("a") != "PUBLIC" or len(site.content("a")) == 53
+        assert site.state("a") != "PUBLIC" or len(site.content("a")) == count + 3
     assert (site.state("a") == "PUBLIC") == (later == "PUBLIC")
 
 
 @pytest.mark.parametrize("changes_count", [1, pytest.param(50, marks=pytest.mark.long)])
 @pytest.mark.parametrize("is_catching_up", [False, True])
 def test_many_suspensions_take_several_rounds_and_come_first(site, monkeypatch, changes_count, is_catching_up):
-    names = [f"d{number:02}" for number in range(50)]
+    names = [f"d{number:02}" for number in range(times(25, 50))]  # a round takes at most 20
     site.follow([public(name, 1) for name in names])
     monkeypatch.setattr(rounds, "PAGE_DIDS", 5)
     monkeypatch.setattr(Namespace, "is_catching_up", lambda _: is_catching_up)
@@ -219,7 +223,7 @@ def test_many_suspensions_take_several_rounds_and_come_first(site, monkeypatch, 
     site.publish(public("a"))
     for start in range(changes_count):
         site.publish(nsync.opendata(f"atlas.open:{name}", "SUSPENDED") for name in names[start::changes_count])
-    left = 50
+    left = len(names)
     while left:
         assert site.state("a") is None
         report = site.round()
@@ -230,7 +234,7 @@ def test_many_suspensions_take_several_rounds_and_come_first(site, monkeypatch, 
 
 
 @pytest.mark.parametrize("has_left", [False, True])
-@pytest.mark.parametrize("is_archive", [False, True])
+@pytest.mark.parametrize("is_archive", sampled([False], [False, True]))
 def test_a_comparison_takes_own_dids_in_foreign_ones_in_several_rounds(
     site, children_read, monkeypatch, has_left, is_archive
 ):

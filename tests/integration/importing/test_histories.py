@@ -18,6 +18,7 @@ def new_history(postgres_server, rucio_on_postgres, tmp_path):
     return partial(history, postgres_server, rucio_on_postgres, tmp_path)
 
 
+@pytest.mark.long
 def test_a_short_history_keeps_the_promises(new_history):
     with new_history("open-data", 0) as played:
         played.play(rounds=3)

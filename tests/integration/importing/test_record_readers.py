@@ -150,6 +150,7 @@ def test_a_record_without_its_data_says_so_to_everybody_until_it_is_expanded(por
     assert [list(sample["files"]) for sample in fileset.values()] == [[file["uri"] for file in data]] * 2
 
 
+@pytest.mark.long
 def test_an_answer_of_the_api_gives_the_files_that_the_portals_client_lists(portal):
     data = [portal.store(f"open/api/{number}.root", availability="online") for number in range(3)]
     indices = [{"key": "a.json", "files": data[:2]}, {"key": "b.json", "files": data[2:]}]
@@ -215,6 +216,7 @@ def test_a_release_leads_to_its_parts_and_their_files_keep_their_names(portal, t
         assert {file["path"] for file in listed} == set(on_disk(portal.folder / "parts"))
 
 
+@pytest.mark.long
 def test_a_file_in_two_records_of_a_container_is_in_both_folders(portal, tmp_path):
     portal.publish([{"recid": recid, "files": [portal.store("twice/a.csv")]} for recid in ("21", "22")])
     portal.contain("twice", "record-21", "record-22")
@@ -266,6 +268,7 @@ def click_to_the_file(browser, portal, width):
         return {file.suggested_filename: file.path().read_bytes() for file in saved}
 
 
+@pytest.mark.long
 def test_a_reader_gets_the_files_with_a_browser_wget_or_xrdcp(portal, tmp_path):
     for program in ("wget", "curl"):
         left_out.program(program, program)

@@ -210,5 +210,5 @@ def test_the_end_of_a_gossip_names_the_peers_that_stay_silent(cut_off_pair, monk
 
 TestPrograms = Programs.TestCase
 TestPrograms.settings = settings(
-    max_examples=times(2, 15), stateful_step_count=12, deadline=None, phases=[Phase.generate]
+    max_examples=times(2, 15), stateful_step_count=times(4, 12), deadline=None, phases=[Phase.generate]
 )

@@ -36,7 +36,7 @@ def settle(atlas, cms):
 
 
 @pytest.mark.parametrize("count", [3, 10], ids=["single ops", "a sheet"])
-@pytest.mark.parametrize("strict", [False, True])
+@pytest.mark.parametrize("strict", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_release_stays_whole_when_its_job_runs_again(store_url, count, strict):
     with Namespace.open(store_url, CHARTER, KEYS["atlas"]) as atlas:
         atlas.publish(dataset(E))

@@ -29,6 +29,7 @@ print(len(sessions))
 """
 
 
+@pytest.mark.long
 def test_a_node_opens_a_connection_only_once_unless_its_pool_is_configured(
     template_database, tmp_path, postgres_server, rucio_on_postgres
 ):

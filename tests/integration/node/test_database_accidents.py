@@ -19,7 +19,6 @@ ACCIDENTS = {
     "standby is promoted": Accident(Service.failed_over, "takes no writes: .*(during recovery|read-only)"),
     "disk is full": Accident(Service.disk_full, "takes no writes: .*No space left", Service.move_to_small_disk),
 }
-IN_SYSTEM_TIER = ("sequences restart",)
 
 
 @pytest.fixture(scope="module")
@@ -28,9 +27,8 @@ def running():
         yield made
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=() if name in IN_SYSTEM_TIER else pytest.mark.long) for name in ACCIDENTS]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("name", ACCIDENTS)
 def test_each_part_recovers_or_fails_clearly(running, name):
     (world, parts), accident = running, ACCIDENTS[name]
     if accident.needs is not None:

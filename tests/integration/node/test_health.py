@@ -94,7 +94,8 @@ def metrics(site):
         return response.read().decode()
 
 
-@pytest.mark.parametrize("table", [pytest.param("nsync_segment", marks=pytest.mark.long), "dids"])
+@pytest.mark.long
+@pytest.mark.parametrize("table", ["nsync_segment", "dids"])
 def test_a_failure_lasts_until_the_same_kind_of_write_has_worked(bed, cms, table):
     atlas = bed.site("atlas", ["atlas"])
     atlas.add_scope("atlas")
@@ -132,6 +133,7 @@ def test_a_write_that_hangs_without_an_error_is_reported(cms):
     wait_until(lambda: health(cms, "ready")[0] == 200 and "answers again" in node.said(), node.said)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["postgresql", pytest.param("sqlite", marks=pytest.mark.long)])
 def test_a_node_that_is_busy_with_one_changeset_is_ready(bed, request, kind):
     site = request.getfixturevalue("cms") if kind == "postgresql" else bed.site("cms", ["cms"])

@@ -145,6 +145,7 @@ def publish_until(site: Site, ends: Callable[[], bool]) -> list[str]:
     return made
 
 
+@pytest.mark.long
 def test_the_other_takes_over_from_one_that_is_killed(bed: Federation, atlas: list[PostgresSite]) -> None:
     cms = bed.site("cms")
     cms.options["gossip_interval"] = "0.5"

@@ -66,6 +66,7 @@ def test_replicas_gather_until_a_suspension_takes_them_along(bed: Federation) ->
     assert replicas(cms) == len(FILES) + 4
 
 
+@pytest.mark.long
 def test_replicas_leave_when_their_interval_is_over(bed: Federation) -> None:
     atlas, cms, _ = after_a_first_replica(bed, 3)
     for name in FILES[1:3]:

@@ -31,10 +31,16 @@ def search_in(path, world, is_bulk, request):
 
 
 @pytest.mark.parametrize("path", REPLAYS)
-def test_each_act_and_the_known_histories_end_as_the_model_says(path, request):
+def test_the_known_histories_end_as_the_model_says(path, request):
+    with search_in(path, "container", False, request) as search:
+        require_none(map(search.replay, REPLAYS[path]))
+
+
+@LONG
+@pytest.mark.parametrize("path", REPLAYS)
+def test_each_act_ends_as_the_model_says(path, request):
     with search_in(path, "container", False, request) as search:
         require_none(search.explore(1))
-        require_none(map(search.replay, REPLAYS[path]))
         assert search.histories > 20
 
 

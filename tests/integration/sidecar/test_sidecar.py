@@ -158,6 +158,7 @@ def test_a_peer_and_readers_get_what_is_imported_and_nothing_needs_attention(atl
     assert "Traceback" not in node.said()
 
 
+@pytest.mark.long
 def test_no_queue_of_rucio_keeps_a_row(atlas, cms):
     cms.add_scope("cms.open")
     for _ in cycle(cms, "cms.open", 1):
@@ -186,6 +187,7 @@ def test_its_database_has_no_key_with_which_a_follower_could_sign_tokens(atlas, 
     assert SigningKey(stored.seed).public not in stored.certificate
 
 
+@pytest.mark.long
 def test_a_running_node_empties_the_queues_too(atlas, node):
     atlas.imports(record(3, "f.root"))
     wait_until(lambda: filled(atlas) <= OF_THE_DATA, atlas.said)

@@ -131,6 +131,7 @@ def test_a_full_disk_undoes_the_whole_batch_and_loses_nothing_before_it(engine: 
     assert receive(engine, large).stored == LARGE_SEGMENTS
 
 
+@pytest.mark.long
 def test_a_full_disk_leaves_whole_changesets_applied_and_the_rest_is_applied_when_there_is_room(engine: Engine) -> None:
     large = large_frames()
     states = whole_states(large)

@@ -153,13 +153,13 @@ def test_files_are_out_of_reach_while_their_storage_is_down(bed: Layout, tmp_pat
     assert [path.name for path in tmp_path.rglob("*.root*")] == [one.files[0]]
 
 
-@pytest.mark.parametrize(
-    "profile", ["belle2", *(pytest.param(name, marks=pytest.mark.long) for name in ("dune", "ska"))]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("profile", ["belle2", "dune", "ska"])
 def test_rucio_accepts_the_names_of_other_experiments(bed: Layout, profile: str) -> None:
     assert produce(bed, "--count", 1, "--seed", 4, "--profile", profile, "--no-bytes") == [3, 3]
 
 
+@pytest.mark.long
 def test_the_producer_says_that_sqlite_takes_no_documents(bed: Layout) -> None:
     with begin(bed, "--count", 1, "--seed", 6, "--no-bytes") as producer:
         _, errors = producer.communicate(timeout=300)

@@ -33,6 +33,7 @@ from nsync.store.transaction import Transaction
 from nsync.transport.protocol import messages
 from tests.support.network.in_process import Node, members, on_a_loop, running
 from tests.support.nodes import Federation, nsync
+from tests.support.plugins.repetitions import times
 
 NOW_MS = 1_700_000_000_000
 OPS = 3
@@ -196,7 +197,7 @@ async def test_whatever_is_damaged_is_named_and_pulled_again_and_nothing_else_ch
             before = a.log.rows()
             assert a.log.check() == []
             assert a.log.rows() == before
-            for what, (break_, reason) in [*DAMAGES.items()] * 2:
+            for what, (break_, reason) in [*DAMAGES.items()] * times(1, 2):
                 author, first = next(places)
                 a.log.edit(author, break_, first)
                 (told,) = a.log.check()

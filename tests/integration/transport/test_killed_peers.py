@@ -184,6 +184,7 @@ async def _kill_sender(directory: Path) -> None:
 # ---- links that work in one direction
 
 
+@pytest.mark.long
 def test_who_is_not_heard_is_heard_through_a_third(tmp_path: Path) -> None:
     asyncio.run(_one_way(tmp_path))
 

@@ -50,6 +50,7 @@ def plain_rucio(
         yield path
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("script", "with_the_bug", "when_fixed"),
     [

@@ -155,6 +155,7 @@ def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
         page.screenshot(path=PICTURE, full_page=True)
 
 
+@pytest.mark.long
 def test_the_one_field_takes_a_doi_an_id_and_a_did(page: Page) -> None:
     assert found(page, text=f" https://doi.org/{DOI.lower()} ") == found(page, text=f"{SCOPE}:Double*") == [TITLE]
     assert found(page, text="6004") == [TITLE, "Series, part 6004"]
@@ -166,6 +167,7 @@ def test_the_one_field_takes_a_doi_an_id_and_a_did(page: Page) -> None:
     expect(page.get_by_role("heading", level=1)).to_have_text(TITLE)
 
 
+@pytest.mark.long
 def test_the_pages_of_a_search_have_each_record_once(page: Page) -> None:
     first = found(page, text="series")
     page.get_by_role("link", name="Next page").click()

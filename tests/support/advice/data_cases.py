@@ -93,7 +93,7 @@ def collection_of_an_earlier_release(bed):
 # ---- what does not get in
 
 
-@cures("incomplete", "incomplete-at-peer")
+@cures("incomplete", "incomplete-at-peer", is_slow=True)
 def deleted_rows(bed):
     data = bed.published()
     bed.cms.edit("DELETE FROM contents WHERE child_name = :name", name=data.files[0])
@@ -282,7 +282,7 @@ def unmounted_disk(bed):
     advice.paste("nsync verify")
 
 
-@cures("unchecked-storage")
+@cures("unchecked-storage", is_slow=True)
 def storage_that_was_down(bed):
     data, shelf = bed.published(), bed.atlas.storage.shelf
     shelf.status = 403

@@ -85,7 +85,7 @@ def new_partition(bed):
     bed.atlas.serve()
 
 
-@cures("wrong-triggers")
+@cures("wrong-triggers", is_slow=True)
 def triggers_beside_polling(bed):
     bed.atlas.restart(capture="poll")
     bed.advice(bed.atlas, "wrong-triggers").paste("nsync bridge install")
@@ -220,14 +220,14 @@ def unpublished_server(bed):
 # ---- RSEs
 
 
-@cures("unreadable-files")
+@cures("unreadable-files", is_slow=True)
 def files_at_a_private_rse(bed):
     storage.set_attribute(bed.atlas, "OpenData", None)
     bed.publish()
     bed.advice(bed.atlas, "unreadable-files").paste("rucio rse")
 
 
-@cures("mistyped-attribute")
+@cures("mistyped-attribute", is_slow=True)
 def yes_for_true(bed):
     storage.set_attribute(bed.atlas, "OpenData", "yes")
     bed.publish()
