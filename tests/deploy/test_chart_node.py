@@ -63,6 +63,7 @@ def upgrade_tables(manifests: dict[str, Any], root: Path) -> str:
     return run(*last["command"], env={"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", **own})
 
 
+@pytest.mark.long
 def test_the_node_has_the_servers_policy_and_stays_reachable(template_database: Path, tmp_path: Path) -> None:
     bed = Federation(template_database, tmp_path)
     atlas, root = bed.site("atlas"), tmp_path / "pod"

@@ -81,7 +81,7 @@ QUESTIONS = st.fixed_dictionaries(
 )
 
 
-@settings(max_examples=times(25, 1000), deadline=None)
+@settings(max_examples=times(12, 1000), deadline=None)
 @given(st.sampled_from(["root", "cms", "belle2"]), QUESTIONS)
 @example("cms", {"limit": "7"})
 @example("root", {"limit": "1", "scope": FAR})

@@ -23,7 +23,6 @@ from nsync.curation.taking_back import TakingBack
 from nsync.instance.dialogue import Dialogue
 from tests.support.databases.instances import settle
 from tests.support.databases.rucio_postgres import PostgresInstance
-from tests.support.plugins.repetitions import times
 from tests.support.web.guest_server import serving, tell_of_node
 from tests.support.web.uploaded_records import PRIVATE, RSE, SCOPE, contents_of, planted, run, site
 
@@ -145,7 +144,7 @@ class RecordLife(RuleBasedStateMachine):
         return record.json["title"], record.json["doi"], files
 
 
-@pytest.mark.parametrize("scope", [SCOPE, PRIVATE])
+@pytest.mark.parametrize("scope", [pytest.param(SCOPE, marks=pytest.mark.long), PRIVATE])
 def test_the_whole_life_of_a_record(site, cms, scope):
     life = RecordLife(site, cms)
     life.begin(scope)
@@ -175,9 +174,10 @@ def test_an_upload_without_files_takes_the_name_of_a_detached_file_out_of_the_do
     assert "salary" not in str(cms.query("SELECT meta FROM dids_opendata_meta"))
 
 
+@pytest.mark.long
 def test_random_lives(site, cms):
     limits = settings(
-        max_examples=times(3, 40),
+        max_examples=40,
         stateful_step_count=8,
         deadline=None,
         phases=[Phase.generate],

@@ -22,6 +22,7 @@ from rucio.db.sqla.constants import DIDReEvaluation
 
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.rucio_access.tables.private_values import PRIVATE_COLUMNS
+from tests.support.plugins.repetitions import sampled
 from tests.support.programs.postgres import Server
 from tests.support.web import stock_commands as lines
 from tests.support.web.stock_client import (
@@ -194,7 +195,7 @@ def test_a_sample_has_as_many_files_as_were_asked_for(mixed: StockClient, did: s
         assert user == LOCAL or fetched.keys() <= OPEN_FILES.keys()
 
 
-@pytest.mark.parametrize("case", lines.WRITING, ids=lambda case: case[-1])
+@pytest.mark.parametrize("case", sampled(lines.WRITING[::5], lines.WRITING), ids=lambda case: case[-1])
 def test_a_guest_writes_what_a_local_user_does(mixed: StockClient, case: list[str]) -> None:
     results = []
     for user in (LOCAL, GUEST):
@@ -255,6 +256,7 @@ UPLOADS = [
 ]
 
 
+@pytest.mark.long
 def test_an_upload_that_cannot_end_does_not_begin(mixed: StockClient) -> None:
     """belle2 gets what an upload needs in steps. The client sends many requests, and goes on after
     some refusals."""
@@ -321,7 +323,10 @@ def test_a_guest_takes_back_nothing_of_others(mixed: StockClient) -> None:
     "use",
     [
         ["did add {s}:{n}.theirs --type dataset", "did content add --to-did {s}:{n}.theirs {s}:{n}.txt"],
-        ["did add {s}:{n}.theirs --type container", "did content add --to-did {s}:{n}.theirs {s}:{n}"],
+        pytest.param(
+            ["did add {s}:{n}.theirs --type container", "did content add --to-did {s}:{n}.theirs {s}:{n}"],
+            marks=pytest.mark.long,
+        ),
     ],
     ids=["file", "dataset"],
 )

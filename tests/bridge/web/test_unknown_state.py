@@ -19,6 +19,7 @@ from tests.support.bridge.curating import (
     withheld_at,
 )
 from tests.support.bridge.drift import repair_all
+from tests.support.plugins.repetitions import sampled
 from tests.support.web.guest_server import serving
 
 pytestmark = pytest.mark.postgres
@@ -125,7 +126,7 @@ def test_a_peer_that_gives_it_to_a_foreign_record_hides_only_its_own_rows(member
     assert record_of(home, RUN)["doi"] == DOI
 
 
-@pytest.mark.parametrize("count", [1, FILES_MIN + 1])
+@pytest.mark.parametrize("count", [pytest.param(1, marks=pytest.mark.long), FILES_MIN + 1])
 def test_new_files_wait_and_shared_ones_stay(members, count):
     home, peer = members
     home.publish_dataset(SCOPE, "run", files=1)
@@ -146,7 +147,7 @@ def test_new_files_wait_and_shared_ones_stay(members, count):
     assert withheld_at(home) == []
 
 
-@pytest.mark.parametrize("end", ["detach", "P", "S"])
+@pytest.mark.parametrize("end", sampled(["P"], ["detach", "P", "S"]))
 def test_a_file_with_it_is_listed_until_the_cause_ends(members, end):
     home, peer = members
     home.publish_dataset(SCOPE, "run", files=FILES_MIN + 1)

@@ -183,6 +183,7 @@ def test_what_would_fail_at_the_end_is_refused_at_once(atlas: Served, body: Any,
     assert changed(before, everything(atlas[0])) == set()
 
 
+@pytest.mark.long
 def test_what_never_became_whole_is_deleted_by_rucios_dark_reaper(atlas: Served, tmp_path: Path) -> None:
     instance = atlas[0]
     assert send(atlas, "POST", files("left", "kept")) == RESERVED

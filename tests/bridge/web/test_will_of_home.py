@@ -27,6 +27,7 @@ from tests.support.bridge.foreign_links import (
     suspend,
 )
 from tests.support.databases.instances import settle
+from tests.support.plugins.repetitions import sampled
 from tests.support.web.guest_server import guest_token, serving
 
 WORK, RUN, TOP = Did("atlas", "work"), Did("atlas.private", "run9"), Did("atlas.private", "top")
@@ -116,6 +117,7 @@ def test_a_foreign_suspension_says_nothing_about_the_files_in_it(federation):
         selection.resolve(tx, [str(file)])
 
 
+@pytest.mark.long
 def test_a_dataset_that_is_filled_together_is_public_as_a_whole(either):
     atlas, cms, belle2 = either
     joint = collection(atlas, Did("atlas.shared", "joint"), files(atlas, "atlas.private", "a"))
@@ -166,7 +168,7 @@ def test_a_link_passes_while_its_maker_has_a_grant_to_publish_its_child(either):
             assert counted(at) == {SKIM: len(expected)}
 
 
-@pytest.mark.parametrize("last", ["grant", "link", "state"])
+@pytest.mark.parametrize("last", sampled(["state"], ["grant", "link", "state"]))
 def test_private_content_is_shared_without_an_audit_whichever_step_comes_last(either, last):
     atlas, cms, _ = either
     content = files(atlas, "atlas", "shared") + files(atlas, "atlas.private", "private")
@@ -189,6 +191,7 @@ def test_private_content_is_shared_without_an_audit_whichever_step_comes_last(ei
     assert [public_files(at, MIX) for at in either] == [set(content)] * 3
 
 
+@pytest.mark.long
 def test_the_private_files_of_a_dataset_filled_together_are_shared_when_its_home_publishes_it(either):
     atlas, cms, _ = either
     grant(cms, "atlas", "cms", WRITE)

@@ -14,6 +14,7 @@ from nsync.core.namespace.keys import Did
 from nsync.curation.taking_back import TakingBack
 from nsync.instance.dialogue import Dialogue
 from tests.support.bridge.kept_copies import deleted
+from tests.support.plugins.repetitions import sampled
 from tests.support.web.uploaded_records import PRIVATE, RSE, SCOPE, planted, run, site
 
 __all__ = ["site"]  # a fixture
@@ -52,9 +53,9 @@ class Record:
         return sorted((storage / child).read_text() for child in children)
 
 
-@pytest.mark.parametrize("scope", [SCOPE, PRIVATE])
+@pytest.mark.parametrize("scope", [SCOPE, pytest.param(PRIVATE, marks=pytest.mark.long)])
 @pytest.mark.parametrize("version", ["", "-v2"], ids=["the same record", "its next version"])
-@pytest.mark.parametrize("path", ["patients", "sub/renamed"])
+@pytest.mark.parametrize("path", [pytest.param("patients", marks=pytest.mark.long), "sub/renamed"])
 def test_a_withdrawn_file_that_stays_in_the_folder_is_refused_or_skipped(site, tmp_path, scope, version, path):
     record = Record(site, tmp_path, scope)
     record.withdraw(record.secret)
@@ -82,7 +83,7 @@ def test_a_corrected_file_passes_and_so_does_one_that_the_curator_includes(site,
     assert record.texts() == [record.text.upper(), "harmless", record.text]
 
 
-@pytest.mark.parametrize("scope", [SCOPE, PRIVATE])
+@pytest.mark.parametrize("scope", [SCOPE, pytest.param(PRIVATE, marks=pytest.mark.long)])
 def test_the_successor_of_a_withdrawn_record_loses_only_the_files_that_were_named(site, tmp_path, scope):
     record = Record(site, tmp_path, scope)
     record.withdraw(record.did, record.secret)
@@ -118,7 +119,7 @@ def test_a_withdrawn_draft_takes_no_files(site, tmp_path, scope):
     assert record.texts() == ["harmless"]
 
 
-@pytest.mark.parametrize("scope", [SCOPE, PRIVATE])
+@pytest.mark.parametrize("scope", [pytest.param(SCOPE, marks=pytest.mark.long), PRIVATE])
 def test_the_deletion_of_a_file_names_the_version_that_it_has_replaced(site, tmp_path, scope, caplog):
     record = Record(site, tmp_path, scope, "--record")
     assert run("--record", "--replace", "--yes", record.did, planted(tmp_path, {"patients": "more"})).exit_code == 0
@@ -145,7 +146,7 @@ def test_an_upload_warns_of_a_withdrawn_file_that_is_still_attached(site, tmp_pa
     assert site.atlas.children(*record.did.names) == {f"{record.did.name}--README", record.secret.name}
 
 
-@pytest.mark.parametrize("path", ["a/b", "a b", "x" * 225], ids=["plain", "with a hash", "cut"])
+@pytest.mark.parametrize("path", sampled(["a b"], ["a/b", "a b", "x" * 225]), ids=["plain", "with a hash", "cut"])
 def test_the_other_version_is_found_whatever_its_name_says_of_the_dataset(site, tmp_path, caplog, path):
     did = Did(PRIVATE, f"versions{next(NUMBERS)}")
     for text in ("first", "second"):

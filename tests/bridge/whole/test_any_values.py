@@ -188,7 +188,7 @@ def test_the_least_and_the_greatest_integer_of_a_column_arrive(prepared_pair, tm
 
 @pytest.mark.timeout(3000)
 @settings(
-    max_examples=times(4, 150),
+    max_examples=times(2, 150),
     phases=[Phase.generate, Phase.shrink][: times(1, 2)],
     suppress_health_check=list(HealthCheck),
 )

@@ -32,6 +32,7 @@ from tests.support.bridge.curating import (
 )
 from tests.support.databases.instances import ROOT
 from tests.support.fixed_keys import CHARTER
+from tests.support.plugins.repetitions import sampled
 from tests.support.scenarios.user_actions import undertaker
 
 pytestmark = [pytest.mark.postgres]
@@ -121,7 +122,7 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", sampled(["a lost file", "the undertaker of the peer"], FAULTS))
 def test_a_dataset_is_incomplete_with_its_cause(whole, fault, caplog):
     atlas, cms = whole
     happen, *expected = FAULTS[fault]
@@ -177,7 +178,7 @@ def test_the_advice_makes_it_complete_again(whole):
     assert verdict(cms, D).files == 1
 
 
-@pytest.mark.parametrize("expired", [FILE, D], ids=str)
+@pytest.mark.parametrize("expired", [FILE, pytest.param(D, marks=pytest.mark.long)], ids=str)
 def test_a_loss_to_the_undertaker_stays_until_the_home_accepts_it(whole, expired):
     atlas, _ = whole
     top, holder = public_container(atlas, "top", "d"), "top" if expired == D else "d"
@@ -192,6 +193,7 @@ def test_a_loss_to_the_undertaker_stays_until_the_home_accepts_it(whole, expired
     assert causes(whole, top) == ["", ""]
 
 
+@pytest.mark.long
 def test_the_reaper_of_one_file_takes_its_whole_dataset_out_of_the_containers(whole):
     atlas, _ = whole
     for name in ("second", "third"):
@@ -214,6 +216,7 @@ def test_the_reaper_of_one_file_takes_its_whole_dataset_out_of_the_containers(wh
     assert causes(whole, outer) == ["lost", "lost"]
 
 
+@pytest.mark.long
 def test_a_public_container_that_the_reaper_has_erased_is_noted_for_a_week(whole):
     atlas, _ = whole
 
@@ -233,6 +236,7 @@ def test_a_public_container_that_the_reaper_has_erased_is_noted_for_a_week(whole
     assert noted() == []
 
 
+@pytest.mark.long
 def test_a_file_in_an_archive_can_be_read_only_if_the_archive_is_shared(whole):
     atlas, _ = whole
     zipped, box = Did("atlas", "zipped"), ("atlas.private", "box.zip")
@@ -334,6 +338,7 @@ def test_a_change_during_the_comparison_voids_its_result(whole):
     assert atlas.catalogue()[D].inventory is None
 
 
+@pytest.mark.long
 def test_a_container_is_compared_at_any_depth_with_foreign_data_and_archives(whole):
     atlas, cms = whole
     top = Did("cms", "top")

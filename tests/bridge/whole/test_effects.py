@@ -178,9 +178,9 @@ def held_locks(at, engine=None):
     "lock",
     [
         UPDATE,
-        f"SAVEPOINT inner_work; {UPDATE}; RELEASE inner_work",
-        "SELECT FROM dids_opendata FOR SHARE",
-        "CREATE INDEX ON dids_opendata (updated_at)",
+        pytest.param(f"SAVEPOINT inner_work; {UPDATE}; RELEASE inner_work", marks=pytest.mark.long),
+        pytest.param("SELECT FROM dids_opendata FOR SHARE", marks=pytest.mark.long),
+        pytest.param("CREATE INDEX ON dids_opendata (updated_at)", marks=pytest.mark.long),
     ],
 )
 def test_doctor_names_the_holder_and_no_bystander(pair, lock):

@@ -15,6 +15,7 @@ from flask.testing import FlaskClient
 from rucio.common.config import config_remove_option, get_config
 from rucio.core.authentication import TOKENREGION
 from rucio.db.sqla import session as rucio_session
+from sqlalchemy import Engine, event
 from werkzeug.serving import make_server
 from werkzeug.test import TestResponse
 
@@ -62,9 +63,15 @@ def serving(instance: Instance, limits: ServerLimits = NO_LIMITS) -> Iterator[Fl
     finally:
         turns.shares = shares
         config_remove_option("nsync", "public")
-        server_engine().dispose()
-        upload_engine().dispose()
+        for engine in (server_engine(), upload_engine()):
+            _close_with(instance, engine)
         rucio_session._ENGINE, rucio_session._MAKER = before
+
+
+def _close_with(instance: Instance, engine: Engine) -> None:
+    """Keeps the connections of `engine` until the instance is closed. Many tests serve it again and
+    again, and a new connection costs more than a request."""
+    event.listen(instance.engine, "engine_disposed", lambda _: engine.dispose(), once=True)
 
 
 def tell_of_node(ended: bool = False) -> None:
