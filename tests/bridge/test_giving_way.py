@@ -145,6 +145,7 @@ def test_a_changeset_that_waits_for_a_row_lets_a_migration_have_the_tables_that_
     assert cms.children("atlas", "d") == {"d.f1", "d.f2"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("take", "keeps_table"),
     [(TOUCH, False), ("SELECT FROM dids WHERE name = '{0}' FOR UPDATE; " + TOUCH.format("{0}"), True)],
@@ -171,6 +172,7 @@ def test_a_changeset_whose_rows_are_never_free_together_arrives(members, caplog,
     assert bool(while_writing) == keeps_table
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_large", [False, True])
 def test_the_time_to_lock_many_rows_is_no_wait(members, monkeypatch, is_large):
     """A large changeset is not even parked, since that would delay all others for longer."""

@@ -124,6 +124,7 @@ def test_a_lock_is_waited_for_once_and_each_batch_has_its_turn_afterwards(member
     assert cms.query("SELECT count(*) FROM dids WHERE campaign = 'new'") == [(3,)]
 
 
+@pytest.mark.long
 def test_inventories_tie_no_batches_together_and_all_ends_complete(members):
     atlas, cms = members
     atlas.publish_dataset(SCOPE, "e")

@@ -150,6 +150,7 @@ def test_a_dataset_of_foreign_files_is_published_while_it_is_read(members):
     assert cms.query("SELECT length FROM collection_replicas WHERE name = 'selection'") == [(2,)]
 
 
+@pytest.mark.long
 @with_triggers
 def test_repairs_and_parked_batches_are_written_while_the_rows_are_read(members):
     atlas, cms, _ = members

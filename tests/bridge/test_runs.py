@@ -139,6 +139,7 @@ def test_a_value_that_no_peer_accepts_is_withheld_and_the_others_come(sites: lis
     assert len(belle2.query("SELECT name FROM contents WHERE events = 7")) == len(NAMES) - 1
 
 
+@pytest.mark.long
 def test_a_run_makes_the_collections_of_its_files_due(sites: list[Instance]) -> None:
     atlas, dataset = sites[0], Did(SCOPE, "d1")
     settle_and_compare(sites)

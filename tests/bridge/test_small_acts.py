@@ -228,6 +228,7 @@ def backlog_costs(members, rounds):
     return {unit: count / members / rounds for unit, count in counts.items()}
 
 
+@pytest.mark.long
 def test_ten_times_the_members_cost_what_the_capacity_page_says(monkeypatch):
     """Each changeset names what its author has seen of all others, so this count must grow."""
     monkeypatch.setattr(database, "APPLY_MS_MAX", 10**7)  # so that the load does not decide on the transactions

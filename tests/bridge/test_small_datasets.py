@@ -140,6 +140,7 @@ def statements_of(instance: Instance, work: Callable[[], object]) -> int:
     return len(sent)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scope", [SHARED, UNSHARED])
 def test_no_statement_is_sent_for_each_dataset(scope: str, federation: list[Instance]) -> None:
     """In the shared scope, the datasets are closed after they were published."""

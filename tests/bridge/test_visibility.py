@@ -198,6 +198,7 @@ def check_history(seed, atlas, cms):
             assert found == oracle.above(Audience.PRESERVATION, oracle.attached + oracle.packed)
 
 
+@pytest.mark.long
 def test_each_audience_sees_what_the_oracle_says_beside_a_parked_scope(either):
     atlas, cms, _ = either
     check_history(0, atlas, cms)

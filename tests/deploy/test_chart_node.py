@@ -130,6 +130,7 @@ def sidecar_values() -> dict[str, Any]:
     return yaml.safe_load((ROOT / "deploy/helm/nsync/values-sidecar.yaml").read_text())
 
 
+@pytest.mark.long
 @pytest.mark.postgres
 def test_a_sidecar_answers_readers_at_the_port_of_its_service(postgres_server: Any, tmp_path: Path) -> None:
     with postgres_server.database() as url, closing(Sidecar(tmp_path, "ska", url)) as sidecar, ExitStack() as cleanup:

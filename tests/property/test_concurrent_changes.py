@@ -20,6 +20,7 @@ from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Grant, Retract, Revoke
 from tests.property.histories import LARGE
 from tests.property.meetings import HOME, Change, Meeting, Order, orders
 from tests.support.fixed_keys import AUTHOR, NAMES
+from tests.support.plugins.repetitions import sampled
 from tests.support.stores.database import disposed, memory_engine
 from tests.support.stores.memory_federation import SHARED, attach, close, detach, did, exists, field, is_in, publish
 from tests.support.stores.outcomes import Outcome
@@ -331,7 +332,7 @@ def meet_each_kind(kind: str, start: str, tried: list[Order], engine: Optional[E
         meeting.confirm()
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", sampled(list(KINDS)[::6], KINDS))
 @pytest.mark.parametrize(
     "start", [pytest.param("open", marks=pytest.mark.system), pytest.param("public", marks=pytest.mark.long)]
 )

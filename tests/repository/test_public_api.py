@@ -75,6 +75,7 @@ namespace.get("a:b").size  # wrong
 """
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_mypy_finds_the_mistakes_of_a_program(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)

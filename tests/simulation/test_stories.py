@@ -86,6 +86,7 @@ def test_beside_faults_of_one_kind(first: int, kinds: Sequence[str]) -> None:
 # ---- what a seed decides
 
 
+@pytest.mark.long
 def test_one_seed_gives_one_scenario() -> None:
     first, other, _ = results(SAMPLE)
     assert first.trace_hash != other.trace_hash

@@ -237,7 +237,8 @@ def test_what_users_did_unheard_is_not_overwritten(template_database: Path, tmp_
 # ---- histories
 
 
-@pytest.mark.parametrize("seed", seeds(1, 8, first=1))
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 9))
 @pytest.mark.usefixtures("untimed_turns")
 def test_any_history_ends_as_with_triggers(
     request: pytest.FixtureRequest, back_end: str, tmp_path: Path, seed: int

@@ -64,6 +64,7 @@ def mirrored(instances):
     return atlas, cms
 
 
+@pytest.mark.long
 def test_grants_in_other_scopes_cost_a_mirrors_replica_and_its_count_nothing(either):
     atlas, cms, _ = either
     atlas.publish_dataset("atlas", "d", files=5)
@@ -263,7 +264,8 @@ def test_data_from_before_the_tables_are_counted_with_their_checks(federation):
     assert agreed(federation) == before
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 30))])
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(30))
 def test_the_stored_counts_equal_what_rucio_lists_after_any_history(federation, seed):
     (atlas, cms), rng = mirrored(federation), random.Random(seed)
     datasets = ["a", "b", "c"]

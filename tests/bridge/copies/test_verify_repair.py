@@ -45,6 +45,7 @@ def assert_nothing_is_lost(holder, files):
     assert holder.query("SELECT count(*) FROM locks") == [(len(files),)]
 
 
+@pytest.mark.long
 def test_after_a_failed_transfer_all_copies_are_read_again(pair):
     atlas, cms = pair
     file = mirrored(atlas, cms)[0]
@@ -199,6 +200,7 @@ def test_both_holders_are_told_if_both_copies_are_bad(pair):
     assert [atlas.signed("d", by) for by in ("atlas", "cms")] == signed
 
 
+@pytest.mark.long
 def test_a_report_ends_when_the_holder_finds_its_file_right(pair):
     atlas, cms = pair
     files = mirrored(atlas, cms)

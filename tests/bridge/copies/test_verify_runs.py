@@ -73,6 +73,7 @@ def test_a_killed_run_goes_on_within_a_dataset(either, small_pages):
         assert set(read_files(atlas)) == {*small, *large}
 
 
+@pytest.mark.long
 def test_a_result_is_signed_when_it_changes_or_after_a_month_and_retracted_when_it_ends(pair):
     atlas, cms = pair
     atlas.publish("d", 2)
@@ -175,6 +176,7 @@ def test_it_keeps_to_the_rate(pair):
     assert time.monotonic() - began >= 0.7
 
 
+@pytest.mark.long
 def test_a_continuous_run_checks_what_is_due_and_outlasts_its_storage(pair, monkeypatch):
     monkeypatch.setattr(verification, "LOOK_S", 0)
     monkeypatch.setattr(verification, "PLANNING_SHARE", 1000)

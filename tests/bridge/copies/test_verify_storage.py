@@ -111,6 +111,7 @@ def test_a_file_that_was_cut_says_nothing_about_the_storage(pair, monkeypatch):
     assert found(atlas.verify()) == [(missing, "missing", True), (cut, "damaged", True)]
 
 
+@pytest.mark.long
 def test_a_continuous_run_waits_for_a_server_and_keeps_to_its_limit(pair):
     atlas, cms = pair
     back, *lost, _ = mirrored(atlas, cms)

@@ -217,6 +217,7 @@ def test_readers_see_no_damaged_copy_as_whole(three):
     assert "No organisation holds all files. atlas 2 of 3 files, on disk 1 replica found bad" in said
 
 
+@pytest.mark.long
 def test_no_count_is_settled_that_may_be_wrong(three):
     atlas, cms, _ = three
     assert doubts(atlas) == {}

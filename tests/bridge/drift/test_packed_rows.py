@@ -175,6 +175,7 @@ def test_random_drift_is_found_as_fact_by_fact(either: list[Instance]) -> None:
     assert found[PARKED]
 
 
+@pytest.mark.long
 def test_only_what_differs_is_compared_fact_by_fact(either: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
     atlas, cms, _ = either
     share_files(atlas, cms)

@@ -352,6 +352,7 @@ def beside_another_transaction(instance: KillableInstance) -> Iterator[None]:
         yield
 
 
+@pytest.mark.long
 def test_the_check_sees_what_is_lost_or_done_twice(story: Publications, ground: DatabaseCopier) -> None:
     """Each fault changes the database like a bridge that loses something or does it twice."""
     source = ground.instance("cms")

@@ -369,6 +369,7 @@ def frames_after(instance: KillableInstance, have: Any) -> list[bytes]:
     return [segment.frame for segment in instance.bridge.peer_log.segments_after(have, 1 << 30)]
 
 
+@pytest.mark.long
 def test_a_snapshot_whose_rows_always_change(both: PairWithUsers, changing: list[bytes]) -> None:
     """The transaction is given up, with the reason and what to do."""
     tries = []
@@ -385,6 +386,7 @@ def test_a_snapshot_whose_rows_always_change(both: PairWithUsers, changing: list
     check_equal(both)
 
 
+@pytest.mark.long
 def test_no_deadlock_with_a_transaction_of_rucio(both: PairWithUsers, changing: list[bytes]) -> None:
     """Rucio has locked the dataset replica and then wants the attachment. The bridge must delete
     both."""

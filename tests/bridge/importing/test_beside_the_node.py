@@ -146,9 +146,8 @@ def takes_the_same_doi(site: ImportSite, scope: str) -> Callable[[], object]:
     return lambda: site.importer(dry_run=True).write([site.dataset("e", "j", opendata=values)])
 
 
-@pytest.mark.parametrize(
-    "collide", [attaches_what_the_import_removes, pytest.param(takes_the_same_doi, marks=pytest.mark.long)]
-)
+@pytest.mark.long
+@pytest.mark.parametrize("collide", [attaches_what_the_import_removes, takes_the_same_doi])
 def test_a_changeset_that_needs_the_rows_of_an_import_does_not_hold_up_its_log(site: ImportSite, collide) -> None:
     site.write(site.dataset("d", "f"))
     site.settle()

@@ -157,6 +157,7 @@ def test_the_operator_releases_a_last_copy_only_on_purpose(mirrored):
     assert (place_of(cms, rule), rule_of(cms, rule)["locks_ok_cnt"]) == (D, 1)
 
 
+@pytest.mark.long
 def test_kept_files_can_be_given_a_rule_of_their_own(mirrored):
     atlas, cms, rule = mirrored
     loses(atlas)

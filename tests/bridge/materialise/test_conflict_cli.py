@@ -37,6 +37,7 @@ def output(done: subprocess.CompletedProcess[str], code: int) -> str:
     return done.stdout
 
 
+@pytest.mark.long
 def test_show_tells_all_about_a_did_a_scope_an_rse_and_a_batch(cms: Instance, config: Path) -> None:
     listed = json.loads(output(run("conflict", "list", "--json", config=config), 4))["parked"]
     (batch,) = {one["batch"] for one in listed}
@@ -56,6 +57,7 @@ def test_show_tells_all_about_a_did_a_scope_an_rse_and_a_batch(cms: Instance, co
     assert "nothing of it is parked here" in output(run("conflict", "show", "atlas.shared:none", config=config), 0)
 
 
+@pytest.mark.long
 def test_accept_says_what_it_will_do_and_lets_the_node_do_it(cms: Instance, config: Path) -> None:
     (batch,) = {
         one["batch"] for one in json.loads(output(run("conflict", "list", "--json", config=config), 4))["parked"]

@@ -74,6 +74,7 @@ def test_a_rule_above_reaches_all_that_lies_in_new_collections(members):
     assert cms.query("SELECT name FROM dataset_locks") == [("d",)]
 
 
+@pytest.mark.long
 def test_an_older_collection_without_a_rule_is_queued(members):
     """`add_rule` does not lock the DID, so a rule that is made meanwhile has not seen the files."""
     atlas, cms = members

@@ -50,6 +50,7 @@ def test_a_lost_file_stays_without_its_replica_until_a_curator_accepts_the_loss(
     assert files_at_peer(site) == {"d.f2"}
 
 
+@pytest.mark.long
 def test_the_last_file_of_a_renamed_scope_is_lost_and_restored(site):
     other = site.scope.removeprefix("atlas.") + "x"
     site.source.add_scope(other)

@@ -110,6 +110,7 @@ def test_a_wrong_password_is_tried_once_and_leaves_no_source(site: RemoteSite, t
     assert site.scope not in cli.run("import", "source", "list").stdout
 
 
+@pytest.mark.long
 def test_following_keeps_its_rate_takes_news_first_and_outlives_errors(
     site: RemoteSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -137,6 +138,7 @@ def test_following_keeps_its_rate_takes_news_first_and_outlives_errors(
         ]
 
 
+@pytest.mark.long
 def test_a_source_is_listed_with_its_age_and_forgotten_with_or_without_its_data(site: RemoteSite) -> None:
     def listed() -> list[dict[str, object]]:
         found = json.loads(cli.run("import", "source", "list", "--json").stdout)

@@ -156,6 +156,7 @@ def test_a_lost_file_hides_nothing_and_excuses_no_other(site, lose):
     assert site.readable() - {"d.f0"} == {"d", "d.f2"}
 
 
+@pytest.mark.long
 def test_a_renamed_scope_hides_nothing_and_gets_its_suspensions(site):
     record(site)
     renamed = ("--rename", f"{site.scope}={site.scope}x")
@@ -260,6 +261,7 @@ def test_an_approval_that_was_too_small_covers_no_later_removal(site):
     assert site.results(code=4) == {"d": "waiting"}
 
 
+@pytest.mark.long
 def test_a_source_without_states_shows_a_record_again_when_its_file_is_back(site):
     options = ("--no-states", "--select", "scope", "--publish")
     site.dataset("d", 2, None)

@@ -21,7 +21,7 @@ from tests.support.bridge.storage import CLASSES, SCOPE, SRM, changing, check_sa
 from tests.support.databases import polled
 from tests.support.databases.instances import REFUSALS, Instance
 from tests.support.databases.prepared import Prepared
-from tests.support.plugins.repetitions import times
+from tests.support.plugins.repetitions import sampled, times
 
 Step = tuple[Any, ...]
 """The name of a change, the name of an RSE, and the arguments of the change."""
@@ -218,15 +218,17 @@ ALONE: dict[str, tuple[list[list[Step]]]] = {
     "renamed": ([new(), renamed("SE", "SE2"), [("lose", "SE2", ["d.f0"])], renamed("SE2", "SE")],),
     "deleted": ([new(), [("delete", "SE")]],),
 }
+KNOWN = [history for (history,) in ALONE.values()]
 
 
-@pytest.mark.parametrize("history", [one for (one,) in ALONE.values()], ids=ALONE)
+@pytest.mark.parametrize("history", sampled(KNOWN[::4], KNOWN), ids=ALONE)
 def test_a_known_history(history: list[list[Step]], federation: list[Instance]) -> None:
     play(history, federation)
 
 
+@pytest.mark.long
 @pytest.mark.postgres
-@pytest.mark.parametrize("is_polled", [pytest.param(False, marks=pytest.mark.long), True])
+@pytest.mark.parametrize("is_polled", [False, True])
 def test_changes_that_leave_no_stamp(prepared_postgresql: Prepared, tmp_path: Path, is_polled: bool) -> None:
     history = [
         new(protocol("davs"), protocol("root", 2)) + attribute("istape", True),

@@ -21,6 +21,7 @@ def counted(at: Instance, name: str = "d") -> list[tuple[object, ...]]:
         return [(one["rse"], one["state"].name, one["available_length"], one["length"]) for one in found]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("files_max", [pytest.param(10, id="small"), pytest.param(1, id="large")])
 def test_dataset_replicas_follow_the_files(
     either: list[Instance], monkeypatch: pytest.MonkeyPatch, files_max: int

@@ -28,6 +28,7 @@ def connections(at: Instance) -> tuple[dict[str, str], dict[tuple[str, str], int
     return dict(fts), {(source, target): value for source, target, value in distances}
 
 
+@pytest.mark.long
 def test_foreign_rses_follow_the_options_and_what_was_set_by_hand_stays(either: list[Instance]) -> None:
     atlas, cms, belle2 = either
     atlas.publish_dataset("atlas", "d")
@@ -113,6 +114,7 @@ def test_a_bad_replica_is_no_work_for_the_daemons_of_a_peer(either: list[Instanc
     assert either[0].rows() == either[1].rows()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("row", ["state = 'D'", "state = 'U', tombstone = '1970-01-01 00:00:00'"])
 def test_a_bad_replica_that_the_release_wrote_is_put_right(either: list[Instance], row: str) -> None:
     cms = either[1]

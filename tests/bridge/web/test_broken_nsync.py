@@ -82,6 +82,7 @@ def served(world: World, directory: Path, fault: str) -> tuple[dict[str, object]
     return json.loads(done.stdout.splitlines()[-1]), done.stdout + done.stderr
 
 
+@pytest.mark.long
 def test_without_a_fault_guests_are_served(world: World, tmp_path: Path) -> None:
     assert served(world, tmp_path, "")[0] == {
         "own": 200,

@@ -123,6 +123,7 @@ def test_folders_are_kept_and_scopes_are_apart() -> None:
     assert here() == {**in_folders, f"nested/{SCOPE}/a.root": "a.root", f"nested/{OTHER}/a.root": "other"}
 
 
+@pytest.mark.long
 @BOTH
 def test_a_record_is_found_as_people_name_it(who: str) -> None:
     forms = [DOI.upper(), DOI.lower(), f"https://doi.org/{DOI}", f"DOI:{DOI}", f"{DOI} "]

@@ -15,6 +15,7 @@ from tests.support.bridge.foreign_links import (
     read,
     suspend,
 )
+from tests.support.plugins.repetitions import times
 from tests.support.web.guest_server import serving
 
 SCOPE = "atlas.private"
@@ -50,7 +51,7 @@ def test_a_late_link_changes_no_answer_until_the_close(either):
     suspend(atlas, EMBARGOED)
     make_public(cms, collection(cms, SKIM, [old, shared, nested]))
     settle_and_compare(both)
-    dids = [TOP, FIRST, SECOND, SKIM, work, outside, old, public, suspended, private, shared, nested]
+    dids = [TOP, FIRST, private, suspended, shared, SKIM, work, SECOND, outside, old, public, nested][: times(6, 12)]
     at_home, at_peer = answers(atlas, dids), answers(cms, dids)
 
     for did, children in ((FIRST, [public, suspended, private, shared]), (TOP, [work, outside])):

@@ -34,6 +34,7 @@ def site(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -> I
         yield made
 
 
+@pytest.mark.long
 def test_own_users_ask_about_them(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """The expression is that of ATLAS, by which a scope ends at the last slash."""
     monkeypatch.setattr(common, "get_schema_value", lambda *_: "/(.*)/(.*)")
@@ -78,6 +79,7 @@ def test_the_request_filter_checks_the_did_that_rucio_shows(site: Site) -> None:
         assert ask(client, token, "GET", f"/dids/{PRIVATE}/{path}").status_code == 404
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings("ignore:Unverified HTTPS request")
 def test_files_are_uploaded_into_them(site: Site, tmp_path: Path) -> None:
     site.log_in(SESSION)

@@ -103,6 +103,7 @@ def test_a_file_that_is_detached_only_at_the_grantee_is_not_published(draft, is_
     assert draft.at_home() == ({"README"}, True)
 
 
+@pytest.mark.long
 def test_a_grantee_removes_its_own_file_without_that_grant(draft):
     planted(draft.folder, {"patients": draft.text, "typo": "x"})
     assert draft.upload("--record").exit_code == 0

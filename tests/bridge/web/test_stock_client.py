@@ -184,6 +184,7 @@ def test_a_guest_reads_what_a_local_user_would_without_private_data(
     assert found == expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("did", ["open", "all"])
 def test_a_sample_has_as_many_files_as_were_asked_for(mixed: StockClient, did: str) -> None:
     """Most files of these collections are private."""

@@ -165,6 +165,7 @@ def test_a_file_with_it_is_listed_until_the_cause_ends(members, end):
     assert peer.children(SCOPE, "run") == home.children(SCOPE, "run")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("letter", ["D", "E"])
 def test_the_document_follows_when_a_grantee_publishes(members, letter):
     home, grantee = members

@@ -27,7 +27,7 @@ from tests.support.bridge.foreign_links import (
     suspend,
 )
 from tests.support.databases.instances import settle
-from tests.support.plugins.repetitions import sampled
+from tests.support.plugins.repetitions import sampled, times
 from tests.support.web.guest_server import guest_token, serving
 
 WORK, RUN, TOP = Did("atlas", "work"), Did("atlas.private", "run9"), Did("atlas.private", "top")
@@ -81,7 +81,7 @@ def test_a_foreign_dataset_shows_files_only_while_their_home_does(either):
             change(atlas, TOP)
         settle_and_compare(either)
         at_home = {embargoed} if is_public else set()
-        for at in either:
+        for at in either[: times(2, 3)]:
             assert public_files(at, SKIM) == {own, single} | at_home
             assert public_files(at, MIX) == at_home
             assert bool(read(at, "record", embargoed)) == is_public

@@ -73,6 +73,7 @@ def test_a_withdrawn_file_that_stays_in_the_folder_is_refused_or_skipped(site, t
     assert record.texts(name) == ["harmless", "x" * len(record.text)]
 
 
+@pytest.mark.long
 def test_a_corrected_file_passes_and_so_does_one_that_the_curator_includes(site, tmp_path):
     record = Record(site, tmp_path)
     record.withdraw(record.secret)

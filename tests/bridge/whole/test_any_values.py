@@ -180,6 +180,7 @@ def test_a_known_history(history, prepared_pair, tmp_path):
         check_history(pair, history)
 
 
+@pytest.mark.long
 def test_the_least_and_the_greatest_integer_of_a_column_arrive(prepared_pair, tmp_path):
     with prepared_pair.copied(tmp_path) as pair:
         check_history(pair, [[("set", D, ("run_number", -(2**31))), ("set", FILE, ("task_id", 2**31 - 1))]])

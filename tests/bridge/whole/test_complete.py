@@ -162,6 +162,7 @@ def test_everywhere_needs_the_word_of_each_peer(whole):
     assert "complete everywhere" in says(cms, whole)
 
 
+@pytest.mark.long
 def test_the_advice_makes_it_complete_again(whole):
     atlas, cms = whole
     expire(cms)
@@ -256,6 +257,7 @@ def test_a_file_in_an_archive_can_be_read_only_if_the_archive_is_shared(whole):
     assert causes(whole, zipped) == ["unreadable"] * 2
 
 
+@pytest.mark.long
 def test_the_advice_names_the_side_that_has_switched_off(whole):
     _, cms = whole
     change_rse(cms, "ATLAS_DISK", switch_off)
@@ -278,6 +280,7 @@ def test_the_advised_repair_keeps_the_keys_of_local_users(whole):
     assert columns_of(cms, FILE)["campaign"] is None
 
 
+@pytest.mark.long
 def test_a_file_of_an_impossible_size_is_listed_with_advice_that_works(whole):
     atlas, _ = whole
     huge = Did("atlas.private", "huge")
@@ -293,6 +296,7 @@ def test_a_file_of_an_impossible_size_is_listed_with_advice_that_works(whole):
     assert withheld_at(atlas) == []
 
 
+@pytest.mark.long
 def test_notes_of_the_peer_and_what_it_hides_are_no_fault(whole):
     _, cms = whole
     set_meta(cms, FILE, {"campaign": "ours"})
@@ -314,6 +318,7 @@ def test_a_change_that_no_trigger_has_reported_is_found_by_the_peer(whole):
     assert "nsync bridge audit" in verdict(cms, D).fix
 
 
+@pytest.mark.long
 def test_a_conflict_is_named_before_the_home_has_heard_of_it(whole):
     atlas, cms = whole
     for one in whole:
@@ -364,6 +369,7 @@ def test_a_container_is_compared_at_any_depth_with_foreign_data_and_archives(who
     assert (files["d.f0"], files["d.f1"]) == (("incomplete", "unreadable"), ("complete", ""))
 
 
+@pytest.mark.long
 def test_a_rucio_without_json_is_not_complete(prepared_mixed, tmp_path):
     with prepared_mixed.copied(tmp_path) as made:
         made[0].publish_dataset("atlas", "d")
@@ -372,6 +378,7 @@ def test_a_rucio_without_json_is_not_complete(prepared_mixed, tmp_path):
         assert causes(made, D) == ["", "", "no-json"]
 
 
+@pytest.mark.long
 def test_status_reads_no_row_of_a_file(whole):
     atlas, _ = whole
     asked = []
@@ -384,6 +391,7 @@ def test_status_reads_no_row_of_a_file(whole):
     ] == []
 
 
+@pytest.mark.long
 def test_what_only_the_lan_of_the_home_can_read_is_incomplete_there(pair):
     atlas, _ = pair
     atlas.publish_dataset("atlas", "lan")

@@ -113,6 +113,7 @@ def test_the_home_is_told_of_a_suspension_that_a_peer_only_stores(pair, release)
         assert "peer-stalled" not in problems(atlas)
 
 
+@pytest.mark.long
 def test_applying_is_progress_and_storing_more_is_not(pair):
     atlas, cms = pair
     for number, (applies, is_stalled) in enumerate([(True, False)] * 3 + [(False, False), (False, True)]):
@@ -131,6 +132,7 @@ def test_applying_is_progress_and_storing_more_is_not(pair):
     assert not problems(atlas), "other work is no stall"
 
 
+@pytest.mark.long
 def test_what_is_parked_for_a_lock_is_only_stored_and_nobody_is_asked_to_accept_it(pair, capsys):
     atlas, cms = pair
     suspend(atlas)
@@ -149,6 +151,7 @@ def test_what_is_parked_for_a_lock_is_only_stored_and_nobody_is_asked_to_accept_
     assert "accept" not in printed
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("changeset", "author"), [("belle2 1-2", "belle2"), ("rebuilt catalogue", "")])
 def test_a_change_may_be_parked_under_another_name(pair, changeset, author):
     atlas, cms = pair
@@ -195,6 +198,7 @@ def test_doctor_names_the_holder_and_no_bystander(pair, lock):
         assert held_locks(cms) == []
 
 
+@pytest.mark.long
 def test_doctor_does_not_name_who_queues_for_the_row(pair):
     _, cms = pair
     park(cms)
@@ -209,6 +213,7 @@ def test_doctor_does_not_name_who_queues_for_the_row(pair):
         assert "'holder'" in text
 
 
+@pytest.mark.long
 def test_doctor_says_so_if_it_may_not_lock_rows(pair):
     _, cms = pair
     park(cms)

@@ -37,6 +37,7 @@ def test_a_parked_batch_without_an_author_is_left_to_this_instance(cms, name):
         assert parked.newest_cause(tx.connection, name.split()[0]) is None, "no peer is told that it must act"
 
 
+@pytest.mark.long
 def test_each_instance_sees_its_own_work_first(pair):
     atlas, cms = pair
     for name in ("withheld", "edited"):
@@ -60,6 +61,7 @@ def test_each_instance_sees_its_own_work_first(pair):
     assert at_atlas.to_do()["atlas"] == 1
 
 
+@pytest.mark.long
 def test_what_is_not_read_is_counted(pair, monkeypatch):
     monkeypatch.setattr(overview, "READ_MAX", 2)
     for number in range(5):

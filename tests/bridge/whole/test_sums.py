@@ -199,7 +199,10 @@ def check(at):
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 12))])
 @pytest.mark.parametrize(
     "members",
-    ["sqlite", pytest.param("poll", marks=pytest.mark.long), pytest.param("icu", marks=pytest.mark.postgres)],
+    [
+        *(pytest.param(kind, marks=pytest.mark.long) for kind in ("sqlite", "poll")),
+        pytest.param("icu", marks=pytest.mark.postgres),
+    ],
     indirect=True,
 )
 def test_the_sums_equal_a_plain_count_after_any_history(members, seed):

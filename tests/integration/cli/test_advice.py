@@ -85,6 +85,7 @@ _NOTE_ENDS = """
 """
 
 
+@pytest.mark.long
 def test_a_node_that_restarts_with_a_new_manifest_is_not_taken_for_down(beds):
     bed = beds.take(is_new=False)
     installation_cases.as_dba(bed.cms, _NOTE_ENDS)

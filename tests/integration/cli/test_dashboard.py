@@ -166,6 +166,7 @@ def hostile(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -
     bed.close()
 
 
+@pytest.mark.long
 def test_the_first_requests_import_nothing(hostile: tuple[Site, int]) -> None:
     """The page sends them together, and two threads that import one package can both fail."""
     (port,) = free_ports(1)

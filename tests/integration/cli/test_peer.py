@@ -105,6 +105,7 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
     assert [(one["code"], one["command"]) for one in said(cms, "status")["problems"]] == [("node-down", "nsync serve")]
 
 
+@pytest.mark.long
 def test_a_reset_ends_a_back_off_and_a_restart_remembers_the_failures(bed: Federation) -> None:
     atlas, cms = bed.site("atlas"), bed.site("cms")
     atlas.options["gossip_interval"] = "1"

@@ -55,6 +55,7 @@ def effects(status: Any) -> dict[str, str]:
     return {name: instance.pop("effect") for name, instance in status["instances"].items()}
 
 
+@pytest.mark.long
 def test_diff_finds_drift_repairs_it_when_it_is_told_to_and_says_so_by_its_exit_code(sites: list[Site]) -> None:
     _, cms = sites
     clean = said(cms, "diff")

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from contextlib import closing
 
+import pytest
+
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.nodes import Federation, nsync
 from tests.support.waiting import wait_until
 
 
+@pytest.mark.long
 def test_it_says_what_waits_here_and_why_a_peer_seems_to_lack_its_own_changes(template_database, tmp_path):
     with closing(Federation(template_database, tmp_path)) as bed:
         atlas, cms = bed.site("atlas", ["atlas"]), bed.site("cms", ["cms"])

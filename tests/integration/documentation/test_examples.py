@@ -88,6 +88,7 @@ def test_the_page_on_python_prints_the_first_example_as_it_stands() -> None:
     assert (EXAMPLES / "hello.py").read_text(encoding="utf-8").split('"""\n', 1)[1].strip() == shown.strip()
 
 
+@pytest.mark.long
 def test_the_nightly_job_keeps_a_dataset_equal_to_a_folder(tmp_path):
     folder, url = tmp_path / "data", f"https://127.0.0.1:{free_ports(1)[0]}"
     (folder / "sub").mkdir(parents=True)

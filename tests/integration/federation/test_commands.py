@@ -57,6 +57,7 @@ def test_each_command_can_be_killed_at_each_step_and_run_again(member: Callable[
     assert charter(alone)["organisations"][0]["has_left"]
 
 
+@pytest.mark.long
 def test_a_certificate_without_its_key_is_named(member: Callable[[str], NewMember]) -> None:
     ska, cms = member("ska"), member("cms")
     cms.says("init", *cms.described, "--yes")

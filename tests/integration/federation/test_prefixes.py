@@ -71,6 +71,7 @@ def test_a_charter_with_such_a_prefix_is_still_read() -> None:
     assert charter_body(signed).organisations[0].scopes == ("ska.*", "a, b")
 
 
+@pytest.mark.long
 def test_who_is_alone_corrects_its_prefixes_at_once(member: Callable[[str], NewMember]) -> None:  # noqa: F811
     ska = member("ska")
     ska.add_scope("ska.open")

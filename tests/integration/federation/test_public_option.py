@@ -68,6 +68,7 @@ def test_only_the_flags_change_it(ska: NewMember) -> None:
     assert option(ska, "mirrors") == "none"
 
 
+@pytest.mark.long
 def test_a_new_instance_is_asked_at_a_terminal(ska: NewMember) -> None:
     assert "without an account" in answering(ska, "y\ny\ny\n", at_terminal=True)
     assert option(ska) == "true"
@@ -114,6 +115,7 @@ def test_doctor_asks_the_server_whether_guests_can_work_there(ska: NewMember) ->
             server.shutdown()
 
 
+@pytest.mark.long
 def test_doctor_compares_the_option_with_the_running_server(ska: NewMember) -> None:
     def found(me: Optional[str]) -> tuple[str, str]:
         server.me = me

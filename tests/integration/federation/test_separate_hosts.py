@@ -128,6 +128,7 @@ def test_a_job_founds_and_rotates_with_nothing_to_write_to(member: Members, tmp_
 # ---- rotation
 
 
+@pytest.mark.long
 def test_the_old_key_is_revoked_only_when_the_node_signs_with_the_new_one(member: Members) -> None:
     ska, dune = pair(member)
     serve(dune)
@@ -253,6 +254,7 @@ def test_a_renewed_certificate_is_pinned_before_the_node_shows_it(member: Member
     assert not (ska.home / "nsync/tls.pem").exists()
 
 
+@pytest.mark.long
 def test_a_stopped_node_starts_with_a_renewed_certificate_and_no_served_pin_goes(
     member: Members, tmp_path: Path
 ) -> None:

@@ -79,6 +79,7 @@ def test_with_stolen_the_own_changes_are_stated_again_and_the_thiefs_are_not(wro
     assert valid_keys(wrong.atlas) == [SigningKey.load(wrong.cms.home / "nsync.key").public]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("options", "kept"), [((), {"copied"}), (("--stolen",), set())])
 def test_with_an_offline_root_key_one_round_is_enough(wrong: WrongStamp, options: tuple[str, ...], kept: set[str]):
     file, rotate = wrong.cms.home / "to-sign.json", ("key", "rotate", *options)

@@ -154,6 +154,7 @@ def test_large_collections_that_are_not_whole_hold_nothing_up(site, children_rea
     assert [misfit.name for misfit in report.misfits if misfit.code == state.Code.NOT_WHOLE] == ["a", "b"]
 
 
+@pytest.mark.long
 def test_retries_do_not_restart_the_checks_of_a_task(site, children_read):
     site.follow(files("first", 0))
     with site.session() as session:
@@ -233,8 +234,9 @@ def test_many_suspensions_take_several_rounds_and_come_first(site, monkeypatch, 
     assert (site.follow(), site.state("a")) == ({}, None if is_catching_up else "PUBLIC")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_left", [False, True])
-@pytest.mark.parametrize("is_archive", sampled([False], [False, True]))
+@pytest.mark.parametrize("is_archive", [False, True])
 def test_a_comparison_takes_own_dids_in_foreign_ones_in_several_rounds(
     site, children_read, monkeypatch, has_left, is_archive
 ):
@@ -264,6 +266,7 @@ def test_a_comparison_takes_own_dids_in_foreign_ones_in_several_rounds(
     assert report.misfits == []
 
 
+@pytest.mark.long
 def test_new_misfits_are_tried_again_only_after_their_task(site, monkeypatch):
     files = 12
     site.follow(public("a", files))
@@ -379,6 +382,7 @@ def test_a_changed_replica_costs_the_same_in_any_dataset(site):
     assert counts[0] == counts[1]
 
 
+@pytest.mark.long
 def test_two_followers_take_turns(site, tmp_path):
     site.follow(public("first"))
     site.publish(public("a", 40))

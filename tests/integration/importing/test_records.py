@@ -162,6 +162,7 @@ def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):
     assert "is not stored at the RSE MORE" in imported(atlas, [record(31, file("e"))], "--rse", "MORE", code=4)
 
 
+@pytest.mark.long
 def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_its_first_name(sites):
     atlas, cms = sites
     did, address = Did("atlas.open", "record-50"), [EOS.replace(".org/", ".org:1094/") + "fix/a.txt"]
@@ -203,6 +204,7 @@ def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
     assert states() == {"PUBLIC"}
 
 
+@pytest.mark.long
 def test_an_rse_that_the_expression_does_not_select_is_not_called_shared(sites, monkeypatch):
     atlas, _ = sites
     records, name = [record(80, {**file("x"), "uri": "https://other.example.org/x"})], "HTTPS_OTHER-EXAMPLE-ORG"

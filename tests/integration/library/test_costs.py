@@ -93,6 +93,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.long
 def test_an_inventory_follows_small_changes_by_their_difference(store_url, reads):
     with record(300, store_url) as atlas:
         for name, said in CHANGES.items():

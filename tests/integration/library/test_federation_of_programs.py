@@ -137,6 +137,7 @@ class Programs(RuleBasedStateMachine):
         self.folder.cleanup()
 
 
+@pytest.mark.long
 def test_a_backup_from_before_a_rotation_gets_a_new_key(request):
     programs = Programs()
     request.addfinalizer(programs.close)

@@ -111,6 +111,7 @@ JOBS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("job", JOBS)
 def test_a_strict_job_can_run_again_later(atlas, cms, job):
     atlas.publish(release(), nsync.set_metadata(D, "a", "x" * 2000))

@@ -64,6 +64,7 @@ def test_two_nodes_exchange_what_users_write_while_they_run(bed: Federation) -> 
         node.stop()
 
 
+@pytest.mark.long
 def test_run_once_exchanges_with_every_peer_and_says_who_is_down(bed: Federation) -> None:
     atlas, cms, belle2 = bed.site("atlas", ["atlas"]), bed.site("cms"), bed.site("belle2")
     atlas.add_scope("atlas")

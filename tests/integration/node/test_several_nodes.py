@@ -160,6 +160,7 @@ def test_the_other_takes_over_from_one_that_is_killed(bed: Federation, atlas: li
     assert alarming([other, there]) == []
 
 
+@pytest.mark.long
 def test_documents_that_one_node_learns_are_followed_by_the_other(bed: Federation, atlas: list[PostgresSite]) -> None:
     """A node must not write anything that it has read by the old documents."""
     one, other = (place.serve() for place in atlas)

@@ -193,6 +193,7 @@ def test_a_running_node_empties_the_queues_too(atlas, node):
     wait_until(lambda: filled(atlas) <= OF_THE_DATA, atlas.said)
 
 
+@pytest.mark.long
 def test_readers_get_tls_after_a_reload_and_nothing_listens_after_a_kill(atlas, node, tmp_path):
     tls.make_certificate(tmp_path, datetime.datetime.now(datetime.timezone.utc))
     secure = atlas.readers.replace("http:", "https:")

@@ -243,6 +243,7 @@ def test_a_file_of_sqlite_is_opened_durably(tmp_path: Path, only_writer: bool) -
     engine.dispose()
 
 
+@pytest.mark.long
 def test_a_second_process_is_refused_until_the_first_has_closed(tmp_path: Path) -> None:
     url = sqlite_url(tmp_path)
     one, two = (open_store(url, only_writer=True) for _ in range(2))

@@ -63,6 +63,7 @@ def test_status_for_programs(bed: Layout) -> None:
     ] == [("atlas", states, False)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("options", "command"), [((), "rucio whoami"), (("--server",), "nsync doctor --json")])
 def test_env_is_all_that_a_shell_needs(bed: Layout, options: tuple[str, ...], command: str) -> None:
     exports = nsync("testbed", "env", "--dir", bed.directory, *options, "atlas").stdout
@@ -77,6 +78,7 @@ def test_env_is_all_that_a_shell_needs(bed: Layout, options: tuple[str, ...], co
         assert "account    : root" in done.stdout, done.stderr
 
 
+@pytest.mark.long
 def test_a_shell_is_a_reader_until_it_takes_an_account(bed: Layout) -> None:
     reader, user = (nsync("testbed", "env", "--dir", bed.directory, *one, "atlas").stdout for one in (["--reader"], []))
     script = f'{reader}\necho "[$NSYNC_FROM $RUCIO_CONFIG]"\n{user}\necho "[$NSYNC_FROM]"'

@@ -288,6 +288,7 @@ class CountingLog(MemoryLog):
         return super().segments_after(have, bytes_max)
 
 
+@pytest.mark.long
 @on_a_loop
 async def test_a_store_that_stands_still_stops_the_sender() -> None:
     """Only some batches of the 56 MiB are on their way: what the sockets hold, and what both ends

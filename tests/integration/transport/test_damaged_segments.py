@@ -312,6 +312,7 @@ def test_the_end_of_a_log_is_righted_and_ops_in_no_segment_are_removed(store_url
         assert a.log.rows() == before
 
 
+@pytest.mark.long
 def test_an_operator_checks_and_the_node_has_it_fixed(template_database: Path, tmp_path: Path) -> None:
     federation = Federation(template_database, tmp_path)
     try:

@@ -155,6 +155,7 @@ async def test_a_proxy_that_compresses_for_those_who_ask_does_no_harm(home: Path
         assert not await fetch_documents(url, pins)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("proxy", "setting"),
     [

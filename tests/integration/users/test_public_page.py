@@ -122,6 +122,7 @@ def found(page: Page, **args: str) -> list[str]:
     return page.locator(".results h3").all_inner_texts()
 
 
+@pytest.mark.long
 def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
     page.goto("./")
     page.keyboard.press("Tab")
@@ -195,6 +196,7 @@ def test_hostile_texts_stay_text_and_fit_a_phone(page: Page) -> None:
     assert said.stdout.splitlines() == ["nsync", "download", "--true-names", "--from", SERVER, f"{SCOPE}:{ODD_NAME}"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("width", [375, 1280])
 def test_facets_narrow_a_search_and_stay_text(page, width):
     page.set_viewport_size({"width": width, "height": 740})
@@ -223,6 +225,7 @@ def test_the_sitemap_has_the_canonical_address_of_a_hostile_name(client, page):
     expect(page.locator("link[rel=canonical]")).to_have_attribute("href", SERVER + path_of(ODD_NAME))
 
 
+@pytest.mark.long
 def test_each_file_is_listed_with_a_link_or_a_reason(page: Page) -> None:
     page.goto("../.." + path_of(ODD_NAME))
     rows = page.locator("#files tbody td:first-child")

@@ -60,6 +60,7 @@ def fetched_bytes(log: str, size: int) -> int:
     return sum(min(int(last or size) + 1, size) - int(first or 0) for first, last in ranges)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "is_new", [False, pytest.param(True, marks=pytest.mark.installation)], ids=["here", "new venv"]
 )

@@ -3,7 +3,10 @@
 import subprocess
 import sys
 
+import pytest
 
+
+@pytest.mark.long
 def test_reading_commands_load_nothing_that_only_writers_need():
     program = (
         "import sys; from nsync.cli import library;"

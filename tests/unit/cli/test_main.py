@@ -142,6 +142,7 @@ def instance(tmp_path: Path, database: str) -> Path:
     return config
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("arguments", "database"),
     [
@@ -175,6 +176,7 @@ def test_a_database_that_cannot_be_used_is_told_in_one_line(url: str, text: str,
         assert text in failed.stderr, failed.stderr
 
 
+@pytest.mark.long
 def test_in_the_shell_of_a_client_the_servers_file_is_found_or_named(tmp_path: Path) -> None:
     client = tmp_path / "client.cfg"
     client.write_text("[client]\nrucio_host = https://rucio.example.org\n")
