@@ -242,7 +242,6 @@ def test_her_files_are_there_together_whenever_she_is_interrupted(alice: Guest, 
     ]
 
 
-@pytest.mark.long
 def test_at_home_she_adds_to_a_dataset_of_another_instance(alice: Guest) -> None:
     """The file is stored at her own instance. The other instance must have granted the scope, and
     her account needs the attribute `nsync`."""
@@ -325,7 +324,6 @@ def test_two_shells_of_one_unix_user_keep_their_accounts(alice: Guest, tmp_path:
     assert "prod@" not in operate(alice.host, "guest", "list", "--json")
 
 
-@pytest.mark.long
 def test_two_busy_instances_answer_each_other(alice: Guest) -> None:
     """Each has four threads, and six users who ask all instances again and again."""
 
