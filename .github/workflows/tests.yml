@@ -33,10 +33,27 @@ jobs:
           sudo /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
           sudo apt-get install --yes postgresql-${{ matrix.postgresql }}
       - run: make check
-      - run: make --keep-going ${{ github.event_name == 'schedule' && 'test-long test-installation test-random' || 'test test-system' }}
+      - run: make --keep-going test test-system ${{ github.event_name == 'schedule' && 'test-installation test-random' || '' }}
         env:
           NSYNC_PG_BIN: "/usr/lib/postgresql/${{ matrix.postgresql }}/bin"
           CI: ""  # mod_wsgi is built for one Python, so some tests are left out here; `whole` runs them
+
+  long:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [core, sharing, histories, users, copies, imports, bridge, commands, nodes, planted, sites]
+    steps:
+      - uses: actions/checkout@v4
+        with: {fetch-depth: 0}
+      - uses: actions/setup-python@v5
+        with: {python-version: "3.12"}
+      - run: sudo apt-get update && sudo apt-get install --yes postgresql memcached nginx-light pgbouncer tinyproxy-bin
+      - run: make test-long-${{ matrix.part }}
+        env: {CI: ""}
 
   newest-rucio:  # announces a release of Rucio that breaks nsync, while it is a candidate
     if: github.event_name == 'schedule'

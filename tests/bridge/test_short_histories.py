@@ -62,7 +62,7 @@ def test_random_walks_end_as_the_model_says(world, is_bulk, request):
 @pytest.mark.parametrize(
     ("world", "depth", "is_bulk"),
     [
-        ("moving", 2, True),
+        ("taking-back", 2, True),
         pytest.param("container", 2, True, marks=LONG),
         pytest.param("two", 2, False, marks=LONG),
         pytest.param("container", 2, False, marks=LONG),
