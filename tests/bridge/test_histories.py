@@ -3,7 +3,7 @@
 Users, daemons, bridges and the network act in any order. At the end all instances exchange
 everything, and the promises of tests/support/scenarios/invariants.py are checked one by one.
 
-A few seeds are tried each time, on SQLite and on a federation of both kinds. `make test-long` tries
+One seed is tried each time, on SQLite and on a federation of both kinds. `make test-long` tries
 more. If a history fails, a short one that fails too is printed. Add it here as a test that is named
 for the broken promise.
 """

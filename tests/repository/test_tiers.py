@@ -69,7 +69,7 @@ def test_path_rules_and_markers_decide_the_tier(path, shows_a_rule, markers, tie
 
 
 def test_the_paths_of_the_quick_tier_and_of_the_parts_exist():
-    paths = [*QUICK_PATHS, *(path for part in PARTS.values() for path in part)]
+    paths = [*QUICK_PATHS, *(path.partition("::")[0] for part in PARTS.values() for path in part)]
     assert [path for path in paths if not (ROOT / "tests" / path).exists()] == []
 
 

@@ -25,7 +25,16 @@ QUICK_PATHS = ("conformance/", "property/", "unit/core/", "unit/test_crdt.py")
 PARTS = {
     "core": ("conformance/", "fuzz/", "property/", "simulation/", "unit/", "integration/store/"),
     "sharing": ("bridge/test_short_histories.py",),
-    "histories": ("bridge/test_histories.py", "bridge/test_catch_up_histories.py", "bridge/test_daemon_histories.py"),
+    "walks": ("bridge/test_short_histories.py::test_random_walks",),
+    "histories": (
+        "bridge/test_histories.py",
+        "bridge/test_catch_up_histories.py",
+        "bridge/test_daemon_histories.py",
+        "bridge/test_rows_in_use.py",
+        "bridge/test_runs.py",
+    ),
+    "values": ("bridge/drift/", "bridge/storage/", "bridge/whole/"),
+    "visibility": ("bridge/test_visibility.py", "bridge/web/test_public.py", "bridge/web/test_without_a_grant.py"),
     "users": ("bridge/web/", "integration/users/", "unit/client/"),
     "copies": ("bridge/copies/", "bridge/keeping/", "integration/preservation/"),
     "imports": (
@@ -41,7 +50,7 @@ PARTS = {
     "planted": ("planted/",),
     "sites": ("",),
 }
-"""The parts of the long run, with the prefixes of their paths. The longest match decides."""
+"""The parts of the long run, with the prefixes of their tests. The longest match decides."""
 
 
 def tier_of(path: str, shows_a_rule: bool, markers: Sequence[str]) -> str:
@@ -62,7 +71,7 @@ def tier_of(path: str, shows_a_rule: bool, markers: Sequence[str]) -> str:
 
 
 def part_of(path: str) -> str:
-    """Returns the part of the long run to which a file below tests/ belongs."""
+    """Returns the part of the long run to which a test belongs. `path` is below tests/."""
     parts_by_prefix = {prefix: part for part, prefixes in PARTS.items() for prefix in prefixes}
     fitting = [prefix for prefix in parts_by_prefix if path.startswith(prefix)]
     return parts_by_prefix[max(fitting, key=len)]
@@ -80,7 +89,7 @@ def tests_of_promises() -> frozenset[str]:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", action="append", choices=TIERS, help="run the tests of this tier; can be repeated")
-    parser.addoption("--part", choices=list(PARTS), help="run only the files of this part of the long run")
+    parser.addoption("--part", choices=list(PARTS), help="run only the tests of this part of the long run")
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> Optional[bool]:
