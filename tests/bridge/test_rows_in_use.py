@@ -500,6 +500,7 @@ def test_any_history_arrives_while_users_and_daemons_go_on(members, seed):
                     break
             else:
                 pytest.fail(f"changeset {number} has not arrived")
+        wait_until(lambda: len(users.done) == 3, "each user and daemon has finished a step")
     cms.bridge.retry_parked(cms.now_ms)
     atlas.now_ms = cms.now_ms
     settle([cms, atlas])

@@ -70,7 +70,6 @@ def test_files_stay_packed_through_their_whole_life(sites: list[Instance]) -> No
     assert not any(diff(one).differences for one in sites)
 
 
-@pytest.mark.long
 @pytest.mark.postgres
 @pytest.mark.parametrize("sites", ["postgresql"], indirect=True)
 def test_json_keys_come_and_go_as_runs_and_local_and_private_ones_stay(sites: list[Instance]) -> None:

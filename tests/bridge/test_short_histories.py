@@ -22,7 +22,7 @@ WALKS = times(1, 14)
 """How many walks visit each world, with each encoding."""
 ALONE = {
     **{world: {"world": world, "is_bulk": False} for world in REPLAYS},
-    "container to depth 2": {"world": "container", "depth": 2, "is_bulk": True},
+    "taking-back to depth 2": {"world": "taking-back", "depth": 2, "is_bulk": True},
     "two to depth 2": {"world": "two", "depth": 2, "is_bulk": False},
 }
 """The cases that tests/planted runs."""

@@ -67,7 +67,7 @@ def log_with(op: tuple[Any, ...]) -> list[str]:
     return frames
 
 
-@pytest.mark.parametrize("commit", sampled([released.RELEASED, list(released.RELEASES)[-1]], released.RELEASES))
+@pytest.mark.parametrize("commit", sampled(released.FIRST_AND_LAST, released.RELEASES))
 def test_a_release_skips_new_fields_and_kinds_of_ops_and_stops_at_new_keys_and_verbs(commit: str) -> None:
     logs = {name: log_with(op) for name, op in NEW_OPS.items()}
     results = json.loads(released.python(commit, RECEIVE, json.dumps(logs)))

@@ -13,7 +13,7 @@ SHARING_FAULTS = [
     Fault(
         "a DID enters on the word of the catalogue",
         wrapped(Sharing, "_public_rows", lambda real: lambda self, dids: real(self, dids) | self._stated_public(dids)),
-        f"{_SEARCH}[container to depth 2]",
+        f"{_SEARCH}[taking-back to depth 2]",
     ),
     Fault(
         "a late link is signed",
@@ -28,7 +28,7 @@ SHARING_FAULTS = [
     Fault(
         "a detached DID stays",
         method(Sharing, "_not_held", lambda self, dids: set()),
-        f"{_SEARCH}[container to depth 2]",
+        f"{_SEARCH}[taking-back to depth 2]",
     ),
     Fault(
         "a close accepts what an earlier release has left",

@@ -177,7 +177,6 @@ def test_a_container_stays_as_it_is_while_a_new_dataset_in_it_has_no_rule(site: 
     assert site.at_peer() == {"inner", "old", "old.f0", "new", "new.f0"}
 
 
-@pytest.mark.long
 def test_a_public_container_keeps_its_datasets_until_one_of_them_loses_its_rule(site: RemoteSite) -> None:
     for name in ("old", "other", "new"):
         site.dataset(name, 1, None)

@@ -156,7 +156,6 @@ def test_a_lost_file_hides_nothing_and_excuses_no_other(site, lose):
     assert site.readable() - {"d.f0"} == {"d", "d.f2"}
 
 
-@pytest.mark.long
 def test_a_renamed_scope_hides_nothing_and_gets_its_suspensions(site):
     record(site)
     renamed = ("--rename", f"{site.scope}={site.scope}x")

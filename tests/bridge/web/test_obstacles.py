@@ -124,7 +124,6 @@ def readable(client):
     return "\n".join(answer.text for answer in answers if answer.status_code == 200)
 
 
-@pytest.mark.long
 def test_without_an_obstacle_the_doors_give_all_that_will_be_taken_back(members):
     with serving(members[1]) as client:
         said = readable(client)
@@ -132,7 +131,7 @@ def test_without_an_obstacle_the_doors_give_all_that_will_be_taken_back(members)
 
 
 @pytest.mark.parametrize("is_together", [True, pytest.param(False, marks=pytest.mark.long)], ids=["together", "singly"])
-@pytest.mark.parametrize("obstacle", sampled(["their own rows"], OBSTACLES))
+@pytest.mark.parametrize("obstacle", sampled(["the row of another record", "their own states"], OBSTACLES))
 def test_no_door_gives_what_was_taken_back(members, obstacle, is_together):
     atlas, cms = members
     with serving(cms) as client:

@@ -194,7 +194,6 @@ def test_a_loss_to_the_undertaker_stays_until_the_home_accepts_it(whole, expired
     assert causes(whole, top) == ["", ""]
 
 
-@pytest.mark.long
 def test_the_reaper_of_one_file_takes_its_whole_dataset_out_of_the_containers(whole):
     atlas, _ = whole
     for name in ("second", "third"):
@@ -217,7 +216,6 @@ def test_the_reaper_of_one_file_takes_its_whole_dataset_out_of_the_containers(wh
     assert causes(whole, outer) == ["lost", "lost"]
 
 
-@pytest.mark.long
 def test_a_public_container_that_the_reaper_has_erased_is_noted_for_a_week(whole):
     atlas, _ = whole
 
@@ -237,7 +235,6 @@ def test_a_public_container_that_the_reaper_has_erased_is_noted_for_a_week(whole
     assert noted() == []
 
 
-@pytest.mark.long
 def test_a_file_in_an_archive_can_be_read_only_if_the_archive_is_shared(whole):
     atlas, _ = whole
     zipped, box = Did("atlas", "zipped"), ("atlas.private", "box.zip")

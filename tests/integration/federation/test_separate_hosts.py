@@ -128,7 +128,6 @@ def test_a_job_founds_and_rotates_with_nothing_to_write_to(member: Members, tmp_
 # ---- rotation
 
 
-@pytest.mark.long
 def test_the_old_key_is_revoked_only_when_the_node_signs_with_the_new_one(member: Members) -> None:
     ska, dune = pair(member)
     serve(dune)
