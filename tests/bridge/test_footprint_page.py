@@ -119,6 +119,7 @@ print(len(hooks), *(module for module, key in before if after[module, key] is no
 """Prints the number of hooks on each request, and the modules in which nsync replaces a value."""
 
 
+@pytest.mark.long
 def test_the_server_gets_the_hooks_and_replacements_of_the_page(template_database: Path) -> None:
     done = subprocess.run([sys.executable, "-c", LOAD_INTO_RUCIO], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

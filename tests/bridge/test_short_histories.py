@@ -44,11 +44,10 @@ def test_the_known_histories_end_as_the_model_says(world, is_bulk, request):
 
 
 def walked_worlds():
-    """Yields each world with each encoding. In the system tier the encodings alternate."""
+    """Yields each world with each encoding. The system tier has every second world, with one."""
     for number, world in enumerate([*STARTS, *WALKED]):
-        is_odd = number % 2 == 1
-        yield pytest.param(world, False, id=f"{world}-singly", marks=() if is_odd else LONG)
-        yield pytest.param(world, True, id=f"{world}-bulk", marks=LONG if is_odd else ())
+        yield pytest.param(world, False, id=f"{world}-singly", marks=() if number % 4 == 2 else LONG)
+        yield pytest.param(world, True, id=f"{world}-bulk", marks=() if number % 4 == 0 else LONG)
 
 
 @pytest.mark.parametrize(("world", "is_bulk"), list(walked_worlds()))

@@ -103,6 +103,7 @@ def test_a_rehearsal_leaves_nothing_behind(nodes: list[PostgresInstance]) -> Non
     assert nodes[0].work() == 1
 
 
+@pytest.mark.long
 def test_two_at_work_at_once_make_one_log_and_write_every_row_once(
     nodes: list[PostgresInstance], template_database: Path, tmp_path: Path
 ) -> None:

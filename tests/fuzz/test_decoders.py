@@ -42,6 +42,7 @@ def test_what_decodes_encodes_to_the_same_bytes_and_the_rest_is_refused(what: st
     target.check(data.draw(wire.hostile(target.good)))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("part", range(8))
 def test_odd_values_in_every_place_of_every_op(part: int) -> None:
     for tree in _TREES[part::8]:

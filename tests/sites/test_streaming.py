@@ -70,6 +70,7 @@ def test_xrootd_gives_any_ranges_but_none_of_a_file_of_another_size(server, read
     read(pfns, [(0, len(DATA))])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("ranges_max", "requests"), [(200, 1), (1, 51), (0, 2)])
 def test_nginx_gets_as_few_requests_as_it_allows(read, monkeypatch, ranges_max, requests):
     asked, get = [], https.Connections.get

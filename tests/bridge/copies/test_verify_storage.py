@@ -49,6 +49,7 @@ def test_an_unreadable_file_is_named_signed_not_counted_and_repaired_in_time(pai
     assert found(atlas.verify(has_consent=True))[1] == (second, "unreadable", True)
 
 
+@pytest.mark.long
 def test_a_run_reaches_the_files_behind_many_that_fail(pair, monkeypatch):
     monkeypatch.setattr(pages, "PAGE_FILES", 3)
     monkeypatch.setattr(scan, "AHEAD_PER_THREAD", 1)

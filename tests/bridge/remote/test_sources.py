@@ -37,6 +37,7 @@ def expire_tokens(site: RemoteSite) -> None:
     TOKENREGION.invalidate()
 
 
+@pytest.mark.long
 def test_a_clients_file_gives_the_certificate_the_authority_and_the_host_for_logins(
     site: RemoteSite, tmp_path: Path
 ) -> None:
@@ -57,6 +58,7 @@ def test_a_clients_file_gives_the_certificate_the_authority_and_the_host_for_log
         assert (done.returncode, f"is for {site.url}" in done.stderr) == (1, True)
 
 
+@pytest.mark.long
 def test_the_authorities_of_the_grid_are_trusted_beside_those_of_the_clients_file(site, tmp_path, monkeypatch):
     grid, empty, key, config = (tmp_path / name for name in ("grid", "empty", "key.pem", "rucio.cfg"))
     grid.mkdir()

@@ -109,8 +109,9 @@ def rucios(at: Described, text: str) -> Optional[set[str]]:
         return None
 
 
+@pytest.mark.long
 @pytest.mark.timeout(900)
-@settings(max_examples=times(15, 1500), deadline=None)
+@settings(max_examples=1500, deadline=None)
 @given(joined(OF_COLUMNS) | joined(OF_JSON) | OF_OLD_KEYS)
 @example('datatype="AOD"')
 @example("campaign!=mc16")

@@ -84,6 +84,7 @@ def searched(store: Namespace, part: str) -> list[str]:
     return found
 
 
+@pytest.mark.long
 def test_a_search_finds_each_did_with_a_part_in_its_name_once(
     store: Namespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:

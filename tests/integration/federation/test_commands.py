@@ -66,6 +66,7 @@ def test_a_certificate_without_its_key_is_named(member: Callable[[str], NewMembe
     assert "is there without its key" in ska.says("init", *ska.described, "--yes")
 
 
+@pytest.mark.long
 def test_the_root_key_may_be_elsewhere(member: Callable[[str], NewMember], tmp_path: Path) -> None:
     ska, root, file = member("ska"), tmp_path / "root.key", str(tmp_path / "to-sign.json")
     public = ska.says("charter", "keygen", str(root)).split()[0]

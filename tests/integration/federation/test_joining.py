@@ -88,6 +88,7 @@ def test_a_database_that_is_older_than_the_key_takes_up_the_documents_beside_it(
     node.stop()
 
 
+@pytest.mark.long
 def test_beside_an_unknown_rucio_the_charter_stays_in_effect(bed: Federation) -> None:
     """New documents are passed on. Here they count only when Rucio's schema is known again
     (R7.7)."""

@@ -106,6 +106,7 @@ def test_a_mistyped_position_is_refused_and_a_right_one_goes_to_its_own_key(thef
     assert theft.shown() == {"own"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("slip", ["mistype", "overrule"])
 def test_status_has_the_way_out_of_a_revocation_that_is_not_in_effect(theft: Theft, slip: str) -> None:
     getattr(theft, slip)()

@@ -22,7 +22,6 @@ from nsync import ConfigError, Namespace, NoEffectWarning, TransportError, attac
 from nsync.library import gossiping
 from nsync.testbed.layout import free_ports
 from nsync.transport.gossip import Gossip
-from tests.support.plugins.repetitions import times
 from tests.support.waiting import wait_until
 
 pytestmark = [
@@ -200,6 +199,7 @@ def test_the_end_of_a_gossip_waits_for_peers_that_restart(cut_off_pair, monkeypa
     assert set(early.log.heads()) <= set(lab.log.heads())
 
 
+@pytest.mark.long
 def test_the_end_of_a_gossip_names_the_peers_that_stay_silent(cut_off_pair, monkeypatch, caplog):
     _, early = cut_off_pair
     monkeypatch.setattr(gossiping, "LAST_SYNC_S_MAX", 2.0)
@@ -209,7 +209,5 @@ def test_the_end_of_a_gossip_names_the_peers_that_stay_silent(cut_off_pair, monk
     assert "peers may lack what was published here: lab" in caplog.text
 
 
-TestPrograms = Programs.TestCase
-TestPrograms.settings = settings(
-    max_examples=times(2, 15), stateful_step_count=times(4, 12), deadline=None, phases=[Phase.generate]
-)
+TestPrograms = pytest.mark.long(Programs.TestCase)
+TestPrograms.settings = settings(max_examples=15, stateful_step_count=12, deadline=None, phases=[Phase.generate])

@@ -55,6 +55,7 @@ def test_a_killed_test_run_leaves_neither_server_nor_directory() -> None:
     wait_until(lambda: not Path(directory).exists(), "the directory is removed")
 
 
+@pytest.mark.long
 @pytest.mark.postgres
 @pytest.mark.parametrize("durable", [pytest.param(False, marks=pytest.mark.long), True])
 def test_a_crash_of_the_server_keeps_what_was_committed_and_nothing_else(durable: bool) -> None:

@@ -207,6 +207,7 @@ class LyingLog(StoreLog):
         return sorted([*others, *told[self.lie]])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("whose", ["c", "a"])
 @pytest.mark.parametrize(
     ("lie", "reason"),

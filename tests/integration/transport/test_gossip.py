@@ -159,6 +159,7 @@ async def test_many_wake_ups_make_few_exchanges() -> None:
         assert a.log.asked + b.log.asked < 30
 
 
+@pytest.mark.long
 @on_a_loop
 async def test_a_log_larger_than_one_batch_comes_in_bounded_batches() -> None:
     async with federation("ab", gossip=False) as (a, b):

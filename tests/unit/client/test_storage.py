@@ -74,6 +74,7 @@ SERVERS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", SERVERS)
 def test_ranges_are_right_from_a_server_that(kind: str, server: MadeUpServer) -> None:
     server.fault = lambda route, asked: SERVERS[kind](wanted_start(server))
