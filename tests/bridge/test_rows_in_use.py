@@ -21,7 +21,7 @@ from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
 from nsync.rucio_bridge.materialise import materialise
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
-from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.rucio_bridge.worker import Turn
 from nsync.store.sql import lock_waits
 from nsync.store.sql.bound_rows import BoundQuery, same

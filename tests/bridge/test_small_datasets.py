@@ -14,7 +14,7 @@ from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import decode_op
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drain import new_files
-from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.small_datasets import add_all_cases, add_small_datasets, files_of, make_public
 from tests.support.databases.instances import Instance, settle

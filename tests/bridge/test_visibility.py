@@ -15,7 +15,7 @@ from nsync.errors import ConfigError
 from nsync.preservation.copies import selection
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.grants import upkeep
-from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.catalogue.withdrawals import was_shared
 from nsync.store.records import index
 from tests.support.databases.filled import insert_constituent, insert_open_data

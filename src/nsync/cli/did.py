@@ -1,34 +1,27 @@
-"""The subcommands of `nsync did` that list DIDs, take them out of this Rucio or the shared
-namespace, and decide about the local copies of what others took out."""
+"""The subcommands of `nsync did` that list DIDs, take them out of this Rucio, and decide about the
+local copies of what others took out."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from itertools import chain, groupby, islice
 from operator import attrgetter
-from shlex import join, quote
-from typing import TYPE_CHECKING, Any, Optional
+from typing import TYPE_CHECKING, Optional
 
 import click
 
 from nsync import exit_codes
 from nsync.cli import library, param_types
-from nsync.cli.options import examples, json_option, yes_option
-from nsync.cli.output import AskingOnStderr, Terminal, as_json, stream_json
+from nsync.cli.options import examples, json_option
+from nsync.cli.output import Terminal, as_json, stream_json
 from nsync.core.catalogue.entries import time_of
-from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did
+from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.crdt.clock import Stamp
 from nsync.curation.did_list import HERE, DidFilter
-from nsync.errors import ConfigError, some_of
 from nsync.store.comparisons import INCOMPLETE
-from nsync.wording import counted
 
 if TYPE_CHECKING:
-    from nsync.curation.withdrawn_data import WithdrawalHolder, WithdrawalReport
     from nsync.rucio_bridge.keeping import KeptFile
-    from nsync.rucio_bridge.operations import DeletedFiles, Withdrawn
-
-_STAYS_SHARED = "some of its content stays shared: it is in a shared scope, or in other open data"
 
 
 @click.command(short_help="Take a foreign DID out of this Rucio.", epilog=examples("nsync did hide atlas.open:run1"))
@@ -65,150 +58,6 @@ def unhide(did: str, json_: bool) -> None:
         as_json({"did": did, "hidden": False})
     else:
         click.echo(f"the node shows {did} again within 30 s")
-
-
-@click.command(
-    short_help="Take own DIDs out of the shared namespace.",
-    epilog=examples("nsync did withdraw --with-content atlas.open:run1", "nsync did withdraw --undo atlas.open:run1"),
-)
-@click.argument("did", type=param_types.DID_OR_DOI, nargs=-1, required=True)
-@click.option("--undo", is_flag=True, help="End the withdrawal, so that DID is shared like any other.")
-@click.option(
-    "--reason",
-    type=param_types.TEXT,
-    help="One line for the other operators. It stays in the logs of all members for ever.",
-)
-@click.option("--with-content", is_flag=True, help="Also withdraw what only DID contains, even in a shared scope.")
-@click.option("--delete-files", is_flag=True, help="Also let the reaper delete these files. Implies --with-content.")
-@yes_option("Delete the files without asking for confirmation.")
-@json_option()
-def withdraw(
-    did: tuple[str, ...],
-    undo: bool,
-    reason: Optional[str],
-    with_content: bool,
-    delete_files: bool,
-    yes: bool,
-    json_: bool,
-) -> None:
-    """Take each DID (SCOPE:NAME or a DOI) of this organisation out of the shared namespace, whoever
-    holds it.
-
-    It stays out until --undo, and only --delete-files changes this Rucio. What was shared only
-    through it leaves too. Members that have a copy, or have attached it, keep their rows and are
-    notified. What was signed stays in the logs. 'nsync did withdrawn' shows who still holds the
-    data.
-
-    Exit codes: 0 done, 1 failed, a DID is still shared, or a rule keeps a file to delete.
-    """
-    if undo and (reason or delete_files):
-        raise click.UsageError(f"{'--reason' if reason else '--delete-files'} cannot be used with --undo")
-    taking_back = library.taking_back.of(did, AskingOnStderr(yes))
-    to_delete = taking_back.confirm_deletion() if delete_files else None
-    results = taking_back.undo() if undo else taking_back.withdraw(reason or "", with_content or delete_files)
-    still_shared = [str(named) for named, result in results.items() if result.shared and not undo]
-    deleted = taking_back.delete_files(to_delete) if to_delete and not still_shared else None
-    staying = {} if undo else taking_back.staying()
-    if json_:
-        as_json(_withdraw_json(results, undo, staying, deleted))
-    else:
-        for named, result in results.items():
-            (_print_undone if undo else _print_withdrawn)(str(named), result)
-        _print_content(results, staying, deleted)
-    if still_shared:
-        raise ConfigError(
-            f"{some_of(still_shared)} is still in the shared namespace, although its withdrawal is recorded. To see"
-            f" who states it, run: nsync explain {quote(still_shared[0])}"
-        )
-    if deleted is not None and deleted.kept_by:
-        raise ConfigError(
-            f"these rules still keep some of the files: {', '.join(deleted.kept_by)}. Unlock them, or detach the data"
-            " from their collections, and run this command again"
-        )
-
-
-def _withdraw_json(
-    results: Mapping[Did, Withdrawn], undo: bool, staying: Mapping[Did, str], deleted: Optional[DeletedFiles]
-) -> dict[str, Any]:
-    first, *others = (
-        {"did": str(did), "withdrawn": not undo, **result._asdict(), "open_here": list(map(str, result.open_here))}
-        for did, result in results.items()
-    )
-    answer = {**first, "others": others, "staying": [{"did": str(did), "why": why} for did, why in staying.items()]}
-    return answer if deleted is None else {**answer, "deleted": deleted._asdict()}
-
-
-def _print_content(dids: Iterable[Did], staying: Mapping[Did, str], deleted: Optional[DeletedFiles]) -> None:
-    for why, alike in groupby(sorted(staying, key=staying.__getitem__), staying.get):
-        click.echo(f"some of its content stays shared, since it {why}: {some_of(list(map(str, alike)))}")
-        if why == library.taking_back.IN_SHARED_SCOPE:
-            click.echo(f"to take that too, run: nsync did withdraw --with-content {join(map(str, dids))}")
-    if deleted is not None:
-        click.echo(f"Rucio's reaper now deletes {counted(deleted.replicas, 'replica')}, which no undo brings back")
-
-
-def _print_undone(did: str, result: Withdrawn) -> None:
-    later = "will be shared when it is PUBLIC, or in a PUBLIC collection or a shared scope"
-    state = "is shared again" if result.shared else later
-    click.echo(f"the withdrawal is undone: {did} {state}")
-
-
-def _print_withdrawn(did: str, result: Withdrawn) -> None:
-    if result.shared:
-        return
-    undo = f"'nsync did withdraw --undo {did}' ends the withdrawal"
-    click.echo(f"{did} is withdrawn; if it was ever shared, the node notifies the peers. {undo}")
-    click.echo("'nsync did withdrawn' shows which members still hold its rows or files")
-    if did in map(str, result.open_here):
-        click.echo(f"the users of this Rucio still see it as open data: make {did} SUSPENDED")
-    if parents := ", ".join(open_did for open_did in map(str, result.open_here) if open_did != did):
-        click.echo(f"the users of this Rucio still see it in the open data {parents}: suspend that, or detach it")
-
-
-@click.command(short_help="List the withdrawn DIDs.", epilog=examples("nsync did withdrawn"))
-@json_option()
-def withdrawn(json_: bool) -> None:
-    """List the DIDs that 'nsync did withdraw' keeps out of the shared namespace, with what each
-    other instance still holds of them. Also list what others have withdrawn and this Rucio holds.
-
-    Exit codes: 0 done, 1 failed.
-    """
-    instance = library.listings.instance_name()
-    own, of_others = library.listings.withdrawn_dids()
-    if json_:
-        as_json({"instance": instance, "withdrawn": _withdrawals_json(own), "held_here": _withdrawals_json(of_others)})
-        return
-    if not own and not of_others:
-        click.echo("nothing is withdrawn")
-    _print_withdrawals(own)
-    if of_others:
-        click.echo("withdrawn by other organisations, and still in this Rucio (see 'nsync conflict list'):")
-        _print_withdrawals(of_others)
-
-
-def _withdrawals_json(reports: Iterable[WithdrawalReport]) -> list[dict[str, Any]]:
-    return [
-        {**report._asdict(), "did": str(report.did), "holders": [holder._asdict() for holder in report.holders]}
-        for report in reports
-    ]
-
-
-def _print_withdrawals(reports: Iterable[WithdrawalReport]) -> None:
-    for report in reports:
-        reason = f"  reason: {report.reason}" if report.reason else ""
-        click.echo(f"{report.did}  since {time_of(Stamp(report.since_ms, 0))}{reason}")
-        for holder in report.holders:
-            click.echo(f"  {holder.instance}  {_holding(holder)}")
-        if report.holds_shared:
-            click.echo(f"  {_STAYS_SHARED}; copies of that are not counted")
-
-
-def _holding(holder: WithdrawalHolder) -> str:
-    if holder.dids is None or holder.files is None:
-        return f"cannot tell: {holder.why}"
-    if not holder.dids:
-        return "holds nothing"
-    return f"holds the rows of {counted(holder.dids, 'DID')} and the bytes of {counted(holder.files, 'file')}"
 
 
 @click.command(

@@ -9,9 +9,10 @@ from typing import Optional
 import click
 
 from nsync.cli import library, param_types, texts
-from nsync.cli.did import confirm, hide, kept, list_, release, unhide, withdraw, withdrawn, withheld
+from nsync.cli.did import confirm, hide, kept, list_, release, unhide, withheld
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
+from nsync.cli.withdraw import withdraw, withdrawn
 from nsync.core.namespace.keys import SUSPENDED
 
 OPS_READ_MAX = 100_000

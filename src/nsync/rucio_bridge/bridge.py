@@ -24,7 +24,7 @@ from nsync.rucio_bridge import comparer, parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
 from nsync.rucio_bridge.comparer import Compared
-from nsync.rucio_bridge.drain import publish_limit, withdraw
+from nsync.rucio_bridge.drain import forgetting, publish_limit
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
@@ -168,7 +168,7 @@ class Bridge:
         """Retracts everything that this instance has published, part by part. Its rows in Rucio
         stay. Returns how many ops that took. The triggers must have been removed before."""
         count = 0
-        after: Optional[tuple[str, str]] = withdraw.BEGINNING
+        after: Optional[tuple[str, str]] = forgetting.BEGINNING
         while after is not None:
             ops, after = self._withdraw_part(after, now_ms)
             count += ops

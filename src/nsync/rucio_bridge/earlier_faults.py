@@ -24,8 +24,9 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.content_links import links_from
 from nsync.rucio_access.tables.lookup import Search, look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.capture import audit, outbox, withdrawal_parts
+from nsync.rucio_bridge.capture import audit, outbox
 from nsync.rucio_bridge.drain.sharing import Sharing
+from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.store import schema, withdrawn
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks, using_indexes

@@ -4,13 +4,13 @@ An import writes many rows at once, as the bridge does for the data of other ins
 the same writers. It also obeys the publish limit, and withdraws the files that a source corrects.
 """
 
-from nsync.rucio_bridge.capture.corrections import still_in_use, undo_corrections, withdraw_corrected
 from nsync.rucio_bridge.capture.outbox import capture_again
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit, as_paused
 from nsync.rucio_bridge.keeping.keeper import Keeper
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.removals import Removal
+from nsync.rucio_bridge.withdrawal.corrections import still_in_use, undo_corrections, withdraw_corrected
 
 __all__ = [
     "CollectionWriter",

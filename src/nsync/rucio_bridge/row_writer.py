@@ -8,10 +8,10 @@ from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import rows_release
 from nsync.rucio_bridge.capture import outbox, triggers
-from nsync.rucio_bridge.keeping import own_withdrawals
 from nsync.rucio_bridge.materialise.materialise import IN_USE, Materialise
 from nsync.rucio_bridge.materialise.row_locks import Patience
 from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.withdrawal import own_withdrawals
 from nsync.store.parked_codes import Reason
 from nsync.store.sql import lock_waits
 from nsync.store.sql.transactions import StaleSnapshot

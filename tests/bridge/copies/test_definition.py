@@ -20,9 +20,9 @@ from nsync.preservation.copies import checks, count
 from nsync.preservation.releasing import guard, marks
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.keeping.kept_copies import LockChoice
-from nsync.rucio_bridge.operations import withdrawing
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.bridge import mirrors, storage
 from tests.support.bridge.counts import FILES, D, agreed, counted, grant, sign, state

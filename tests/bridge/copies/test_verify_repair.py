@@ -18,7 +18,7 @@ from nsync.core.namespace.ops import encode_revoke
 from nsync.preservation.releasing.outside import AddressedCopy, Outside
 from nsync.preservation.verify import local_copies, repair
 from nsync.preservation.verify.request import VerifyWatcher
-from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.withdrawal import withdrawing
 from tests.support.bridge import counts, mirrors, storage
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.held_files import content, exchange, holders, mirrored

@@ -323,7 +323,7 @@ def test_a_sidecar_shares_inherited_data_again_that_no_public_collection_holds(f
     settle(pair)
     change(atlas, D, detach=[F0])
     settle(pair)
-    monkeypatch.setattr("nsync.rucio_bridge.operations.withdrawing.is_sidecar", lambda: True)
+    monkeypatch.setattr("nsync.rucio_bridge.withdrawal.withdrawing.is_sidecar", lambda: True)
     withdraw(atlas, F0)
     assert withdraw(atlas, F0, undo=True).shared
     audited(pair)

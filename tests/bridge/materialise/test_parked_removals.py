@@ -10,7 +10,7 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.materialise.parking import Parking
-from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.catalogue import changes
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare
 from tests.support.bridge.parking import accept, batches

@@ -10,8 +10,8 @@ from nsync.monitoring.checks.waiting import who_can_unpark
 from nsync.preservation.mirrors.tables import NO_QUOTA, REFUSED, WAS_NOT_PUBLIC
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.capture.withdrawal_parts import PartKind
 from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartKind
 from nsync.store import migrations, schema
 from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode, code_from_peer
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.withdrawal import withdrawing
 from tests.support.bridge.curating import settle_and_compare
 
 

@@ -20,8 +20,8 @@ from nsync.errors import ConfigError
 from nsync.node import follow_up
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.completeness.digests import RowDigester
-from nsync.rucio_bridge.operations import withdrawing
 from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.sql import query_cache
 from tests.support.bridge.curating import keep_private, withheld_at
 from tests.support.bridge.drift import diff, repair_all

@@ -25,7 +25,7 @@ from werkzeug.test import TestResponse
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.tables import private_values
 from nsync.rucio_access.tables.metadata import DIDS
-from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance

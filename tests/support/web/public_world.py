@@ -13,7 +13,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState, RSEType
 from sqlalchemy import insert, update
 
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.operations import withdrawing
+from nsync.rucio_bridge.withdrawal import withdrawing
 from tests.support.bridge import storage
 from tests.support.bridge.curating import keep_private, set_meta, set_open_data, settle_and_compare
 from tests.support.databases.instances import Instance

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from nsync.cli import did
-from nsync.rucio_bridge.operations.withdrawing import Withdrawn
+from nsync.cli import withdraw
+from nsync.rucio_bridge.withdrawal.withdrawing import Withdrawn
 from tests.support import cli
 
 
@@ -17,7 +17,7 @@ from tests.support import cli
 def test_a_withdrawal_fails_while_its_did_is_shared(options, is_shared, code, monkeypatch):
     results = {"atlas:d1": Withdrawn(is_shared, (), holds_shared=True)}
     taking = SimpleNamespace(withdraw=lambda *_: results, undo=lambda: results, staying=dict)
-    monkeypatch.setattr(did, "library", SimpleNamespace(taking_back=SimpleNamespace(of=lambda *_: taking)))
+    monkeypatch.setattr(withdraw, "library", SimpleNamespace(taking_back=SimpleNamespace(of=lambda *_: taking)))
     done = cli.run("did", "withdraw", "atlas:d1", *options)
     assert done.returncode == code
     assert ("nsync explain atlas:d1" in done.stderr) == bool(code)

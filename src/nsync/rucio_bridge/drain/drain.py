@@ -29,11 +29,9 @@ from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.capture import corrections
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.capture.outbox import facts_in
-from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.drain import accepting
 from nsync.rucio_bridge.drain.new_files import NewFiles
@@ -43,6 +41,8 @@ from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList, as_forbidden, as_late, as_withdrawn
 from nsync.rucio_bridge.runs.finding import RunFinder
+from nsync.rucio_bridge.withdrawal import corrections
+from nsync.rucio_bridge.withdrawal.withdrawal_parts import WHOLE, PartPlan
 from nsync.store import schema
 from nsync.store.inheritance import PUBLISH
 from nsync.store.sql import direct, query_cache

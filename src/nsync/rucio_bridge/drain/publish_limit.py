@@ -25,8 +25,9 @@ from nsync.core.namespace.keys import Did, Fact, Scope, child_of, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, internal, names_of
 from nsync.rucio_access.tables.visibility import as_in_nsync
-from nsync.rucio_bridge.capture import outbox, triggers, withdrawal_parts
+from nsync.rucio_bridge.capture import outbox, triggers
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID
+from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.store import schema, withheld
 from nsync.store.inheritance import reached_from
 from nsync.store.sql import named_values

@@ -47,10 +47,10 @@ from nsync.core.namespace.ops import Retract
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.did_rows import DidState
 from nsync.rucio_bridge import parked, waiting_states
-from nsync.rucio_bridge.capture import withdrawal_parts
-from nsync.rucio_bridge.capture.withdrawal_parts import WHOLE, PartPlan
 from nsync.rucio_bridge.drain.new_files import NewFiles, SharedParents
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
+from nsync.rucio_bridge.withdrawal import withdrawal_parts
+from nsync.rucio_bridge.withdrawal.withdrawal_parts import WHOLE, PartPlan
 from nsync.store import schema, withdrawn, withheld
 from nsync.store.inheritance import PUBLISH, ContentLink, children_by_parent, reached_from
 from nsync.store.sql import direct, fact_set

@@ -33,10 +33,10 @@ from nsync.rucio_access.tables.lookup import external, internal, look_up, names_
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.capture import withdrawal_parts
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, RSE_AND_SIZE, edge_rows, sums_by_rse
+from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, has_row, same

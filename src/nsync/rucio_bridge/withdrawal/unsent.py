@@ -13,7 +13,7 @@ from sqlalchemy import select
 from nsync.core.namespace.keys import Did, did_of
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.capture import outbox
-from nsync.rucio_bridge.operations.own_content import own_content
+from nsync.rucio_bridge.withdrawal.own_content import own_content
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.logs.stamps import signing_ms

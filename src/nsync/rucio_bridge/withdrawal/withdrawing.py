@@ -18,13 +18,14 @@ from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.capture import outbox, withdrawal_parts
+from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
-from nsync.rucio_bridge.capture.withdrawal_parts import PartPlan
 from nsync.rucio_bridge.drain.sharing import is_public
-from nsync.rucio_bridge.operations.own_content import own_content
-from nsync.rucio_bridge.operations.unsent import may_leave, release_content
 from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.withdrawal import withdrawal_parts
+from nsync.rucio_bridge.withdrawal.own_content import own_content
+from nsync.rucio_bridge.withdrawal.unsent import may_leave, release_content
+from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartPlan
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import children_by_parent, reached_from
