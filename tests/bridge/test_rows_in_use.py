@@ -21,7 +21,6 @@ from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
 from nsync.rucio_bridge.materialise import materialise
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
-from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.rucio_bridge.worker import Turn
 from nsync.store.sql import lock_waits
 from nsync.store.sql.bound_rows import BoundQuery, same
@@ -30,6 +29,7 @@ from nsync.testbed.programs.rounds import ROUNDS
 from tests.support.bridge.curating import compare, key, set_meta
 from tests.support.bridge.drift import diff
 from tests.support.bridge.kept_copies import kept, mirror
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import REFUSALS, ROOT, settle
 from tests.support.databases.killed_processes import at, failpoint
 from tests.support.databases.polled import ask_for_audit, poll
@@ -125,7 +125,7 @@ def test_reading_never_makes_a_node_start_again(members):
         lambda: atlas.edit("UPDATE replicas SET state = 'T' WHERE name = 'd.f1'"),
         lambda: atlas.edit("DELETE FROM replicas WHERE name IN ('d.f2', 'd.f3')"),
         lambda: atlas.delete_replicas(SCOPE, ["d.f4"]),
-        lambda: withdrawing.withdraw(atlas.bridge.database, atlas.bridge.publisher, DATASET, atlas.now_ms),
+        lambda: withdraw(atlas, DATASET),
     )
     for change in changes:
         with being_read(atlas):

@@ -14,9 +14,9 @@ from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import decode_op
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drain import new_files
-from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.small_datasets import add_all_cases, add_small_datasets, files_of, make_public
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.prepared import Prepared
 
@@ -50,7 +50,7 @@ def test_small_datasets_end_the_same_with_sheets_and_without(
             atlas.publish_dataset(scope, "first", 1)
             make_public(atlas, scope, ["withdrawn"])
             atlas.work()
-            withdrawing.withdraw(atlas.bridge.database, atlas.bridge.publisher, Did(scope, "withdrawn"), atlas.now_ms)
+            withdraw(atlas, Did(scope, "withdrawn"))
             add_all_cases(atlas, scope)
             atlas.set_open(scope, "withdrawn", True)
             atlas.attach(scope, "withdrawn", [(scope, "d007.f0")])

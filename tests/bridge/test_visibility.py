@@ -15,9 +15,9 @@ from nsync.errors import ConfigError
 from nsync.preservation.copies import selection
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.grants import upkeep
-from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.catalogue.withdrawals import was_shared
 from nsync.store.records import index
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.filled import insert_constituent, insert_open_data
 from tests.support.databases.instances import REFUSALS, settle
 from tests.support.plugins.repetitions import times
@@ -56,7 +56,7 @@ def act(rng, at, action):
         elif action == "change state":
             set_state(at, *rng.choice(sorted(at.query("SELECT scope, name FROM dids_opendata"))), rng.choice("PPSSD"))
         elif action == "withdraw":
-            withdrawing.withdraw(at.bridge.database, at.bridge.publisher, Did(scope, name), at.now_ms)
+            withdraw(at, Did(scope, name))
         elif action == "hide":
             at.bridge.hide(Did("cms", name), at.now_ms)
 

@@ -19,7 +19,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from nsync.curation import conflicts, decisions, did_report, did_search, drift, listings, taking_back
+    from nsync.curation import (
+        conflicts,
+        decisions,
+        deletion_texts,
+        did_report,
+        did_search,
+        drift,
+        listings,
+        taking_back,
+    )
     from nsync.federation import (
         approval,
         grants,

@@ -20,7 +20,9 @@ from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.curation.withdrawn_data import WithdrawalHolder, WithdrawalReport
-    from nsync.rucio_bridge.operations import DeletedFiles, Withdrawn
+    from nsync.rucio_bridge.withdrawal.deleting import DeletedFiles
+    from nsync.rucio_bridge.withdrawal.deletion_plan import DeletionPlan
+    from nsync.rucio_bridge.withdrawal.withdrawing import Withdrawn
 
 _STAYS_SHARED = "some of its content stays shared: it is in a shared scope, or in other open data"
 
@@ -57,18 +59,21 @@ def withdraw(
     notified. What was signed stays in the logs. 'nsync did withdrawn' shows who still holds the
     data.
 
-    Exit codes: 0 done, 1 failed, a DID is still shared, or a rule keeps a file to delete.
+    --delete-files shows its plan, and asks. It spares the content that other collections need.
+
+    Exit codes: 0 done, 1 failed, a DID is still shared, or a rule or an RSE keeps a file to delete.
     """
     if undo and (reason or delete_files):
         raise click.UsageError(f"{'--reason' if reason else '--delete-files'} cannot be used with --undo")
     taking_back = library.taking_back.of(did, AskingOnStderr(yes))
-    to_delete = taking_back.confirm_deletion() if delete_files else None
+    plan = taking_back.confirm_deletion(reason or "") if delete_files else None
     results = taking_back.undo() if undo else taking_back.withdraw(reason or "", with_content or delete_files)
     still_shared = [str(named) for named, result in results.items() if result.shared and not undo]
-    deleted = taking_back.delete_files(to_delete) if to_delete and not still_shared else None
+    deleted = taking_back.delete_files(plan) if plan and not still_shared else None
     staying = {} if undo else taking_back.staying()
     if json_:
-        as_json(_withdraw_json(results, undo, staying, deleted))
+        answer = _withdraw_json(results, undo, staying)
+        as_json({**answer, "deleted": _deleted_json(plan, deleted)} if plan and deleted else answer)
     else:
         for named, result in results.items():
             (_print_undone if undo else _print_withdrawn)(str(named), result)
@@ -78,22 +83,32 @@ def withdraw(
             f"{some_of(still_shared)} is still in the shared namespace, although its withdrawal is recorded. To see"
             f" who states it, run: nsync explain {quote(still_shared[0])}"
         )
-    if deleted is not None and deleted.kept_by:
-        raise ConfigError(
-            f"these rules still keep some of the files: {', '.join(deleted.kept_by)}. Unlock them, or detach the data"
-            " from their collections, and run this command again"
-        )
+    if plan and deleted and (failure := library.deletion_texts.failure(plan, deleted)):
+        raise ConfigError(failure)
 
 
-def _withdraw_json(
-    results: Mapping[Did, Withdrawn], undo: bool, staying: Mapping[Did, str], deleted: Optional[DeletedFiles]
-) -> dict[str, Any]:
+def _withdraw_json(results: Mapping[Did, Withdrawn], undo: bool, staying: Mapping[Did, str]) -> dict[str, Any]:
     first, *others = (
         {"did": str(did), "withdrawn": not undo, **result._asdict(), "open_here": list(map(str, result.open_here))}
         for did, result in results.items()
     )
-    answer = {**first, "others": others, "staying": [{"did": str(did), "why": why} for did, why in staying.items()]}
-    return answer if deleted is None else {**answer, "deleted": deleted._asdict()}
+    return {**first, "others": others, "staying": [{"did": str(did), "why": why} for did, why in staying.items()]}
+
+
+def _deleted_json(plan: DeletionPlan, deleted: DeletedFiles) -> dict[str, Any]:
+    return {
+        "dids": sorted(map(str, plan.choice.going)),
+        "leaving": sorted(map(str, plan.leaving)),
+        "rules": [rule.id for rule in plan.rules],
+        "spared": [{"did": str(did), "why": why} for did, why in sorted(plan.choice.spared.items())],
+        "affected": list(map(str, plan.affected)),
+        "elsewhere": plan.elsewhere,
+        "replicas": deleted.replicas,
+        "marked": list(map(str, deleted.marked)),
+        "kept_by": deleted.kept_by,
+        "undeletable": [{"rse": rse, "why": why} for rse, why in deleted.undeletable.items()],
+        "stopped": deleted.stopped,
+    }
 
 
 def _print_content(dids: Iterable[Did], staying: Mapping[Did, str], deleted: Optional[DeletedFiles]) -> None:
@@ -102,7 +117,7 @@ def _print_content(dids: Iterable[Did], staying: Mapping[Did, str], deleted: Opt
         if why == library.taking_back.IN_SHARED_SCOPE:
             click.echo(f"to take that too, run: nsync did withdraw --with-content {join(map(str, dids))}")
     if deleted is not None:
-        click.echo(f"Rucio's reaper now deletes {counted(deleted.replicas, 'replica')}, which no undo brings back")
+        click.echo(f"marked for Rucio's reaper: {counted(deleted.replicas, 'replica')}, which no undo brings back")
 
 
 def _print_undone(did: str, result: Withdrawn) -> None:

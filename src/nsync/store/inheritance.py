@@ -56,6 +56,16 @@ class Inheritance:
         """Tells whether local users need a grant to change the collections of a scope."""
         return self._me is not None and self._home(scope) != self._me.organisation
 
+    def has_other_home(self, scope: str) -> bool:
+        """Tells whether a scope belongs to another member, rather than to this one or to none."""
+        return self.is_foreign(scope) and self._home(scope) is not None
+
+    def of_other_members(self, links: Iterable[AnyLink]) -> set[AnyLink]:
+        """Returns the links in other members' collections that only other members have made."""
+        makers = self._makers([link for link in links if self.has_other_home(did_of(link).scope)])
+        own = self._me and self._me.organisation
+        return {link for link, its in makers.items() if its and all(maker.organisation != own for maker in its)}
+
     def passing(self, links: Iterable[AnyLink]) -> set[AnyLink]:
         """Returns those of `links` that pass a state on."""
         own, foreign, crossing = set[AnyLink](), set[AnyLink](), set[AnyLink]()

@@ -22,7 +22,6 @@ from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.keeping.kept_copies import LockChoice
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.bridge import mirrors, storage
 from tests.support.bridge.counts import FILES, D, agreed, counted, grant, sign, state
@@ -30,6 +29,7 @@ from tests.support.bridge.curating import causes, compare, settle_and_compare
 from tests.support.bridge.held_copies import settings_of
 from tests.support.bridge.releasing import InProcess, release
 from tests.support.bridge.restoring import machines
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import learn_documents
 from tests.support.scenarios import daemons
@@ -63,10 +63,6 @@ def offered(at, name="d.f0"):
 def reap(at):
     daemons.judge_cleaner(at)
     return len(daemons.reaper(at))
-
-
-def change_withdrawal(change, at):
-    change(at.bridge.database, at.bridge.publisher, D, at.now_ms)
 
 
 # ---- held, distinct and heard
@@ -207,11 +203,11 @@ def test_a_retraction_ends_a_copy_before_the_home_has_acknowledged_it(either, fi
 def test_an_undone_withdrawal_brings_back_no_deleted_copy(either):
     atlas, cms, belle2 = either
     mirrored(either, cms, belle2)
-    change_withdrawal(withdrawing.withdraw, atlas)
+    withdraw(atlas, D)
     settle_and_compare(either)
     mirrors.remove(cms, last_too=True)
     assert reap(cms) == 3
-    change_withdrawal(withdrawing.undo, atlas)
+    withdraw(atlas, D, undo=True)
     assert agreed([atlas, belle2]).copies == 2, "also before cms has heard of it"
     assert [held.organisation for held in agreed(either).holdings] == ["atlas", "belle2"]
     assert mirrors.add(cms, "atlas:d").report.amounts.copied.files == 0

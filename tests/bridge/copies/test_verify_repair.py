@@ -18,10 +18,10 @@ from nsync.core.namespace.ops import encode_revoke
 from nsync.preservation.releasing.outside import AddressedCopy, Outside
 from nsync.preservation.verify import local_copies, repair
 from nsync.preservation.verify.request import VerifyWatcher
-from nsync.rucio_bridge.withdrawal import withdrawing
 from tests.support.bridge import counts, mirrors, storage
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
+from tests.support.bridge.taking_back import withdraw
 from tests.support.scenarios import daemons
 
 
@@ -374,10 +374,10 @@ def test_damage_stays_known_through_a_withdrawal_and_its_undo(pair):
     for holder in pair:
         holder.damage(file)
     atlas.verify()
-    withdrawing.withdraw(home.bridge.database, home.bridge.publisher, counts.D, home.now_ms)
+    withdraw(home, counts.D)
     settle_and_compare(both)
     assert [len(holder.verify().bad) for holder in pair] == [1, 1]
-    withdrawing.undo(home.bridge.database, home.bridge.publisher, counts.D, home.now_ms)
+    withdraw(home, counts.D, undo=True)
     assert [(held.is_whole, held.files) for held in counts.agreed(both).holdings] == [(False, 3)] * 2
 
 

@@ -3,28 +3,22 @@
 from __future__ import annotations
 
 import pytest
+from rucio.db.sqla.constants import DIDType
 
 from nsync.core.namespace.keys import Did
-from nsync.curation import taking_back, withdrawn_data
-from nsync.curation.taking_back import TakingBack
+from nsync.curation import withdrawn_data
 from nsync.errors import ConfigError
-from nsync.instance.dialogue import Dialogue
-from tests.support.bridge.taking_back import audited, publish
+from tests.support.bridge.taking_back import audited, publish, taking
 from tests.support.databases.instances import settle
 
 SHARED, PRIVATE = "atlas", "atlas.private"
 
 
 @pytest.fixture
-def pair(either, monkeypatch):
+def pair(either):
     atlas, cms, _ = either
-    monkeypatch.setattr(taking_back, "wall_ms", lambda: atlas.now_ms)
     settle([atlas, cms])
     return atlas, cms
-
-
-def taking(at, *dids):
-    return TakingBack(at.bridge, dids, Dialogue())
 
 
 def record(at, scope, name, count=2):
@@ -93,3 +87,24 @@ def test_a_refused_withdrawal_holds_nothing_back(pair):
         taking(atlas, dataset).withdraw("two\nlines", with_content=True)
     settle(pair)
     assert cms.names(SHARED) == {"a", "a--0", "a--1"}
+
+
+@pytest.mark.parametrize("scope", [SHARED, PRIVATE])
+def test_no_waiting_change_is_signed_of_anything_that_one_command_withdraws(pair, scope):
+    atlas, cms = pair
+    (first, _), second, part = record(atlas, scope, "a"), Did(scope, "b"), Did(scope, "part")
+    atlas.add_did(*part.names)
+    publish(atlas, second, [part], DIDType.CONTAINER)
+    settle(pair)
+    atlas.add_files(scope, ["secret"])
+    atlas.attach(*part.names, [(scope, "secret")])
+    atlas.edit("UPDATE dids SET campaign = 'a person' WHERE name IN ('a--0', 'b', 'part')")
+    taking(atlas, first, second).withdraw("", with_content=True)
+    audited(pair)
+    with cms.bridge.database.reading() as tx:
+        stated = str(tx.catalogue.about([Did(scope, name) for name in ("a--0", "b", "part")]))
+        assert not tx.catalogue.about([Did(scope, "secret")])[Did(scope, "secret")].claims
+    assert (cms.names(scope), "campaign" in stated) == (set(), False)
+    taking(atlas, first, second).undo()
+    settle(pair)
+    assert (cms.children(*part.names), cms.children(*first.names)) == ({"secret"}, {"a--0", "a--1"})

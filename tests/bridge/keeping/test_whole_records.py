@@ -8,13 +8,14 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert
-from nsync.curation import taking_back, withdrawn_data
+from nsync.curation import withdrawn_data
 from nsync.curation.taking_back import TakingBack
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
+from tests.support.bridge.deleting import advice_in, delete
 from tests.support.bridge.kept_copies import deleted, mirror
 from tests.support.bridge.restoring import machines as machines
-from tests.support.bridge.taking_back import audited, publish
+from tests.support.bridge.taking_back import audited, publish, taking
 from tests.support.databases.instances import settle
 
 C, D, E, OWN, COMMON, OPEN, OLD = (Did("atlas", name) for name in ("c", "d", "e", "own", "common", "open", "d--old"))
@@ -22,11 +23,10 @@ ALL = {"c", "d", "e", "own", "common", "open", "d--old"}
 
 
 @pytest.fixture
-def pair(either, monkeypatch):
+def pair(either):
     """In a shared scope, the record c has the dataset d. One of its files is also in e, one is open
     data itself, and one was replaced."""
     atlas, cms, _ = either
-    monkeypatch.setattr(taking_back, "wall_ms", lambda: atlas.now_ms)
     atlas.add_files("atlas", [file.name for file in (OWN, COMMON, OPEN, OLD)])
     atlas.add_did(*D.names)
     atlas.attach(*D.names, [file.names for file in (OWN, COMMON, OPEN, OLD)])
@@ -37,10 +37,6 @@ def pair(either, monkeypatch):
     publish(atlas, E, [COMMON])
     settle([atlas, cms])
     return atlas, cms
-
-
-def taking(at, *dids):
-    return TakingBack(at.bridge, dids, Dialogue())
 
 
 @pytest.mark.parametrize("links_max", [pytest.param(1000, marks=pytest.mark.long), 1], ids=["whole", "in parts"])
@@ -106,13 +102,15 @@ def test_the_reaper_gets_the_own_files_and_none_that_others_need(pair):
     atlas.set_open_data(*C.names, OpenDataDIDState.SUSPENDED)
     confirmed = record.confirm_deletion()
     record.withdraw("", with_content=True)
-    assert (record.delete_files(confirmed), deleted(atlas)) == ((2, (locked,)), {"d--old", "7-0f.d--old"})
+    done = record.delete_files(confirmed)
+    assert (done.replicas, done.kept_by, deleted(atlas)) == (2, [locked], {"d--old", "7-0f.d--old"})
     atlas.edit("UPDATE rules SET locked = false")
     told = Warnings()
     TakingBack(atlas.bridge, [C], told).confirm_deletion()
     assert "atlas:d is not deleted" in told.text, "the reaper detaches a dataset that has lost a file"
     record = taking(atlas, C, D)
-    assert (record.delete_files(record.confirm_deletion()), deleted(atlas)) == ((1, ()), {"own"})
+    done = record.delete_files(record.confirm_deletion())
+    assert (done.replicas, done.kept_by, deleted(atlas)) == (1, [], {"own"})
     assert sorted(atlas.query("SELECT name, lock_cnt FROM replicas")) == [("common", 1), ("d--saved", 0), ("open", 1)]
 
 
@@ -172,7 +170,7 @@ def test_a_file_that_was_detached_to_save_it_is_named_and_not_deleted(pair, afte
         atlas.edit("DELETE FROM contents_history")
     atlas.work()
     told = Warnings()
-    confirmed = TakingBack(atlas.bridge, [record], told).confirm_deletion()
+    confirmed = TakingBack(atlas.bridge, [record], told).confirm_deletion().choice.going
     assert confirmed == ({record} if "erased" in afterwards else {record, secret})
     assert ("atlas:q--secret is not deleted" in told.text) == (secret not in confirmed)
     assert "atlas:q--saved is not deleted" in told.text
@@ -213,16 +211,20 @@ def test_a_typo_among_several_dids_says_that_none_is_withdrawn(pair):
 def test_the_deletion_of_an_attached_file_says_how_its_datasets_stay_whole(pair):
     atlas, _ = pair
     from_open = "rucio did content remove --from-did atlas:d atlas:common"
-    from_closed = (
-        "rucio did update --open atlas:e && rucio did content remove --from-did atlas:e atlas:common"
-        " && rucio did update --close atlas:e"
-    )
-    with pytest.raises(ConfigError, match=f"{from_open} && {from_closed}$"):
-        taking(atlas, COMMON).confirm_deletion()
+    from_closed = [
+        "rucio did update --open atlas:e",
+        "rucio did content remove --from-did atlas:e atlas:common",
+        "rucio did update --close atlas:e",
+    ]
+    assert advice_in(delete(atlas, COMMON, "--reason", "a person").stderr) == [
+        "nsync did withdraw '--reason=a person' --with-content atlas:common",
+        from_open,
+        *from_closed,
+        "nsync did withdraw '--reason=a person' --delete-files atlas:common",
+    ]
     for record in (C, E):
         atlas.set_open_data(*record.names, OpenDataDIDState.SUSPENDED)
-    with pytest.raises(ConfigError, match=f"deleted: {from_closed}$"):  # the other dataset is deleted too
-        taking(atlas, C, COMMON).confirm_deletion()
+    assert advice_in(delete(atlas, C, COMMON).stderr)[1:-1] == from_closed, "the other dataset is deleted too"
 
 
 @pytest.mark.parametrize("state", [OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED, None])
@@ -240,7 +242,7 @@ def test_a_deletion_erases_no_container_that_was_not_named(pair, state):
         atlas.set_open_data(*container.names, state)
     atlas.set_open_data(*record.names, OpenDataDIDState.SUSPENDED)
     taking_back = taking(atlas, record)
-    with pytest.raises(ConfigError, match=r"--from-did atlas:all atlas:q && rucio did update --close atlas:all$"):
+    with pytest.raises(ConfigError, match=r"--from-did atlas:all atlas:q &&\s+rucio did update --close atlas:all\n"):
         taking_back.confirm_deletion()
 
     atlas.set_open(*container.names, True)

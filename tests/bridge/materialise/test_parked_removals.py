@@ -10,8 +10,8 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.materialise.parking import Parking
-from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.catalogue import changes
+from tests.support.bridge import taking_back
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare
 from tests.support.bridge.parking import accept, batches
 from tests.support.databases.instances import settle
@@ -70,7 +70,7 @@ def state(at, did=R1):
 
 
 def withdraw(at, did=R1, undo=False):
-    (withdrawing.undo if undo else withdrawing.withdraw)(at.bridge.database, at.bridge.publisher, did, at.now_ms)
+    taking_back.withdraw(at, did, undo)
 
 
 def break_writing(patch):

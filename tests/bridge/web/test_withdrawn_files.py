@@ -126,7 +126,7 @@ def test_the_deletion_of_a_file_names_the_version_that_it_has_replaced(site, tmp
     assert run("--record", "--replace", "--yes", record.did, planted(tmp_path, {"patients": "more"})).exit_code == 0
     (newest,) = (Did(scope, name) for name in site.atlas.children(*record.did.names) if "patients" in name)
     site.atlas.detach(*record.did.names, [newest.names])
-    assert TakingBack(site.atlas.bridge, [newest], Dialogue()).confirm_deletion() == {newest}
+    assert TakingBack(site.atlas.bridge, [newest], Dialogue()).confirm_deletion().choice.going == {newest}
     assert f"{record.secret} is not deleted, since it is another version of {newest}" in caplog.text
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
+from nsync.curation.taking_back import TakingBack
+from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.withdrawal import withdrawing
 from tests.support.bridge.curating import settle_and_compare
 
 
@@ -26,10 +27,14 @@ def publish(at, did, children, did_type=DIDType.DATASET):
     at.set_open_data(*did.names, state=OpenDataDIDState.PUBLIC)
 
 
-def withdraw(at, did, undo=False, **options):
-    return (withdrawing.undo if undo else withdrawing.withdraw)(
-        at.bridge.database, at.bridge.publisher, did, at.now_ms, **options
-    )
+def taking(at, *dids, dialogue=None):
+    return TakingBack(at.bridge, dids, dialogue or Dialogue(), lambda: at.now_ms)
+
+
+def withdraw(at, did, undo=False, reason=""):
+    """Does what `nsync did withdraw` does."""
+    taking_back = taking(at, did)
+    return (taking_back.undo() if undo else taking_back.withdraw(reason, with_content=False))[did]
 
 
 def audited(pair):

@@ -21,10 +21,10 @@ from nsync.node import follow_up
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.completeness.digests import RowDigester
 from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.sql import query_cache
 from tests.support.bridge.curating import keep_private, withheld_at
 from tests.support.bridge.drift import diff, repair_all
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import Instance, settle
 from tests.support.scenarios.steps import add_tape
 from tests.support.scenarios.user_actions import TAPE
@@ -202,7 +202,7 @@ class BulkHistory:
             edit(atlas, "DELETE FROM contents WHERE child_scope = :scope AND child_name IN :names", scope, [name])
             return
         with suppress(ConfigError):
-            withdrawing.withdraw(atlas.bridge.database, atlas.bridge.publisher, Did(scope, name), atlas.now_ms)
+            withdraw(atlas, Did(scope, name))
 
     def local(self) -> None:
         """Does what makes rows wait or stay."""

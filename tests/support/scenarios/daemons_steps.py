@@ -19,10 +19,10 @@ from rucio.core import rule as core_rule
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store import withdrawn
 from tests.support.bridge import releasing
 from tests.support.bridge.curating import key, settle_and_compare, verdict, withheld_at
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import REFUSALS, ROOT, Instance, settle
 from tests.support.fixed_keys import CHARTER
 from tests.support.scenarios import daemons, invariants
@@ -150,8 +150,7 @@ class DaemonStory(Story):
 
     def withdraw(self, who: str, did: Did, undo: bool = False) -> None:
         """Does `nsync did withdraw`."""
-        change = withdrawing.undo if undo else withdrawing.withdraw
-        self._at(who, "withdraw", lambda at: change(at.bridge.database, at.bridge.publisher, did, at.now_ms))
+        self._at(who, "withdraw", lambda at: withdraw(at, did, undo))
 
     # ---- what daemons do
 

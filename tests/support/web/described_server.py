@@ -25,8 +25,8 @@ from werkzeug.test import TestResponse
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.tables import private_values
 from nsync.rucio_access.tables.metadata import DIDS
-from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.store.sql.transactions import writing
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.programs.postgres import Server
@@ -170,7 +170,7 @@ def _add_open_data(atlas: Instance) -> None:
     atlas.work()
     atlas.set_open_data(OPEN, "stopped", OpenDataDIDState.SUSPENDED)
     atlas.work()
-    withdrawing.withdraw(atlas.bridge.database, atlas.bridge.publisher, Did(OPEN, "withdrawn"), atlas.now_ms)
+    withdraw(atlas, Did(OPEN, "withdrawn"))
 
 
 def _add_varied(atlas: Instance, has_json: bool) -> None:

@@ -13,9 +13,9 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState, RSEType
 from sqlalchemy import insert, update
 
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.withdrawal import withdrawing
 from tests.support.bridge import storage
 from tests.support.bridge.curating import keep_private, set_meta, set_open_data, settle_and_compare
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import Instance
 
 OPEN, SHARED, FAR = "atlas.open", "atlas.shared", "zz-atlas.open"
@@ -119,7 +119,7 @@ class World:
         for did in self._in_state("SUSPENDED"):
             set_open_data(atlas, did, state=OpenDataDIDState.SUSPENDED)
         for did in self._in_state("WITHDRAWN"):
-            withdrawing.withdraw(atlas.bridge.database, atlas.bridge.publisher, did, atlas.now_ms)
+            withdraw(atlas, did)
         settle_and_compare([atlas, cms])
 
     def _in_state(self, state: str) -> Iterator[Did]:

@@ -60,7 +60,7 @@ COLUMNS = {
         " third_party_copy_read third_party_copy_write updated_at write_lan write_wan"
     ),
     "rses": "availability_read deleted deterministic id rse rse_type staging_area updated_at volatile",
-    "rules": "account deleted_at expires_at id locked name scope",
+    "rules": "account copies deleted_at expires_at id locked name rse_expression scope",
     "scopes": "account scope updated_at",
     "sources": "name rse_id scope",
     "updated_dids": "created_at id name rule_evaluation_action scope updated_at",

@@ -86,6 +86,16 @@ def facts_in(tx: RucioTransaction, captured: Iterable[Sequence[Optional[str]]]) 
     return {fact for fact in facts if can_leave(tx.charter, fact)}
 
 
+def named_among(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` whose rows, content or replicas have changes that wait."""
+    if not dids:
+        return set()
+    row = schema.outbox.c
+    query = select(row.a, row.b).where(row.kind.in_((DID, ATTACHMENT, CONSTITUENT, REPLICA))).distinct()
+    with tx.connection.execute(query.execution_options(stream_results=True)) as rows:
+        return {did for names in rows if (did := _did(*names)) in dids}
+
+
 def changed_twice(connection: Connection, dids: Collection[Did]) -> set[Did]:
     """Returns those of `dids` that the outbox names more than once, as after an erasure and a
     new DID of that name."""

@@ -1,4 +1,4 @@
-"""Takes own data back: out of the shared namespace (R7.10), and off the storage (R7.19).
+"""Takes own data back: out of the shared namespace (R7.10), and off the storage (R7.22).
 
 withdrawing         lists and states withdrawals, and undoes them
 own_content         what leaves the namespace with a collection

@@ -1,84 +1,147 @@
-"""Hands the files of withdrawn data to Rucio's reaper (docs/operator/taking_back.md)."""
+"""Carries out the plan of a deletion: hands its replicas to Rucio's reaper, in parts (R7.22)."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import Any, Callable, NamedTuple
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, NamedTuple
 
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import OBSOLETE
-from sqlalchemy import exists, select, tuple_, update
+from sqlalchemy import select, tuple_, update
 
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Attachment, Did
+from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host import late
-from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_access.tables.scope_names import swapped
+from nsync.rucio_bridge.withdrawal import deletion_plan, stored_files
+from nsync.rucio_bridge.withdrawal.deletion_plan import DeletionPlan
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
 
 PART_DIDS = 100
-"""How many DIDs one transaction takes. Rucio needs ten statements for each rule."""
+"""How many files one transaction takes. Rucio needs ten statements for each rule."""
 
-_RULE, _LOCK, _REPLICA = models.ReplicationRule, models.ReplicaLock, models.RSEFileAssociation
-_ATTRIBUTE = models.RSEAttrAssociation
+_DID, _RULE = models.DataIdentifier, models.ReplicationRule
+_LOCK, _REPLICA = models.ReplicaLock, models.RSEFileAssociation
 
 
 class DeletedFiles(NamedTuple):
-    """Says what the reaper gets."""
+    """Says what the reaper gets, and what it does not."""
 
     replicas: int
-    kept_by: tuple[str, ...]
-    """The rules that still protect a file: locked ones, and those of collections above."""
+    marked: list[Did]
+    """The files of these replicas."""
+    remaining: list[Did]
+    """The files with a replica that is not marked, and the content that came after the plan."""
+    kept_by: list[str]
+    """The rules that still protect a file."""
+    undeletable: dict[str, str]
+    stopped: str
+    """Why the remaining parts were not done; empty if all were."""
 
 
-def delete_files(database: RucioDatabase, dids: Collection[Did], tell: Callable[[str], None]) -> DeletedFiles:
-    """Ends the rules of these DIDs, and marks their replicas at own RSEs as obsolete."""
-    parts = list(chunks(sorted(dids), PART_DIDS))
-    for number, part in enumerate(parts):
-        if number and number % 10 == 0:
-            tell(f"the rules of {number * PART_DIDS} of {len(dids)} DIDs are ended")
-        _end_rules(database, part, dids)
-    marked = [_mark(database, part) for part in parts]
-    return DeletedFiles(
-        sum(part.replicas for part in marked), tuple(sorted({id_ for part in marked for id_ in part.kept_by}))
-    )
+class Deletion:
+    """Ends only the rules, and marks only the replicas, that the plan has."""
 
+    def __init__(self, database: RucioDatabase, plan: DeletionPlan) -> None:
+        self._database, self._plan, self._going = database, plan, plan.choice.going
+        self._rule_ids = {rule.id for rule in plan.rules}
+        self._files_by_rse: dict[str, set[Did]] = {}
+        for replica in plan.replicas:
+            self._files_by_rse.setdefault(replica.rse.id, set()).add(replica.did)
 
-@retried
-def _end_rules(database: RucioDatabase, part: Collection[Did], deleted: Collection[Did]) -> None:
-    with database.writing_known_rucio("no further rule is ended") as tx:
-        query = select(_RULE).where(_among(_RULE, part), ~_RULE.locked, _RULE.child_rule_id.is_(None))
-        for rule in tx.session.scalars(query).all():
-            for lock in tx.session.scalars(select(_LOCK).filter_by(rule_id=rule.id)).all():
-                if Did(swapped(lock.scope.external), lock.name) not in deleted:
-                    _protect(tx, rule, lock)
-            late.rule.delete_rule(rule.id, session=tx.session)
+    def run(self, tell: Callable[[str], None]) -> DeletedFiles:
+        """Does the parts until one would harm a bystander. Then reads what is left."""
+        with self._database.reading() as tx:
+            now = deletion_plan.choose(tx, self._plan.choice.named)
+        # Only now is a detachment a user's wish to save something. Later the reaper detaches too.
+        stopped = some_of([f"{did} {now.spared[did]}" for did in sorted(self._going & now.spared.keys())])
+        parts = [] if stopped else self._parts()
+        marked: set[tuple[Did, str]] = set()
+        try:
+            for number, part in enumerate(parts):
+                if number and number % 10 == 0:
+                    tell(f"{number} of {len(parts)} parts of the deletion are done")
+                marked |= self._delete_part(part)
+        except ConfigError as error:
+            stopped = str(error)
+
+        with self._database.reading() as tx:
+            replicas = stored_files.replicas_of(tx, self._going)
+            unmarked = {replica.did for replica in replicas if replica.is_own and not replica.is_obsolete}
+            return DeletedFiles(
+                len(marked),
+                marked=sorted({did for did, _ in marked}),
+                remaining=sorted(unmarked | (now.going - self._going - self._plan.choice.spared.keys())),
+                kept_by=sorted({lock.rule_id for lock in stored_files.locks_of(tx, unmarked)}),
+                undeletable=stored_files.undeletable(tx, replicas),
+                stopped=stopped,
+            )
+
+    def _parts(self) -> list[Sequence[Did]]:
+        """A collection is a part of its own, since Rucio ends a rule with all its locks at once."""
+        collections = self._going & {link.parent for link in self._plan.choice.links if isinstance(link, Attachment)}
+        return [*chunks(sorted(collections), 1), *chunks(sorted(self._going - collections), PART_DIDS)]
+
+    @retried
+    def _delete_part(self, part: Sequence[Did]) -> set[tuple[Did, str]]:
+        """Returns the replicas that it has marked. Raises ConfigError, and then changes nothing."""
+        with self._database.writing_known_rucio("nothing further is deleted") as tx:
+            unlocked = tx.session.scalars(select(_RULE).where(_among(_RULE, part), ~_RULE.locked))
+            rules = {rule.id: rule for rule in unlocked if rule.id in self._rule_ids}
+            query = select(_LOCK.scope, _LOCK.name, _LOCK.rse_id, _LOCK.rule_id).where(_LOCK.rule_id.in_(rules))
+            locks = tx.session.execute(query).all()
+            # The reaper may take a file as soon as its rule has ended, so it belongs to this part.
+            dids = self._going.intersection(map(_did_in, locks)).union(part)
+            if objections := deletion_plan.objections(tx, self._plan.choice, dids):
+                raise ConfigError(some_of(objections))
+            for lock in locks:
+                if _did_in(lock) not in self._going:
+                    _protect(tx, rules[lock.rule_id], lock)
+            for rule_id in rules:
+                late.rule.delete_rule(rule_id, delete_parent=True, session=tx.session)
+            # A subscription would give a new DID a rule, which takes the tombstone away.
+            tx.connection.execute(update(_DID).where(_among(_DID, part), _DID.is_new).values(is_new=None))
+            return self._mark(tx, dids)
+
+    def _mark(self, tx: RucioTransaction, dids: set[Did]) -> set[tuple[Did, str]]:
+        marked: set[tuple[Did, str]] = set()
+        for rse_id, files in self._files_by_rse.items():
+            free = update(_REPLICA).filter_by(rse_id=rse_id, lock_cnt=0).returning(_REPLICA.scope, _REPLICA.name)
+            for some in chunks(sorted(dids & files), PART_DIDS):
+                rows = tx.connection.execute(free.where(_among(_REPLICA, some)).values(tombstone=OBSOLETE))
+                marked.update((_did_in(row), rse_id) for row in rows)
+        return marked
 
 
 def _protect(tx: RucioTransaction, rule: Any, lock: Any) -> None:
     """Gives a file that stays a rule of its own, in the place of its collection's."""
     did, rse = {"scope": lock.scope, "name": lock.name}, late.rse.get_rse_name(lock.rse_id, session=tx.session)
     same = {"account": rule.account, "rse_expression": rse, "copies": 1}
+    expires_at = None if rule.child_rule_id else rule.expires_at  # a moved rule holds until its successor is complete
     if (own := tx.session.scalar(select(_RULE).filter_by(**did, **same))) is not None:
-        own.expires_at = max(own.expires_at, rule.expires_at) if own.expires_at and rule.expires_at else None
+        if tx.session.scalar(select(_LOCK.name).filter_by(rule_id=own.id)) is None:
+            raise ConfigError(f"{_did_in(lock)} must stay, and its rule {own.id} does not protect it yet")
+        own.expires_at = max(own.expires_at, expires_at) if own.expires_at and expires_at else None
         return
-    plain = {"grouping": "NONE", "weight": None, "lifetime": None, "locked": False, "subscription_id": None}
+    # Rucio would put the rule for a member on its archive, unless the member is on disk.
+    row = update(_DID).filter_by(**did)
+    is_member = tx.connection.execute(row.where(_DID.constituent).values(constituent=False)).rowcount
+    # Without a lifetime, Rucio would lock the rule on tape, and refuse it in a staging area.
+    plain = {"grouping": "NONE", "weight": None, "lifetime": 1, "locked": False, "subscription_id": None}
     (rule_id,) = late.rule.add_rule(
         [did], **same, **plain, ignore_account_limit=True, ignore_availability=True, session=tx.session
     )
-    tx.session.execute(update(_RULE).filter_by(id=rule_id).values(expires_at=rule.expires_at))
+    tx.session.execute(update(_RULE).filter_by(id=rule_id).values(expires_at=expires_at))
+    if is_member:
+        tx.connection.execute(row.values(constituent=True))
 
 
-@retried
-def _mark(database: RucioDatabase, part: Collection[Did]) -> DeletedFiles:
-    with database.writing_known_rucio("no further replica is marked") as tx:
-        is_foreign = exists().where(_ATTRIBUTE.rse_id == _REPLICA.rse_id, _ATTRIBUTE.key == ORIGIN)
-        free = update(_REPLICA).where(_among(_REPLICA, part), _REPLICA.lock_cnt == 0, ~is_foreign)
-        marked = tx.connection.execute(free.values(tombstone=OBSOLETE)).rowcount
-        return DeletedFiles(marked, tuple(tx.session.scalars(select(_LOCK.rule_id).where(_among(_LOCK, part)))))
+def _did_in(row: Any) -> Did:
+    return Did(swapped(row.scope.external), row.name)
 
 
 def _among(model: Any, dids: Collection[Did]) -> Any:
-    return tuple_(model.scope, model.name).in_([(InternalScope(did.scope), did.name) for did in dids])
+    return tuple_(model.scope, model.name).in_([(InternalScope(swapped(did.scope)), did.name) for did in dids])

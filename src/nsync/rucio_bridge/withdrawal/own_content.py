@@ -1,20 +1,21 @@
-"""Finds what belongs to some collections alone, and so can be taken back with them (R7.10)."""
+"""Finds what belongs to some collections alone, and so leaves the namespace with them (R7.10)."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
+from datetime import datetime, timezone
 from typing import NamedTuple
 
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
 from sqlalchemy import select
 
-from nsync.core.namespace.keys import Attachment, Did
+from nsync.core.namespace.keys import Attachment, Did, did_of
 from nsync.records.true_names import is_named_after, mark_in, may_have_true_name, uncorrected
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.scope_names import swapped
-from nsync.store import withdrawn
+from nsync.store import schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.sql.queries import chunks
 
@@ -30,39 +31,95 @@ class OwnContent(NamedTuple):
     """Each other DID, with the reason."""
 
 
-def own_content(tx: RucioTransaction, roots: Collection[Did], to_delete: bool = False) -> OwnContent:
-    """A deletion cannot be undone, so with `to_delete` less counts as own. Another withdrawn
-    collection needs its content for an undo, and a user may have detached a file to save it."""
+def own_content(tx: RucioTransaction, roots: Collection[Did], deleted: Collection[Did] = ()) -> OwnContent:
+    """Follows the rule for sharing, so it must not decide a deletion: `deletion_plan` does. Another
+    member that may publish a DID does not hold back what is to be `deleted`."""
     content: dict[Did, Did] = {}
-    detached: dict[Did, Did] = {}
+    former: set[Attachment] = set()
     for root in sorted(roots, reverse=True):
-        inside, datasets = tx.rows.with_content(root), tx.rows.collections_below([root], set)
-        ever = _history(tx, datasets)
-        ever.update(link for link in tx.catalogue.links_to(datasets) if isinstance(link, Attachment))
-        uploaded = {link.child for link in ever if is_named_after(link.child.name, link.parent.name)}
-        if to_delete:
-            files = set(map(_first_version, inside))
-            uploaded = {did for did in uploaded if _first_version(did) in files}
-        content.update(dict.fromkeys(inside.union(uploaded).difference(roots), root))
-        detached.update({link.child: link.parent for link in sorted(ever)})
+        ever = links_ever(tx, [root])
+        content.update(dict.fromkeys(tx.rows.with_content(root).union(_uploaded(ever)).difference(roots), root))
+        former |= ever
     needed, links = {}, set()
     for dids in chunks(sorted(content)):
         links |= tx.inheritance.passing(tx.rows.links_above(dids))
         needed.update({did: "is open data itself" for did, row in tx.rows.read_states(dids).items() if row.opendata})
         needed.update({did: "belongs to another home" for did in dids if not tx.charter.is_home(tx.me, did.scope)})
+    links -= tx.inheritance.of_other_members(link for link in links if link.child in deleted)
     children = children_by_parent(links)
     holders = (children.keys() - content.keys() - set(roots)) | needed.keys()
-    if not to_delete:
-        holders -= withdrawn.among(tx.connection, holders)
+    holders -= withdrawn.among(tx.connection, holders)
     # What holds a root does not hold the content of that root.
     children = {parent: its.intersection(content) for parent, its in children.items()}
     for holder in sorted(holders):
         for did in reached_from([holder], children) - {holder}:
             needed.setdefault(did, f"is also in {holder}")
-    for dids in chunks(sorted(detached.keys() - content.keys() - set(roots))):
-        needed.update({did: f"was detached from {detached[did]} before" for did in tx.rows.read_states(dids)})
-    needed.update({did: why for did, why in _other_versions(tx, roots).items() if did not in content})
+    needed.update(left_behind(tx, roots, former, {*roots, *content}))
     return OwnContent({did: root for did, root in content.items() if did not in needed}, needed)
+
+
+def leaving_with(tx: RucioTransaction, roots: Collection[Did], deleted: Collection[Did]) -> set[Did]:
+    """Foretells which shared DIDs leave if `roots` are withdrawn with their own content. The drain
+    adds the content that only private collections need (R7.10)."""
+    own, needed = own_content(tx, roots, deleted)
+    listed = set(shared_among(tx, {*roots, *own}))
+    children = children_by_parent(tx.inheritance.passing(tx.rows.links_above(needed)))
+    shared, scopes = set(shared_among(tx, {*needed, *children})), shared_scopes(tx)
+    children = {parent: (its & shared) - listed for parent, its in children.items()}
+    in_doubt = {
+        did
+        for did, state in tx.rows.read_states(reached_from(listed, children) - listed).items()
+        if tx.charter.is_home(tx.me, did.scope) and did.scope not in scopes and not state.opendata
+    }
+    return listed | (in_doubt - reached_from(shared - listed - in_doubt, children))
+
+
+def shared_scopes(tx: RucioTransaction) -> set[str]:
+    """Returns the scopes of which every DID is shared."""
+    return set(tx.connection.scalars(select(schema.shared_scope.c.scope)))
+
+
+def shared_among(tx: RucioTransaction, dids: Collection[Did]) -> list[Did]:
+    """Returns those of `dids` that the shared namespace shows, sorted."""
+    return [did for some in chunks(sorted(dids)) for did in sorted(map(did_of, tx.catalogue.entries(some)))]
+
+
+def links_ever(tx: RucioTransaction, roots: Collection[Did]) -> set[Attachment]:
+    """Returns the links that Rucio's history or the logs have in `roots` and their collections."""
+    collections = tx.rows.collections_below(roots, set)
+    stated = (link for link in tx.catalogue.links_to(collections) if isinstance(link, Attachment))
+    return _history(tx, collections).union(stated)
+
+
+def replaced_versions(former: Collection[Attachment], files: Collection[Did]) -> set[Did]:
+    """Returns the children of `former` that are uploaded versions of one of `files`."""
+    first_versions = set(map(_first_version, files))
+    return {did for did in _uploaded(former) if _first_version(did) in first_versions}
+
+
+def left_behind(
+    tx: RucioTransaction, roots: Collection[Did], former: Collection[Attachment], inside: set[Did]
+) -> dict[Did, str]:
+    """Returns the DIDs that once belonged to `roots` and are not `inside`, each with the reason."""
+    parents = {link.child: link.parent for link in sorted(link for link in former if link.child not in inside)}
+    detached = {did: f"was detached from {parents[did]} before" for did in tx.rows.read_states(parents)}
+    return detached | {did: why for did, why in _other_versions(tx, roots).items() if did not in inside}
+
+
+def content_since(tx: RucioTransaction, root: Did, since_ms: int) -> set[Did]:
+    """Returns `root` with all that it has contained at some time since then."""
+    since = datetime.fromtimestamp(since_ms // 1000, timezone.utc).replace(tzinfo=None)
+    reached: set[Did] = set()
+    level = {root}
+    while level:
+        reached |= level
+        present = (link for links in tx.rows.content_of(level) for link in links)
+        level = {link.child for link in (*present, *_history(tx, level, since))} - reached
+    return reached
+
+
+def _uploaded(links: Collection[Attachment]) -> set[Did]:
+    return {link.child for link in links if is_named_after(link.child.name, link.parent.name)}
 
 
 def _other_versions(tx: RucioTransaction, roots: Collection[Did]) -> dict[Did, str]:
@@ -95,10 +152,11 @@ def _first_version(did: Did) -> Did:
     return Did(did.scope, uncorrected(did.name))
 
 
-def _history(tx: RucioTransaction, datasets: Collection[Did]) -> set[Attachment]:
+def _history(tx: RucioTransaction, datasets: Collection[Did], since: datetime = datetime.min) -> set[Attachment]:
     """Returns the links that Rucio has detached from `datasets`."""
-    columns, names = "scope, name, child_scope, child_name", list(map(names_of, datasets))
+    columns, names = "scope, name, child_scope, child_name, deleted_at", list(map(names_of, datasets))
     return {
         Attachment(Did(external(row.scope), row.name), Did(external(row.child_scope), row.child_name))
         for row in look_up(tx.session, columns, "contents_history", ("scope", "name"), names, many=True)
+        if row.deleted_at is None or str(row.deleted_at) >= str(since)  # SQLite gives text
     }

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from sqlalchemy import select
-
 from nsync.core.namespace.keys import Did, did_of
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge.capture import outbox
-from nsync.rucio_bridge.withdrawal.own_content import own_content
-from nsync.store import schema, withdrawn
+from nsync.rucio_bridge.withdrawal.own_content import own_content, shared_among, shared_scopes
+from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.logs.stamps import signing_ms
 from nsync.store.sql.queries import chunks
@@ -24,15 +22,17 @@ from nsync.store.sql.transactions import retried
 def may_leave(tx: RucioTransaction, did: Did) -> bool:
     """Tells whether a DID has a row in a shared scope, or as open data, or below them."""
     rows = tx.rows.read_states({did, *map(did_of, tx.rows.links_above([did]))})
-    return did in rows and (any(row.opendata for row in rows.values()) or did.scope in _shared_scopes(tx))
+    return did in rows and (any(row.opendata for row in rows.values()) or did.scope in shared_scopes(tx))
 
 
-def hold_back(database: RucioDatabase, roots: Collection[Did], with_content: bool, now_ms: int) -> None:
+def hold_back(database: RucioDatabase, roots: Collection[Did], content: Collection[Did], now_ms: int) -> None:
     """Lists those of `roots` as withdrawn that were never shared, and their unsent content."""
     with database.reading() as tx:
         named = [did for did in roots if not withdrawals.was_shared(tx.catalogue, did)]
-        content = _in_shared_scopes(tx, roots) if with_content else []
-        unsent = [did for dids in chunks(content) for did in set(dids).difference(tx.catalogue.entries(dids))]
+        # Other content needs no entry: nothing enters through a withdrawn collection.
+        scopes = shared_scopes(tx)
+        in_scopes = {did for did in content if did.scope in scopes}
+        unsent = sorted(in_scopes.difference(shared_among(tx, in_scopes)))
         since_ms = signing_ms(tx.connection, now_ms)
     for dids in chunks(named):
         _hold(database, dids, since_ms)
@@ -49,16 +49,6 @@ def release_content(database: RucioDatabase, root: Did) -> None:
         held = withdrawn.unsent_content(tx.connection, [*own, *needed])
     for dids in chunks(sorted(held)):
         _release(database, dids)
-
-
-def _in_shared_scopes(tx: RucioTransaction, roots: Collection[Did]) -> list[Did]:
-    """Other content needs no entry: nothing enters through a withdrawn collection."""
-    scopes = _shared_scopes(tx)
-    return sorted(did for did in own_content(tx, roots).own if did.scope in scopes) if scopes else []
-
-
-def _shared_scopes(tx: RucioTransaction) -> set[str]:
-    return set(tx.connection.scalars(select(schema.shared_scope.c.scope)))
 
 
 @retried

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 from sqlalchemy import select, text
 
@@ -23,8 +23,8 @@ from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
 from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
-from nsync.rucio_bridge.withdrawal.own_content import own_content
-from nsync.rucio_bridge.withdrawal.unsent import may_leave, release_content
+from nsync.rucio_bridge.withdrawal.own_content import shared_among
+from nsync.rucio_bridge.withdrawal.unsent import hold_back, may_leave, release_content
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartPlan
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
@@ -80,10 +80,15 @@ def check_reason(reason: str) -> None:
         raise ConfigError(f"a reason must be one line of at most {withdrawals.REASON_CHARS_MAX} printable characters")
 
 
+def is_known(tx: RucioTransaction, did: Did) -> bool:
+    """Tells whether a DID is withdrawn, was ever shared, or is on its way into the namespace."""
+    return (
+        bool(withdrawn.among(tx.connection, [did])) or withdrawals.was_shared(tx.catalogue, did) or may_leave(tx, did)
+    )
+
+
 def _require_known(tx: RucioTransaction, did: Did, even_private: bool) -> None:
-    if even_private and tx.rows.read_states([did]):
-        return
-    if not (withdrawn.among(tx.connection, [did]) or withdrawals.was_shared(tx.catalogue, did) or may_leave(tx, did)):
+    if not is_known(tx, did) and not (even_private and tx.rows.read_states([did])):
         raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
 
 
@@ -96,31 +101,42 @@ def _require_withdrawn(tx: RucioTransaction, did: Did) -> None:
 def withdraw(
     database: RucioDatabase,
     publisher: Publisher,
-    did: Did,
+    roots: Sequence[Did],
+    content: Mapping[Did, Did],
     now_ms: int,
-    tell: Tell = LOG.info,
-    reason: str = "",
-    even_private: bool = False,
-) -> Withdrawn:
-    """Publishes that `did` is withdrawn, and keeps it out. It may have left the shared namespace
-    before, be on its way into it, or with `even_private` be private. Raises ConfigError."""
-    check_reason(reason)
+    tell: Tell,
+    reason: str,
+) -> dict[Did, Withdrawn]:
+    """Publishes that `roots` are withdrawn, and keeps them out. So it does with what remains shared
+    of `content`, which has each DID with its root. Call `check` first. Raises ConfigError."""
 
     def begin(tx: RucioTransaction) -> None:
-        """Lists the DID as withdrawn, so that the drain retracts it, and publishes the first
-        part."""
-        _require_known(tx, did, even_private)
-        _list(tx, [did], now_ms)
-        if _is_inherited(tx, did):
-            _hide_inherited(tx, did)
-        # A name that has never left this Rucio must not get into the logs.
-        was_shared = withdrawals.was_shared(tx.catalogue, did)
-        statements = _new_statements(tx, did, reason, publisher.links_max) if was_shared else []
+        """Lists and states all roots at once, and the content with waiting changes, since the drain
+        signs whatever else waits."""
+        _list(tx, roots, now_ms)
+        statements = _list_content(tx, shared_among(tx, outbox.named_among(tx, content)), content, now_ms, reason)
+        for root in roots:
+            if _is_inherited(tx, root):
+                _hide_inherited(tx, root, roots)
+            if withdrawals.was_shared(tx.catalogue, root):  # else its name must not get into the logs
+                statements += _new_statements(tx, root, reason, publisher.links_max)
         publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max, statements=statements))
-        if not all(stated.is_finished for stated in withdrawals.of(tx.catalogue, [did]).values()):
+        if not all(stated.is_finished for stated in withdrawals.of(tx.catalogue, roots).values()):
             publisher.finish_withdrawals(tx, now_ms)
 
-    return _run(database, publisher, did, now_ms, begin, tell)
+    def take_content(dids: Collection[Did], tx: RucioTransaction) -> None:
+        statements = _list_content(tx, dids, content, now_ms, reason)
+        publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max, statements=statements))
+
+    hold_back(database, roots, content, now_ms)
+    _run(database, publisher, roots[0], now_ms, begin, tell)
+    with database.reading() as tx:
+        # Files first, so that a collection is empty when its turn comes.
+        shared = sorted(shared_among(tx, content), key=tx.rows.collections_below(roots, set).__contains__)
+    for dids in _counted_down(shared, publisher.links_max, tell):
+        _run(database, publisher, roots[0], now_ms, partial(take_content, dids), tell)
+    with database.reading() as tx:
+        return {root: _result(tx, root) for root in roots}
 
 
 def _list(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> None:
@@ -132,31 +148,23 @@ def _list(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> None:
     _capture(tx, dids)
 
 
-def withdraw_content(
-    database: RucioDatabase, publisher: Publisher, roots: Collection[Did], now_ms: int, tell: Tell = LOG.info
-) -> dict[Did, Withdrawn]:
-    """Withdraws the own content that withdrawn collections have left in the shared namespace."""
-
-    def begin(root: Did, dids: Collection[Did], tx: RucioTransaction) -> None:
-        _list(tx, dids, now_ms)
-        stated = withdrawals.of(tx.catalogue, [root]).get(root)
-        reason, within = ("", None) if stated is None else (stated.reason, root)  # no log gets a private name
-        statements = [withdrawals.statement(did, reason, is_finished=True, within=within) for did in dids]
-        publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max, statements=statements))
-
-    with database.reading() as tx:
-        own = own_content(tx, roots).own
-        shared = [did_of(fact) for dids in chunks(sorted(own)) for fact in tx.catalogue.entries(dids)]
-        # Files first, so that a collection is empty when its turn comes.
-        shared.sort(key=tx.rows.collections_below(roots, set).__contains__)
-    for root in roots:
-        for dids in _counted_down([did for did in shared if own[did] == root], publisher.links_max, tell):
-            _run(database, publisher, root, now_ms, partial(begin, root, dids), tell)
-    return {root: _run(database, publisher, root, now_ms, lambda _: None, tell) for root in roots}
+def _list_content(
+    tx: RucioTransaction, dids: Collection[Did], root_of: Mapping[Did, Did], now_ms: int, reason: str
+) -> list[Statement]:
+    """Lists some content, and returns its statements. These name no root that is private."""
+    _list(tx, dids, now_ms)
+    roots = {root for root in {root_of[did] for did in dids} if withdrawals.was_shared(tx.catalogue, root)}
+    earlier = {root: stated.reason for root, stated in withdrawals.of(tx.catalogue, roots).items()}
+    statements: list[Statement] = []
+    for did in dids:
+        root = root_of[did]
+        within, why = (root, reason or earlier.get(root, "")) if root in roots else (None, "")
+        statements.append(withdrawals.statement(did, why, is_finished=True, within=within))
+    return statements
 
 
 def _undo_content(database: RucioDatabase, publisher: Publisher, root: Did, now_ms: int, tell: Tell) -> None:
-    """Ends the withdrawals of `withdraw_content`."""
+    """Ends the withdrawals of the content that has left with `root`."""
 
     def begin(dids: Collection[Did], tx: RucioTransaction) -> None:
         _release_restored_rows(tx, dids)
@@ -216,7 +224,9 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
         _run(database, publisher, did, now_ms, lambda _: None, tell)
     release_content(database, did)
     _undo_content(database, publisher, did, now_ms, tell)  # first, so that it is whole when it is PUBLIC
-    return _run(database, publisher, did, now_ms, begin, tell)
+    _run(database, publisher, did, now_ms, begin, tell)
+    with database.reading() as tx:
+        return _result(tx, did)
 
 
 def _is_inherited(tx: RucioTransaction, did: Did) -> bool:
@@ -229,11 +239,11 @@ def _is_inherited(tx: RucioTransaction, did: Did) -> bool:
     return tx.connection.execute(imported).first() is None
 
 
-def _hide_inherited(tx: RucioTransaction, did: Did) -> None:
+def _hide_inherited(tx: RucioTransaction, did: Did, roots: Collection[Did]) -> None:
     """Suspends a DID that a sidecar has inherited. Raises ConfigError if an own shared collection
-    contains it."""
+    contains it, other than `roots`."""
     parents = [parent for parent, children in tx.rows.ancestors_of([did]).items() if did in children]
-    own = [parent for parent in parents if tx.charter.is_home(tx.me, parent.scope)]
+    own = [parent for parent in parents if parent not in roots and tx.charter.is_home(tx.me, parent.scope)]
     if shared := sorted(map(str, tx.catalogue.entries(own))):
         raise ConfigError(
             f"nothing is changed: {did} is in {some_of(shared)}, and nobody could detach it on this sidecar"
@@ -300,30 +310,27 @@ def _capture_content(tx: RucioTransaction, did: Did) -> None:
 
 def _run(
     database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, begin: WithdrawalChange, tell: Tell
-) -> Withdrawn:
+) -> None:
     """Commits `begin`, and then each part that waits. A running node does some of them."""
 
-    def first_part() -> Optional[Withdrawn]:
+    def first_part() -> int:
         with database.writing_known_rucio("nothing is changed") as tx:
             _require_right(tx, publisher, did)
             begin(tx)
-            return _result(tx, did)
+            return sum(withdrawal_parts.remaining(tx.connection).values())
 
-    def next_part() -> Optional[Withdrawn]:
+    def next_part() -> int:
         with database.writing_known_rucio("the node does the remaining parts later") as tx:
             publisher.continue_withdrawal(tx, now_ms, publisher.publish(tx, now_ms))
-            return _result(tx, did)
+            return sum(withdrawal_parts.remaining(tx.connection).values())
 
-    result = retry_conflicts(first_part)
-    while result is None:
-        with database.reading() as tx:
-            parts = sum(withdrawal_parts.remaining(tx.connection).values())
+    parts = retry_conflicts(first_part)
+    while parts:
         tell(f"{counted(parts, 'part')} left to publish; the node continues if this command is stopped")
         if database.engine.dialect.name == "sqlite":
             time.sleep(SQLITE_PAUSE_S)
         time.sleep(publisher.rest_s())
-        result = retry_conflicts(next_part)
-    return result
+        parts = retry_conflicts(next_part)
 
 
 def _require_right(tx: RucioTransaction, publisher: Publisher, did: Did) -> None:
@@ -338,10 +345,7 @@ def _require_right(tx: RucioTransaction, publisher: Publisher, did: Did) -> None
         raise ConfigError("nothing is changed, since this instance may not sign now; 'nsync status' says why")
 
 
-def _result(tx: RucioTransaction, did: Did) -> Optional[Withdrawn]:
-    """Returns how `did` is now; None while parts wait."""
-    if withdrawal_parts.remaining(tx.connection):
-        return None
+def _result(tx: RucioTransaction, did: Did) -> Withdrawn:
     children_of = children_by_parent(tx.inheritance.passing(tx.rows.links_above([did])))
     above = tx.rows.read_states(
         [ancestor for ancestor in (did, *children_of) if did in reached_from([ancestor], children_of)]

@@ -1,0 +1,211 @@
+"""Tells the operator the plan of a deletion, the steps around its obstacles, and what is left."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from hashlib import blake2b
+from shlex import join, quote
+from typing import TypeVar
+
+from rucio.db.sqla.constants import ReplicaState
+
+from nsync.core.namespace.keys import Attachment, Constituent, Did
+from nsync.errors import some_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_bridge.withdrawal import deletion_plan, stored_files, withdrawing
+from nsync.rucio_bridge.withdrawal.deleting import DeletedFiles
+from nsync.rucio_bridge.withdrawal.deletion_plan import DeletionChoice, DeletionPlan
+from nsync.rucio_bridge.withdrawal.stored_files import DidRule
+from nsync.store import withdrawn
+from nsync.store.inheritance import children_by_parent, reached_from
+from nsync.wording import counted, size
+
+ANY_RSE = "YOUR_RSE"
+"""Stands in a step where only the operator can choose. A wrong RSE could expose private files."""
+
+T = TypeVar("T")
+
+
+# ---- the plan
+
+
+def plan_lines(plan: DeletionPlan) -> Iterator[str]:
+    """Yields all that the deletion does. The long lists come first, so that the sums stand next to
+    the question."""
+    for did in sorted(plan.choice.going):
+        yield f"to delete: {did}"
+    for did in sorted(plan.leaving - plan.choice.going):
+        yield f"to withdraw, but not to delete: {did}"
+    for rule in plan.rules:
+        yield f"rule to end: {rule.id} of {rule.account}, for {rule.did}"
+    yield f"leaving the shared namespace: {counted(len(plan.leaving), 'DID')}"
+    for account, rules in _grouped((rule.account, rule) for rule in plan.rules):
+        yield f"ending for the account {account}: {counted(len(rules), 'rule')}"
+    for rse, sizes in _grouped((replica.rse.name, replica.bytes) for replica in plan.replicas):
+        yield f"going from {rse}: {counted(len(sizes), 'replica')}, {size(sum(sizes))}"
+
+
+def plan_warnings(plan: DeletionPlan) -> Iterator[str]:
+    """Yields what the deletion leaves, and whom else it concerns."""
+    for did, reason in sorted(plan.choice.spared.items()):
+        advice = "" if reason == deletion_plan.NOT_OWN else "; name it too if it must go"
+        yield f"{did} is not deleted, since it {reason}{advice}"
+    for did in plan.affected:
+        yield f"{did} loses data that it has only through another member's link or replica"
+    if plan.elsewhere:
+        yield f"bytes of these files also lie at {', '.join(plan.elsewhere)}; only the operators there can delete them"
+    yield from _hindrances(plan.kept_by, plan.undeletable)
+
+
+def failure(plan: DeletionPlan, deleted: DeletedFiles) -> str:
+    """Says why the deletion is incomplete; empty if the reaper gets all."""
+    if not (deleted.stopped or deleted.remaining or deleted.undeletable):
+        return ""
+    causes = list(_hindrances(deleted.kept_by, deleted.undeletable))
+    if deleted.stopped:
+        causes = [f"it has stopped, since now {deleted.stopped}"]
+    elif not causes:
+        causes = [f"content or replicas came after the question: {_some(deleted.remaining)}"]
+    # The reaper takes a dataset out of its containers with its first file, so that must be named.
+    parents = deletion_plan.above(deleted.remaining, plan.choice.links).difference(deleted.remaining)
+    begun = parents & deletion_plan.above(deleted.marked, plan.choice.links) & plan.choice.going
+    return (
+        f"the withdrawal stands, but the deletion is incomplete: {'; '.join(causes)}.\n"
+        f"Marked for the reaper already: {_some(deleted.marked) or 'nothing'}. To continue, run:\n"
+        f"    {_command('nsync did withdraw --delete-files', plan.choice.named | begun)}"
+    )
+
+
+def _hindrances(kept_by: Collection[str], undeletable: dict[str, str]) -> Iterator[str]:
+    if kept_by:
+        yield (
+            f"these rules keep some of the files: {', '.join(kept_by)} (unlock a locked one, wait for Rucio's judge"
+            " after a detachment, and see 'nsync did kept' for one on another member's collection)"
+        )
+    for rse, reason in undeletable.items():
+        yield f"Rucio cannot delete the files at {rse}, since {reason}"
+
+
+# ---- a refusal
+
+
+def refusal(tx: RucioTransaction, choice: DeletionChoice, reason: str) -> str:
+    """Names the obstacles, the plain withdrawal, and the steps to a deletion."""
+    causes = [f"{did} is PUBLIC in this Rucio" for did in choice.public]
+    causes += [f"{need.did} {need.reason}" for need in choice.obstacles]
+    lines = [f"nothing is withdrawn or deleted, since {some_of(causes, 10)}."]
+    command = join(["nsync", "did", "withdraw", *([f"--reason={reason}"] if reason else [])])
+    own = [did for did in choice.named if tx.charter.is_home(tx.me, did.scope)]
+    if known := [did for did in own if withdrawing.is_known(tx, did)]:
+        lines += ["To withdraw it now, without deleting, run:", f"    {_command(f'{command} --with-content', known)}"]
+
+    whole = _with_archives(tx, choice)
+    steps = [
+        *_suspending(whole),
+        *_protecting(tx, whole),
+        *_unpacking(tx, choice, whole),
+        *_detaching(tx, choice, whole),
+    ]
+    if steps:
+        lines += ["To prepare the deletion, run this, and tell the owners of the collections that it changes:"]
+        lines += [" &&\n".join(f"    {step}" for step in steps)]
+    wait = ", when Rucio's judge has run (about a minute)" if any(_rules_above(tx, whole)) else ""
+    lines += [f"Then delete{wait}:", f"    {_command(f'{command} --delete-files', whole.named)}"]
+    return "\n".join(lines)
+
+
+def _with_archives(tx: RucioTransaction, choice: DeletionChoice) -> DeletionChoice:
+    """Names the archives in the way too, since no member can be taken out of one."""
+    while archives := {need.holder for need in choice.obstacles if need.link == Constituent(need.holder, need.did)}:
+        choice = deletion_plan.choose(tx, choice.named | archives)
+    return choice
+
+
+def _suspending(whole: DeletionChoice) -> Iterator[str]:
+    for did in whole.public:
+        yield _command("rucio opendata did update --state suspended", [did])
+
+
+def _rules_above(tx: RucioTransaction, whole: DeletionChoice) -> Iterator[tuple[Did, DidRule]]:
+    """Yields each DID that must be detached, with each rule that it loses by that."""
+    for need in whole.obstacles:
+        if isinstance(need.link, Attachment):
+            holders = [need.holder, *tx.rows.ancestors_of([need.holder])]
+            yield from ((need.did, rule) for rule in stored_files.rules_of(tx, holders))
+
+
+def _protecting(tx: RucioTransaction, whole: DeletionChoice) -> Iterator[str]:
+    """Repeats these rules, or the reaper could take what the deletion will spare."""
+    rules = {(did, rule.copies, rule.expression) for did, rule in _rules_above(tx, whole)}
+    rules -= {(rule.did, rule.copies, rule.expression) for rule in stored_files.rules_of(tx, whole.named)}
+    members = {link.child for link in whole.links if isinstance(link, Constituent)}
+    packed = members - stored_files.safely_stored(tx, members)  # Rucio would put their rules on the archive
+    for did, copies, expression in sorted(rules):
+        if did not in packed:
+            yield _command(f"rucio rule add --copies {copies} --rses {quote(expression)} --grouping NONE", [did])
+
+
+def _other_members(choice: DeletionChoice, whole: DeletionChoice, dids: Collection[Did]) -> set[Did]:
+    """Returns what the operator has not meant to delete of the archives among `dids`."""
+    added = whole.named - choice.named
+    members = children_by_parent(
+        link for link in whole.links if isinstance(link, Constituent) and link.archive in added
+    )
+    return reached_from(dids, members) - choice.going - whole.named
+
+
+def _unpacking(tx: RucioTransaction, choice: DeletionChoice, whole: DeletionChoice) -> Iterator[str]:
+    """Stores the members that must outlive their archives. `rucio upload` cannot do that at the RSE
+    of the archive."""
+    members = _other_members(choice, whole, whole.named) & whole.going
+    members.update(need.holder for need in whole.obstacles if isinstance(need.link, Constituent))
+    folder = f"unpacked.{blake2b(repr(sorted(members)).encode(), digest_size=4).hexdigest()}"
+    for scope, files in _grouped((member.scope, member) for member in members):
+        rse = _rse_for(tx, files, deletion_plan.above(files, whole.links) & whole.named)
+        paths = {f"{folder}/{scope}/{file.name.partition('/')[0]}" for file in files}
+        yield _command(f"nsync download --allow-suspended --dir {folder}", files)
+        yield _command(f"nsync upload --rse {rse} --create {scope}:{folder}", paths)
+
+
+def _rse_for(tx: RucioTransaction, files: Collection[Did], archives: Collection[Did]) -> str:
+    """Returns a disk that has all these archives, and can take the files."""
+    stored = [replica for replica in stored_files.replicas_of(tx, archives) if replica.is_own]
+    busy = {
+        replica.rse.name for replica in stored_files.replicas_of(tx, files) if replica.state != ReplicaState.AVAILABLE
+    }
+    for name, replicas in _grouped((replica.rse.name, replica) for replica in stored):
+        is_disk = ("rse_type", "TAPE") not in replicas[0].rse.columns
+        if is_disk and name not in busy and len(replicas) == len({replica.did for replica in stored}):
+            return name
+    return ANY_RSE
+
+
+def _detaching(tx: RucioTransaction, choice: DeletionChoice, whole: DeletionChoice) -> Iterator[str]:
+    """Detaches from the collections that stay. An archive's other members take its place."""
+    children = children_by_parent(need.link for need in whole.obstacles if isinstance(need.link, Attachment))
+    for parent, state in sorted(tx.rows.read_states(children).items()):
+        members = {
+            did for did in _other_members(choice, whole, children[parent]) if Attachment(parent, did) not in whole.links
+        }
+        if state.closed:
+            yield _command("rucio did update --open", [parent])
+        if members := members - withdrawn.among(tx.connection, members):
+            yield _command(_command("rucio did content add --to-did", [parent]), members)
+        yield _command(_command("rucio did content remove --from-did", [parent]), children[parent])
+        if state.closed:
+            yield _command("rucio did update --close", [parent])
+
+
+def _command(beginning: str, arguments: Iterable[object]) -> str:
+    return f"{beginning} {join(sorted(map(str, arguments)))}"
+
+
+def _some(dids: Iterable[Did]) -> str:
+    return some_of(list(map(str, dids)))
+
+
+def _grouped(pairs: Iterable[tuple[str, T]]) -> list[tuple[str, list[T]]]:
+    groups: dict[str, list[T]] = {}
+    for name, value in pairs:
+        groups.setdefault(name, []).append(value)
+    return sorted(groups.items())

@@ -1,0 +1,185 @@
+"""Tests deletions beside other people's work, and at storage that cannot delete (R7.22)."""
+
+from __future__ import annotations
+
+import json
+import shlex
+
+import pytest
+from rucio.core import rule
+
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge.withdrawal import deleting
+from tests.support.bridge.curating import key
+from tests.support.bridge.deleting import advice_in, delete, when_idle, withdraw
+from tests.support.bridge.deletion_worlds import PRIVATE, build, parse
+from tests.support.bridge.taking_back import publish
+from tests.support.databases.instances import ROOT, settle
+
+C, D, F1, F2, F3, ZIP = (Did(PRIVATE, name) for name in ("c", "d", "f1", "f2", "f3", "z.zip"))
+THEIRS = Did("group", "d9")
+
+
+def world(instances, text):
+    build(*instances[:2], parse(text))
+    return instances[0]
+
+
+MEANWHILE = {
+    "attached": (lambda at: at.attach(*THEIRS.names, [F2.names]), "f2 is also in group:d9", {F1, F2, F3}),
+    "detached": (lambda at: at.detach(*D.names, [F2.names]), "f2 was detached", {F1, F2, F3}),
+    "a new rule": (lambda at: at.add_rule(*F2.names), "these rules keep", {F2, F3}),
+    "a new file": (lambda at: at.attach(*D.names, [F3.names]), f"after the question: {F3}", {F3}),
+}
+
+
+@pytest.mark.parametrize("case", MEANWHILE)
+def test_no_more_is_done_than_the_question_has_shown(federation, case):
+    act, said, staying = MEANWHILE[case]
+    atlas = world(federation, "f1; f2; f3; group:d9; d > f1 f2, ruled")
+    if case == "detached":
+        atlas.add_rule(*F2.names)
+    done = delete(atlas, D, during_question=lambda: act(atlas))
+    assert (done.returncode, said in done.stderr.partition("the withdrawal stands")[2]) == (1, True)
+    assert when_idle(atlas).stored == staying
+
+
+@pytest.mark.parametrize(
+    "rest",
+    ["f2, ruled; d2 > f2", "f2; d2 > f2, ruled", "f2, packed; z > f2; d2 > z, ruled"],
+    ids=["file", "rule", "zip"],
+)
+def test_each_part_checks_again(either, monkeypatch, rest):
+    atlas = world(either, f"f1; d1 > f1, ruled; {rest}; c > d1 d2, SUSPENDED; group:d9")
+    delete_part = deleting.Deletion._delete_part
+
+    def then_attach(deletion, part):
+        if marked := delete_part(deletion, part):
+            monkeypatch.undo()
+            atlas.attach(*THEIRS.names, [F2.names])
+        return marked
+
+    monkeypatch.setattr(deleting.Deletion, "_delete_part", then_attach)
+    done = delete(atlas, C)
+    assert done.returncode == 1
+    assert f"now {F2} is also in {THEIRS}.\nMarked for the reaper already: {F1}." in done.stderr
+    assert (when_idle(atlas).readable - {ZIP}, atlas.children(*THEIRS.names)) == ({F2}, {"f2"})
+
+
+KEPT_BY_STORAGE = {
+    "switched off": "UPDATE rses SET availability_delete = false WHERE rse = 'DISK'",
+    "no protocol": "UPDATE rse_protocols SET delete_wan = NULL",
+    "imported": "UPDATE replicas SET lock_cnt = 1",
+    "TEMPORARY_UNAVAILABLE": "UPDATE replicas SET state = 'T'",
+}
+
+
+@pytest.mark.parametrize("cause", KEPT_BY_STORAGE)
+def test_an_rse_that_cannot_delete_is_named(federation, cause):
+    atlas = world(federation, "f1; d > f1")
+    atlas.edit(KEPT_BY_STORAGE[cause])
+    done = delete(atlas, D)
+    (named,) = json.loads(done.stdout)["deleted"]["undeletable"]
+    assert (done.returncode, named["rse"], cause in named["why"]) == (1, "DISK", True)
+    assert done.stderr.count("cannot delete the files at DISK") == 2, "before the question, and at the end"
+    assert when_idle(atlas).stored == {F1}
+
+
+def test_the_advice_continues_in_a_dataset_that_the_reaper_has_detached(federation):
+    atlas = world(federation, "f1; f2, ruled; d > f1 f2, closed; c > d, closed")
+    atlas.edit("UPDATE rules SET locked = true")
+    (again,) = advice_in(delete(atlas, C).stderr)
+    assert when_idle(atlas).stored == {F2}
+    atlas.edit("UPDATE rules SET locked = false")
+    assert (delete(atlas, *shlex.split(again)[3:]).returncode, when_idle(atlas).stored) == (0, set())
+
+
+def test_a_spared_member_on_tape_gets_a_rule_like_the_one_that_has_ended(either):
+    atlas = world(either, "f1; f2, packed; z > f1 f2; d > f1 z, ruled; group:d9 > f1")
+    atlas.edit("UPDATE rses SET rse_type = 'TAPE' WHERE rse = 'DISK'")
+    assert (delete(atlas, D).returncode, when_idle(atlas).stored) == (0, {F1})
+    assert atlas.query("SELECT name, locked, expires_at FROM rules") == [("f1", False, None)]
+
+
+def test_a_rule_that_waits_for_the_judge_is_no_protection(federation):
+    atlas = world(federation, "f1; f2; d > f1 f2, ruled; group:d9 > f1")
+    with atlas.session() as session:
+        rule.add_rule([key(F1)], ROOT, 1, "DISK", "NONE", None, None, False, None, asynchronous=True, session=session)
+    assert "does not protect it yet" in delete(atlas, D).stderr
+    assert when_idle(atlas).stored == {F1, F2}
+
+
+@pytest.mark.parametrize("was_withdrawn", [False, True])
+def test_the_bytes_at_a_grantee_are_named(federation, was_withdrawn):
+    atlas, cms, _ = federation
+    dataset = Did("atlas.shared", "d")
+    cms.add_files(dataset.scope, ["f"])
+    cms.add_did(*dataset.names)
+    cms.attach(*dataset.names, [(dataset.scope, "f")])
+    settle(federation)
+    if was_withdrawn:
+        withdraw(atlas, "--with-content", dataset)
+        settle(federation)
+    done = delete(atlas, dataset)
+    assert (done.returncode, json.loads(done.stdout)["deleted"]["elsewhere"]) == (0, ["cms"])
+    assert "also lie at cms" in done.stderr
+
+
+def test_a_dataset_is_named_that_loses_the_replica_of_a_grantee_until_the_undo(federation):
+    atlas, cms = world(federation, "group:d9"), federation[1]
+    dataset, file = Did("atlas.shared", "d"), Did("atlas.shared", "f")
+    cms.add_files(file.scope, [file.name])
+    settle(federation)
+    atlas.add_did(*dataset.names)
+    for parent in (dataset, THEIRS):
+        atlas.attach(*parent.names, [file.names])
+    settle(federation)
+    assert f"{THEIRS} loses" in delete(atlas, dataset).stderr
+    assert when_idle(atlas).readable == set()
+    withdraw(atlas, "--undo", dataset)
+    settle(federation)
+    assert (when_idle(atlas).readable, atlas.children(*THEIRS.names)) == ({file}, {"f"})
+
+
+def test_a_member_that_may_publish_a_file_does_not_hold_it_back(federation):
+    atlas, cms = world(federation, "atlas.shared:f; atlas.shared:d > f"), federation[1]
+    file = Did("atlas.shared", "f")
+    publish(cms, Did("cms", "theirs"), [file])
+    settle(federation)
+    assert "stays shared, since it is also in cms:theirs" in withdraw(atlas, "--with-content", "atlas.shared:d").stdout
+    assert "cms:theirs loses" in delete(atlas, "atlas.shared:d").stderr
+    assert (file in atlas.catalogue(), when_idle(atlas).stored) == (False, set())
+
+
+@pytest.mark.parametrize("is_reaped", [False, True])
+def test_an_undo_says_which_files_are_gone(federation, is_reaped):
+    atlas = world(federation, "f1; f2; d > f1 f2; c > d; group:d9 > f2")
+    delete(atlas, C)
+    if is_reaped:
+        when_idle(atlas)
+    assert f"wait for the reaper: {F1}\n" in withdraw(atlas, "--undo", C).stderr
+
+
+def test_a_plain_withdrawal_names_the_archives_that_still_offer_the_bytes(federation):
+    atlas = world(federation, "atlas:f1; z > f1; d > z, PUBLIC; group:z2 > f1; cms:z3 > f1")
+    done = withdraw(atlas, "atlas:f1")
+    assert done.returncode == 0
+    for archive, rest in [
+        (ZIP, f"; to withdraw it too, run: nsync did withdraw {ZIP}"),
+        ("group:z2.zip", " to the users of this Rucio"),
+        ("cms:z3.zip", "; ask its home"),
+    ]:
+        assert f"the archive {archive} still offers the bytes of atlas:f1{rest}" in done.stderr
+    assert "no bytes" not in withdraw(atlas, "--undo", "atlas:f1").stderr
+
+
+def test_a_withdrawal_names_the_shared_member_that_loses_its_archive(federation):
+    atlas = world(federation, "f1, packed; z > f1; d > z, PUBLIC; d2 > f1, PUBLIC")
+    assert f"no longer read {F1} from the archive {ZIP}" in withdraw(atlas, D).stderr
+
+
+def test_of_other_scopes_only_an_archive_of_a_named_file_can_be_named(federation):
+    atlas = world(federation, "f1; group:f2; group:z > f2; group:d9 > f1")
+    for other in ("group:z.zip", THEIRS):
+        assert "only the home" in delete(atlas, F1, other).stderr
+    assert len(when_idle(atlas).stored) == 3
