@@ -10,6 +10,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import text
 
 from nsync.clocks import wall_ms
+from nsync.core.namespace.keys import Did
 from nsync.instance.checks import Subject
 from nsync.monitoring.checks import anonymous_read
 from nsync.monitoring.checks.table import CHECKS
@@ -17,6 +18,7 @@ from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.grants import upkeep
+from nsync.rucio_bridge.withdrawal import deletion_plan
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.curating import settle_and_compare, status
 from tests.support.bridge.held_copies import settings_of
@@ -79,11 +81,20 @@ def grants(at):
         assert upkeep.scopes_with_content(tx, [SCOPE]) == {SCOPE}
 
 
+def plan_of_a_deletion(at):
+    with at.bridge.database.reading() as tx:
+        plan = deletion_plan.plan(tx, [Did(SCOPE, name) for name in ("all", "0.public", "1.public--removed")])
+        assert len(plan.replicas) == 20
+        assert deletion_plan.objections(tx, plan.choice, plan.choice.going)
+
+
 def reads(at):
     found = {}
     for work in (full_audit, audit_of_rses, doctor, diff, diff_of_a_scope, diff_with_findings, sweep, grants):
         with counting(at) as found[work.__name__]:
             work(at)
+    with counting(at, [*OF_RUCIO, "contents_history"]) as found["plan"]:
+        plan_of_a_deletion(at)
     return found
 
 
@@ -110,6 +121,11 @@ def test_ten_times_the_private_rows_are_not_read(prepared_postgresql, tmp_path, 
         for label, files in (("few", PRIVATE), ("many", 9 * PRIVATE)):
             load_datasets(atlas, SCOPE, label, files, with_all_tables=True)
             load_datasets(atlas, "cms.private", label, files // 3)
+            links = "scope, name, child_scope, child_name"
+            atlas.edit(
+                f"INSERT INTO contents_history ({links}, did_type, child_type)"
+                f" SELECT {links}, 'D', 'F' FROM contents WHERE name LIKE '%.{label}'"
+            )
             if has_statistics:
                 atlas.edit("ANALYZE")
             found.append(reads(atlas))

@@ -15,6 +15,7 @@ from functools import partial
 
 import pytest
 
+from tests.planted.deletion_faults import DELETION_FAULTS
 from tests.planted.faults import FAULTS, Fault
 from tests.planted.follower_faults import FOLLOWER_FAULTS
 from tests.planted.guest_faults import GUEST_FAULTS
@@ -25,6 +26,7 @@ from tests.planted.sharing_faults import SHARING_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
 from tests.planted.verify_faults import VERIFY_FAULTS
 from tests.planted.whole_faults import WHOLE_FAULTS
+from tests.support.plugins.repetitions import sampled
 from tests.support.waiting import TimedOut, wait_until
 
 ALL = [
@@ -34,6 +36,7 @@ ALL = [
     *WHOLE_FAULTS,
     *STORAGE_FAULTS,
     *KEEPING_FAULTS,
+    *DELETION_FAULTS,
     *SHARING_FAULTS,
     *VERIFY_FAULTS,
     *PUBLIC_FAULTS,
@@ -85,8 +88,9 @@ def is_caught(test: Callable[[], None]) -> bool:
     return False
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("fault", ALL, ids=lambda fault: f"{fault.name} -> {fault.caught_by}")
+@pytest.mark.parametrize(
+    "fault", sampled(DELETION_FAULTS[:3], ALL), ids=lambda fault: f"{fault.name} -> {fault.caught_by}"
+)
 def test_a_planted_fault_is_caught(
     fault: Fault, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:

@@ -80,7 +80,7 @@ def _hindrances(kept_by: Collection[str], undeletable: dict[str, str]) -> Iterat
     if kept_by:
         yield (
             f"these rules keep some of the files: {', '.join(kept_by)} (unlock a locked one, wait for Rucio's judge"
-            " after a detachment, and see 'nsync did kept' for one on another member's collection)"
+            " after a detachment, and use 'nsync did release --last-copies' for what 'nsync did kept' lists)"
         )
     for rse, reason in undeletable.items():
         yield f"Rucio cannot delete the files at {rse}, since {reason}"

@@ -12,7 +12,7 @@ import shlex
 import pytest
 
 from tests.support.bridge.deleting import advice_in, below, delete, did_of, follow, rows_of, when_idle
-from tests.support.bridge.deletion_worlds import OWN, build, is_made_at_cms, parse, worlds
+from tests.support.bridge.deletion_worlds import FOREIGN, OWN, build, is_made_at_cms, parse, worlds
 from tests.support.plugins.repetitions import seeds
 
 BATCHES = 120
@@ -111,7 +111,8 @@ def judge(nodes, done, before, prepared, after):
     assert {child for _, child in detached} <= named | archives
     assert {link for link in prepared.links - after.links if link[0] in bystanders} == set()
     assert below(bystanders, prepared.links) & (before.readable - after.readable) == set()
-    assert (dids - going) & (before.stored - after.stored) & before.readable == set()
+    at_cms = below({node.did for node in nodes if node.did.scope == FOREIGN and node.kind in "fz"}, before.links)
+    assert (dids - going - at_cms) & (before.stored - after.stored) & before.readable == set()
     assert {rule for did, rule in prepared.rules - after.rules if did in dids} == set(answer["rules"])
 
     # The secret is gone, unless a rule on or above another member's collection keeps it.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+from pathlib import Path
 
 import pytest
 from rucio.core import rule
@@ -13,6 +14,7 @@ from nsync.rucio_bridge.withdrawal import deleting
 from tests.support.bridge.curating import key
 from tests.support.bridge.deleting import advice_in, delete, when_idle, withdraw
 from tests.support.bridge.deletion_worlds import PRIVATE, build, parse
+from tests.support.bridge.releasing import release
 from tests.support.bridge.taking_back import publish
 from tests.support.databases.instances import ROOT, settle
 
@@ -183,3 +185,27 @@ def test_of_other_scopes_only_an_archive_of_a_named_file_can_be_named(federation
     for other in ("group:z.zip", THEIRS):
         assert "only the home" in delete(atlas, F1, other).stderr
     assert len(when_idle(atlas).stored) == 3
+
+
+def test_a_local_rule_on_another_members_dataset_keeps_a_file_until_its_release(federation):
+    atlas = world(federation, "atlas:f; cms:d > f, ruled")
+    done = delete(atlas, "atlas:f")
+    assert (done.returncode, "did release --last-copies" in done.stderr, len(when_idle(atlas).stored)) == (1, True, 1)
+    release(atlas, "atlas:f", last_too=True)
+    assert when_idle(atlas).stored == set()
+    assert delete(atlas, "atlas:f").returncode == 0
+
+
+def test_the_manual_finds_what_an_earlier_deletion_has_hit(either):
+    atlas = world(
+        either, "f1; f2, packed; z > f2; d > f1 z, SUSPENDED; group:d9 > f1, closed; d2 > f2, PUBLIC; atlas:f3; z2 > f3"
+    )
+    withdraw(atlas, "--with-content", D, "atlas:f3")
+    atlas.delete_replicas(PRIVATE, [F1.name, ZIP.name])  # as 0.6.0 let the reaper do
+    page = (Path(__file__).parents[3] / "docs/operator/upgrading.md").read_text()
+    query = page.partition("## From 0.6.0")[2].partition("```sql")[2].partition("```")[0]
+    assert {(row[1], row[2], row[4]) for row in atlas.query(query)} == {
+        ("d9", "has lost", "f1"),
+        ("d2", "has lost", "f2"),
+        ("z2.zip", "still has", "f3"),
+    }

@@ -37,6 +37,7 @@ PARTS = {
     "visibility": ("bridge/test_visibility.py", "bridge/web/test_public.py", "bridge/web/test_without_a_grant.py"),
     "users": ("bridge/web/", "integration/users/", "unit/client/"),
     "copies": ("bridge/copies/", "bridge/keeping/", "integration/preservation/"),
+    "deletions": ("bridge/keeping/test_deletion_worlds.py",),
     "imports": (
         "bridge/importing/",
         "bridge/remote/",

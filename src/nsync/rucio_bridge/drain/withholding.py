@@ -15,7 +15,7 @@ from nsync.core.catalogue.dids import META_BYTES_MAX, META_FIELDS_MAX
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace import codec, fields, keys, large_values
-from nsync.core.namespace.keys import Attribute, Did, Fact, Key
+from nsync.core.namespace.keys import Attribute, Constituent, Did, Fact, Key
 from nsync.core.namespace.ops import OP_BYTES_MAX, Assert, Statement
 from nsync.errors import RejectedSegment
 from nsync.rucio_access.database import RucioTransaction
@@ -97,7 +97,8 @@ def as_late(link: Fact) -> Withheld:
 
 def as_withdrawn(fact: Fact) -> Withheld:
     """Returns the row that lists a fact which others lack because of a withdrawal."""
-    return withheld_for(fact, withheld.WITHDRAWN, "the operator has withdrawn it")
+    rest = ", but the archive still offers its bytes" if isinstance(fact, Constituent) else ""
+    return withheld_for(fact, withheld.WITHDRAWN, f"the operator has withdrawn it{rest}")
 
 
 def beyond_the_limit(was: Optional[DidEntry], changed: Mapping[str, Any]) -> set[str]:
@@ -171,4 +172,4 @@ class WithheldList:
         new_rows = sorted(set(current).difference(before), key=str)
         for row in new_rows[: max(0, WARNINGS_MAX - self._warnings)]:
             self._warnings += 1
-            LOG.warning("withheld, so others do not get it: %s; %s. 'nsync did withheld' lists all", row, row.fix)
+            LOG.warning("withheld from the shared namespace: %s; %s. 'nsync did withheld' lists all", row, row.fix)

@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from datetime import datetime, timezone
 from typing import NamedTuple
 
-from rucio.common.types import InternalScope
-from rucio.db.sqla import models
 from sqlalchemy import select
 
 from nsync.core.namespace.keys import Attachment, Did, did_of
-from nsync.records.true_names import is_named_after, mark_in, may_have_true_name, uncorrected
+from nsync.records.true_names import datasets_in, is_named_after, mark_in, may_have_true_name, uncorrected
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables.lookup import external, look_up, names_of
-from nsync.rucio_access.tables.scope_names import swapped
+from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.store import schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.sql.queries import chunks
-
-_FORMER = models.DataIdentifierAssociationHistory
 
 
 class OwnContent(NamedTuple):
@@ -88,7 +83,7 @@ def links_ever(tx: RucioTransaction, roots: Collection[Did]) -> set[Attachment]:
     """Returns the links that Rucio's history or the logs have in `roots` and their collections."""
     collections = tx.rows.collections_below(roots, set)
     stated = (link for link in tx.catalogue.links_to(collections) if isinstance(link, Attachment))
-    return _history(tx, collections).union(stated)
+    return {*_history(tx, collections), *stated}
 
 
 def replaced_versions(former: Collection[Attachment], files: Collection[Did]) -> set[Did]:
@@ -135,28 +130,25 @@ def _other_versions(tx: RucioTransaction, roots: Collection[Did]) -> dict[Did, s
 
 
 def attachments_ever(tx: RucioTransaction, dids: Collection[Did]) -> set[Attachment]:
-    """Returns the links to the parents of `dids`, and the former ones of uploaded files within
-    their scope. Rucio's history has no index by child, so this reads that of the scope."""
-    links = {link for link in tx.rows.links_of(dids) if isinstance(link, Attachment)}
-    files = [did for did in dids if may_have_true_name(did.name)]
-    for scope in {file.scope for file in files}:
-        local = InternalScope(swapped(scope))
-        query = select(_FORMER.name, _FORMER.child_name).filter_by(scope=local, child_scope=local)
-        for names in chunks([file.name for file in files if file.scope == scope]):
-            rows = tx.session.execute(query.where(_FORMER.child_name.in_(names)))
-            links.update(Attachment(Did(scope, row.name), Did(scope, row.child_name)) for row in rows)
-    return links
+    """Returns the links to the parents of `dids`, and the former ones of uploaded files. Rucio's
+    history has no index by child. So this reads that of the records in their scopes, and of the
+    datasets after which they may be named."""
+    files = {did for did in dids if may_have_true_name(did.name)}
+    datasets = {Did(file.scope, name) for file in files for name in datasets_in(file.name)}
+    scopes = {(internal(file.scope),) for file in files}
+    records = look_up(tx.session, "scope, name", "dids_opendata", ("scope",), scopes)
+    datasets.update(Did(external(scope), name) for scope, name in records)
+    former = {link for link in _history(tx, datasets) if link.child in files}
+    return former.union(link for link in tx.rows.links_of(dids) if isinstance(link, Attachment))
 
 
 def _first_version(did: Did) -> Did:
     return Did(did.scope, uncorrected(did.name))
 
 
-def _history(tx: RucioTransaction, datasets: Collection[Did], since: datetime = datetime.min) -> set[Attachment]:
-    """Returns the links that Rucio has detached from `datasets`."""
+def _history(tx: RucioTransaction, datasets: Collection[Did], since: datetime = datetime.min) -> Iterator[Attachment]:
+    """Yields the links that Rucio has detached from `datasets`."""
     columns, names = "scope, name, child_scope, child_name, deleted_at", list(map(names_of, datasets))
-    return {
-        Attachment(Did(external(row.scope), row.name), Did(external(row.child_scope), row.child_name))
-        for row in look_up(tx.session, columns, "contents_history", ("scope", "name"), names, many=True)
-        if row.deleted_at is None or str(row.deleted_at) >= str(since)  # SQLite gives text
-    }
+    for row in look_up(tx.session, columns, "contents_history", ("scope", "name"), names, many=True):
+        if row.deleted_at is None or str(row.deleted_at) >= str(since):  # SQLite gives text
+            yield Attachment(Did(external(row.scope), row.name), Did(external(row.child_scope), row.child_name))
