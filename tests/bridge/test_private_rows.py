@@ -121,7 +121,7 @@ def test_ten_times_the_private_rows_are_not_read(prepared_postgresql, tmp_path, 
         for label, files in (("few", PRIVATE), ("many", 9 * PRIVATE)):
             load_datasets(atlas, SCOPE, label, files, with_all_tables=True)
             load_datasets(atlas, "cms.private", label, files // 3)
-            links = "scope, name, child_scope, child_name"
+            links = "scope, name, child_scope, child_name, created_at, updated_at"
             atlas.edit(
                 f"INSERT INTO contents_history ({links}, did_type, child_type)"
                 f" SELECT {links}, 'D', 'F' FROM contents WHERE name LIKE '%.{label}'"

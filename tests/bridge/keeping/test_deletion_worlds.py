@@ -23,6 +23,7 @@ DIRECTED = {
     "a user's archive": "f1, PUBLIC, named; group:f2, packed; group:z > f1 f2, ruled; group:d > z, closed",
     "only rule above": "f1; f2; d1 > f1; d2 > f1 f2, SUSPENDED, named; group:c > d2, closed, ruled",
     "another member's link": "atlas:f; atlas:d1 > f, named; cms:d2 > f, closed; group:c > d2, closed",
+    "a rule that the withdrawal moves": "atlas:f, named; cms:d > f; c > d, ruled, named",
     "local link in a foreign dataset": "f; d1 > f, named; cms:d2 > f",
 }
 ALONE = {name: {"texts": [text]} for name, text in DIRECTED.items()}
@@ -113,7 +114,8 @@ def judge(nodes, done, before, prepared, after):
     assert below(bystanders, prepared.links) & (before.readable - after.readable) == set()
     at_cms = below({node.did for node in nodes if node.did.scope == FOREIGN and node.kind in "fz"}, before.links)
     assert (dids - going - at_cms) & (before.stored - after.stored) & before.readable == set()
-    assert {rule for did, rule in prepared.rules - after.rules if did in dids} == set(answer["rules"])
+    ended = {rule for did, rule in prepared.rules if did in dids} - {rule for _, rule in after.rules}
+    assert ended == set(answer["rules"])
 
     # The secret is gone, unless a rule on or above another member's collection keeps it.
     if done.returncode == 0:

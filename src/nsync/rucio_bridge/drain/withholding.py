@@ -172,4 +172,4 @@ class WithheldList:
         new_rows = sorted(set(current).difference(before), key=str)
         for row in new_rows[: max(0, WARNINGS_MAX - self._warnings)]:
             self._warnings += 1
-            LOG.warning("withheld from the shared namespace: %s; %s. 'nsync did withheld' lists all", row, row.fix)
+            LOG.warning("withheld, so others do not get it: %s; %s. 'nsync did withheld' lists all", row, row.fix)

@@ -47,7 +47,10 @@ class Deletion:
 
     def __init__(self, database: RucioDatabase, plan: DeletionPlan) -> None:
         self._database, self._plan, self._going = database, plan, plan.choice.going
-        self._rule_ids = {rule.id for rule in plan.rules}
+        # The withdrawal may move a rule to a container of kept copies, so only its id finds it.
+        self._rule_ids: dict[Did, list[str]] = {}
+        for rule in plan.rules:
+            self._rule_ids.setdefault(rule.did, []).append(rule.id)
         self._files_by_rse: dict[str, set[Did]] = {}
         for replica in plan.replicas:
             self._files_by_rse.setdefault(replica.rse.id, set()).add(replica.did)
@@ -89,8 +92,8 @@ class Deletion:
     def _delete_part(self, part: Sequence[Did]) -> set[tuple[Did, str]]:
         """Returns the replicas that it has marked. Raises ConfigError, and then changes nothing."""
         with self._database.writing_known_rucio("nothing further is deleted") as tx:
-            unlocked = tx.session.scalars(select(_RULE).where(_among(_RULE, part), ~_RULE.locked))
-            rules = {rule.id: rule for rule in unlocked if rule.id in self._rule_ids}
+            is_planned = _RULE.id.in_([rule_id for did in part for rule_id in self._rule_ids.get(did, ())])
+            rules = {rule.id: rule for rule in tx.session.scalars(select(_RULE).where(is_planned, ~_RULE.locked))}
             query = select(_LOCK.scope, _LOCK.name, _LOCK.rse_id, _LOCK.rule_id).where(_LOCK.rule_id.in_(rules))
             locks = tx.session.execute(query).all()
             # The reaper may take a file as soon as its rule has ended, so it belongs to this part.
