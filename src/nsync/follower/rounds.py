@@ -33,7 +33,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from nsync import ConfigError, Did, Namespace, foreign
-from nsync.follower import changes, dids, hiding, links, opendata, replicas, upgrade
+from nsync.follower import changes, dids, early_suspensions, links, opendata, replicas, upgrade
 from nsync.follower.changes import ChangedDids
 from nsync.follower.choice import EVERYTHING, Choice
 from nsync.follower.collections import Finisher, RoundIsFull
@@ -122,7 +122,7 @@ class Follower:
                     relisted = this_round.listings()
                 _note_lag(state.position, _has_work(state.position, namespace))
                 has_more = _can_work(state.position, namespace)
-                is_suspending = not hiding.is_done(state.position, namespace)
+                is_suspending = not early_suspensions.is_done(state.position, namespace)
             state.save()
         # Only after the commit, or a reader could fill the cache with the old rows again.
         for did in relisted:
@@ -164,12 +164,12 @@ def _can_work(position: Position, namespace: Namespace) -> bool:
     if has_gone_back(position, namespace):
         return False
     if namespace.is_catching_up():
-        return not hiding.is_done(position, namespace)
+        return not early_suspensions.is_done(position, namespace)
     return _has_work(position, namespace)
 
 
 def _has_locked(state: State, namespace: Namespace) -> bool:
-    return bool(hiding.locked(state)) and not has_gone_back(state.position, namespace)
+    return bool(early_suspensions.locked(state)) and not has_gone_back(state.position, namespace)
 
 
 def _is_comparison_due(position: Position) -> bool:
@@ -200,18 +200,18 @@ class _Round:
 
     def run(self) -> None:
         """Does steps 2 to 5."""
-        hiding.write(self._site, self._state, self._position)
+        early_suspensions.write(self._site, self._state, self._position)
         if self._site.has_met_withdrawal:
             self._follower.forget_checks()  # they may have passed the withdrawn DID
         has_hidden = self._site.suspended_count or self._state.new_misfits()
-        if has_hidden or not hiding.is_done(self._position, self._namespace):
+        if has_hidden or not early_suspensions.is_done(self._position, self._namespace):
             return
         # Meanwhile the namespace shows a moment of the past, perhaps with data that are withdrawn.
         if self._namespace.is_catching_up():
             self._follower.forget_checks()
             return
         self._ahead = Position(suspensions_cursor=self._position.suspensions_cursor)
-        with hiding.beside(self._hide_beside):
+        with early_suspensions.beside(self._hide_beside):
             self._prepare()
             self._work()
         self._hide_before_commit()
@@ -242,7 +242,7 @@ class _Round:
         with self._follower.namespace.snapshot() as namespace:
             site = Site(session, self._site.vo, namespace, self._site.scopes, self._site.reads_max)
             if not has_gone_back(self._position, namespace):
-                hiding.write(site, state, position)
+                early_suspensions.write(site, state, position)
         return site
 
     def _prepare(self) -> None:

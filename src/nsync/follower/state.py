@@ -236,7 +236,7 @@ class State:
     def _replace_rows(self, section: str, stored: dict[str, str], wanted: dict[str, str]) -> None:
         for key in sorted(stored.keys() | wanted.keys()):
             if stored.get(key) != wanted.get(key):
-                # Also for a new key: `hiding.beside` may have added it since `stored` was read.
+                # Also for a new key: `early_suspensions.beside` may have added it meanwhile.
                 self._session.execute(delete(Config).where(Config.section == section, Config.opt == key))
                 if key in wanted:
                     self._session.execute(insert(Config).values(section=section, opt=key, value=wanted[key]))

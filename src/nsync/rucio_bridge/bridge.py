@@ -30,7 +30,7 @@ from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
 from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
 from nsync.rucio_bridge.materialise import prerequisites
-from nsync.rucio_bridge.operations import commands, hiding
+from nsync.rucio_bridge.operations import commands, hidden_dids
 from nsync.rucio_bridge.operations.commands import Accepted, Commands, InspectDryRun
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.retrying import Retrying
@@ -317,7 +317,7 @@ class Bridge:
             triggers.not_captured(tx.connection),
         ):
             dataset_replicas.remove(tx, [did])
-            hiding.hide(tx, did, now_ms)
+            hidden_dids.hide(tx, did, now_ms)
 
     @retried
     def unhide(self, did: Did) -> None:

@@ -9,7 +9,7 @@
     reading.py     reads them whole, several at a time, into temporary files
     removals.py    counts what a change would take away, and tells lost files from detached ones
     suspensions.py follows suspensions, also during a round
-    hiding.py      suspends open data that hold what the source has taken back
+    taken_back.py  suspends open data that hold what the source has taken back
     rounds.py      plans, reads and writes, once
     report.py      collects what a round has done
     remotes.py     runs the rounds; lists, approves and forgets sources

@@ -3,7 +3,7 @@
 A round follows suspensions first. Then it reads what is new or has changed, and then what was read
 longest ago: no listing tells of a lost replica, a new DOI or a changed document. A *pass* is over
 when all was read once. All that takes something away is postponed until the end of the round, and
-is read a second time before it is written. Last, `hiding` looks at all that still differs.
+is read a second time before it is written. Last, `taken_back` looks at all that still differs.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from nsync.importing.remote import removals, tables
 from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import COLLECTIONS, OPEN_DATA, LocalScopes, SourceChoice, UnfitData
 from nsync.importing.remote.connection import SourceError
-from nsync.importing.remote.hiding import Hiding
 from nsync.importing.remote.plan import MISCOUNTED, ListedStates, PlannedDid, Planner, has_states, listed_open_data
 from nsync.importing.remote.reading import ReadDid, Reading, SourceReader, Spool, batches
 from nsync.importing.remote.report import FAILED, SKIPPED, WAITING, RoundReport
 from nsync.importing.remote.storage import SourceStorage
 from nsync.importing.remote.suspensions import Suspensions
 from nsync.importing.remote.tables import Amount, SourceDid, total
+from nsync.importing.remote.taken_back import Hiding
 from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, UNCHANGED, ImportedDid, ImportOutcome
 from nsync.store.inheritance import reached_from

@@ -13,7 +13,7 @@ from rucio.db.sqla import models
 from sqlalchemy import delete, func, select
 
 import nsync
-from nsync.follower import hiding, links, rounds, state
+from nsync.follower import early_suspensions, links, rounds, state
 from tests.support.follower.site import VO, files, public, withdrawal
 from tests.support.waiting import wait_until
 
@@ -49,7 +49,7 @@ def test_what_is_taken_back_while_a_round_waits_is_hidden_and_told(site, monkeyp
     site.follow(public("busy"), public("urgent"), public("ruled"), public("plain"))
     site.add_rule("ruled")
     site.publish(nsync.set_metadata("atlas.open:busy", "campaign", "x"))
-    monkeypatch.setattr(hiding, "BESIDE_S", 0.05)
+    monkeypatch.setattr(early_suspensions, "BESIDE_S", 0.05)
     follower, is_waiting = rounds.Follower(site.sidecar, VO), threading.Event()
     follower.tell_beside = lambda *_: is_waiting.set()
     with ThreadPoolExecutor(1) as pool, holding(site, models.DataIdentifier, "busy"):
