@@ -11,7 +11,7 @@ import click
 from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
-from nsync.cli.output import as_json
+from nsync.cli.output import as_json, warn
 from nsync.core.catalogue.readings import shown
 from nsync.wording import counted
 
@@ -59,6 +59,10 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
     repaired: Optional[RepairResult] = None
     if repair and findings.counts["drift"]:
         if not yes:
+            _print(findings, None)
+        if findings.repair_warning:
+            warn(findings.repair_warning)
+        if not yes:
             _confirm_repair(findings, keep_local_keys)
         repaired = library.drift.repair(scope, keep_local_keys)
         # The output and the exit code describe what is left after the repair.
@@ -72,8 +76,7 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
 
 
 def _confirm_repair(findings: Differences, keep_local_keys: bool) -> None:
-    """Shows the differences, and ends the command unless the operator wants them repaired."""
-    _print(findings, None)
+    """Ends the command unless the operator wants the differences repaired."""
     deletes = "" if keep_local_keys else "A repair also deletes keys that users here have added. "
     question = f"{deletes}Restore the {findings.counts['drift']} fields or rows that differ from the catalogue?"
     click.confirm(question, abort=True)

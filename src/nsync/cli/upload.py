@@ -210,10 +210,10 @@ class _UploadReport:
         if options.dry_run:
             record_review.show(record)
             raise _DryRun
+        if not options.publish:  # first, since its warnings name who loses the old files
+            record_review.confirm_draft(record, options.yes)
         if (record.replaced or record.removed) and not options.replace:
             record_review.confirm_changes(record, options.yes)
-        if not options.publish:
-            record_review.confirm_draft(record, options.yes)
         self._show()
 
     def ask(self, record: UploadedRecord) -> None:

@@ -44,7 +44,7 @@ def publish_again(batch: str, dialogue: Dialogue) -> int:
 
 def hide(did: Did, dialogue: Dialogue) -> None:
     """Takes a DID of another organisation out of this Rucio."""
-    _bridge_for(did, dialogue).hide(did, wall_ms())
+    _bridge_for(did, dialogue).hide(did, wall_ms(), dialogue.warn)
 
 
 def unhide(did: Did, dialogue: Dialogue) -> None:

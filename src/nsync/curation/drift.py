@@ -5,13 +5,24 @@ from __future__ import annotations
 from typing import NamedTuple, Optional
 
 from nsync.clocks import wall_ms
+from nsync.core.namespace.keys import Fact
 from nsync.errors import ConfigError
 from nsync.instance import config, names
 from nsync.instance.open import bridge_of
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.host.schema_version import unknown_schema
-from nsync.rucio_bridge.drift import STANDINGS, Comparison, Difference, RepairResult
+from nsync.rucio_access.tables import bystanders
+from nsync.rucio_bridge.drift import (
+    DRIFT,
+    EXTRA,
+    FACTS_MAX,
+    STANDINGS,
+    Comparison,
+    Difference,
+    RepairResult,
+    bystanders_of,
+)
 from nsync.wording import hint
 
 
@@ -21,6 +32,8 @@ class Differences(NamedTuple):
     compared: int
     counts: dict[str, int]
     listed: list[Difference]
+    repair_warning: str = ""
+    """Names the local collections that rely on rows which a repair removes."""
 
     @property
     def drifts(self) -> bool:
@@ -33,6 +46,7 @@ def compare(scope: Optional[str] = None, listed_max: Optional[int] = None, keeps
     `keeps_keys`, metadata that users here added are none. It needs no key. Raises ConfigError."""
     settings = config.read_public()
     first_differences: list[Difference] = []
+    extra: list[Fact] = []
     with RucioDatabase(get_engine(), settings.charter, settings.me).reading() as tx:
         reason = unknown_schema(tx.connection)
         if reason is not None:
@@ -43,14 +57,15 @@ def compare(scope: Optional[str] = None, listed_max: Optional[int] = None, keeps
         for difference in finder.differences(scope):
             if listed_max is None or len(first_differences) < listed_max:
                 first_differences.append(difference)
+            if (difference.standing, difference.what) == (DRIFT, EXTRA) and len(extra) < FACTS_MAX:
+                extra.append(difference.fact)
         if scope is not None and not finder.compared:
             raise ConfigError(
                 f"the catalogue shows nothing in scope {scope!r}; 'nsync status --json' lists the scopes that it shows"
                 + hint(scope, names.scopes(tx.connection, settings.charter) - {scope})
             )
-        return Differences(
-            finder.compared, {standing: finder.counts[standing] for standing in STANDINGS}, first_differences
-        )
+        counts, harmed = {standing: finder.counts[standing] for standing in STANDINGS}, bystanders_of(tx, extra)
+        return Differences(finder.compared, counts, first_differences, bystanders.warning(harmed) if harmed else "")
 
 
 def repair(scope: Optional[str] = None, keeps_keys: bool = False) -> RepairResult:

@@ -183,6 +183,8 @@ class _Daemon:
         METRICS.gauge("last_round_time.{vo}").labels(vo=vo).set(time.time())
         METRICS.counter("dids.{vo}").labels(vo=vo).inc(report.dids_compared)
         self._tell_of_misfits(report.misfits, report.new_misfits, report.dids_suspended, logger)
+        for did in report.bystanders:
+            logger(logging.WARNING, "the local collection %s may lose files, since foreign data have left", did)
         if report.resolved_misfits:
             logger(logging.INFO, "resolved misfits: %d", len(report.resolved_misfits))
         if report.waits_for_sidecar and not report.has_more:

@@ -13,7 +13,7 @@ from typing import Any, Optional
 from rucio.common.types import InternalScope
 from rucio.core.did import detach_dids, list_one_did_childs_stmt
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import DIDReEvaluation, DIDType
+from rucio.db.sqla.constants import DIDReEvaluation, DIDType, ReplicaState
 from rucio.db.sqla.models import ConstituentAssociation, DataIdentifier, DataIdentifierAssociation
 from sqlalchemy import ColumnElement, and_, delete, func, insert, select, true, update
 
@@ -108,13 +108,31 @@ def _detach(site: Site, parent: Did, parent_type: DIDType, children: list[Did], 
         for child in children:
             link = at(ConstituentAssociation, {**site.key(parent), **_child_key(site, child)})
             site.session.execute(delete(ConstituentAssociation).where(*link))
+        site.reduced.update(children)
     elif (rule := rule_above(site, parent)) is None:
         detach_dids(**site.key(parent), dids=list(map(site.key, children)), session=site.session)
         site.resized.add(parent)
+        site.reduced.add(parent)
     else:
         # Rucio's judge would unlock the local copies, and no other member may cause that.
         for child in children:
             note(child, Code.LOCAL_RULE, f"it has left {parent}, and stays in it here until {rule} ends")
+
+
+def bystanders(site: Site) -> list[Did]:
+    """Returns the collections of local users that have lost content or readable files in this
+    round. `rucio_access.tables.bystanders` does the same with SQL that Oracle and MySQL lack."""
+    link, replica = ConstituentAssociation, models.RSEFileAssociation
+    lasting = select(replica.scope, replica.name).filter_by(state=ReplicaState.AVAILABLE, tombstone=None)
+
+    def without_copy(dids: set[Did]) -> set[Did]:
+        return dids - set(map(did_of, site.rows(lasting, replica.scope, replica.name, dids)))
+
+    reduced = without_copy(site.reduced)
+    members = site.rows(select(link.child_scope, link.child_name), link.scope, link.name, reduced)
+    reduced |= without_copy(set(map(child_of, members)))
+    above = site.did_rows(site.with_ancestors(reduced) - reduced)
+    return sorted(did for did, row in above.items() if not site.is_followed(row))
 
 
 def rule_above(site: Site, did: Did) -> Optional[str]:

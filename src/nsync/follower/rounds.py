@@ -63,6 +63,8 @@ class Report(NamedTuple):
     has_more: bool
     """Whether another round would have work at once."""
     has_suspensions_left: bool
+    bystanders: list[Did]
+    """The collections of local users that have lost something in this round."""
 
 
 class Follower:
@@ -110,7 +112,7 @@ class Follower:
                 state.position.retry_at_s = 0
             if accept_restore:
                 state.position.applied_ops = {}
-            dids_compared, dids_suspended, relisted = 0, 0, set[Did]()
+            dids_compared, dids_suspended, relisted, bystanders = 0, 0, set[Did](), list[Did]()
             # The snapshot comes after the lock, so it is never older than what is written already.
             with self.namespace.snapshot() as namespace:
                 waits = must_wait(state.position, namespace)
@@ -119,7 +121,7 @@ class Follower:
                     this_round = _Round(self, session, namespace, state)
                     this_round.run()
                     dids_compared, dids_suspended = this_round.dids_compared, this_round.dids_suspended()
-                    relisted = this_round.listings()
+                    relisted, bystanders = this_round.listings(), this_round.bystanders
                 _note_lag(state.position, _has_work(state.position, namespace))
                 has_more = _can_work(state.position, namespace)
                 is_suspending = not early_suspensions.is_done(state.position, namespace)
@@ -128,7 +130,9 @@ class Follower:
         for did in relisted:
             foreign.forget_listing(did)
         misfits = (state.misfits(), state.new_misfits(), state.resolved_misfits())
-        return Report(state.position, dids_compared, dids_suspended, *misfits, waits, has_more, is_suspending)
+        return Report(
+            state.position, dids_compared, dids_suspended, *misfits, waits, has_more, is_suspending, bystanders
+        )
 
 
 def note_choice(position: Position, choice: Choice) -> None:
@@ -197,6 +201,7 @@ class _Round:
         scopes = read_scopes(session, namespace, follower.vo, me.organisation, follower.choice)
         self._site = Site(session, follower.vo, namespace, scopes, max(follower.bulk * READS_PER_WRITE, PAGE_DIDS))
         self.dids_compared = 0
+        self.bystanders: list[Did] = []
 
     def run(self) -> None:
         """Does steps 2 to 5."""
@@ -268,6 +273,7 @@ class _Round:
                     self._position.task = self._next_task()
                 self._step(self._position.task)
         links.recount(self._site)
+        self.bystanders = links.bystanders(self._site)
 
     def listings(self) -> set[Did]:
         """Returns the open data whose listings this round may have changed."""

@@ -79,6 +79,8 @@ class Site:
     """The collections whose length, bytes or events may have changed."""
     relisted: set[Did] = field(default_factory=set)
     """The DIDs whose files or addresses have changed."""
+    reduced: set[Did] = field(default_factory=set)
+    """The collections that have lost content, and the files that have lost an address."""
 
     def key(self, did: Did) -> dict[str, Any]:
         """Returns the scope and name of a DID, as Rucio's core takes them."""

@@ -8,7 +8,7 @@ The methods begin the transactions (`database`). `worker` has the node's step, a
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Optional
 
 from sqlalchemy import Engine
@@ -309,7 +309,7 @@ class Bridge:
             return Repair(tx, keeps_local_keys).run(drifted, now_ms)
 
     @retried
-    def hide(self, did: Did, now_ms: int) -> None:
+    def hide(self, did: Did, now_ms: int, warn: Callable[[str], None] = lambda _: None) -> None:
         """Takes a DID of another organisation out of this Rucio until `unhide`, and publishes
         nothing. Raises ConfigError if something here needs it."""
         with (
@@ -317,7 +317,7 @@ class Bridge:
             triggers.not_captured(tx.connection),
         ):
             dataset_replicas.remove(tx, [did])
-            hidden_dids.hide(tx, did, now_ms)
+            hidden_dids.hide(tx, did, now_ms, warn)
 
     @retried
     def unhide(self, did: Did) -> None:

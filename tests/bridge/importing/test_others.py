@@ -8,6 +8,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace import fields
 from nsync.importing.writer.items import ImportedDid, ImportedReplica, OpenDataValues
+from tests.support.bridge.bystanders import Bystanders
 from tests.support.bridge.curating import set_meta, set_open_data
 from tests.support.bridge.importing import PUBLIC, ImportSite
 from tests.support.bridge.kept_copies import deleted, kept, mirror
@@ -171,3 +172,23 @@ def test_a_checksum_is_corrected_only_before_the_file_was_shared(site: ImportSit
     assert not site.home.names(site.scope)
     assert site.write(site.dataset("d", "f"), site.dataset("e", right)) == ["refused content", "created"]
     site.settle()
+
+
+def test_an_import_names_the_collections_of_users_that_lose_something(site):
+    names, moved = ("dropped", "other", "dropped.zip", "lost.zip"), site.file("moved", "new/path")
+    site.write(site.dataset("d", *names, "moved"), site.dataset("e", "e1"), site.container("c", "d", "e"))
+    users = Bystanders(site.home)
+    users.dataset("plain", site.did("dropped"))
+    users.dataset("moved", site.did("moved"))
+    users.dataset("packed", users.pack(site.did("dropped.zip")))
+    users.dataset("lost", users.pack(site.did("lost.zip")))
+    users.archive("own.zip", site.did("other"))
+    users.container("whole", site.did("c"))
+
+    (tried,) = site.importer(dry_run=True).remove([site.did("e")])
+    (removed,) = site.importer().remove([site.did("e")])
+    (changed,) = site.importer().write([site.dataset("d", site.file("lost.zip", replicas=()), moved)])
+    assert users.harmed() == {"whole", "lost", "lost-box"}
+    assert users.named_in(str(tried.notes)) == users.named_in(str(removed.notes)) == {"whole"}
+    assert users.named_in(str(changed.notes)) == {"whole", "lost", "lost-box"}
+    assert site.scope not in dict(changed.notes)["bystanders"]

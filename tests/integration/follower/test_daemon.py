@@ -19,13 +19,15 @@ from rucio.common import config
 from rucio.core import heartbeat
 from rucio.db.sqla import models
 from sqlalchemy import update
+from sqlalchemy.orm import sessionmaker
 
 import nsync
 from nsync import ConfigError, Namespace, TransportError
 from nsync.cli import follow as command
 from nsync.follower import daemon
 from nsync.follower.rounds import Follower
-from tests.support.follower.site import VO, note_node, public
+from tests.support.bridge.bystanders import Bystanders
+from tests.support.follower.site import VO, note_node, public, withdrawal
 
 
 @pytest.fixture
@@ -163,3 +165,24 @@ def test_the_alerts_name_metrics_that_the_daemon_has(site, options):
     named = set(re.findall(r"daemons_nsync_follow_\w+", alerts))
     assert len(named) == 4
     assert named <= {sample.name for family in REGISTRY.collect() for sample in family.samples}
+
+
+def test_it_logs_the_collections_of_users_that_lose_something(site, options, caplog):
+    plain, other, copied = (nsync.Did("atlas.open", f"a.00{number}") for number in range(3))
+    archive = nsync.Did("atlas.open", "a.zip")
+    site.follow(public("a", 3), nsync.file(archive, 10, "00000001"), nsync.replica(archive, "DISK"))
+    site.add_copies(copied.name)
+    users = Bystanders(SimpleNamespace(engine=site.engine, sessions=sessionmaker(site.engine)), VO)
+    users.dataset("plain", plain)
+    users.dataset("copied", copied)
+    users.dataset("packed", users.pack(archive))
+    users.archive("own.zip", other)
+    users.container("whole", nsync.Did("atlas.open", "a"))
+    site.publish(withdrawal("a"), withdrawal("a.zip"))
+    run("--run-once")
+    harmed = {"plain", "plain-box", "packed", "packed-box", "whole"}
+    assert users.harmed() == harmed
+    assert users.named_in(caplog.text) == harmed
+    caplog.clear()
+    run("--run-once", "--compare")
+    assert users.named_in(caplog.text) == {"packed", "packed-box"}, "only the link to the archive has gone since"

@@ -69,6 +69,7 @@ class Pruner:
         attached = [link for link in reports if link in rows]
         self._writer.detach(attached)
         for link in attached:
+            reports[link].shrunk.add(link.parent)
             if link.child in reports[link].replaced:
                 reports[link].count("file", "replaced")
             else:
@@ -173,9 +174,10 @@ class Pruner:
                 why = f"the source no longer has it, but {' and '.join(sorted(uses))} of others hold it here"
                 report.refuse("held", f"{why}; it is not PUBLIC, and the next import removes it once they are gone")
             else:
-                links.update(
-                    {(case.did, row.id): Attachment(Did(external(row.scope), row.name), case.did) for row in parents}
-                )
+                for row in parents:
+                    parent = Did(external(row.scope), row.name)
+                    links[case.did, row.id] = Attachment(parent, case.did)
+                    report.shrunk.add(parent)
         writer.detach(links.values())
         writer.parts.write(dict.fromkeys(links))
 

@@ -31,6 +31,9 @@ class ItemReport:
         self.child_noun = "file"
         """The noun for its children in messages."""
         self.replaced: frozenset[Did] = frozenset()
+        self.shrunk: set[Did] = set()
+        """The collections that have lost content with this item."""
+        self.bystanders: set[Did] = set()
         self.result = UNCHANGED
         self.files = self.bytes = 0
         self._changes: Counter[tuple[str, str, ChangeKind]] = Counter()

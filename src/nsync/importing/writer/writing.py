@@ -38,7 +38,7 @@ from nsync.importing.writer.ownership import Ownership
 from nsync.importing.writer.parts import AT_ROW, ImportCase, ImportedPart, PartStore
 from nsync.importing.writer.reports import ChangeKind, ItemReport
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import metadata, opendata
+from nsync.rucio_access.tables import bystanders, metadata, opendata
 from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
 from nsync.rucio_access.tables.rows import RSE_ID
 from nsync.rucio_access.tables.staging import Stage
@@ -215,7 +215,7 @@ class ImportWriter:
         """Makes or changes the DIDs with their replicas. A replica that is in use stays, and
         `results` is amended so that its items remember it."""
         # First, so that a replica that must stay is not counted as removed below.
-        self._delete_replicas(cases, results)
+        files_by_item = self._delete_replicas(cases, results)
         changes = _RowChanges()
         for case, result in zip(cases, results):
             self._collect(case, result, changes)
@@ -230,6 +230,9 @@ class ImportWriter:
         opendata.release_names(session, changes.desired, changes.actual, is_home=lambda _: False)
         opendata.write(session, changes.desired, changes.actual)
         self._write_replicas(changes.replicas)
+        # Last, since a file may only have moved to another RSE.
+        for item, files in files_by_item.items():
+            self.reports[item].bystanders |= bystanders.of(session, bystanders.without_copy(session, files))
 
     def _collect(self, case: ImportCase, result: MergedValues, changes: _RowChanges) -> None:
         """Adds the changed values of one DID to `changes`, and counts them for its items."""
@@ -282,8 +285,9 @@ class ImportWriter:
         self._inserts.dids(new, lambda *_: self.account)
         self.daemons.created({did: entry.identity.type for did, entry in new.items()})
 
-    def _delete_replicas(self, cases: Sequence[ImportCase], results: Sequence[MergedValues]) -> None:
-        """Deletes the replicas that `results` remove, unless a rule or a transfer needs them."""
+    def _delete_replicas(self, cases: Sequence[ImportCase], results: Sequence[MergedValues]) -> dict[int, set[Did]]:
+        """Deletes the replicas that `results` remove, unless a rule or a transfer needs them.
+        Returns their files, by the ids of their items."""
         unwanted = {}
         for case, result in zip(cases, results):
             for key, value in result.changed.items():
@@ -291,7 +295,7 @@ class ImportWriter:
                     scope, name = names_of(case.did)
                     unwanted[scope, name, key.removeprefix(AT)] = (case, result, key)
         if not unwanted:
-            return
+            return {}
         for table in ("locks", "sources"):  # of rules, and of transfers
             files = {(scope, name) for scope, name, _ in unwanted}
             rows = look_up(self.tx.session, f"c.scope, c.name, {RSE_ID}", f"{table} c", AT_ROW, files)
@@ -299,6 +303,11 @@ class ImportWriter:
                 if in_use in unwanted:
                     self._retain_replica(*unwanted.pop(in_use))
         self.removal.delete_replicas(list(unwanted))
+        files_by_item: dict[int, set[Did]] = {}
+        for case, result, _ in unwanted.values():
+            for item in result.stated:
+                files_by_item.setdefault(item, set()).add(case.did)
+        return files_by_item
 
     def _retain_replica(self, case: ImportCase, result: MergedValues, key: str) -> None:
         """Cancels the removal of a replica. Its items go on stating it, so that it remains the
@@ -359,6 +368,17 @@ class ImportWriter:
         for report in self.reports.values():
             if report.did in refused:
                 report.note("rule", f"it is PUBLIC without the rule of '[opendata] rule_enable': {refused[report.did]}")
+            self._note_bystanders(report)
+
+    def _note_bystanders(self, report: ItemReport) -> None:
+        """Names the collections that have lost something with an item, unless they follow the same
+        source."""
+        harmed = report.bystanders | bystanders.of(self.tx.session, shrinking=report.shrunk)
+        names = list(map(names_of, harmed))
+        items = look_up(self.tx.session, "c.scope, c.name, c.source", "nsync_imported c", AT_ROW, names)
+        harmed -= {Did(external(scope), name) for scope, name, source in items if source == self.source}
+        if harmed:
+            report.note("bystanders", bystanders.warning(harmed))
 
 
 def _claims(key: str, cases: Sequence[ImportCase], desired: Sequence[dict[int, Values]]) -> list[_NameClaim]:

@@ -23,6 +23,7 @@ from nsync.preservation.releasing.marks import ENDED_LEASE_MS, ReleaseMarks
 from nsync.preservation.releasing.outside import Outside
 from nsync.preservation.releasing.remaining import CopyLoss, RemainingCopies
 from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.tables import bystanders
 from nsync.rucio_bridge.keeping import LockChoice
 from nsync.rucio_bridge.sums import Sums
 from nsync.store import schema
@@ -129,6 +130,8 @@ class CopyGuard:
             remaining = RemainingCopies(self._database, ask, must_read, heard)
             for page in self.marks.pages():
                 remaining.look_at(page)
+        if remaining.bystanders:
+            self._dialogue.warn(f"{bystanders.warning(remaining.bystanders)}. A rule on them keeps their copies")
         self._require_allowed(remaining.loss)
         return remaining
 

@@ -22,6 +22,7 @@ from nsync.preservation.releasing.marks import IS_LASTING_LOCK
 from nsync.preservation.releasing.outside import AddressedCopy, AskStorage
 from nsync.preservation.verify import local_copies
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables import bystanders
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.replica_marks import MarkedReplica, plain_id
 from nsync.rucio_bridge.sums import Sums
@@ -87,6 +88,8 @@ class RemainingCopies:
         """The shared datasets of these files."""
         self.instances: set[str] = set()
         """The other instances whose copies count by the rows."""
+        self.bystanders: set[Did] = set()
+        """The local collections that need a last copy."""
 
     def look_at(self, page: Sequence[MarkedReplica]) -> None:
         """Adds some replicas to `loss`. No transaction is open while storages are asked."""
@@ -96,6 +99,9 @@ class RemainingCopies:
             pass
         for search in searches:
             self._add(search)
+        if last := [search.did for search in searches if not search.holders and not search.stays_here]:
+            with self._database.reading() as tx:
+                self.bystanders |= bystanders.of(tx.session, last)
         self.files_seen += len(page)
 
     def _ask_one_more_each(self, searches: Sequence[_Search]) -> bool:

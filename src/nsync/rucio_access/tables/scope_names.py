@@ -22,6 +22,9 @@ from sqlalchemy import Connection, delete, insert
 from nsync.store import schema
 from nsync.store.sql.query_cache import is_known_empty
 
+KEPT_SCOPE = "nsync.kept"
+"""The private scope of the collections in which rules keep copies (R5.8)."""
+
 _NOTHING: Mapping[str, str] = {}
 _SWAPS: ContextVar[Mapping[str, str]] = ContextVar("nsync_scope_map", default=_NOTHING)
 

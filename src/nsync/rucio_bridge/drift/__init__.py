@@ -1,6 +1,17 @@
 """Compares Rucio's rows with the catalogue, and repairs other instances' data on request."""
 
-from nsync.rucio_bridge.drift.compare import STANDINGS, UNHEARD, UNPUBLISHED, Comparison, Difference
-from nsync.rucio_bridge.drift.repair import RepairResult
+from nsync.rucio_bridge.drift.compare import DRIFT, EXTRA, STANDINGS, UNHEARD, UNPUBLISHED, Comparison, Difference
+from nsync.rucio_bridge.drift.repair import FACTS_MAX, RepairResult, bystanders_of
 
-__all__ = ["STANDINGS", "UNHEARD", "UNPUBLISHED", "Comparison", "Difference", "RepairResult"]
+__all__ = [
+    "DRIFT",
+    "EXTRA",
+    "FACTS_MAX",
+    "STANDINGS",
+    "UNHEARD",
+    "UNPUBLISHED",
+    "Comparison",
+    "Difference",
+    "RepairResult",
+    "bystanders_of",
+]

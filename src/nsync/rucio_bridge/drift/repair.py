@@ -24,6 +24,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import FILE, Attachment, Constituent, Did, Fact, Replica, Rse, ends_of, key_bytes
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import bystanders
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import look_up, names_of
 from nsync.rucio_access.tables.opendata import OPEN
@@ -73,6 +74,13 @@ def find_drift(comparison: Comparison, scope: Optional[str]) -> DriftedFacts:
                 return DriftedFacts(frozenset(facts), True)
             facts.add(difference.fact)
     return DriftedFacts(frozenset(facts), False)
+
+
+def bystanders_of(tx: RucioTransaction, extra: Collection[Fact]) -> set[Did]:
+    """Returns the local collections that may lose something if a repair removes these rows."""
+    lost = {keys.did_of(fact) for fact in extra if isinstance(fact, (Did, Replica))}
+    lost |= bystanders.without_copy(tx.session, [fact.child for fact in extra if isinstance(fact, Constituent)])
+    return bystanders.of(tx.session, lost, {fact.parent for fact in extra if isinstance(fact, Attachment)})
 
 
 class Repair:

@@ -6,10 +6,12 @@ nothing is published: what is parked is never published as removed.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, did_of
 from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import archives, metadata
+from nsync.rucio_access.tables import archives, bystanders, metadata
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import outdated, parked, stale
 from nsync.rucio_bridge.materialise import row_locks
@@ -18,9 +20,10 @@ from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.removals import Removal
 
 
-def hide(tx: RucioTransaction, did: Did, now_ms: int) -> None:
+def hide(tx: RucioTransaction, did: Did, now_ms: int, warn: Callable[[str], None]) -> None:
     """Removes the rows of `did`, and parks it. Raises ConfigError if something here needs it, or
-    if it is not another organisation's; the transaction must then be rolled back."""
+    if it is not another organisation's; the transaction must then be rolled back. `warn` gets the
+    local collections that have it only through foreign ones."""
     if did not in tx.catalogue.entries([did]):
         raise ConfigError(f"the shared namespace shows no {did}")
     if is_home(tx.charter, tx.me.name, did):
@@ -33,10 +36,15 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int) -> None:
     removal, collections = Removal(tx, stage), CollectionWriter(tx.session, stage)
     row_locks.lock_facts(tx, [did, *removal.foreign_replicas([did])])
     links = _links(tx, removal, did)
+    harmed = bystanders.of(tx.session, [did])
+    # A rule on a container above may have no row that names the DID.
+    is_locked = bool(bystanders.locked_only_through(tx.session, did, [did]))
     # What nsync wrote goes first, so that whatever still refers to the DID is local.
     _detach(tx, removal, collections, did, links)
     replicas_in_use = removal.replicas([link for link in links if isinstance(link, Replica)])
-    _delete_did(tx, removal, did, has_replicas_in_use=bool(replicas_in_use))
+    _delete_did(tx, removal, did, has_replicas_in_use=bool(replicas_in_use), is_locked=is_locked)
+    if harmed:
+        warn(bystanders.warning(harmed))
     collections.recount()
     batches = parked.batches_with(tx.session, {did, *links})
     parked.hide(tx.session, did, links, now_ms)
@@ -51,10 +59,12 @@ def _detach(tx: RucioTransaction, removal: Removal, collections: CollectionWrite
     archives.remove(tx.session, [link for link in links if isinstance(link, Constituent)])
 
 
-def _delete_did(tx: RucioTransaction, removal: Removal, did: Did, has_replicas_in_use: bool) -> None:
+def _delete_did(tx: RucioTransaction, removal: Removal, did: Did, has_replicas_in_use: bool, is_locked: bool) -> None:
     """Deletes the row of `did` with its shared JSON. Raises ConfigError if it has a local use."""
     uses = {"rules or transfers"} if has_replicas_in_use else removal.local_uses([did]).get(did, set())
     uses.discard("metadata")  # they are judged below, when the shared JSON has gone
+    if is_locked and not uses:
+        uses = {"rules"}
     if uses or not removal.removable([did]):
         who = " and ".join(sorted(uses)) or "users"
         raise ConfigError(f"{did} stays in this Rucio, since local {who} hold it: end that, and hide it again")
