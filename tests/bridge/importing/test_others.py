@@ -180,8 +180,8 @@ def test_an_import_names_the_collections_of_users_that_lose_something(site):
     users = Bystanders(site.home)
     users.dataset("plain", site.did("dropped"))
     users.dataset("moved", site.did("moved"))
-    users.dataset("packed", users.pack(site.did("dropped.zip")))
-    users.dataset("lost", users.pack(site.did("lost.zip")))
+    users.dataset("packed", users.pack(site.did("dropped.zip"), site.did("in-dropped")))
+    users.dataset("lost", users.pack(site.did("lost.zip"), site.did("in-lost")))
     users.archive("own.zip", site.did("other"))
     users.container("whole", site.did("c"))
 

@@ -114,5 +114,5 @@ def test_only_the_operator_learns_whom_a_guest_with_the_grant_remove_harms(host,
         done = run("--record", "--replace", f"{SCOPE}:granted", planted(tmp_path / "new", {"file": "new"}))
     assert done.exit_code == 0, done.exception
     assert users.harmed() == {"packed", "packed-box"}
-    assert users.named_in(caplog.text) == {"packed", "packed-box"}
+    assert users.logged_in(caplog) == {"packed", "packed-box"}
     assert users.scope not in done.output

@@ -182,7 +182,7 @@ def test_it_logs_the_collections_of_users_that_lose_something(site, options, cap
     run("--run-once")
     harmed = {"plain", "plain-box", "packed", "packed-box", "whole"}
     assert users.harmed() == harmed
-    assert users.named_in(caplog.text) == harmed
+    assert users.logged_in(caplog) == harmed
     caplog.clear()
     run("--run-once", "--compare")
-    assert users.named_in(caplog.text) == {"packed", "packed-box"}, "only the link to the archive has gone since"
+    assert users.logged_in(caplog) == {"packed", "packed-box"}, "only the link to the archive has gone since"

@@ -64,6 +64,10 @@ class Bystanders:
     def named_in(self, text):
         return set(re.findall(rf"\b{self.scope}:([\w-]+(?:\.zip)?)", text)) & self._before.keys()
 
+    def logged_in(self, caplog):
+        """Rucio's judge names each new collection too, at a lower level."""
+        return self.named_in(" ".join(line.getMessage() for line in caplog.records if line.levelname == "WARNING"))
+
     def _key(self, did):
         return {"scope": InternalScope(did.scope, vo=self._vo), "name": did.name}
 
