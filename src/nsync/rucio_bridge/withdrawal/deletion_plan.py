@@ -21,7 +21,7 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Key, Replica, did_of
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
+from nsync.rucio_access.tables.scope_names import KEPT_SCOPE
 from nsync.rucio_bridge.withdrawal import own_content, stored_files
 from nsync.rucio_bridge.withdrawal.stored_files import DidRule, StoredReplica
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
