@@ -118,6 +118,7 @@ def _print_content(dids: Iterable[Did], staying: Mapping[Did, str], deleted: Opt
             click.echo(f"to take that too, run: nsync did withdraw --with-content {join(map(str, dids))}")
     if deleted is not None:
         click.echo(f"marked for Rucio's reaper: {counted(deleted.replicas, 'replica')}, which no undo brings back")
+        click.echo("'nsync did withdrawn' names your RSEs until the reaper has deleted them")
 
 
 def _print_undone(did: str, result: Withdrawn) -> None:
@@ -172,6 +173,8 @@ def _print_withdrawals(reports: Iterable[WithdrawalReport]) -> None:
         click.echo(f"{report.did}  since {time_of(Stamp(report.since_ms, 0))}{reason}")
         for holder in report.holders:
             click.echo(f"  {holder.instance}  {_holding(holder)}")
+        if report.deleting_at:
+            click.echo(f"  your reaper has yet to delete files at {', '.join(report.deleting_at)}")
         if report.holds_shared:
             click.echo(f"  {_STAYS_SHARED}; copies of that are not counted")
 

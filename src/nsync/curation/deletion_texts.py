@@ -51,7 +51,7 @@ def plan_warnings(plan: DeletionPlan) -> Iterator[str]:
         advice = "" if reason == deletion_plan.NOT_OWN else "; name it too if it must go"
         yield f"{did} is not deleted, since it {reason}{advice}"
     for did in plan.affected:
-        yield f"{did} loses data that it has only through another member's link or replica"
+        yield f"{did} loses some of these files; the links and replicas of other members spare nothing"
     if plan.elsewhere:
         yield f"bytes of these files also lie at {', '.join(plan.elsewhere)}; only the operators there can delete them"
     yield from _hindrances(plan.kept_by, plan.undeletable)
@@ -63,24 +63,29 @@ def failure(plan: DeletionPlan, deleted: DeletedFiles) -> str:
         return ""
     causes = list(_hindrances(deleted.kept_by, deleted.undeletable))
     if deleted.stopped:
-        causes = [f"it has stopped, since now {deleted.stopped}"]
+        causes = [f"it has stopped, since {deleted.stopped}"]
     elif not causes:
         causes = [f"content or replicas came after the question: {_some(deleted.remaining)}"]
     # The reaper takes a dataset out of its containers with its first file, so that must be named.
     parents = deletion_plan.above(deleted.remaining, plan.choice.links).difference(deleted.remaining)
     begun = parents & deletion_plan.above(deleted.marked, plan.choice.links) & plan.choice.going
-    return (
-        f"the withdrawal stands, but the deletion is incomplete: {'; '.join(causes)}.\n"
-        f"Marked for the reaper already: {_some(deleted.marked) or 'nothing'}. To continue, run:\n"
-        f"    {_command('nsync did withdraw --delete-files', plan.choice.named | begun)}"
-    )
+    again = _command("nsync did withdraw --delete-files", plan.choice.named | begun)
+    lines = [
+        f"the withdrawal stands, but the deletion is incomplete: {'; '.join(causes)}.",
+        f"Replicas are marked already of: {_some(deleted.marked) or 'no file'}. To continue, run:",
+        f"    {again}",
+    ]
+    if spared := deleted.newly_spared:
+        lines += [f"That spares {_some(spared)}. To delete these too, run:", f"    {_command(again, spared)}"]
+    return "\n".join(lines)
 
 
 def _hindrances(kept_by: Collection[str], undeletable: dict[str, str]) -> Iterator[str]:
     if kept_by:
         yield (
-            f"these rules keep some of the files: {', '.join(kept_by)} (unlock a locked one, wait for Rucio's judge"
-            " after a detachment, and use 'nsync did release --last-copies' for what 'nsync did kept' lists)"
+            f"these rules keep some of the files: {', '.join(kept_by)} (unlock a locked one, wait"
+            " for Rucio's judge after a detachment, and use 'nsync did release --last-copies' for what 'nsync did kept'"
+            " lists; the next run ends a new one)"
         )
     for rse, reason in undeletable.items():
         yield f"Rucio cannot delete the files at {rse}, since {reason}"
@@ -106,8 +111,13 @@ def refusal(tx: RucioTransaction, choice: DeletionChoice, reason: str) -> str:
         *_unpacking(tx, choice, whole),
         *_detaching(tx, choice, whole),
     ]
+    if secret := withdrawn.among(tx.connection, _to_unpack(choice, whole)):
+        lines += [
+            f"The steps below would store the withdrawn {_some(sorted(secret))} again. If that must go too,"
+            " do not run them: repeat this command, and name it as well."
+        ]
     if steps:
-        lines += ["To prepare the deletion, run this, and tell the owners of the collections that it changes:"]
+        lines += ["To prepare the deletion, run these steps to their end, and tell the owners of the collections:"]
         lines += [" &&\n".join(f"    {step}" for step in steps)]
     wait = ", when Rucio's judge has run (about a minute)" if any(_rules_above(tx, whole)) else ""
     lines += [f"Then delete{wait}:", f"    {_command(f'{command} --delete-files', whole.named)}"]
@@ -154,17 +164,22 @@ def _other_members(choice: DeletionChoice, whole: DeletionChoice, dids: Collecti
     return reached_from(dids, members) - choice.going - whole.named
 
 
+def _to_unpack(choice: DeletionChoice, whole: DeletionChoice) -> set[Did]:
+    members = _other_members(choice, whole, whole.named) & whole.going
+    return members.union(need.holder for need in whole.obstacles if isinstance(need.link, Constituent))
+
+
 def _unpacking(tx: RucioTransaction, choice: DeletionChoice, whole: DeletionChoice) -> Iterator[str]:
     """Stores the members that must outlive their archives. `rucio upload` cannot do that at the RSE
     of the archive."""
-    members = _other_members(choice, whole, whole.named) & whole.going
-    members.update(need.holder for need in whole.obstacles if isinstance(need.link, Constituent))
+    members = _to_unpack(choice, whole)
     folder = f"unpacked.{blake2b(repr(sorted(members)).encode(), digest_size=4).hexdigest()}"
     for scope, files in _grouped((member.scope, member) for member in members):
         rse = _rse_for(tx, files, deletion_plan.above(files, whole.links) & whole.named)
         paths = {f"{folder}/{scope}/{file.name.partition('/')[0]}" for file in files}
         yield _command(f"nsync download --allow-suspended --dir {folder}", files)
         yield _command(f"nsync upload --rse {rse} --create {scope}:{folder}", paths)
+        yield f"rm -r {folder}"
 
 
 def _rse_for(tx: RucioTransaction, files: Collection[Did], archives: Collection[Did]) -> str:

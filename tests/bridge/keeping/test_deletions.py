@@ -10,6 +10,7 @@ import pytest
 from rucio.core import rule
 
 from nsync.core.namespace.keys import Did
+from nsync.curation import withdrawn_data
 from nsync.rucio_bridge.withdrawal import deleting
 from tests.support.bridge.curating import key
 from tests.support.bridge.deleting import advice_in, delete, when_idle, withdraw
@@ -64,7 +65,7 @@ def test_each_part_checks_again(either, monkeypatch, rest):
     monkeypatch.setattr(deleting.Deletion, "_delete_part", then_attach)
     done = delete(atlas, C)
     assert done.returncode == 1
-    assert f"now {F2} is also in {THEIRS}.\nMarked for the reaper already: {F1}." in done.stderr
+    assert f"since {F2} is also in {THEIRS}.\nReplicas are marked already of: {F1}." in done.stderr
     assert (when_idle(atlas).readable - {ZIP}, atlas.children(*THEIRS.names)) == ({F2}, {"f2"})
 
 
@@ -209,3 +210,29 @@ def test_the_manual_finds_what_an_earlier_deletion_has_hit(either):
         ("d2", "has lost", "f2"),
         ("z2.zip", "still has", "f3"),
     }
+
+
+def test_the_list_of_withdrawals_names_an_rse_until_its_reaper_has_deleted(federation):
+    def deleting_at():
+        with atlas.bridge.database.reading() as tx:
+            return [report.deleting_at for report in withdrawn_data.report(tx, 0)]
+
+    atlas = world(federation, "f1; f2; d > f1 f2; group:d9 > f2")
+    delete(atlas, D)
+    assert deleting_at() == [("DISK",)]
+    when_idle(atlas)
+    assert deleting_at() == [()]
+
+
+def test_the_advice_warns_before_it_unpacks_a_withdrawn_member(federation):
+    atlas = world(federation, "f1, packed; f2, packed; z > f1 f2; d > z, PUBLIC")
+    withdraw(atlas, F2)
+    assert f"would store the withdrawn {F2} again" in delete(atlas, F1).stderr
+    assert "nsync upload" not in delete(atlas, F1, F2).stderr
+
+
+def test_the_advice_names_the_files_of_a_record_that_has_expired_during_the_question(federation):
+    atlas = world(federation, "f1, ruled; d > f1, SUSPENDED; c > d, PUBLIC")
+    atlas.detach(*C.names, [D.names])
+    *_, again = advice_in(delete(atlas, D, during_question=lambda: atlas.delete_did(*D.names)).stderr)
+    assert (delete(atlas, *shlex.split(again)[3:]).returncode, when_idle(atlas).stored) == (0, set())

@@ -26,6 +26,7 @@ from nsync.store.catalogue import withdrawals
 from nsync.store.peers import peer_table, running_nodes
 from nsync.transport.protocol import headers
 from tests.support.bridge.curating import causes, compare, signed, verdict
+from tests.support.bridge.deletion_worlds import build, parse
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
 from tests.support.bridge.releasing import InProcess
 from tests.support.bridge.restoring import NEXT_KEY, adopt
@@ -232,6 +233,17 @@ def test_the_home_sees_a_mirror_until_its_bytes_and_rows_are_gone(either):
     cms.bridge.retry_parked(cms.now_ms)
     assert holders(atlas, answer_of(cms))["cms"] == ("nothing", 0, 0)
     assert cms.names(SCOPE) == set()
+
+
+def test_a_copy_of_an_archive_is_never_taken_for_nothing_of_its_member(federation):
+    atlas, cms, belle2 = federation
+    build(atlas, cms, parse("f, packed; z > f; d > z, PUBLIC"))
+    mirror(cms, D)
+    for name, expected in (("f", ["cannot tell"] * 2), ("z.zip", ["bytes", "nothing"])):
+        withdraw(atlas, Did(SCOPE, name))
+        settle(federation)
+        said = holders(atlas, answer_of(cms), answer_of(belle2))
+        assert [said["cms"][0], said["belle2"][0]] == expected
 
 
 def test_an_old_silent_or_cut_answer_is_never_taken_for_nothing(federation):

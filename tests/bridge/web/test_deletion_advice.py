@@ -45,6 +45,8 @@ def test_the_steps_take_a_secret_out_of_a_public_archive_and_keep_the_other_memb
         program, *words = shlex.split(step)
         if program == "rucio":
             subprocess.run([Path(sys.executable).with_name("rucio"), "--config", "client.cfg", *words], check=True)
+        elif program == "rm":
+            subprocess.run([program, *words], check=True)
         elif "withdraw" in words:
             daemons.judge_evaluator(site.atlas)
             assert (done := withdraw(site.atlas, "--yes", *words[2:])).returncode == 0, done.stderr

@@ -106,7 +106,7 @@ def follow(at, command):
         at.set_open(*dids[0].names, "--open" in words)
     elif command.startswith("rucio did content"):
         (at.attach if "add" in words else at.detach)(*dids[0].names, [did.names for did in dids[1:]])
-    else:
+    elif not command.startswith("rm -r unpacked."):
         assert command.startswith("rucio opendata did update --state suspended")
         at.set_open_data(*dids[0].names, OpenDataDIDState.SUSPENDED)
 

@@ -17,7 +17,7 @@ from nsync.rucio_access.host import late
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.withdrawal import deletion_plan, stored_files
 from nsync.rucio_bridge.withdrawal.deletion_plan import DeletionPlan
-from nsync.store.sql.queries import chunks
+from nsync.store.sql.queries import chunks, using_indexes
 from nsync.store.sql.transactions import retried
 
 PART_DIDS = 100
@@ -38,6 +38,8 @@ class DeletedFiles(NamedTuple):
     kept_by: list[str]
     """The rules that still protect a file."""
     undeletable: dict[str, str]
+    newly_spared: list[Did]
+    """What the question has shown as going, and a new plan would spare."""
     stopped: str
     """Why the remaining parts were not done; empty if all were."""
 
@@ -57,10 +59,11 @@ class Deletion:
 
     def run(self, tell: Callable[[str], None]) -> DeletedFiles:
         """Does the parts until one would harm a bystander. Then reads what is left."""
-        with self._database.reading() as tx:
+        with self._database.reading() as tx, using_indexes(tx.connection):
             now = deletion_plan.choose(tx, self._plan.choice.named)
         # Only now is a detachment a user's wish to save something. Later the reaper detaches too.
-        stopped = some_of([f"{did} {now.spared[did]}" for did in sorted(self._going & now.spared.keys())])
+        newly_spared = sorted(self._going & now.spared.keys())
+        stopped = some_of([f"{did} {now.spared[did]}" for did in newly_spared])
         parts = [] if stopped else self._parts()
         marked: set[tuple[Did, str]] = set()
         try:
@@ -71,7 +74,7 @@ class Deletion:
         except ConfigError as error:
             stopped = str(error)
 
-        with self._database.reading() as tx:
+        with self._database.reading() as tx, using_indexes(tx.connection):
             replicas = stored_files.replicas_of(tx, self._going)
             unmarked = {replica.did for replica in replicas if replica.is_own and not replica.is_obsolete}
             return DeletedFiles(
@@ -80,6 +83,7 @@ class Deletion:
                 remaining=sorted(unmarked | (now.going - self._going - self._plan.choice.spared.keys())),
                 kept_by=sorted({lock.rule_id for lock in stored_files.locks_of(tx, unmarked)}),
                 undeletable=stored_files.undeletable(tx, replicas),
+                newly_spared=newly_spared,
                 stopped=stopped,
             )
 
@@ -91,7 +95,7 @@ class Deletion:
     @retried
     def _delete_part(self, part: Sequence[Did]) -> set[tuple[Did, str]]:
         """Returns the replicas that it has marked. Raises ConfigError, and then changes nothing."""
-        with self._database.writing_known_rucio("nothing further is deleted") as tx:
+        with self._database.writing_known_rucio("nothing further is deleted") as tx, using_indexes(tx.connection):
             is_planned = _RULE.id.in_([rule_id for did in part for rule_id in self._rule_ids.get(did, ())])
             rules = {rule.id: rule for rule in tx.session.scalars(select(_RULE).where(is_planned, ~_RULE.locked))}
             query = select(_LOCK.scope, _LOCK.name, _LOCK.rse_id, _LOCK.rule_id).where(_LOCK.rule_id.in_(rules))
