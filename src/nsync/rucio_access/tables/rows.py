@@ -300,10 +300,19 @@ class Rows:
         while links := [_link(row) for row in islice(rows, KEYS_MAX)]:
             yield links
 
+    def links_in(self, dids: Collection[Did]) -> list[ContentLink]:
+        """Returns the same links at once. It asks for no attachments in a file: if one dataset has
+        most files, PostgreSQL may read the whole table for each such question."""
+        attached, packed = _link_searches(_PARENT, None)
+        names, source = list(map(names_of, dids)), f"(SELECT * FROM {DIDS.name} WHERE did_type <> 'F') d"
+        collections = list(map(tuple, self._look_up("d.scope, d.name", source, AT_DID, names)))
+        rows = (*look_up_all(self.session, (attached,), collections), *look_up_all(self.session, (packed,), names))
+        return list(map(_link, rows))
+
     def with_content(self, did: Did) -> set[Did]:
         """Returns `did` with everything that lies in it, at any depth, also in archives."""
         reached, level = {did}, {did}
-        while level := {link.child for links in self.content_of(level) for link in links} - reached:
+        while level := {link.child for link in self.links_in(level)} - reached:
             reached |= level
         return reached
 

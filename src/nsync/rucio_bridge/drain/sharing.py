@@ -334,11 +334,7 @@ class Sharing:
                 candidates.update(map(child_of, detached))
         candidates.update(self.recreated)
         facts.update(chain.from_iterable(dropped.parts()))
-        with using_indexes(self._tx.connection):  # as for what enters
-            self._leave(candidates, facts)
 
-    def _leave(self, candidates: FactSet, facts: FactSet) -> None:
-        """Lets the candidates leave that are withdrawn or not held, and judges their content."""
         while candidates:  # from the top down; a child is judged again for each parent that leaves
             level, candidates = candidates, FactSet()
             for part in level.parts():

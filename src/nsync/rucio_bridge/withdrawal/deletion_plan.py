@@ -163,7 +163,7 @@ def _with_content(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
     """Does not enter the collections of others below `dids`, since they decide what is in them."""
     reached, level = set(dids), dids
     while level:
-        children = {link.child for links in tx.rows.content_of(level) for link in links} - reached
+        children = {link.child for link in tx.rows.links_in(level)} - reached
         reached |= children
         level = {did for did in children if tx.charter.is_home(tx.me, did.scope)}
     return reached

@@ -108,8 +108,9 @@ def content_since(tx: RucioTransaction, root: Did, since_ms: int) -> set[Did]:
     level = {root}
     while level:
         reached |= level
-        present = (link for links in tx.rows.content_of(level) for link in links)
-        level = {link.child for link in (*present, *_history(tx, level, since))} - reached
+        present = tx.rows.links_in(level)
+        files = {did for did, state in tx.rows.read_states(level).items() if state.closed is None}
+        level = {link.child for link in (*present, *_history(tx, level - files, since))} - reached
     return reached
 
 
