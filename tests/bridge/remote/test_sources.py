@@ -7,6 +7,7 @@ import ssl
 import subprocess
 import time
 from contextlib import closing
+from io import StringIO
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,6 +17,7 @@ from rucio.core.authentication import TOKENREGION
 from werkzeug.wrappers import Request, Response
 
 from nsync import metrics
+from nsync.core.namespace.keys import Did
 from nsync.importing.remote import reading, remotes
 from nsync.importing.remote.choice import SourceChoice
 from nsync.importing.remote.connection import RequestLimits
@@ -26,6 +28,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.monitoring.checks.outputs import set_gauges
 from tests.compatibility.observed import json_lines
 from tests.support import cli
+from tests.support.bridge.bystanders import Bystanders
 from tests.support.bridge.remote import RemoteSite
 from tests.support.bridge.storage import subject_of
 from tests.support.fixed_keys import learn_documents
@@ -180,3 +183,17 @@ def test_the_unit_has_the_command_with_whole_paths_and_no_password(
     assert "print-unit" not in unit
     assert "cret" not in unit
     assert not site.server.seen
+
+
+def test_forgetting_names_the_bystanders_before_it_asks(site, monkeypatch):
+    site.dataset("d", 1)
+    site.container("c", "d")
+    site.run()
+    users = Bystanders(site.home)
+    users.container("whole", Did(site.scope, "c"))
+    forgetting = ("import", "source", "forget", site.scope, "--remove-data")
+    monkeypatch.setattr("sys.stdin", StringIO("n\n"))
+    declined = cli.run(*forgetting)
+    assert (declined.returncode, users.harmed()) == (1, set())
+    cli.run(*forgetting, "--yes")
+    assert users.named_in(declined.stderr) == users.harmed() == {"whole"}

@@ -35,6 +35,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host.engine import get_engine
 from nsync.store.peers.running_nodes import this_process
+from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import StaleSnapshot, writing_unlocked
 from nsync.wording import choices, counted
 
@@ -297,10 +298,14 @@ def forget(database: RucioDatabase, name: str, removes: bool, dialogue: Dialogue
         rows = tables.dids_of(connection, name)
     outcomes: list[ImportOutcome] = []
     if removes:
-        dialogue.confirm(f"Remove all {record.holds} of {name}, here and at all members?")
         going = [row.did for row in sorted(rows, key=lambda row: row.did_type != CONTAINER)]
-        for start in range(0, len(going), REMOVED_MAX):
-            outcomes += Importer(database, name).remove(going[start : start + REMOVED_MAX])
+        for dids in chunks(going, REMOVED_MAX):
+            for tried in Importer(database, name, dry_run=True).remove(dids):
+                if warning := dict(tried.notes).get("bystanders"):
+                    dialogue.warn(f"{tried.did}: {warning}")
+        dialogue.confirm(f"Remove all {record.holds} of {name}, here and at all members?")
+        for dids in chunks(going, REMOVED_MAX):
+            outcomes += Importer(database, name).remove(dids)
     with writing_unlocked(database.engine) as connection:
         tables.drop_dids(connection, name, [outcome.did for outcome in outcomes if outcome.result != REFUSED])
         if all(outcome.result != REFUSED for outcome in outcomes):
