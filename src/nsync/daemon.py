@@ -266,11 +266,15 @@ class _Daemon:
         task.add_done_callback(self._reloads.discard)
 
     def _read_again(self) -> None:
-        from nsync.instance import options
+        from nsync.instance import misread, options
 
-        with _READING, options.read_again() as restore_options:
-            before = _Before(self.settings, restore_options)
-            self.settings = settings(**self.given)
+        with _READING:
+            known = misread.find()  # a node that has started with these must still take a new key
+            with options.read_again() as restore_options:
+                if problems := [line.problem for option, line in misread.find().items() if option not in known]:
+                    raise ConfigError("; ".join(problems))
+                before = _Before(self.settings, restore_options)
+                self.settings = settings(**self.given)
             self._before_reload = self._before_reload or before  # of two reloads, only the first replaces what ran
 
     async def _reload(self) -> None:

@@ -17,6 +17,7 @@ from nsync.monitoring.checks.table import CHECKS
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.dry_run import dry_run
 from nsync.rucio_bridge.grants import upkeep
 from nsync.rucio_bridge.withdrawal import deletion_plan
 from nsync.store.sql.transactions import writing
@@ -88,9 +89,14 @@ def plan_of_a_deletion(at):
         assert deletion_plan.objections(tx, plan.choice, plan.choice.going)
 
 
+def preview(at):
+    ask_for_audit(at)
+    assert dry_run(at.bridge, ["atlas", "atlas.shared"], {}, at.now_ms).is_all
+
+
 def reads(at):
     found = {}
-    for work in (full_audit, audit_of_rses, doctor, diff, diff_of_a_scope, diff_with_findings, sweep, grants):
+    for work in (preview, full_audit, audit_of_rses, doctor, diff, diff_of_a_scope, diff_with_findings, sweep, grants):
         with counting(at) as found[work.__name__]:
             work(at)
     with counting(at, [*OF_RUCIO, "contents_history"]) as found["plan"]:

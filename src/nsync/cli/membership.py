@@ -270,4 +270,5 @@ def _finish(member: Joined, serve: bool, service: bool, terminal: Terminal, json
     if service:
         library.instance_setup.start_service(member.files, terminal)
     else:
-        terminal.note(f"start the node, unless it is running: {library.instance_setup.how_to_start(member.files)}")
+        terminal.note("next, check what would be published, since that cannot be erased: 'nsync serve --dry-run'")
+        terminal.note(f"then start the node, unless it is running: {library.instance_setup.how_to_start(member.files)}")

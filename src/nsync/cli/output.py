@@ -30,10 +30,25 @@ def as_json(value: Any) -> None:
 def stream_json(value: Mapping[str, Any], name: str, rows: Iterable[Any]) -> None:
     """Prints `value` as JSON on stdout, after any number of `rows` under `name`, each on a line of
     its own. What the rows change in `value` is printed too."""
-    click.echo(f"{{{json.dumps(name)}: [", nl=False)
+    click.echo("{", nl=False)
+    _stream_list(name, rows)
+    click.echo(f", {json.dumps(value, default=str)[1:]}")
+
+
+def stream_lists(value: Mapping[str, Any], lists: Mapping[str, Iterable[Any]]) -> None:
+    """Prints `value` as JSON on stdout, and then `lists` of any length within the same object."""
+    click.echo(json.dumps(value, default=str)[:-1], nl=False)
+    for name, rows in lists.items():
+        click.echo(",")
+        _stream_list(name, rows)
+    click.echo("}")
+
+
+def _stream_list(name: str, rows: Iterable[Any]) -> None:
+    click.echo(f"{json.dumps(name)}: [", nl=False)
     for count, row in enumerate(rows):
         click.echo(f"{',' if count else ''}\n{json.dumps(row, default=str)}", nl=False)
-    click.echo(f"\n], {json.dumps(value, default=str)[1:]}")
+    click.echo("\n]", nl=False)
 
 
 def add_row(table: Table, *cells: str, style: Optional[str] = None) -> None:

@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Optional
+from typing import Optional
 
 import click
 
 from nsync import daemon, exit_codes
-from nsync.cli import library, param_types
+from nsync.cli import param_types, preview
 from nsync.cli.options import examples, json_option
-from nsync.cli.output import Terminal, as_json, fail, setup_logging
-
-if TYPE_CHECKING:
-    from nsync.instance.config import Settings
+from nsync.cli.output import as_json, fail, setup_logging
 
 SECONDS_MAX, BULK_MAX = 86_400, 100_000
 """The same limits as in `nsync.instance.config`, which is not imported before the command runs."""
@@ -41,7 +36,8 @@ SECONDS_MAX, BULK_MAX = 86_400, 100_000
 @click.option(
     "--dry-run",
     is_flag=True,
-    help="Show what would be published and applied now, without changing anything or contacting peers.",
+    help="List the records, RSEs and metadata keys that would be published now, without changing anything or"
+    " contacting peers.",
 )
 @json_option("With --run-once or --dry-run: print JSON.")
 @click.option("-v", "--verbose", is_flag=True, help="Log more.")
@@ -55,14 +51,14 @@ def serve(
     rucio.cfg, the key and the TLS files. If a file cannot be read, the node logs an error and
     continues with its previous settings.
 
-    Exit codes: 0 stopped normally, 1 failed, 2 wrong usage, 5 (with --run-once) an exchange with a
-    peer failed.
+    Exit codes: 0 stopped normally, 1 failed, 2 wrong usage, 3 (with --dry-run) the answer is
+    incomplete, 5 (with --run-once) an exchange with a peer failed.
     """
     if json_ and not (run_once or dry_run):
         raise click.UsageError("--json needs --run-once or --dry-run")
     setup_logging(verbose)
     if dry_run:
-        _print_dry_run(daemon.settings(sleep_time_s=sleep_time, bulk=bulk), json_)
+        preview.show(daemon.settings(sleep_time_s=sleep_time, bulk=bulk), json_)
         return
     reports = daemon.run(run_once, sleep_time, bulk)
     if json_:
@@ -74,25 +70,3 @@ def serve(
     failed = [report for report in reports if report.error]
     if failed:
         fail("; ".join(report.error for report in failed), exit_codes.UNREACHABLE)
-
-
-def _print_dry_run(settings: Settings, json_: bool) -> None:
-    logging.getLogger("nsync").setLevel(logging.ERROR)  # the result is printed below
-    rehearsal = library.installation.rehearse(settings, Terminal())
-    if json_:
-        as_json(rehearsal._asdict())
-        return
-    click.echo(f"would publish: {_counted(rehearsal.published)}")
-    click.echo(f"would apply changesets: {_counted(rehearsal.changesets)}")
-    click.echo(f"would apply statements: {_counted(rehearsal.applied)}")
-    for fact, reason in rehearsal.parked:
-        click.echo(f"would park {fact}: {reason}")
-    if not rehearsal.is_all:
-        click.echo(
-            "and perhaps more: the time was too short for everything, a node was at work, or transactions of Rucio"
-            " were still running; try again"
-        )
-
-
-def _counted(counts: Mapping[str, int]) -> str:
-    return ", ".join(f"{count} {name}" for name, count in counts.items()) or "nothing"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from shlex import quote
 from typing import NamedTuple, Optional
 
@@ -11,7 +11,7 @@ from sqlalchemy import Connection, Engine
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did, Scope
 from nsync.errors import ConfigError
-from nsync.instance import config, names
+from nsync.instance import config, misread, names
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
@@ -118,12 +118,11 @@ def rebuild() -> int:
     return bridge.rebuild(wall_ms())
 
 
-def rehearse(settings: Settings, dialogue: Dialogue) -> DryRun:
+def rehearse(settings: Settings, tell_progress: Callable[[str], None]) -> DryRun:
     """Returns what a node would publish and apply now. It changes nothing, and contacts nobody."""
-    bridge = bridge_of(settings)
-    if bridge.publisher.why_blocked is not None:
-        dialogue.note(f"nothing would be published: {bridge.publisher.why_blocked}")
-    return dry_run(bridge, settings.shared_scopes, settings.scope_map, wall_ms())
+    result = dry_run(bridge_of(settings), settings.shared_scopes, settings.scope_map, wall_ms(), tell_progress)
+    result.warnings += misread.problems()
+    return result
 
 
 def remove(dialogue: Dialogue, tables: bool = False, data: bool = False) -> Uninstalled:

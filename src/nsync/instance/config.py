@@ -11,7 +11,7 @@ import shlex
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
@@ -22,7 +22,7 @@ from sqlalchemy import Connection, inspect, text
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError
 from nsync.foreign_storage import require_directories
-from nsync.instance import mirrors_option, options, saved_charter, server_limits
+from nsync.instance import mirrors_option, misread, options, saved_charter, server_limits
 from nsync.instance.option_table import BULK, POLLED_AUDIT_INTERVAL, REPLICA_INTERVAL_S
 from nsync.instance.options import SECTION
 from nsync.net import DIRECT, EgressProxy, read_proxy
@@ -101,6 +101,9 @@ class Settings:
     """The shortest time between two changesets that hold nothing but replicas, in seconds."""
     tls_pin: Optional[bytes] = None
     """The pin of the certificate in `tls`."""
+    misread: Mapping[str, str] = field(default_factory=dict)
+    """The options that limit what is shared and are mistyped, each with its problem. While there
+    are any, nothing new is published."""
 
     @property
     def documents_copy(self) -> Path:
@@ -270,6 +273,7 @@ def _options(charter: Charter, me: Instance) -> dict[str, Any]:
         "egress": egress_proxy(),
         "mirrors": mirrors_option.read(charter, me),
         "publish_max": publish_max(),
+        "misread": misread.of_sharing(),
         "copies_min": options.whole_number("copies_min", range(COPIES_MAX + 1)),
     }
 
@@ -341,6 +345,8 @@ def _scope_pair_problem(
 def _private_metadata() -> tuple[str, ...]:
     """Reads keys that are separated by commas or line breaks. Anything unclear is an error,
     since the metadata of a misread key would be shared."""
+    if line := misread.find().get("private_metadata"):
+        return tuple(re.findall(r"""[^\s,"';#\[\]]+""", line.value))
     keys = tuple(filter(None, (pattern.strip() for pattern in re.split("[,\n]", options.text("private_metadata")))))
     for key in keys:
         if re.search(r"""[\s"';#\[\]]""", key):
@@ -462,6 +468,8 @@ def read_readers_port() -> Optional[ReadersPort]:
         raise ConfigError(
             f"[nsync] {READERS_CERTIFICATE} and {READERS_KEY}: set both, or neither if a proxy terminates TLS"
         )
+    if misread.find().keys() & {READERS_CERTIFICATE, READERS_KEY}:
+        return None  # the port would lack the TLS that was meant
     context = tls.server_context(certificate, key, "readers_") if certificate and key else None
     return ReadersPort(*options.address(READERS_LISTEN, listen), context)
 

@@ -74,6 +74,7 @@ def bridge_of(settings: Settings, clone_check: Optional[CloneCheck] = None) -> B
         storage=settings.storage,
         mirrors=settings.mirrors,
         publish_max=settings.publish_max,
+        misread=settings.misread,
     )
     with bridge.engine.connect() as connection:
         migrations.require_current(connection)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import NamedTuple, Optional
 
-from nsync.instance.server_limits import REQUESTS_PER_S, THREADS
 from nsync.rucio_bridge.storage.settings import DISTANCE, HEARD_WITHIN_S
 
 REPLICA_INTERVAL_S = 10.0
@@ -16,6 +15,10 @@ BULK = 8192
 """Limits the rows that an audit reads in one transaction by default. More rows make it no
 faster, and keep Rucio's writers waiting."""
 POLLED_AUDIT_INTERVAL = "3600"
+THREADS = 4
+"""How many threads a process has in Rucio's image. mod_wsgi tells the real number."""
+REQUESTS_PER_S = 10
+"""At this rate a process works for one guest a quarter of its time (web.limits.shares)."""
 
 
 class ConfigOption(NamedTuple):

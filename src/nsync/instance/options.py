@@ -17,6 +17,7 @@ from rucio.common.config import Config, config_get, config_get_list, get_config
 from nsync.errors import ConfigError
 from nsync.instance.option_table import OPTIONS
 from nsync.rucio_access.host.server_file import not_set
+from nsync.wording import meant
 
 SECTION = "nsync"
 PORT_MAX = 65535
@@ -24,6 +25,8 @@ BULK_MAX = 100_000
 SECONDS_MAX = 86_400
 """The greatest interval of all options: one day. Anything longer would mean that nsync is
 switched off."""
+ONLY_OURS = ("private_metadata", "publish_max", "shared_scopes")
+"""The names that are ours in any section, as when they were added at the end of the file."""
 
 
 def address(name: str, value: str) -> tuple[str, int]:
@@ -119,24 +122,30 @@ def read_again() -> Iterator[Callable[[], None]]:
     """Takes [nsync] and [opendata] from the file as it is now. Rucio keeps what it has read first.
     If the block fails, the options stay as they were. It yields a function that restores them."""
     cached, fresh = get_config(), Config().parser
-    restore = partial(_replace, cached, _sections(cached))
+    restore = partial(_replace, cached, _ours(cached))
     try:
-        _replace(cached, _sections(fresh))
+        _replace(cached, _ours(fresh))
         yield restore
     except BaseException:
         restore()
         raise
 
 
-_RENEWED = (SECTION, "opendata")
-"""The other sections are Rucio's, which has built its engine and its policy from them."""
+def is_ours(section: str, name: str) -> bool:
+    """Tells whether a line of rucio.cfg is meant for the node. From the others, Rucio has built its
+    engine and its policy."""
+    return name in ONLY_OURS or section == "opendata" or meant(section, [SECTION]) is not None
 
 
-def _sections(parser: ConfigParser) -> dict[str, dict[str, str]]:
-    return {name: dict(parser.items(name, raw=True)) for name in _RENEWED if parser.has_section(name)}
+def _ours(parser: ConfigParser) -> dict[str, dict[str, str]]:
+    return {
+        section: {name: value for name, value in parser.items(section, raw=True) if is_ours(section, name)}
+        for section in parser.sections()
+    }
 
 
 def _replace(parser: ConfigParser, sections: Mapping[str, Mapping[str, str]]) -> None:
-    for name in _RENEWED:
-        parser.remove_section(name)
-    parser.read_dict(sections)
+    for section, names in _ours(parser).items():
+        for name in names:
+            parser.remove_option(section, name)
+    parser.read_dict({section: lines for section, lines in sections.items() if lines})

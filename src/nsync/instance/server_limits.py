@@ -12,11 +12,9 @@ from typing import NamedTuple
 from rucio.common.config import config_get
 
 from nsync.errors import ConfigError
+from nsync.instance import misread
+from nsync.instance.option_table import REQUESTS_PER_S, THREADS
 
-THREADS = 4
-"""How many threads a process has in Rucio's image. mod_wsgi tells the real number."""
-REQUESTS_PER_S = 10
-"""At this rate a process works for one guest a quarter of its time (web.limits.shares)."""
 NUMBER_MAX = 100_000
 
 
@@ -55,13 +53,18 @@ def is_public() -> bool:
 
 
 def read() -> ServerLimits:
-    """Returns the limits that rucio.cfg sets. Raises ConfigError."""
-    given = {}
-    for name in OPTIONS:
-        text = text_of(name)
-        if not text:
-            continue
-        if not (text.isascii() and text.isdecimal() and len(text) < 10 and 1 <= int(text) <= NUMBER_MAX):
-            raise ConfigError(f"[nsync] {name} is {text!r}; it should be a whole number from 1 to {NUMBER_MAX}")
-        given[name] = int(text)
+    """Returns the limits that rucio.cfg sets. A misread option can only lower its default (R7.24).
+    Raises ConfigError."""
+    given, misread_lines = {}, misread.find()
+    for name in OPTIONS:  # the threads come first, since other defaults depend on them
+        if text := text_of(name):
+            if not _is_limit(text):
+                raise ConfigError(f"[nsync] {name} is {text!r}; it should be a whole number from 1 to {NUMBER_MAX}")
+            given[name] = int(text)
+        elif name in misread_lines and _is_limit(meant := misread_lines[name].value):
+            given[name] = min(int(meant), getattr(defaults(given.get("server_threads", 0)), name))
     return defaults(given.get("server_threads", 0))._replace(**given)
+
+
+def _is_limit(text: str) -> bool:
+    return text.isascii() and text.isdecimal() and len(text) < 10 and 1 <= int(text) <= NUMBER_MAX

@@ -60,7 +60,8 @@ def read(bridge: Bridge) -> Optional[FollowUp]:
         digester = RowDigester(tx)
         sums = Sums(tx, digester)
         # While the changes of users cannot be published, nobody knows whether a result is right.
-        compared = comparer.read_due(sums, digester) if bridge.publisher.may_sign() else []
+        publishes_all = bridge.publisher.may_sign() and not bridge.publisher.misread
+        compared = comparer.read_due(sums, digester) if publishes_all else []
         recount = counting.read_due(sums)
         renewed = sums.renew_due()
         public = set() if recount is None else recount.dids

@@ -74,6 +74,8 @@ class RucioTransaction(Transaction):
         self.has_snapshot = True
         """Whether Rucio's rows stay as they were when the transaction began."""
         self.merging: Optional[Merging] = None
+        self.is_dry_run = False
+        """Whether it shows what its snapshot would publish, and so waits for nobody."""
 
     @cached_property
     def backlog(self) -> StoredBacklog:

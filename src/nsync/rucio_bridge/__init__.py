@@ -8,6 +8,7 @@ The rest of nsync imports only these entry points, and a contract in pyproject.t
 other. A package among them offers the names in the `__all__` of its `__init__.py`.
 
 bridge, dry_run         `Bridge`: the node's step and the operator's commands; a trial of that step
+preview                 the lists of what that trial would publish
 operations              removal of foreign data, and exceptions to the publish limit
 withdrawal              withdrawing and deleting own data; each of its modules may be imported
 capture                 watching the outbox, and counting what leaves this Rucio; also its modules

@@ -22,21 +22,19 @@ from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge import comparer, parked
 from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture import audit, granted_scopes, polling, shared_rses, triggers
+from nsync.rucio_bridge.capture import audit, polling, triggers
 from nsync.rucio_bridge.comparer import Compared
-from nsync.rucio_bridge.drain import forgetting, publish_limit
+from nsync.rucio_bridge.drain import forgetting
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
 from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
-from nsync.rucio_bridge.materialise import prerequisites
 from nsync.rucio_bridge.operations import commands, hidden_dids
-from nsync.rucio_bridge.operations.commands import Accepted, Commands, InspectDryRun
+from nsync.rucio_bridge.operations.commands import Accepted, Commands
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.retrying import Retrying
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.storage import dataset_replicas, released_rows
-from nsync.rucio_bridge.storage.own_storage import OwnStorage
+from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.worker import HOLD_MS_MAX, IDLE, Turn, Worker, WorkReport, count_ops
 from nsync.store import documents
@@ -71,6 +69,7 @@ class Bridge:
         storage: Optional[StorageSettings] = None,
         mirrors: Optional[Collection[str]] = None,
         publish_max: int = 0,
+        misread: Optional[Mapping[str, str]] = None,
     ) -> None:
         """Takes the engine that Rucio uses, and what the operator has configured.
 
@@ -83,6 +82,7 @@ class Bridge:
         - `storage`: the settings for foreign RSEs; None for those that are in effect
         - `mirrors`: who may mirror public data; None leaves the grants as they are
         - `publish_max`: how many files one change may newly share; 0 for any number
+        - `misread`: the limiting options that are mistyped, each with its problem (R7.24)
         """
         self.peer_log = PeerLog(engine, charter, verify)
         self.database = RucioDatabase(engine, charter, me)
@@ -98,9 +98,10 @@ class Bridge:
             private_metadata=private_metadata,
             storage=storage,
             publish_max=publish_max,
+            misread=misread,
         )
         self._applier = Applier(self._writer)
-        self._commands = Commands(self.publisher, self._applier, self._writer)
+        self._commands = Commands(self.publisher, self._writer)
         self._verify = verify
         self._worker = Worker(self.database, self.peer_log, self.publisher, self._applier, self._writer)
         self._retrying = Retrying(self.database, self.publisher, self._commands)
@@ -131,17 +132,7 @@ class Bridge:
         bridge install' must have made the tables and triggers before.
         """
         with self.database.writing() as tx:
-            passing = publish_limit.passing_scopes(tx, shared_scopes, self.publisher.publish_max)
-            triggers.share(tx.connection, passing | granted_scopes.shared(tx))
-            self.publisher.keep_private(tx)
-            is_known = self.database.is_known(tx)
-            if is_known:
-                publish_limit.follow_option(tx, self.publisher.publish_max)
-                released_rows.note_if_new(tx.connection)
-                self.publisher.renew_shared_rses(tx)
-            # The rest needs a transaction that may write Rucio's rows, so the node's step does it.
-            if not is_known or OwnStorage(tx.rows).reaching():
-                shared_rses.request_renewal(tx.connection)
+            self.publisher.share(tx, shared_scopes)
 
     @lock_waits.hurried()
     @retried
@@ -184,7 +175,7 @@ class Bridge:
         """Shows foreign scopes under the local names in `scope_map`. Raises ConfigError if existing
         rows prevent it."""
         with self.database.writing() as tx:
-            prerequisites.map_scopes(tx, scope_map)
+            self.publisher.map_scopes(tx, scope_map)
 
     # ---- documents
 
@@ -264,21 +255,6 @@ class Bridge:
         return self._retrying.go_on(now_ms, ms_max)
 
     # ---- what an operator asks for (`operations.commands`)
-
-    @retried
-    def dry_run(
-        self,
-        shared_scopes: Sequence[str],
-        scope_map: Mapping[str, str],
-        now_ms: int,
-        ms_max: float,
-        inspect: InspectDryRun,
-    ) -> None:
-        """Does what there is to do for about `ms_max`, lets `inspect` read the result, and undoes
-        it. Raises ConfigError if Rucio's schema is unknown."""
-        with self.database.writing_known_rucio("nothing can be tried", snapshot=False) as tx:
-            self._commands.dry_run(tx, shared_scopes, scope_map, now_ms, ms_max, inspect)
-            tx.session.rollback()
 
     @retried
     def rebuild(self, now_ms: int) -> int:

@@ -61,6 +61,8 @@ class Applied(NamedTuple):
     last: int
     changed: int
     void: int
+    branch: int = 0
+    """The local id of its branch."""
 
 
 ChangesetTest = Callable[[bytes, int], bool]
@@ -205,7 +207,9 @@ class Transaction:
         void = Updater(self.catalogue, self._ops_ahead).apply(changeset, deps, catalogue)
         failpoint("log-catalogue-shown")
         first, last = _span(changeset)
-        applied = Applied(AuthorId(changeset.branch.author), first, last, len(self.catalogue.changes), void)
+        applied = Applied(
+            AuthorId(changeset.branch.author), first, last, len(self.catalogue.changes), void, changeset.branch.id
+        )
         name, instance = self.name_of(applied), self.charter.name_of(applied.author)
         row = feed.row_of_changes(self.catalogue, name, instance, self.notes_before)
         if self._feed_rows is None:

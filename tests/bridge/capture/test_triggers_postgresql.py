@@ -138,7 +138,7 @@ def test_changesets_are_applied_while_an_audit_waits(atlas: PostgresInstance, cm
         slow.execute(text("UPDATE accounts SET email = 'x' WHERE account = 'root'"))
         atlas.work()
         assert atlas.query("SELECT name FROM dids WHERE scope = 'cms'") == [("d1",)]
-        assert not dry_run(atlas.bridge, ["atlas"], {}, atlas.now_ms).is_all
+        assert dry_run(atlas.bridge, ["atlas"], {}, atlas.now_ms).is_all
         with atlas.engine.connect() as connection:
             (waits,) = audit.pending(connection)
         assert waits.startswith("asked for by a test: it waits for a transaction that is open in this database")

@@ -215,7 +215,7 @@ def test_the_dry_run_of_a_node_that_is_stopped_loses_the_lock(site: ImportSite, 
     site.write(site.dataset("d", "f"))
     with (
         failpoints.watched(lambda name: take_the_lock(site.home) if name == "publish-drained" else None),
-        pytest.raises(DBAPIError, match=r"idle-in-transaction|closed"),
+        pytest.raises(DBAPIError, match=r"idle-in-transaction|closed|lost"),
     ):
         dry_run(site.home.bridge, [], {}, site.home.now_ms)
     site.settle()

@@ -13,10 +13,12 @@ pytestmark = pytest.mark.postgres
 D = Did("atlas", "d")
 
 
-def test_guests_neither_read_nor_probe_private_keys_and_drafts(pair):
+@pytest.mark.parametrize("misread", [{}, {"private_metadata": "a slip"}])
+def test_guests_neither_read_nor_probe_private_keys_and_drafts(pair, misread):
     atlas, _ = pair
-    keep_private(atlas, "internal_*", "phys_group")
     atlas.add_did("atlas", "d")
+    atlas.work()
+    keep_private(atlas, "internal_*", "phys_group", misread=misread)
     atlas.add_open_data("atlas", "d")
     set_open_data(atlas, D, doi="10.5072/ATLAS.1")
     set_meta(atlas, D, {"internal_note": "SECRET", "phys_group": "SECRET", "project": "open", "parents": "text"})

@@ -51,8 +51,8 @@ def test_no_command_signs_with_a_wrong_clock(atlas: Site) -> None:
     for command in ("leave --forget --yes", "grant add belle2 atlas write", f"grant revoke {grant}", "bridge rebuild"):
         is_refused(atlas, command, WRONG)
     tried = nsync(atlas, "serve", "--dry-run")
-    assert "would publish: nothing" in tried.stdout, tried.stderr
-    assert WRONG in tried.stderr, tried.stderr
+    assert "would publish: not known" in tried.stdout, tried.stderr
+    assert WRONG in tried.stdout.splitlines()[0], tried.stderr
 
 
 def test_an_instance_that_cannot_leave_keeps_its_triggers_and_its_data(atlas: Site) -> None:

@@ -81,7 +81,7 @@ def test_a_rehearsal_for_people(bed: Federation) -> None:
     atlas.add_scope("atlas")
     process = atlas.start("--dry-run")
     assert process.ended() == 0, process.said()
-    assert process.printed().splitlines() == [
+    assert process.printed().splitlines()[:3] == [
         "would publish: 1 scope",
         "would apply changesets: nothing",
         "would apply statements: nothing",

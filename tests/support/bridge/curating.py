@@ -169,6 +169,8 @@ def signed(at):
     return repr([decode_op(op) for frame in at.frames() for op in decode_frame(frame).ops])
 
 
-def keep_private(at, *keys):
-    at.bridge = Bridge(at.engine, CHARTER, at.bridge.me, KEYS[at.name].sign, verify, EXPRESSION, private_metadata=keys)
+def keep_private(at, *keys, misread=None):
+    at.bridge = Bridge(
+        at.engine, CHARTER, at.bridge.me, KEYS[at.name].sign, verify, EXPRESSION, private_metadata=keys, misread=misread
+    )
     at.bridge.share(["atlas.shared", at.name])

@@ -25,7 +25,7 @@ QUICK_PATHS = ("conformance/", "property/", "unit/core/", "unit/test_crdt.py")
 PARTS = {
     "core": ("conformance/", "fuzz/", "property/", "simulation/", "unit/", "integration/store/"),
     "sharing": ("bridge/test_short_histories.py",),
-    "walks": ("bridge/test_short_histories.py::test_random_walks",),
+    "walks": ("bridge/test_short_histories.py::test_random_walks", "bridge/test_preview.py"),
     "histories": (
         "bridge/test_histories.py",
         "bridge/test_catch_up_histories.py",

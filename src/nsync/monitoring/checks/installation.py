@@ -9,11 +9,12 @@ from typing import Optional
 from urllib.parse import urlsplit
 
 from nsync.errors import ConfigError, NsyncError, some_of
-from nsync.instance import config, options
+from nsync.instance import config, misread
 from nsync.instance.checks import Fault, Subject
 from nsync.monitoring.checks import anonymous_read
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_bridge.capture import triggers
+from nsync.store import misread_options
 from nsync.store.peers import running_nodes
 from nsync.store.sql import engines
 from nsync.transport.http import tls
@@ -90,15 +91,13 @@ def wrong_options(subject: Subject) -> Iterator[Fault]:
             f"the node has refused its new settings, and runs with ALL the old ones: {reason}. SIGHUP makes it"
             " try again"
         )
-    if not subject.reads_config:
-        return
-    if subject.settings_problem:
+    in_file = misread.problems() if subject.reads_config else []
+    yield from map(Fault, in_file)
+    for problem in misread_options.stored(subject.connection).values():
+        if (text := f"{problem}; {misread_options.WAITING}") not in in_file:
+            yield Fault(f"when rucio.cfg was last read, {text}")
+    if subject.reads_config and subject.settings_problem:
         yield Fault(subject.settings_problem)
-    elif unknown := options.unknown():
-        yield Fault(
-            f"[nsync] has unknown options: {', '.join(unknown)}. They have no effect; docs/operator/configuration.md"
-            " lists those that exist"
-        )
 
 
 def absent_scopes(subject: Subject) -> Iterator[Fault]:

@@ -41,6 +41,7 @@ OF_DRAFTS = (fields.DOI, fields.RECORD, fields.OPENDATA_META)
 """The fields that wait until a DID is PUBLIC."""
 
 _STORED = "private metadata"
+_MISREAD = "misread private metadata"
 
 
 class UnknownStateEntry(DidEntry):
@@ -84,13 +85,28 @@ class PrivateKeys(NamedTuple):
 
 def stored(connection: Connection) -> PrivateKeys:
     """Returns the keys that are in effect."""
-    return PrivateKeys(tuple(json.loads(named_values.read(connection, _STORED) or b"[]")))
+    return PrivateKeys(_read(connection, _STORED))
 
 
-def store(connection: Connection, patterns: Collection[str]) -> bool:
-    """Stores these keys, which then take effect. Tells whether they are others than before."""
+def hidden_from_guests(connection: Connection) -> PrivateKeys:
+    """Returns the keys that are in effect, and those that the operator has probably meant."""
+    return PrivateKeys(_read(connection, _STORED) + _read(connection, _MISREAD))
+
+
+def store(connection: Connection, patterns: Collection[str], is_misread: bool = False) -> bool:
+    """Stores these keys, which then take effect. Tells whether they are others than before. The
+    keys of a misread option are only hidden from guests (R7.24)."""
+    _write(connection, _MISREAD, patterns if is_misread else ())
+    return not is_misread and _write(connection, _STORED, patterns)
+
+
+def _read(connection: Connection, name: str) -> tuple[str, ...]:
+    return tuple(json.loads(named_values.read(connection, name) or b"[]"))
+
+
+def _write(connection: Connection, name: str, patterns: Collection[str]) -> bool:
     new_patterns = tuple(sorted(set(patterns)))
-    if new_patterns == stored(connection).patterns:
+    if new_patterns == _read(connection, name):
         return False
-    named_values.write(connection, _STORED, json.dumps(new_patterns).encode())
+    named_values.write(connection, name, json.dumps(new_patterns).encode())
     return True

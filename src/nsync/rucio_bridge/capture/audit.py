@@ -252,6 +252,12 @@ def request_if_old(connection: Connection, now_ms: int, interval_ms: int) -> Non
         connection.execute(insert(schema.audit).values(**PERIODIC.columns()))
 
 
+def end_pauses(connection: Connection) -> None:
+    """Lets the requested audits begin at once."""
+    if connection.execute(select(schema.audit.c.id).limit(1)).first() is not None:
+        connection.execute(delete(schema.named_value).where(schema.named_value.c.name.in_((_AUDITED, _BRANCH_AUDITED))))
+
+
 def _next(connection: Connection, now_ms: int) -> Optional[Row[Any]]:
     """Returns the mark to go on with. Marks for single DIDs or RSEs come last; within each kind,
     one that has begun comes first, and then the oldest. While a full audit pauses, only marks for
@@ -317,7 +323,7 @@ def fill_outbox(tx: RucioTransaction, now_ms: int, rows_max: int, once_shared: C
     # This comes before `_begin`, which may store a wait in the mark. A mark that has waited gathers
     # the DIDs of no later marks.
     roots = None if mark.roots is None else _gather_roots(connection, mark)
-    if progress.unit is None and not _begin(connection, mark, progress):
+    if progress.unit is None and not _begin(tx, mark, progress):
         return False
 
     if roots is not None:
@@ -381,10 +387,12 @@ def _progress_of(mark: Row[Any]) -> _Progress:
     return _Progress(None if unit is None else Unit(*unit), after, transaction)
 
 
-def _begin(connection: Connection, mark: Row[Any], progress: _Progress) -> bool:
+def _begin(tx: RucioTransaction, mark: Row[Any], progress: _Progress) -> bool:
     """Begins the audit of `mark`, unless it must wait for other transactions. Tells whether it
     did."""
-    if connection.dialect.name == "postgresql" and _waits_for_transactions(connection, mark, progress):
+    connection = tx.connection
+    may_wait = connection.dialect.name == "postgresql" and not tx.is_dry_run
+    if may_wait and _waits_for_transactions(connection, mark, progress):
         return False
     if _is_full(mark):
         LOG.info("a full audit begins: %s", mark.reason)

@@ -3,6 +3,7 @@ Pure."""
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, Optional
 
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
@@ -35,6 +36,16 @@ def differences(fact: Fact, row: Optional[Entry], shown: Optional[Entry], me: st
     if isinstance(fact, Replica) and isinstance(row, ReplicaEntry):
         return _replica_differences(fact, row, shown if isinstance(shown, ReplicaEntry) else None)
     return [Assert(fact, True)] if shown is None else []
+
+
+def takes_back(statement: Statement, shown: Collection[Fact]) -> bool:
+    """Tells whether a statement only removes or suspends something, or warns of a replica."""
+    if isinstance(statement, Retract):
+        return True
+    key = statement.key
+    if not isinstance(key, Attribute) or key.fact not in shown:
+        return False
+    return key.field in (fields.OPENDATA, fields.STATE) and statement.value not in (fields.PUBLIC, fields.AVAILABLE)
 
 
 def definition(rse: Rse, row: RseEntry) -> list[Statement]:

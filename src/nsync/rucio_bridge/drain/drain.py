@@ -34,6 +34,7 @@ from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.drain import accepting
+from nsync.rucio_bridge.drain.differences import takes_back
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
@@ -78,10 +79,17 @@ class Drained(NamedTuple):
 class Drain:
     """Reads the outbox within one transaction."""
 
-    def __init__(self, tx: RucioTransaction, plan: PartPlan = WHOLE, limit: Optional[PublishLimit] = None) -> None:
-        self._plan = plan
+    def __init__(
+        self,
+        tx: RucioTransaction,
+        plan: PartPlan = WHOLE,
+        limit: Optional[PublishLimit] = None,
+        only_takes_back: bool = False,
+    ) -> None:
+        """With `only_takes_back`, it leaves all that is new to a later audit (R7.24)."""
+        self._plan, self._only_takes_back = plan, only_takes_back
         self.tx, self.session, self.catalogue = tx, tx.session, tx.catalogue
-        self.sharing = Sharing(tx, plan, limit)
+        self.sharing = Sharing(tx, plan, limit, admits=not only_takes_back)
         self._maker = StatementMaker(tx, self.sharing.scopes)
         self._withheld = WithheldList(tx.connection)
         self._names = DrainedNames(tx.connection)
@@ -106,8 +114,9 @@ class Drain:
 
         # Runs and sheets take their files first. Only the rest is read fact by fact.
         runs = RunFinder(self.tx, self._names)
-        # An audit names a file for its links and replicas too; a run compares only columns.
-        runs.take_captured(until, with_columns=named_by is NamedBy.CAPTURE)
+        if not self._only_takes_back:
+            # An audit names a file for its links and replicas too; a run compares only columns.
+            runs.take_captured(until, with_columns=named_by is NamedBy.CAPTURE)
         new_files = self.sharing.sheets = NewFiles(self.tx, self.sharing.shared_parents, self._names)
         shared = self._shared_facts(until, new_files, runs, named_by)
         single_file_ops, other_statements = self._compare(shared)
@@ -116,7 +125,7 @@ class Drain:
         self._restated.add(new_files.parents | self._names.with_changed_files)
         context = self._context([*new_files.samples.values(), *runs.samples.values()])
         of_imports = corrections.statements(self.tx, self._corrected)
-        accepts = self._hidden_links.statements()
+        accepts = [] if self._only_takes_back else self._hidden_links.statements()
         for statement in (*context, *accepts, *self._outdated_inventories(), *of_imports, *self._plan.statements):
             other_statements[statement.key] = statement
 
@@ -136,7 +145,8 @@ class Drain:
         """Returns the facts to compare one by one: what the outbox names and is shared, and what
         becomes shared or leaves with it."""
         captured, with_content = FactSet(), set[Fact]()
-        for rows in new_files.take_captured(until, self.sharing.scopes, self.sharing.sharing_attached):
+        open_scopes = () if self._only_takes_back else self.sharing.scopes
+        for rows in new_files.take_captured(until, open_scopes, self.sharing.sharing_attached):
             with_content |= facts_in(self.tx, ((DID, *names) for kind, *names in rows if kind == CLOSURE))
             captured.update(facts_in(self.tx, rows))
             self._corrected.update(corrections.files_in(rows))
@@ -194,6 +204,8 @@ class Drain:
         compared = [fact for fact in facts if fact not in self.sharing.emptying]
         decision = self._maker.about(compared, rows, shown, unshared)
         statements = decision.statements + self._suspensions_of_emptying(shown)
+        if self._only_takes_back:
+            statements = [statement for statement in statements if takes_back(statement, shown)]
 
         self._withheld.replace(
             facts, [*decision.withheld, *not_yet_public, *self._missed_by_others(unshared, unshared_rows)]

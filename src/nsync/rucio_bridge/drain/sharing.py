@@ -77,7 +77,11 @@ class Unshared(NamedTuple):
 class Sharing:
     """Applies the rule for one drain: first `shared`, then `add_leaving`, then `unshared`."""
 
-    def __init__(self, tx: RucioTransaction, plan: PartPlan = WHOLE, limit: Optional[PublishLimit] = None) -> None:
+    def __init__(
+        self, tx: RucioTransaction, plan: PartPlan = WHOLE, limit: Optional[PublishLimit] = None, admits: bool = True
+    ) -> None:
+        self._admits = admits
+        """Whether anything enters through open data (R7.24)."""
         self._tx, self._catalogue, self._rows = tx, tx.catalogue, tx.rows
         self._plan, self._limit = plan, limit or PublishLimit(tx)
         self.scopes = set(direct.scalars(tx.connection, _SHARED_SCOPES))
@@ -98,7 +102,8 @@ class Sharing:
         """Returns the facts to compare: what is shared of `named`, of all that enters with them,
         and of all in the DIDs `whole`. It adds to `named` what it has looked at."""
         named.update(self._formerly_late(named))
-        self._find_roots(named, whole)
+        if self._admits:
+            self._find_roots(named, whole)
         with using_indexes(self._tx.connection):  # by its statistics, one dataset may contain all files
             self._enter(named)
             self._name_content(whole, named)
@@ -289,6 +294,8 @@ class Sharing:
 
     def sharing_attached(self, parents: set[Did]) -> set[Did]:
         """Returns those of `parents` in which each new file enters. Pauses those with too many."""
+        if not self._admits:
+            return set()
         public = self._attachable(self._public(parents)) - self._rows.reopened(parents)
         self._limit.check_captured(public)
         return public - self._limit.paused

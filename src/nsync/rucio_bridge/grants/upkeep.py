@@ -23,7 +23,7 @@ from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.capture import granted_scopes, triggers
+from nsync.rucio_bridge.capture import granted_scopes
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.grants import mirror_grants
 from nsync.rucio_bridge.publisher import Publisher
@@ -103,10 +103,23 @@ class GrantUpkeep:
             return GrantStep()
 
         if plan.must_follow:
-            self._follow(shared_scopes)
+            with self._database.writing() as tx:
+                self._follow(tx, shared_scopes)
         published = self._publish(plan.public_scopes, now_ms) if plan.must_sign else ()
         if published is not None:  # otherwise nothing may be signed now, and the next step tries again
             self._seen = plan.seen
+        return GrantStep(published or (), requests_audit=plan.must_follow)
+
+    def step_within(self, tx: RucioTransaction, shared_scopes: Sequence[str], now_ms: int) -> GrantStep:
+        """Does the same in the transaction of a dry run."""
+        plan = self._plan(tx, shared_scopes, now_ms)
+        if plan is None:
+            return GrantStep()
+        if plan.must_follow:
+            self._follow(tx, shared_scopes)
+        self._seen, self._search_ms = plan.seen, 0
+        signs = plan.must_sign and self._publisher.may_sign()
+        published = self._sign(tx, plan.public_scopes, now_ms) if signs else ()
         return GrantStep(published or (), requests_audit=plan.must_follow)
 
     def _plan(self, tx: RucioTransaction, shared_scopes: Sequence[str], now_ms: int) -> Optional[_Plan]:
@@ -132,12 +145,10 @@ class GrantUpkeep:
             seen = seen._replace(grants=None)
         return _Plan(seen, scopes, must_sign, must_follow=_has_other_grants(tx, shared_scopes))
 
-    def _follow(self, shared_scopes: Sequence[str]) -> None:
+    def _follow(self, tx: RucioTransaction, shared_scopes: Sequence[str]) -> None:
         """Shares the scopes that were granted, and no longer those that were revoked."""
-        with self._database.writing() as tx:
-            passing = publish_limit.passing_scopes(tx, shared_scopes, self._publisher.publish_max)
-            triggers.share(tx.connection, passing | granted_scopes.shared(tx))
-            granted_scopes.audit_replicas(tx, granted_scopes.with_other_replica_grants(tx))
+        self._publisher.share_scopes(tx, shared_scopes)
+        granted_scopes.audit_replicas(tx, granted_scopes.with_other_replica_grants(tx))
 
     def _settled(self, tx: RucioTransaction) -> frozenset[str]:
         """Returns the own scopes in which no mirror lacks a grant."""

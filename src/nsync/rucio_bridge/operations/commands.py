@@ -2,34 +2,23 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from typing import Callable, NamedTuple
-
-from sqlalchemy.orm import Session
+from typing import NamedTuple
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import scope_of
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import scope_names
 from nsync.rucio_bridge import parked, stale
-from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture import audit, granted_scopes, outbox, shared_rses, triggers
+from nsync.rucio_bridge.capture import granted_scopes, outbox
 from nsync.rucio_bridge.changed_fields import without_their_record_id
-from nsync.rucio_bridge.drain import publish_limit
 from nsync.rucio_bridge.drain.statements import disputed_dids
 from nsync.rucio_bridge.keeping import containers
-from nsync.rucio_bridge.materialise import prerequisites
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store.parked_codes import BatchKind, Reason
-from nsync.store.sql.giving_way import giving_way
-from nsync.store.transaction import Applied
 
 RECORD_IDS = "record ids"
 """The name of the batch of all DIDs that are here without their record id."""
@@ -53,62 +42,19 @@ class Accepted(NamedTuple):
     """The facts that stay parked."""
 
 
-InspectDryRun = Callable[[Session, list[Applied], bool], None]
-"""Reads the result of a dry run before it is undone: its session, its changesets, and whether they
-are all that there was to do."""
-
-
 class Commands:
     """Has the commands that publish or write rows."""
 
-    def __init__(self, publisher: Publisher, applier: Applier, writer: RowWriter) -> None:
-        self.publisher, self._applier, self._writer = publisher, applier, writer
+    def __init__(self, publisher: Publisher, writer: RowWriter) -> None:
+        self.publisher, self._writer = publisher, writer
         self._rests_until: dict[str, int] = {}
-
-    def dry_run(
-        self,
-        tx: RucioTransaction,
-        shared_scopes: Sequence[str],
-        scope_map: Mapping[str, str],
-        now_ms: int,
-        ms_max: float,
-        inspect: InspectDryRun,
-    ) -> None:
-        """Does what there is to do for about `ms_max`, or until another writer waits. Then it lets
-        `inspect` read the result."""
-        poll = self.publisher.poll
-        triggers.share(tx.connection, publish_limit.passing_scopes(tx, shared_scopes, self.publisher.publish_max))
-        shared_rses.request_renewal(tx.connection)
-        prerequisites.map_scopes(tx, scope_map)
-        done: list[Applied] = []
-        began, is_finished, is_sweeping = time.monotonic(), False, True
-        with scope_names.in_effect(tx.connection):
-            with suppress(InterruptedError), giving_way(tx.connection):
-                while (time.monotonic() - began) * 1000 < ms_max:
-                    with tx.session.begin_nested():  # an interrupted step leaves nothing
-                        tx.session.connection()  # only this sends the SAVEPOINT
-                        is_sweeping = is_sweeping and poll is not None and poll.sweep(tx, now_ms)
-                        changesets, audited = self._try_step(tx, now_ms)
-                    done += changesets
-                    if not is_sweeping and not audited and not changesets:
-                        is_finished = audit.reason_to_run(tx.connection, now_ms) is None
-                        break
-            inspect(tx.session, done, is_finished)
-
-    def _try_step(self, tx: RucioTransaction, now_ms: int) -> tuple[list[Applied], bool]:
-        """Does one step of a node. Returns its changesets, and whether it has audited a part."""
-        changesets = self.publisher.publish(tx, now_ms)
-        audited = self.publisher.audit(tx, now_ms, changesets)
-        changesets += self.publisher.acknowledge(tx, now_ms)
-        if (applied := self._applier.apply_one(tx, now_ms)) is not None:
-            changesets.append(applied)
-        return changesets, audited
 
     def rebuild(self, tx: RucioTransaction, now_ms: int) -> int:
         """Derives the whole catalogue again, and writes the rows of all entries that changed.
         Returns how many those are."""
         if self.publisher.why_blocked is not None:  # what users have changed would be overwritten
             raise ConfigError(f"nothing is rebuilt: {self.publisher.why_blocked}")
+        self.publisher.require_right_options("nothing is rebuilt")
         while self.publisher.poll is not None and self.publisher.poll.sweep(tx, now_ms):
             self.publisher.publish(tx, now_ms, catalogue=False)
         self.publisher.publish(tx, now_ms, catalogue=False)  # publishes local changes before rows are written

@@ -218,6 +218,7 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
             _capture_content(tx, did)
             publisher.publish(tx, now_ms, plan=PartPlan(statements=statements, shared_anyway=without_parent))
 
+    publisher.require_right_options("nothing is shared again")
     with database.reading() as tx:
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
     if is_leaving:  # what is being emptied must have left before it can return

@@ -24,6 +24,8 @@ CACHE_KIB = 8192
 PART_FACTS = 4096
 """After how many facts a part ends. To compare one with its row takes up to 8 KB of memory."""
 
+_TABLE = "CREATE TABLE facts (anchor BLOB, fact BLOB, PRIMARY KEY (anchor, fact)) WITHOUT ROWID"
+
 T = TypeVar("T", bound=Fact)
 
 
@@ -38,15 +40,6 @@ class FactSet:
     def __len__(self) -> int:
         return len(self._few) if self._database is None else self._database.total_changes
 
-    def _open(self) -> sqlite3.Connection:
-        database = sqlite3.connect("", check_same_thread=False)
-        weakref.finalize(self, database.close)
-        database.executescript(
-            f"PRAGMA cache_size = -{CACHE_KIB}; PRAGMA journal_mode = OFF;"
-            " CREATE TABLE facts (anchor BLOB, fact BLOB, PRIMARY KEY (anchor, fact)) WITHOUT ROWID"
-        )
-        return database
-
     def update(self, facts: Iterable[Fact]) -> None:
         """Adds `facts`. Raises ConfigError if there is no room for them."""
         rows: Iterator[tuple[bytes, bytes]] = map(_row, facts)
@@ -57,7 +50,7 @@ class FactSet:
                     break
             else:
                 return
-            self._database, rows, self._few = self._open(), chain(self._few, rows), set()
+            self._database, rows, self._few = temporary_database(self, _TABLE), chain(self._few, rows), set()
         try:
             self._database.executemany("INSERT OR IGNORE INTO facts VALUES (?, ?)", rows)
         except sqlite3.OperationalError as error:
@@ -94,6 +87,14 @@ class FactSet:
                 part = []
         if part:
             yield part
+
+
+def temporary_database(owner: object, tables_sql: str) -> sqlite3.Connection:
+    """Opens a private database that goes with its `owner`."""
+    database = sqlite3.connect("", check_same_thread=False)
+    weakref.finalize(owner, database.close)
+    database.executescript(f"PRAGMA cache_size = -{CACHE_KIB}; PRAGMA journal_mode = OFF; {tables_sql}")
+    return database
 
 
 def _row(fact: Fact) -> tuple[bytes, bytes]:

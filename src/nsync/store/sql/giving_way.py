@@ -1,38 +1,41 @@
-"""Lets a transaction that will be rolled back give the write lock up to one that wants to commit.
+"""Ends a transaction that will be rolled back anyway, when it is in somebody's way.
 
-Only PostgreSQL shows who waits. On SQLite the transaction keeps the lock until it ends.
+Only PostgreSQL shows who waits. On SQLite the transaction needs a time limit.
 """
 
 from __future__ import annotations
 
-import math
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Optional
 
 from sqlalchemy import Connection, event
 
-from nsync.store import schema
 from nsync.store.sql import watch
-from nsync.store.sql.transactions import IN_TRANSACTION, begin_keep_alive
+from nsync.store.sql.transactions import ASKING_KEY, IN_TRANSACTION, begin_keep_alive
 
 LOOK_EVERY_S = 1.0
 """How often the transaction looks for waiting writers. One that is shorter is never interrupted."""
 IDLE_S_MAX = 5
 """After how many idle seconds PostgreSQL ends the session. A stopped process cannot look."""
 
-_IS_AWAITED = f"""
-    SELECT EXISTS (
-        SELECT FROM pg_locks WHERE NOT granted AND relation = '{schema.named_value.name}'::regclass
-        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
-    )"""  # noqa: S608 - a constant
+_WAITING = f"""
+    SELECT pid FROM pg_locks WHERE CASE WHEN NOT granted THEN pg_backend_pid() = ANY(pg_blocking_pids(pid))
+        ELSE locktype = 'advisory' AND classid = {ASKING_KEY} AND objsubid = 2
+            AND database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    END LIMIT 1"""  # noqa: S608 - a constant
+
+
+class GaveWay(BaseException):
+    """Ends the transaction; its text says why. It is no Exception, since handlers would take that
+    for a fault of the rows, and go on."""
 
 
 @contextmanager
 def giving_way(connection: Connection) -> Iterator[None]:
-    """Raises InterruptedError instead of sending a statement, once another writer waits. The
-    transaction can still be read then, and should end soon."""
+    """Raises GaveWay instead of sending a statement, once a session waits for any lock of this
+    transaction."""
     writer = watch.of(connection)
     assert writer is not None, "it holds the write lock"
     if connection.dialect.name != "postgresql":
@@ -43,14 +46,36 @@ def giving_way(connection: Connection) -> Iterator[None]:
     driver: Any = connection.connection.driver_connection
     next_look_s = time.monotonic() + LOOK_EVERY_S
 
-    def look(_connection: Connection, _cursor: object, statement: str, *_: object) -> None:
+    def reason_to_end() -> Optional[str]:
         nonlocal next_look_s
-        if time.monotonic() < next_look_s or "SAVEPOINT" in statement:  # a rollback must not be interrupted
-            return
+        if time.monotonic() < next_look_s or driver.pgconn.transaction_status != IN_TRANSACTION:
+            return None
         next_look_s = time.monotonic() + LOOK_EVERY_S
-        if driver.pgconn.transaction_status == IN_TRANSACTION and driver.execute(_IS_AWAITED).fetchone()[0]:
-            next_look_s = math.inf
-            raise InterruptedError("another transaction waits for the write lock")
+        waiting = driver.execute(_WAITING).fetchone()
+        return f"session {waiting[0]} of the database needed one of its locks" if waiting else None
+
+    with _ending(connection, reason_to_end):
+        yield
+
+
+@contextmanager
+def time_limit(connection: Connection, seconds: float) -> Iterator[None]:
+    """Raises GaveWay instead of sending a statement, once `seconds` are over."""
+    end_s = time.monotonic() + seconds
+    with _ending(connection, lambda: f"its {seconds:g} s were over" if time.monotonic() >= end_s else None):
+        yield
+
+
+@contextmanager
+def _ending(connection: Connection, reason_to_end: Callable[[], Optional[str]]) -> Iterator[None]:
+    has_ended = False
+
+    def look(_connection: Connection, _cursor: object, statement: str, *_: object) -> None:
+        nonlocal has_ended
+        # Neither a rollback nor the clean-up after the end must be interrupted.
+        if not has_ended and "SAVEPOINT" not in statement and (reason := reason_to_end()):
+            has_ended = True
+            raise GaveWay(reason)
 
     event.listen(connection, "before_cursor_execute", look)
     try:

@@ -84,8 +84,12 @@ _TAKE = (
     " {limit}"
 )
 """Begins a writing transaction in one round trip."""
+ASKING_KEY = 0x6E73796E
+"""The key of a shared advisory lock. By it, who asks for the write lock without queueing shows in
+`pg_locks` (`giving_way`)."""
 _POLL = """
     DO $$ BEGIN
+        PERFORM pg_advisory_xact_lock_shared({key}, 0);
         FOR try IN 1..{tries} LOOP
             BEGIN {lock} NOWAIT; RETURN; EXCEPTION WHEN lock_not_available THEN PERFORM pg_sleep({pause_s}); END;
         END LOOP;
@@ -187,7 +191,8 @@ def begin_writing_late(connection: Connection) -> None:
     again and again and does not queue, so it cannot be part of a deadlock. The owner of the lock
     soon gives these rows up or parks them."""
     pause_s, lock = lock_waits.PAUSE_S_MIN, _LOCK.format(table=_lock_table())
-    connection.exec_driver_sql(_POLL.format(tries=round(WRITE_LOCK_WAIT_S_MAX / pause_s), lock=lock, pause_s=pause_s))
+    tries = round(WRITE_LOCK_WAIT_S_MAX / pause_s)
+    connection.exec_driver_sql(_POLL.format(key=ASKING_KEY, tries=tries, lock=lock, pause_s=pause_s))
     begin_writing(connection)
 
 

@@ -34,7 +34,10 @@ def lines(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
         named = {DidName(item["scope"], item["name"]) for item in part if "name" in item}
         parents = {_did(parent) for item in part for parent in (item.get("parents") or ())}
         with reading() as session:
-            seen, private = Rights(session, guest).seen(named | parents), private_values.stored(session.connection())
+            seen, private = (
+                Rights(session, guest).seen(named | parents),
+                private_values.hidden_from_guests(session.connection()),
+            )
         for item in part:
             if "name" not in item or DidName(item["scope"], item["name"]) in seen:
                 yield (json.dumps(_without_private(item, seen, private)) + "\n").encode()
@@ -56,7 +59,7 @@ def rules(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
 def metadata(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
     """Yields the metadata of a DID that the guest may see, without private columns and keys."""
     with reading() as session:
-        private = private_values.stored(session.connection())
+        private = private_values.hidden_from_guests(session.connection())
     for line in _split(chunks, "\n"):
         shown = {}
         for key, value in json.loads(line).items():

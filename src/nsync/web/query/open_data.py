@@ -91,7 +91,7 @@ class OpenData:
 
     def without_private(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Returns the values that guests may see."""
-        private = private_values.stored(self._session.connection())
+        private = private_values.hidden_from_guests(self._session.connection())
         return {key: value for key, value in values.items() if not private.has(key)}
 
     def with_doi(self, pasted: str, with_drafts: bool) -> Optional[DidName]:

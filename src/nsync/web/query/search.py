@@ -23,7 +23,7 @@ def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator
     """
     is_long = is_on(arguments.get("long"))
     groups = sql.parse_arguments(arguments)
-    sql.refuse_private(groups, private_values.stored(rights.session.connection()))
+    sql.refuse_private(groups, private_values.hidden_from_guests(rights.session.connection()))
     common = stored_swaps(rights.session.connection()).get(scope, scope)
     meets_filters = sql.where(groups, arguments.get("type", "collection"), common, supports_json(rights.session))
     limit = arguments.get("limit", "")

@@ -299,7 +299,7 @@ def _find_here(asker: Asker, search: DidSearch) -> Reply:
     it."""
     with reading() as session:
         if asker.guest is not None:
-            sql.refuse_private(search.filters, private_values.stored(session.connection()))
+            sql.refuse_private(search.filters, private_values.hidden_from_guests(session.connection()))
         if pasted := flask.request.args.get("doi"):
             did = OpenData(session, asker.host.charter, asker.swaps).with_doi(pasted, with_drafts=asker.guest is None)
             is_named = did is not None and fnmatchcase(did.name, re.sub(r"[\[?]", r"[\g<0>]", search.name))
