@@ -134,7 +134,9 @@ def test_it_ends_for_any_session_that_waits_while_it_collects_its_lists(members,
         "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event IN ('relation', 'PgSleep')"
     )
 
-    def begin_other(_step):
+    def begin_other(progress):
+        if " 0 new ones" in progress:
+            return
         others.append(pool.submit(other, atlas))
         wait_until(lambda: atlas.query(waits), lambda: "a session that waits")
 

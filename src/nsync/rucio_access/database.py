@@ -10,7 +10,7 @@ free within a moment. So its caller runs it by `retry_conflicts`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
 from typing import NamedTuple, Optional, TypeVar
@@ -76,6 +76,8 @@ class RucioTransaction(Transaction):
         self.merging: Optional[Merging] = None
         self.is_dry_run = False
         """Whether it shows what its snapshot would publish, and so waits for nobody."""
+        self.note_read_dids: Callable[[int], None] = lambda _: None
+        """Hears how many further DIDs a drain has read, to show progress."""
 
     @cached_property
     def backlog(self) -> StoredBacklog:

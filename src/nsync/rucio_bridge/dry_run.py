@@ -110,6 +110,8 @@ class _Rehearsal:
         self._commands = Commands(bridge.publisher, writer)
         self._sweeper = bridge.publisher.poll
         self._result = DryRun()
+        self._read_dids = 0
+        tx.note_read_dids = self._note_read
 
     def run(self, scope_map: Mapping[str, str]) -> DryRun:
         """Publishes, and then applies. The caller must roll back."""
@@ -190,7 +192,11 @@ class _Rehearsal:
             for ops in self._ops(changeset):
                 self._result.published += kinds_in(ops)
                 self._result.preview.add(ops, self._tx.catalogue)
-                self._tell_progress(f"{self._result.published['did']:,} new DIDs are listed; reading on")
+                self._note_read(0)
+
+    def _note_read(self, dids: int) -> None:
+        self._read_dids += dids
+        self._tell_progress(f"{self._read_dids:,} DIDs read, {self._result.published['did']:,} new ones listed")
 
     def _ops(self, changeset: Applied) -> Iterator[Sequence[bytes]]:
         """Yields the ops of a changeset in pages."""

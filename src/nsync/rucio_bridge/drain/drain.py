@@ -165,6 +165,7 @@ class Drain:
         compressed_parts, other_statements = [], dict[Key, Statement]()
         for facts in shared.parts():
             of_files, rest = self._statements(facts)
+            self.tx.note_read_dids(len([fact for fact in facts if isinstance(fact, Did)]))
             compressed_parts.append(zstandard.compress(codec.pack(tuple(ops_of(of_files)))))
             other_statements.update((statement.key, statement) for statement in rest)
         file_ops = (op for part in compressed_parts for op in codec.load(zstandard.decompress(part)))
