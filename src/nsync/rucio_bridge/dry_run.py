@@ -20,7 +20,7 @@ from nsync.rucio_access.tables import private_values, scope_names
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.capture import audit, outbox
 from nsync.rucio_bridge.drain.drain import outbox_is_empty
 from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
 from nsync.rucio_bridge.operations.commands import Commands
@@ -120,6 +120,7 @@ class _Rehearsal:
         advice = "On SQLite it cannot take longer" if is_sqlite else "Stop the node if it runs, and try again"
         try:
             with giving_way(connection), time_limit(connection, S_MAX if is_sqlite else math.inf):
+                outbox.use_copy(connection)
                 parked_before = self._parked()
                 self._publisher.map_scopes(tx, scope_map)
                 with scope_names.in_effect(connection):
@@ -156,7 +157,10 @@ class _Rehearsal:
             self._note_published(mine)
             if not sweep_goes_on:
                 self._sweeper = None
-            if audited or sweep_goes_on or not outbox_is_empty(tx.session):
+            if not outbox_is_empty(tx.session):
+                continue
+            outbox.truncate_copy(tx.connection)
+            if audited or sweep_goes_on:
                 continue
             granted = self._grants.step_within(tx, self._shared_scopes, now_ms)
             last = [*granted.published, *self._publisher.acknowledge(tx, now_ms)]

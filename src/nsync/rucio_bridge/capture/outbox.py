@@ -134,6 +134,29 @@ def can_leave(charter: Charter, fact: Fact) -> bool:
     return isinstance(fact, Replica) and charter.home(fact.did.scope) is not None
 
 
+# ---- in a dry run
+
+
+def use_copy(connection: Connection) -> None:
+    """Lets a transaction that will be rolled back use a temporary copy of the outbox.
+
+    PostgreSQL reads the rows that an open transaction has deleted again and again. An audit would
+    so take quadratic time, and only a table that no trigger needs can be truncated.
+    """
+    if connection.dialect.name == "postgresql":
+        connection.exec_driver_sql(
+            "CREATE TEMPORARY TABLE nsync_outbox_copy (LIKE nsync_outbox INCLUDING ALL) ON COMMIT DROP;"
+            " INSERT INTO nsync_outbox_copy SELECT * FROM nsync_outbox;"
+            " ALTER TABLE nsync_outbox_copy RENAME TO nsync_outbox; DISCARD PLANS"
+        )
+
+
+def truncate_copy(connection: Connection) -> None:
+    """Empties that copy, also of its deleted rows."""
+    if connection.dialect.name == "postgresql":
+        connection.exec_driver_sql("TRUNCATE pg_temp.nsync_outbox")
+
+
 # ---- replicas, which may wait for more
 
 
