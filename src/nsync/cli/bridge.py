@@ -9,6 +9,8 @@ import click
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import Terminal, as_json
+from nsync.errors import some_of
+from nsync.wording import counted
 
 
 @click.group(epilog=examples("nsync bridge install"))
@@ -77,17 +79,23 @@ def audit(json_: bool) -> None:
 @click.argument("what", type=param_types.DATA_OR_NAME, metavar="SCOPE[:NAME]")
 @json_option()
 def allow(what: str, json_: bool) -> None:
-    """Let a scope or a DID share more files than [nsync] publish_max.
+    """Publish what is held back of a scope or a DID. It stays in all logs for ever.
 
-    The node then publishes what was paused. The names of these files stay in the logs of all
-    members for ever. The permission is remembered, and can be given beforehand. For a scope it
-    concerns only [nsync] shared_scopes, and not the PUBLIC collections in it.
+    At a grantee, this releases once what 'nsync did withheld' lists as changed before the grant.
+    For a DID it also confirms the removals that are listed as still public.
+
+    If nothing is listed so, or if it is paused, it may share more files than [nsync] publish_max.
+    That permission is remembered, and can be given beforehand. For a scope it concerns only
+    [nsync] shared_scopes, and not the PUBLIC collections in it.
 
     Exit codes: 0 allowed, 1 failed.
     """
-    was_held_back = library.installation.allow(what)
+    was_held_back, released = library.installation.allow(what)
     if json_:
-        as_json({"allowed": what, "was_held_back": was_held_back})
+        as_json({"allowed": what, "was_held_back": was_held_back, "released": len(released)})
+    elif released:
+        names = some_of([f"{row.field} of {row.fact}" if row.field else str(row.fact) for row in released])
+        click.echo(f"the node now publishes {counted(len(released), 'change')}: {names}")
     elif was_held_back:
         click.echo(f"{what} is allowed; the node shares it now, and later additions of any size too")
     else:

@@ -26,6 +26,7 @@ from nsync.store import charter_upgrade, migrations
 from nsync.store.migrations import rights
 from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import retried, writing
+from nsync.store.withheld import Withheld
 from nsync.wording import counted
 
 _FOR_A_DBA = """\
@@ -94,20 +95,23 @@ def request_audit() -> None:
 
 
 @retried
-def allow(what: str) -> bool:
-    """Lets SCOPE or SCOPE:NAME pass `[nsync] publish_max`. Tells whether anything was paused.
-    Raises ConfigError."""
+def allow(what: str) -> tuple[bool, list[Withheld]]:
+    """Releases the changes that a grantee withholds of SCOPE or SCOPE:NAME, or else lets it pass
+    `[nsync] publish_max`. Returns whether anything was held back, and the released changes. Raises
+    ConfigError."""
     settings = config.read_public()
     scope, colon, name = what.partition(":")
     database = RucioDatabase(get_engine(), settings.charter, settings.me)
     with database.writing_known_rucio("nothing is allowed", snapshot=False) as tx:
+        if released := operations.release(tx, Did(scope, name) if colon else Scope(scope)):
+            return True, released
         if colon:
             missing = names.no_did(tx.connection, tx.charter, Did(scope, name))
         else:
             missing = names.no_scope(tx.connection, tx.charter, scope)
         if missing:
             raise ConfigError(f"{missing}; 'nsync did withheld' lists what is paused")
-        return operations.allow(tx, Did(scope, name) if colon else Scope(scope))
+        return operations.allow(tx, Did(scope, name) if colon else Scope(scope)), []
 
 
 def rebuild() -> int:

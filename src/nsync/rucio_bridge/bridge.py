@@ -22,7 +22,7 @@ from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge import comparer, parked
 from nsync.rucio_bridge.applier import Applier
-from nsync.rucio_bridge.capture import audit, polling, triggers
+from nsync.rucio_bridge.capture import audit, outbox, polling, triggers
 from nsync.rucio_bridge.comparer import Compared
 from nsync.rucio_bridge.drain import forgetting
 from nsync.rucio_bridge.drift import repair
@@ -37,7 +37,7 @@ from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.worker import HOLD_MS_MAX, IDLE, Turn, Worker, WorkReport, count_ops
-from nsync.store import documents
+from nsync.store import documents, withheld
 from nsync.store.peer_log import PeerLog
 from nsync.store.sql import lock_waits, single_statements
 from nsync.store.sql.transactions import retried
@@ -278,11 +278,14 @@ class Bridge:
 
     @retried
     def _repair_drift(self, drifted: repair.DriftedFacts, now_ms: int, keeps_local_keys: bool) -> RepairResult:
-        with (
-            self.database.writing_known_rucio("nothing is repaired", snapshot=False) as tx,
-            triggers.not_captured(tx.connection),
-        ):
-            return Repair(tx, keeps_local_keys).run(drifted, now_ms)
+        with self.database.writing_known_rucio("nothing is repaired", snapshot=False) as tx:
+            with triggers.not_captured(tx.connection):
+                result = Repair(tx, keeps_local_keys).run(drifted, now_ms)
+            # The next drain takes them off the list.
+            outbox.capture_again(
+                tx.connection, {row.fact for row in withheld.of(tx.connection, result.written)}, tx.me.name
+            )
+            return result
 
     @retried
     def hide(self, did: Did, now_ms: int, warn: Callable[[str], None] = lambda _: None) -> None:

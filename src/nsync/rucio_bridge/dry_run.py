@@ -22,6 +22,7 @@ from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit, outbox
 from nsync.rucio_bridge.drain.drain import outbox_is_empty
+from nsync.rucio_bridge.drift import new_grants
 from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
 from nsync.rucio_bridge.operations.commands import Commands
 from nsync.rucio_bridge.preview import Preview, kinds_in
@@ -174,11 +175,13 @@ class _Rehearsal:
         tx, result = self._tx, self._result
         try:
             with time_limit(tx.connection, S_MAX):
-                batches = parked.batches(tx.session)
+                batches, theirs = parked.batches(tx.session), []
                 while (applied := self._applier.apply_one(tx, self._now_ms)) is not None:
+                    theirs.append(applied)
                     result.changesets[tx.charter.name_of(applied.author)] += 1
                     for ops in self._ops(applied):
                         result.applied += kinds_in(ops)
+                new_grants.keep_past_local(tx, theirs, self._shared_scopes)
                 for batch in batches:
                     if self._commands.is_worth_a_retry(tx, batch, self._now_ms):
                         self._commands.retry(tx, batch, self._now_ms)

@@ -23,6 +23,11 @@ from nsync.store.sql.query_cache import is_known_empty
 VALUE, NAME, LIMIT, SIZE, CONTENT = "value", "name", "limit", "size", "content"
 NO_HOME, NO_GRANT, REVOKED, REOPENED, WITHDRAWN = "no-home", "no-grant", "revoked", "reopened", "withdrawn"
 UNKNOWN_STATE = "state"
+BEFORE_GRANT = "before-grant"
+"""What was changed here without permission, and stays local under a later grant (R7.25)."""
+STILL_PUBLIC, CONFIRMED = "still-public", "confirmed"
+"""A grantee's removal from open data that a daemon may have made, and one that its operator has
+confirmed since (R3.4)."""
 TOO_MANY = "too-many"
 """What `[nsync] publish_max` has paused. These rows stay until `drain.publish_limit` removes
 them."""
@@ -37,7 +42,10 @@ FIXES = {
         " (reopen the dataset, attach, detach, close), and delete the rules and replicas of this one"
     ),
     NO_HOME: "claim the scope for your organisation with 'nsync init --scope {scope}', or keep this out of public data",
-    NO_GRANT: "ask the home of scope {scope} for a grant, or keep this out of public data",
+    NO_GRANT: "keep this out of public data. Or ask the home of scope {scope} for a grant, and after that run: {allow}",
+    BEFORE_GRANT: "it may stay so. 'nsync diff --repair' undoes it, and this publishes it: {allow}",
+    STILL_PUBLIC: "'nsync diff --repair' restores it here. To remove it for all members, run: {allow}",
+    CONFIRMED: "the node publishes it",
     REVOKED: "ask the home of scope {scope} to grant replica again, at least until this list is empty",
     REOPENED: "close the collection again to publish what was attached, or detach it",
     WITHDRAWN: (
@@ -75,6 +83,8 @@ class Withheld(NamedTuple):
     code: str
     """A key of FIXES."""
     reason: str
+    digest: Optional[bytes] = None
+    """What a change from before a grant would state (`drain.before_grant`)."""
 
     @property
     def did(self) -> Optional[Did]:
@@ -91,7 +101,7 @@ class Withheld(NamedTuple):
 
     @property
     def allow_command(self) -> str:
-        """Returns the command that lets a scope or a DID with too many files pass."""
+        """Returns the command that lets a scope or a DID pass."""
         return f"nsync bridge allow {quote(str(self.did or scope_of(self.fact)))}"
 
     def as_json(self) -> dict[str, Optional[str]]:
@@ -154,8 +164,9 @@ def content_of(connection: Connection, dids: Collection[Did]) -> Iterator[Withhe
 
 def add(connection: Connection, withheld: Iterable[Withheld]) -> None:
     """Adds rows."""
-    names = ("key", "whole", "field", "code", "reason")
-    if rows := [dict(zip(names, (*key_columns(row.fact), row.field, row.code, row.reason))) for row in withheld]:
+    names = ("key", "whole", "field", "code", "reason", "digest")
+    values = ((*key_columns(row.fact), row.field, row.code, row.reason, row.digest) for row in withheld)
+    if rows := [dict(zip(names, row)) for row in values]:
         connection.execute(insert(schema.withheld), rows)
 
 
@@ -169,4 +180,4 @@ def forget(connection: Connection, facts: Collection[Fact], paused: bool = False
 
 def _withheld(row: Row[Any]) -> Withheld:
     fact: Any = key_of(codec.load(row.whole or row.key))  # not checked: its name may be the reason
-    return Withheld(fact, row.field, row.code, row.reason)
+    return Withheld(fact, row.field, row.code, row.reason, row.digest)

@@ -13,13 +13,14 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from rucio.common.types import InternalScope
-from rucio.core import opendata
+from rucio.core import opendata, replica
+from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import DIDType
 
 from nsync.core.namespace.keys import Did
 from tests.reference.bridge import DRAFT, LINK, OPEN, PUBLIC, REPLICA, STATE, VALUE, Fact, Facts, names
 from tests.support.databases.instances import Instance
-from tests.support.scenarios import user_actions
+from tests.support.scenarios import daemons, user_actions
 
 HOME, SECOND, OTHER, PEER = "atlas", "atlas-2", "cms", "belle2"
 """The home, a second instance of it, another member that acts, and one that only receives."""
@@ -62,6 +63,9 @@ def is_possible(act: Act, rows: Facts) -> bool:
         "create": False,
         "attach": not is_linked and (is_open or _is_file(act.dids[0])),
         "detach": is_linked,
+        "put": not is_linked,
+        "lose": Fact(REPLICA, name, f"{act.instance.upper()}_DISK") in rows,
+        "reap": Fact(REPLICA, name, f"{act.instance.upper()}_DISK") in rows,
         "close": is_open,
         "reopen": not is_open,
         "publish": not is_public and not is_open,
@@ -111,6 +115,36 @@ def _mirror(instance: Instance, did: Did) -> None:
     user_actions.conveyor(instance)
 
 
+def _put(instance: Instance, did: Did, child: Did) -> None:
+    """Attaches, and leaves a closed collection closed."""
+    is_closed = instance.query("SELECT 1 FROM dids WHERE name = :name AND NOT is_open", name=did.name)
+    if is_closed:
+        _do("reopen", instance, did)
+    try:
+        _do("attach", instance, did, child)
+    finally:
+        if is_closed:
+            _do("close", instance, did)
+
+
+def _expire(instance: Instance, did: Did) -> None:
+    user_actions.ACTIONS["expire"][0](instance, did, None)
+    daemons.undertaker(instance)
+
+
+def _reap(instance: Instance, did: Did) -> None:
+    with instance.session() as session:
+        replica.set_tombstone(get_rse_id("DISK", session=session), InternalScope(did.scope), did.name, session=session)
+    daemons.reaper(instance)
+
+
+def _lose(instance: Instance, did: Did) -> None:
+    daemons.declare_bad(instance, *did.names)
+    daemons.necromancer(instance)
+
+
+DAEMON_ACTS = {"expire": _expire, "reap": _reap, "lose": _lose}
+"""The acts that end in a round of Rucio's own daemons."""
 USER_ACTS: Mapping[str, Callable[..., None]] = {
     "create": _create,
     # A file goes with its last replica.
@@ -132,5 +166,7 @@ USER_ACTS: Mapping[str, Callable[..., None]] = {
     "tape": lambda at, did: _do("tape", at, did, 1),
     "untape": lambda at, did: _do("untape", at, did),
     "mirror": _mirror,
+    "put": _put,
+    **DAEMON_ACTS,
 }
 """The acts of users. Those of operators and nodes are methods of the player."""

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Optional
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Key, Replica, ends_of, fact_of
 from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge.gate import CannotTell, Gate
 from nsync.store import withheld
 from tests.reference.bridge import DID, FILE, LINK, OPEN, REPLICA, STATE, Fact, Facts, about, links, names
 from tests.support.databases.instances import Instance
@@ -68,14 +70,24 @@ def shape_of(catalogue: Mapping[Key, Entry]) -> Facts:
     return frozenset(found)
 
 
-def found_by_readers(instance: Instance, rows: Facts) -> Facts:
+def found_by_readers(instance: Instance, rows: Facts, through_gate: bool = False) -> Facts:
     """Returns the DIDs and links among `rows` that nsync gives to readers."""
     with instance.bridge.database.reading() as tx:
         visibility = tx.visibility(Audience.READER)
-        found = about(rows, set(map(str, visibility.above_each(map(did_named, names(rows))))))
+        if through_gate:
+            found = about(rows, set(filter(partial(_is_admitted, Gate(tx)), names(rows))))
+        else:
+            found = about(rows, set(map(str, visibility.above_each(map(did_named, names(rows))))))
         attached = (link for link in links(found) if link.name not in names(rows, DID, FILE))
         shown = visibility.shown_links([Attachment(did_named(link.name), did_named(link.key)) for link in attached])
     return frozenset(fact for fact in found if fact.kind == DID) | set(map(subject_of, shown))
+
+
+def _is_admitted(gate: Gate, name: str) -> bool:
+    try:
+        return gate.admit(did_named(name)) is not None
+    except CannotTell:
+        return False
 
 
 def withheld_at(instance: Instance, code: str) -> list[Key]:

@@ -12,13 +12,19 @@ from contextlib import suppress
 from typing import Any, NamedTuple, Optional
 from unittest.mock import patch
 
+from sqlalchemy import text
+
+from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.log.segment import decode_frame
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_op
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.store import withdrawn, withheld
-from tests.reference.bridge import DID, LINK, REPLICA, Fact, Facts, Model, about, as_shared, names
+from nsync.store.sql import lock_waits
+from tests.reference.bridge import DID, LINK, OPEN, REPLICA, Fact, Facts, Model, about, as_shared, names
+from tests.reference.grantee import Grantee, for_readers_of
+from tests.support.bridge import foreign_links
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import REFUSALS, Instance, install, settle
 from tests.support.databases.polled import ask_for_audit
@@ -32,6 +38,9 @@ from tests.support.histories.worlds import World
 
 _VALUE = re.compile(r"10\.5072/\w+-of-\w+")
 _WITHDRAWALS, _UNDOINGS = ("withdraw", "begin-withdrawal"), ("undo", "begin-undo")
+_GRANTS = {f"grant-{name}": VERB_SETS.get(name, (name,)) for name in ("replica", "write", "publish", "remove")}
+_BESIDE_PARKED = ("set", "unset", "set-json", "create", "restart", "revoke", *_GRANTS)
+"""The acts whose meaning does not depend on the rows that a parked changeset has yet to write."""
 
 
 class BrokenPromise(AssertionError):
@@ -66,6 +75,9 @@ class Progress(NamedTuple):
     statements: tuple[Statement, ...] = ()
     backup: Optional[Backup] = None
     is_restored: bool = False
+    grantee: Grantee = Grantee()
+    held_at: Optional[str] = None
+    """The instance at which changesets have met a held row, and are not tried again yet."""
 
 
 class Player:
@@ -83,6 +95,7 @@ class Player:
         self._actors = [instance for name, instance in instances.items() if name != PEER]
         self._writers = {acts.parse(words).instance for words in world.acts}
         self.now = Progress(Model(files_max=world.files_max), dict.fromkeys(instances, frozenset()))
+        self._set(grantee=Grantee(frozenset(world.grant)))
         self.checked_states: Container[Hashable] = ()
         """The fingerprints of the states that need not be sent to the peer again."""
         self.situations: set[str] = set()
@@ -138,9 +151,16 @@ class Player:
             return str(act.dids[0]) in model.ever_shared - model.withdrawn
         if act.verb in _UNDOINGS:
             return str(act.dids[0]) in model.withdrawn
+        if act.verb == "hold":
+            return self.now.writer not in (None, act.instance) and self.now.held_at is None
+        if act.verb in _GRANTS:
+            return not self.now.grantee.verbs.issuperset(_GRANTS[act.verb])
         is_shared = f"{SCOPE}:d1" in model.in_shared_scope
         return {
             "run": True,
+            "restart": True,
+            "revoke": bool(self.now.grantee.verbs),
+            "repair": bool(self.now.grantee.extra or self.now.grantee.missing),
             "audit": self._old_node is None,
             "share": not is_shared,
             "unshare": is_shared,
@@ -153,17 +173,28 @@ class Player:
     def do(self, words: str) -> bool:
         """Does an act, and tells whether that was possible. Raises BrokenPromise."""
         act = acts.parse(words)
-        if act.dids and self.now.writer not in (None, act.instance):
+        if self._needs_a_run(act):
             self.run()
         if not self.is_possible(words):
             return False
         if act.verb in USER_ACTS:
-            return self._use_rucio(act, is_void=words in self.world.void_acts)
-        if act.dids:
+            return self._use_rucio(act)
+        if act.verb == "hold":
+            self._hold(act)
+        elif act.verb in _GRANTS:
+            self._grant(_GRANTS[act.verb])
+        elif act.dids:
             self._withdraw(act)
         else:
             getattr(self, act.verb.replace("-", "_"))()
         return True
+
+    def _needs_a_run(self, act: Act) -> bool:
+        if self.now.held_at is not None and act.verb not in _BESIDE_PARKED:
+            return True
+        if act.verb in acts.DAEMON_ACTS:  # they would wipe out the traces of users
+            return self.now.writer is not None
+        return bool(act.dids) and act.verb != "hold" and self.now.writer not in (None, act.instance)
 
     def finish(self) -> None:
         """Makes the checks with which each history ends."""
@@ -171,7 +202,7 @@ class Player:
             self.upgrade()
         self.audit()
 
-    def _use_rucio(self, act: Act, is_void: bool) -> bool:
+    def _use_rucio(self, act: Act) -> bool:
         instance, before = self.instances[act.instance], self.now.rows[act.instance]
         with suppress(*REFUSALS):
             USER_ACTS[act.verb](instance, *act.dids)
@@ -179,9 +210,47 @@ class Player:
         if after == before and act.verb != "mirror":
             return False
         self._set(rows={**self.now.rows, act.instance: after}, writer=act.instance)
-        if not is_void:
-            self._set(model=self.model.after_act(before, after, act.instance))
+        if act.instance == OTHER:
+            grantee, after = self.now.grantee.after_act(self.model, before, after, act.verb in acts.DAEMON_ACTS)
+            self._set(grantee=grantee)
+        self._set(model=self.model.after_act(before, after, act.instance))
+        if (
+            act.instance == OTHER
+            and self.world.runs_after_removals
+            and act.verb in ("detach", "unset", *acts.DAEMON_ACTS)
+        ):
+            self.run()
         return True
+
+    def _grant(self, verbs: Sequence[str]) -> None:
+        self._run_if_needed()
+        foreign_links.grant(self.home, OTHER, SCOPE, verbs)
+        self._set(grantee=self.now.grantee._replace(verbs=self.now.grantee.verbs.union(verbs)))
+        self.run()
+
+    def revoke(self) -> None:
+        self._run_if_needed()
+        foreign_links.revoke(self.home, SCOPE)
+        self._set(grantee=self.now.grantee._replace(verbs=frozenset()))
+        self.run()
+
+    def restart(self) -> None:
+        start_node(self.instances[OTHER], self.world, self.home.bridge.charter)
+        self.instances[OTHER].bridge.share([])
+
+    def repair(self) -> None:
+        """Runs `nsync diff --repair` at cms, which must bring back all that it lacks."""
+        self._run_if_needed()
+        self.instances[OTHER].bridge.repair_drift(None, self.home.now_ms)
+        self.run()
+        lacking = (fact for fact in self.model.shared - self.now.rows[OTHER] if fact.kind != REPLICA)
+        self._require_none("after a repair, cms lacks", lacking)
+
+    def _hold(self, act: Act) -> None:
+        """Lets the nodes run while a session holds a row."""
+        with self.instances[act.instance].session() as session, patch.object(lock_waits, "LONG_WAIT_S", 0.02):
+            session.execute(text("UPDATE dids SET accessed_at = now() WHERE name = :name"), {"name": act.dids[0].name})
+            self.run(held_at=act.instance)
 
     def _withdraw(self, act: Act) -> None:
         """Withdraws a DID or undoes that. These commands drain too."""
@@ -225,7 +294,9 @@ class Player:
         """Returns the DIDs whose scope is shared by the instance that creates them. A grantee
         shares a granted scope, and the second instance shares none."""
         shared_by = {HOME: scopes, OTHER: [SCOPE], SECOND: []}
-        made = [act for act in map(acts.parse, self.world.start.split(", ")) if act.verb == "create"]
+        made = [
+            act for act in map(acts.parse, (*self.world.start.split(", "), *self.world.acts)) if act.verb == "create"
+        ]
         return frozenset(str(did) for act in made for did in act.dids if did.scope in shared_by[act.instance])
 
     def allow(self) -> None:
@@ -247,6 +318,7 @@ class Player:
         self._run_if_needed()
         backup = self.now.backup
         self.snapshots[HOME].restore(backup.tables)
+        self._read_rows([self.home])
         start_node(self.home, self.world, self.home.bridge.charter)
         ask_for_audit(self.home)
         self._set(model=self.model.after_restore(backup.model, backup.shared_since), is_restored=True)
@@ -278,9 +350,10 @@ class Player:
         if self.now.writer is not None:
             self.run()
 
-    def run(self) -> list[Statement]:
+    def run(self, held_at: Optional[str] = None) -> list[Statement]:
         """Lets all nodes work, and checks each promise. Returns the new statements."""
         before = self.now
+        self._set(held_at=held_at)
         self._run_model()
         self._work()
         stated = self._new_statements()
@@ -291,6 +364,9 @@ class Player:
                 raise FaultOfOldRelease
             return stated
 
+        if OTHER in self.instances:
+            has_written = before.writer == OTHER
+            self._set(grantee=self.now.grantee.after_run(before.model, self.model, self.now.rows[OTHER], has_written))
         self._check_log(stated, before)
         self._check_home(before.rows[HOME])
         if self.checked_states and self.fingerprint() in self.checked_states:
@@ -301,11 +377,12 @@ class Player:
         self._require_equal("the peer", self.now.rows[PEER], self.model.shared)
         self._check_withheld()
         for instance in self._actors:
-            if instance.name != OTHER or not self._has_drift():
-                self._check_readers(instance.name)
+            self._check_readers(instance.name)
         return stated
 
     def _run_model(self) -> None:
+        if OTHER in self.instances:
+            self._set(model=self.now.grantee.before_run(self.model, self.now.rows[OTHER], f"{OTHER.upper()}_DISK"))
         model, backup = self.model.after_run(), self.now.backup
         self.situations.update(situations(self.model, model))
         if self.now.writer == SECOND:
@@ -326,9 +403,9 @@ class Player:
             settle(list(self.instances.values()))
         elif len(self._actors) > 1:
             settle(self._actors)
-            if self.world.grant:
+            if OTHER in self.instances:
                 self.instances[OTHER].bridge.update_grants([], now_ms)
-            for instance in self._actors:
+            for instance in self._actors if self.now.held_at is None else ():
                 instance.bridge.retry_parked(instance.now_ms)
             settle(self._actors)
         else:
@@ -379,14 +456,24 @@ class Player:
         if self._writers == {HOME} and not self.now.is_restored:
             self._require_equal("the home's Rucio", self.now.rows[HOME], rows_before)
             return
-        for name in self._writers - {OTHER}:
+        for name in self._writers - {OTHER, self.now.held_at}:
             self._require_none(f"the Rucio of {name} lacks", self.model.shared - self.now.rows[name])
-        self._require_none("the home's Rucio has lost", (rows_before & self.model.late()) - self.now.rows[HOME])
+        rows = self.now.rows[HOME]  # another writer closes a row that is open here
+        lost, gained = (rows_before & self.model.rows) - rows, rows - rows_before - self.model.shared
+        self._require_none("the home's Rucio has lost", (fact for fact in lost if fact.kind != OPEN))
+        self._require_none("the home's Rucio has gained", about(gained, names(self.model.shared)))
 
     def _check_readers(self, name: str) -> None:
-        expected = frozenset(fact for fact in self.model.for_readers() if fact.kind in (DID, LINK))
-        found = facts.found_by_readers(self.instances[name], self.now.rows[name])
-        self._require_equal(f"a reader at {name}", found, expected)
+        """Rows that wait, or that cms has changed for itself, may hide data. They never add any."""
+        rows, most = self.now.rows[name], self.model.for_readers()
+        found = facts.found_by_readers(self.instances[name], rows, through_gate=len(self._actors) > 1)
+        self._require_none(f"a reader at {name} has", found - most)
+        if name != self.now.held_at:
+            grantee = self.now.grantee
+            least = for_readers_of(self.model, rows) if name == OTHER and (grantee.extra or grantee.missing) else most
+            self._require_none(
+                f"a reader at {name} lacks", (fact for fact in least - found if fact.kind in (DID, LINK))
+            )
 
     def _check_withheld(self) -> None:
         listed = {
@@ -396,14 +483,15 @@ class Player:
         }
         self._require_none("the list of late links lacks", self.model.withheld() - listed)
         self._require_none("the list of late links has", listed - self.model.late())
+        if "attach" in self.now.grantee.verbs:
+            codes = (withheld.STILL_PUBLIC, withheld.BEFORE_GRANT)
+            told = {facts.subject_of(key) for code in codes for key in facts.withheld_at(self.instances[OTHER], code)}
+            gone = {fact._replace(value="") for fact in self.now.grantee.still_public(self.model)}
+            self._require_none("cms is not told that this is still public", gone - told)
         if self.world.files_max is not None:
             paused = facts.withheld_at(self.home, withheld.TOO_MANY)
             if bool(paused) != bool(self.model.too_large()):
                 raise BrokenPromise(f"{sorted(self.model.too_large())} are too large, and {paused} are listed")
-
-    def _has_drift(self) -> bool:
-        """Tells whether users of cms may have changed rows without permission (R7.5)."""
-        return any(acts.parse(words).verb != "mirror" for words in self.world.void_acts)
 
     def _is_judged(self, fact: Fact) -> bool:
         """Leaves out the own collections of cms, and the replicas of a mirror."""

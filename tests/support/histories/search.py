@@ -27,6 +27,8 @@ REUSE_CHANCE = 0.4
 WEIGHTS = {
     **dict.fromkeys(("attach", "close", "reopen", "publish", "create", "undo", "begin-undo"), 4),
     **dict.fromkeys(("detach", "suspend", "back-up", "upgrade", "allow", "restore", "document", "doi"), 3),
+    **dict.fromkeys(("grant-write", "revoke", "hold"), 8),
+    **dict.fromkeys(("put", "grant-publish", "grant-remove"), 2),
 }
 """How much more often than others a walk chooses these verbs, lest its world fall empty."""
 

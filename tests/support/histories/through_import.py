@@ -84,8 +84,8 @@ class _ImportedPlayer(Player):
     def is_possible(self, words: str) -> bool:
         return acts.parse(words).verb in (*USER_ACTS, "run", "audit") and super().is_possible(words)
 
-    def _use_rucio(self, act: Act, is_void: bool) -> bool:
-        before, is_done = self.now.rows[HOME], super()._use_rucio(act, is_void)
+    def _use_rucio(self, act: Act) -> bool:
+        before, is_done = self.now.rows[HOME], super()._use_rucio(act)
         after = self.now.rows[HOME]
         lost = {fact for fact in self.now.rows.get(LOST, ()) if fact not in after}
         if act.verb == "erase" and str(act.dids[0]) in names(before, DID, FILE):

@@ -16,9 +16,11 @@ class World(NamedTuple):
     """The history that leads to the starting state."""
     acts: Acts
     void_acts: Acts = ()
-    """Further acts, which must change nothing of the home's data at the home or at the peer."""
+    """Further acts, of an instance that never becomes a writer."""
     grant: tuple[str, ...] = ()
-    """The verbs that cms is granted in the home's scope."""
+    """The verbs that cms is granted in the home's scope at the start."""
+    runs_after_removals: bool = False
+    """Whether the nodes run after each removal at cms, before other acts can blur its traces."""
     is_on_postgresql: bool = False
     is_polled: bool = False
     files_max: Optional[int] = None
@@ -86,8 +88,44 @@ _OF_THE_HEIR = _writing(SECOND) + each("publish suspend", "d1, d2", SECOND)
 _OF_A_TREE = each(LINKING, "c1 d1, c1 c2, c1 d2, c2 d1, c2 d2, c2 c1, d2 f2") + each(STATES, "c1, c2")
 _WRITE, _PUBLISH = VERB_SETS["write"], VERB_SETS["publish"]
 
+_TOGETHER = f"{CONTAINER}, attach d2 f2, close d2, publish d2, set d2, run, cms: create f3, cms: put d2 f3"
+_CURATING = each("put detach", "d1 f2, d2 f1") + each("publish suspend", "c1, d2") + each("set unset", "d2, f1")
+_EDITING = (
+    each("put detach", "d1 f3, d2 f3, d2 f4, d2 f2", OTHER)
+    + each("set unset", "d2, f1, f3", OTHER)
+    + each("publish suspend", "d2", OTHER)
+    + ("cms: create f4",)
+)
+_GRANTING = ("grant-write", "grant-publish", "grant-remove", "grant-replica", "revoke", "audit", "restart", "repair")
+_ITS_RECORD = "cms: create d4, cms: create f4, cms: attach d4 f4, cms: set d4, close d4, publish d4"
+_ITS_DAEMONS = each("expire", "d1, d2, d4, f3, f4, f5", OTHER) + each("reap lose", "f3, f4, f5", OTHER)
+
+OF_GRANTEES: Mapping[str, World] = {
+    "grants": World(f"share, {_TOGETHER}", _CURATING + _EDITING + _GRANTING, grant=_WRITE, runs_after_removals=True),
+    "granted-mirror": World(
+        f"{_TOGETHER}, cms: mirror d2",
+        without("detach", _CURATING) + without("f2", _EDITING) + _GRANTING + ("cms: mirror c1",),
+        grant=("replica",),
+        runs_after_removals=True,
+    ),
+    "grantee-daemons": World(
+        f"share, {_TOGETHER}, {_ITS_RECORD}, cms: create f5",
+        (*_CURATING, *_ITS_DAEMONS, *each("detach", "d2 f3, d4 f4", OTHER), "grant-remove", "audit", "repair"),
+        grant=_WRITE,
+        runs_after_removals=True,
+    ),
+    "held-rows": World(
+        f"share, {_TOGETHER}",
+        _CURATING + _EDITING + _GRANTING + each("hold", "d2") + each("hold", "d2, f1", OTHER),
+        grant=_WRITE,
+        runs_after_removals=True,
+        is_on_postgresql=True,
+    ),
+}
+"""The worlds in which not each change of a grantee's rows is meant."""
+
 WALKED: Mapping[str, World] = {
-    "grantee": World(f"share, {TWO}, cms: create f3", _BESIDE_A_WRITER + _writing(OTHER), _PUBLISHING, _WRITE),
+    "grantee": World(f"share, {TWO}, cms: create f3", _BESIDE_A_WRITER + _writing(OTHER) + _PUBLISHING, grant=_WRITE),
     "publisher": World(
         f"{TWO}, cms: create f3", _BESIDE_A_WRITER + _writing(OTHER) + _PUBLISHING, grant=_WRITE + _PUBLISH
     ),
@@ -138,6 +176,7 @@ WALKED: Mapping[str, World] = {
         SHAPE + WITHDRAWALS + each("begin-withdrawal begin-undo", "c1, d1"),
         has_parts=True,
     ),
+    **OF_GRANTEES,
 }
 """The worlds that only random walks visit."""
 

@@ -127,7 +127,12 @@ def too_many(subject: Subject) -> Iterator[Fault]:
 
 def withheld_values(subject: Subject) -> Iterator[Fault]:
     """Finds all else that cannot be shared."""
-    return _withheld(subject, [code for code in withheld.FIXES if code not in (withheld.NO_HOME, withheld.TOO_MANY)])
+    return _withheld(subject, withheld.FIXES.keys() - {withheld.NO_HOME, withheld.TOO_MANY, withheld.BEFORE_GRANT})
+
+
+def before_grant(subject: Subject) -> Iterator[Fault]:
+    """Finds the changes that stay local, since no grant permitted them when they were made."""
+    return _withheld(subject, [withheld.BEFORE_GRANT])
 
 
 def _withheld(subject: Subject, codes: Collection[str]) -> Iterator[Fault]:

@@ -179,11 +179,12 @@ class Drain:
 
     def _note_private(self, captured: FactSet, shared: FactSet) -> None:
         """Notes the captured facts that are not shared, such as a foreign replica that a local
-        daemon has removed. Only a forbidden publication is listed as withheld."""
+        daemon has removed. Only what was forbidden is listed as withheld."""
         for part in captured.parts():
             private = set(part) - shared.among(part)
             forbidden = self.sharing.forbidden & private
-            self._withheld.replace(private, [as_forbidden(self.tx, did, PUBLISH) for did in forbidden])
+            earlier = self.sharing.before_grant.listed(private).values()
+            self._withheld.replace(private, [*earlier, *(as_forbidden(self.tx, did, PUBLISH) for did in forbidden)])
             self._names.add_facts(private)
             self._names.add_public(self.tx.rows.read(forbidden))
 

@@ -1,8 +1,9 @@
 """Tells the removals of a grantee's users from those of its daemons (R3.4).
 
-Under a grant of `remove`, a Retract cancels the statements of the home too. A missing row is not
-enough for that, since local daemons delete rows as well. Rucio does not record who has deleted a
-row, so a removal counts as a user's only if no daemon can have made it:
+Under a grant of `remove`, a Retract cancels the statements of the home too. And what a grantee has
+made itself may have become a part of the home's open data. A missing row is not enough to remove
+either, since local daemons delete rows as well. Rucio does not record who has deleted a row, so a
+removal counts as a user's only if no daemon can have made it:
 
   reaper       deletes DIDs, constituents and attachments. In `contents_history` it dates the
                collection by the attachment, where a detach has the collection's own date.
@@ -16,15 +17,21 @@ Only daemons delete DIDs and constituents. What is not published remains as drif
 from __future__ import annotations
 
 from collections.abc import Collection
+from datetime import datetime, timedelta, timezone
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Did, Key, did_of
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Key, did_of, fact_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import later_columns
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_bridge.capture import outbox
+from nsync.rucio_bridge.drain.withholding import withheld_for
+from nsync.store import withheld
+from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.queries import using_indexes
+from nsync.store.withheld import Withheld
 
 _DID = ("d.scope", "d.name")
 _HISTORY = """
@@ -34,11 +41,81 @@ _HISTORY = """
 _IS_BY_USER = """
     h.did_created_at = d.created_at AND h.did_created_at <> h.created_at
     AND (child.availability IS NULL OR child.availability <> 'L')
-    AND child.expired_at IS NULL AND child.updated_at <= h.deleted_at
+    AND (child.expired_at IS NULL OR child.expired_at > h.deleted_at) AND child.updated_at <= h.deleted_at
     """
 """A child that has changed since the detach may have been lost or expired at that time."""
+_CLOCKS_DIFFER = timedelta(minutes=10)
+"""How far the clock of the undertaker may be ahead."""
 _COLUMNS = {*fields.METADATA, *(fields.JSON_PREFIX + name for name in later_columns.HERE)} - {"events"}
 """The columns that only users clear. Rucio computes `events` itself."""
+
+
+def doubtful(tx: RucioTransaction, removed: Collection[Key]) -> set[Key]:
+    """Returns those of `removed` that are part of another home's open data, and that a daemon may
+    have removed. The fields of a DID that is removed itself are not among them."""
+    if not removed or not tx.catalogue.rulings.granted_scopes(tx.me):
+        return set()
+    dids = {key for key in removed if isinstance(key, Did)}
+    values = {key for key in removed if isinstance(key, Attribute) and _is_metadata(key.field) and key.fact not in dids}
+    links = {key for key in removed if isinstance(key, (Attachment, Constituent))}
+    # A DID of an own scope is held only where this instance has put it.
+    to_dids = _shown_links_of(tx, dids)
+    holding = {link for link in to_dids if not tx.charter.is_home(tx.me, link.child.scope)} | tx.signed_here(to_dids)
+    parts = {*values, *holding, *tx.catalogue.entries(links)}
+    records, open_data = _foreign_open_data(tx, dids.union(did_of(fact_of(key)) for key in parts))
+    in_doubt = {key for key in parts if did_of(fact_of(key)) in open_data} | (dids & records)
+    if not in_doubt:
+        return set()
+
+    listed = withheld.of(tx.connection, set(map(fact_of, in_doubt)))
+    confirmed = {row.fact for row in listed if row.code == withheld.CONFIRMED}
+    stated = {key for key, slot in tx.catalogue.waiting_statements(tx.me, in_doubt).items() if slot.retract}
+    in_doubt = {key for key in in_doubt - stated - made_by_users(tx, in_doubt) if fact_of(key) not in confirmed}
+    held = {link.child for link in holding & in_doubt}
+    held -= {row.fact for row in withheld.of(tx.connection, held) if row.code == withheld.CONFIRMED}
+    return in_doubt.intersection(removed) | held
+
+
+def as_still_public(key: Key) -> Withheld:
+    """Returns the row that lists a doubtful removal."""
+    reason = "it has gone here, and is still public: a daemon may have removed it from the open data of another home"
+    return withheld_for(key, withheld.STILL_PUBLIC, reason)
+
+
+def confirm(tx: RucioTransaction, rows: Collection[Withheld]) -> None:
+    """Lets the next drain publish these doubtful removals."""
+    facts = {row.fact for row in rows}
+    others = set(withheld.of(tx.connection, facts)).difference(rows)
+    withheld.forget(tx.connection, facts)
+    confirmed = (row._replace(code=withheld.CONFIRMED, reason="the operator has confirmed its removal") for row in rows)
+    withheld.add(tx.connection, [*confirmed, *(row for row in others if row.digest)])
+    outbox.capture_again(tx.connection, facts, tx.me.name)
+
+
+def _is_metadata(field: str) -> bool:
+    return field in _COLUMNS or field.startswith(fields.JSON_PREFIX)
+
+
+def _foreign_open_data(tx: RucioTransaction, dids: set[Did]) -> tuple[set[Did], set[Did]]:
+    """Returns the records of other homes at or above the foreign ones among `dids`, and these
+    records with what lies between."""
+    level = {did for did in dids if not tx.charter.is_home(tx.me, did.scope)}
+    links, seen = set[ContentLink](), set(level)
+    while level:
+        links |= _shown_links_of(tx, level)
+        level = {did for did in map(did_of, links) if not tx.charter.is_home(tx.me, did.scope)} - seen
+        seen |= level
+    entries = tx.catalogue.entries(seen)
+    records = {did for did in seen if isinstance(entry := entries.get(did), DidEntry) and entry.opendata}
+    return records, reached_from(records, children_by_parent(tx.inheritance.passing(links)))
+
+
+def _shown_links_of(tx: RucioTransaction, dids: set[Did]) -> set[ContentLink]:
+    """Returns the links by which the catalogue shows `dids` in collections and archives."""
+    stated: set[Key] = {key for about in tx.catalogue.about(dids).values() for key in about.slots}
+    stated.update(tx.catalogue.packed.entries_of(dids))
+    links = {key for key in stated if isinstance(key, (Attachment, Constituent))}
+    return links.intersection(tx.catalogue.entries(links))
 
 
 def made_by_users(tx: RucioTransaction, removed: Collection[Key]) -> set[Key]:
@@ -60,27 +137,22 @@ def made_by_users(tx: RucioTransaction, removed: Collection[Key]) -> set[Key]:
 
 
 def _intact(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
-    """Returns the DIDs that have no lifetime, are still in all their collections, and were not
+    """Returns the DIDs that have not expired, are still in all their collections, and were not
     deleted and made again by a local account."""
     proxies = proxy_accounts(tx.charter)
-    entries = tx.catalogue.entries(dids)
-    made_here = {did for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.origin == tx.me.name}
-    columns = "d.scope, d.name, d.account, d.expired_at"
+    entries = {did: entry for did, entry in tx.catalogue.entries(dids).items() if isinstance(entry, DidEntry)}
+    made_here = {did for did, entry in entries.items() if entry.origin == tx.me.name}
+    records = {did for did, entry in entries.items() if entry.opendata} & made_here
+    made_here -= {did for did, row in tx.rows.read_states(dids & records).items() if row.opendata is None}
+    columns, now = "d.scope, d.name, d.account, d.expired_at", datetime.now(timezone.utc).replace(tzinfo=None)
     originals = set[Did]()
     for scope, name, account, expired_at in look_up(tx.session, columns, "dids d", _DID, list(map(names_of, dids))):
         did = Did(external(scope), name)
-        if expired_at is None and (account in proxies or did in made_here):
+        is_alive = expired_at is None or datetime.fromisoformat(str(expired_at)) > now + _CLOCKS_DIFFER
+        if is_alive and (account in proxies or did in made_here):
             originals.add(did)
-    return originals - _missing_in_a_collection(tx, originals)
-
-
-def _missing_in_a_collection(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
-    """Returns the children of the attachments of `dids` that are shown and have no row."""
-    stated: set[Key] = {key for about in tx.catalogue.about(dids).values() for key in about.slots}
-    stated.update(tx.catalogue.packed.entries_of(dids))
-    links = [key for key in stated if isinstance(key, Attachment)]
-    missing = tx.catalogue.entries(links).keys() - tx.rows.read(links).keys()
-    return {link.child for link in links if link in missing}
+    links = {link for link in _shown_links_of(tx, originals) if isinstance(link, Attachment)}
+    return originals - {link.child for link in links - tx.rows.read(links).keys()}
 
 
 def _detached(tx: RucioTransaction, links: set[Attachment]) -> set[Key]:

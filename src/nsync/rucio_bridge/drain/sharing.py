@@ -47,6 +47,8 @@ from nsync.core.namespace.ops import Retract
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.did_rows import DidState
 from nsync.rucio_bridge import parked, waiting_states
+from nsync.rucio_bridge.drain import granted_removals
+from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.new_files import NewFiles, SharedParents
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
@@ -85,6 +87,7 @@ class Sharing:
         self._tx, self._catalogue, self._rows = tx, tx.catalogue, tx.rows
         self._plan, self._limit = plan, limit or PublishLimit(tx)
         self.scopes = set(direct.scalars(tx.connection, _SHARED_SCOPES))
+        self.before_grant = BeforeGrant(tx)
         self.sheets: Optional[NewFiles] = None
         """Encodes the chosen files in bulk. Those that it has taken are not read one by one."""
         self.roots = FactSet()
@@ -221,7 +224,8 @@ class Sharing:
         public = self._admitted({did for did, state in self._rows.read_states(dids).items() if is_public(state)})
         foreign = {did for did in public if not self._may(PUBLISH, did)}
         self.forbidden |= foreign - self._stated_public(foreign)
-        return public - self.forbidden
+        earlier = self.before_grant.listed(public)
+        return {did for did in public - self.forbidden if open_data_key(did) not in earlier}
 
     def _stated_public(self, dids: set[Did]) -> set[Did]:
         entries = self._catalogue.entries(dids)
@@ -237,14 +241,16 @@ class Sharing:
 
     def _counting(self, links: Collection[ContentLink]) -> set[ContentLink]:
         """Returns the links that count, of some that have rows."""
-        return self._tx.inheritance.passing(links).difference(self._late(links), self._parked(links))
+        passing = self._tx.inheritance.passing(links)
+        return passing.difference(self._late(links), self._parked(links), self.before_grant.whole(links))
 
     def _late(self, links: Collection[ContentLink]) -> set[Attachment]:
         parents = self._attachable(set(map(did_of, links)))
         return self._tx.late_among([link for link in links if did_of(link) in parents])
 
     def _admitted(self, dids: set[Did]) -> set[Did]:
-        return dids.difference(self._out(dids), self._parked(dids), self._limit.paused, self._unknown(dids))
+        waiting = self._parked(dids).union(self._limit.paused, self.before_grant.whole(dids))
+        return dids.difference(self._out(dids), waiting, self._unknown(dids))
 
     def _unknown(self, dids: set[Did]) -> set[Did]:
         return {did for did, state in self._rows.read_states(dids).items() if state.is_unknown}
@@ -305,6 +311,8 @@ class Sharing:
         shared = self._shared(parents)
         may_leave = {did for did in shared if self._may_leave(did)} - self._entering.among(shared)
         staying = (shared - may_leave) | self._public(may_leave)
+        if self.before_grant.has_any:  # any link in a foreign collection may be among them
+            staying = set(filter(self._is_own, staying))
         children = self._rows.ancestors_of(parents - shared)
         published = self._public_rows((parents - shared).union(children)).union(self._plan.shared_anyway)
         return SharedParents(
@@ -374,7 +382,8 @@ class Sharing:
     def _detached(self, links: Collection[ContentLink]) -> set[Fact]:
         """Returns the stated links that have had a row here, and that this instance may retract."""
         gone = self._stated(set(links).difference(self._rows.read(links)))
-        gone = gone.difference(parked.among(self._tx.session, gone, had_row=(False,)))
+        gone = gone.difference(parked.among(self._tx.session, gone, had_row=(False,)), self.before_grant.whole(gone))
+        gone = gone.difference(granted_removals.doubtful(self._tx, gone))
         return gone.intersection(
             retract.key for retract in self._catalogue.allowed_statements(self._tx.me, map(Retract, gone))
         )

@@ -34,6 +34,7 @@ from nsync.rucio_access.tables.private_values import OF_DRAFTS, UnknownStateEntr
 from nsync.rucio_bridge import changed_fields, parked, waiting_states
 from nsync.rucio_bridge.capture.outbox import can_leave
 from nsync.rucio_bridge.drain import accepting, granted_removals, withholding
+from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
 from nsync.rucio_bridge.drain.sharing import Unshared, is_public, links_among, named_dids
 from nsync.store import schema, withheld
@@ -68,6 +69,7 @@ class StatementMaker:
         self.tx, self.session, self.catalogue, self.rows = tx, tx.session, tx.catalogue, tx.rows
         self.charter, self.me = tx.charter, tx.me
         self._shared_scopes = shared_scopes
+        self._before_grant = BeforeGrant(tx)
 
     def about(self, facts: Sequence[Fact], rows: Entries, shown: Entries, unshared: Unshared) -> Decision:
         """Decides what must be stated about `facts`, and what of them is withheld. A DID must be
@@ -99,8 +101,10 @@ class StatementMaker:
             for statement in candidates
             if statement.key not in refused and keys.anchor_of(statement.key) not in unshared_dids
         ]
-        statements = self.new_statements(acceptable, unshared.retracted.union(unshared.leaving))
+        statements, doubtful_removals = self.new_statements(acceptable, unshared.retracted.union(unshared.leaving))
         withheld_values = [
+            *doubtful_removals,
+            *self._before_grant.withheld(facts, rows),
             *_withheld_listing(candidates, public_rows, refused, unshared_dids),
             *self._changed_content(public_rows, shown),
             *outdated_replicas,
@@ -381,8 +385,9 @@ class StatementMaker:
 
     # ---- what was stated already
 
-    def new_statements(self, statements: Sequence[Statement], leaving: Collection[Key] = ()) -> list[Statement]:
-        """Returns the statements that this instance may make and has not made yet, in their order.
+    def new_statements(self, statements: Sequence[Statement], leaving: Collection[Key] = ()) -> Decision:
+        """Returns the statements that this instance may make and has not made yet, in their order,
+        and its own parts of foreign open data that stay although their rows have gone.
 
         It does not repeat one even if the catalogue shows another value. Otherwise each drain would
         state again what has lost against another instance's statement. The facts in `leaving` are
@@ -391,7 +396,7 @@ class StatementMaker:
         cms has stated a DOI that another DID has won, so its row differs from the entry for good.
         The next drain finds that difference again, and here it is dropped.
         """
-        allowed = self.catalogue.allowed_statements(self.me, statements)
+        allowed = self._before_grant.left_out_of(self.catalogue.allowed_statements(self.me, statements))
         allowed_keys = [statement.key for statement in allowed]
         slots = self.catalogue.values(allowed_keys)
         waiting = self._waiting_for_home(allowed_keys)
@@ -422,7 +427,13 @@ class StatementMaker:
                 return False  # this Retract waits for the home already
             return key in removable
 
-        return list(filter(is_new, allowed))
+        new = list(filter(is_new, allowed))
+        removed = retracted.intersection(statement.key for statement in new if keys.fact_of(statement.key) in facts)
+        doubtful = granted_removals.doubtful(self.tx, removed)
+        return Decision(
+            [statement for statement in new if doubtful.isdisjoint((statement.key, keys.fact_of(statement.key)))],
+            list(map(granted_removals.as_still_public, sorted(doubtful, key=keys.key_bytes))),
+        )
 
     def _removable(self, missing: Collection[Key], slots: Mapping[Key, Sequence[Slot]]) -> set[Key]:
         """Returns those of the `missing` keys that this instance retracts (R3.4). A grantee cancels

@@ -169,6 +169,14 @@ class Comparison:
             yield from self.unexpected(facts)
         yield from self._leftovers(scope)
 
+    def suspects(self, scope: str) -> Iterator[Fact]:
+        """Yields facts of one scope, among them all whose rows differ, even if they are parked."""
+        present: Counter[RowGroup] = Counter()
+        for page in self._pages(scope, present):
+            yield from self._mismatches(page, present)
+        for facts in UnexpectedRows(self.tx, self._is_own, scope).parts(present):
+            yield from set(facts).difference(self.catalogue.entries(facts))
+
     def _pages(self, scope: Optional[str], present: Counter[RowGroup]) -> Iterator[Mapping[Fact, Entry]]:
         """Yields the entries that must be compared one by one. Counts all others in `present`."""
         yield from self.catalogue.tables.pages(scope, PART_FACTS)
@@ -202,7 +210,8 @@ class Comparison:
             if fact not in withdrawn and withdrawn.isdisjoint(ends_of(fact))
         }
         if pairs:
-            yield from self._classified(pairs, self.sharing.shared(FactSet(pairs)).among(pairs))
+            shared = self.sharing.shared(FactSet(pairs)).among(pairs)
+            yield from self._classified(pairs, shared | self.sharing.before_grant.whole(pairs))
 
     def _lost(self, shown: Collection[Fact]) -> Iterator[Difference]:
         """Yields the files of others that the necromancer here has marked as lost. Only their home
@@ -336,11 +345,11 @@ class Comparison:
     def _standings(self, statements: Collection[Statement]) -> dict[Optional[Statement], str]:
         """Returns the standing of each statement that the rows would make: UNHEARD if a drain would
         make it, OUTRULED if this instance has made it, and otherwise DRIFT."""
-        new_statements = set(self.maker.new_statements(list(statements)))
+        new_statements = set(self.maker.new_statements(list(statements)).statements)
         rest = [statement for statement in statements if statement not in new_statements]
         return {
             **dict.fromkeys(rest, DRIFT),
-            **dict.fromkeys(self._outruled(rest), OUTRULED),
+            **dict.fromkeys(self.outruled(rest), OUTRULED),
             **dict.fromkeys(new_statements, UNHEARD),
         }
 
@@ -380,7 +389,7 @@ class Comparison:
         for scope, name, size in look_up(self.session, columns, source, on, list(by_names), rse=rse_id):
             yield by_names[scope, name], size
 
-    def _outruled(self, statements: Sequence[Statement]) -> set[Statement]:
+    def outruled(self, statements: Sequence[Statement]) -> set[Statement]:
         """Returns the statements that this instance has made already. They wait for the home, or
         another one is preferred."""
         keys = [statement.key for statement in statements]

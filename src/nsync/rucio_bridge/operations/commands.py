@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import NamedTuple, Union
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import scope_of
+from nsync.core.namespace.keys import Did, Scope, ends_of, scope_of
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge import parked, stale
 from nsync.rucio_bridge.capture import granted_scopes, outbox
 from nsync.rucio_bridge.changed_fields import without_their_record_id
+from nsync.rucio_bridge.drain import before_grant, granted_removals, publish_limit
 from nsync.rucio_bridge.drain.statements import disputed_dids
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.store import withheld
 from nsync.store.parked_codes import BatchKind, Reason
+from nsync.store.withheld import Withheld
 
 RECORD_IDS = "record ids"
 """The name of the batch of all DIDs that are here without their record id."""
@@ -114,6 +117,22 @@ def publish_again(tx: RucioTransaction, batch: str) -> int:
     parked.release(tx.session, own)
     outbox.capture_again(tx.connection, own, tx.me.name)
     return len(own)
+
+
+def release(tx: RucioTransaction, what: Union[Scope, Did]) -> list[Withheld]:
+    """Lets the node publish the listed changes from before a grant, in a scope or about a DID. For
+    a DID it also confirms the removals that a daemon may have made. Returns these rows."""
+    if what in publish_limit.paused_facts(tx.connection):
+        return []  # the operator means the limit, and may not know of the others
+    if isinstance(what, Scope):
+        listed = withheld.listing(tx.connection, [withheld.BEFORE_GRANT])
+        rows = [row for row in listed if scope_of(row.fact) == what.scope]
+    else:
+        listed = withheld.listing(tx.connection, [withheld.BEFORE_GRANT, withheld.STILL_PUBLIC])
+        rows = [row for row in listed if what in (row.fact, *ends_of(row.fact))]
+    before_grant.release(tx, [row for row in rows if row.code == withheld.BEFORE_GRANT])
+    granted_removals.confirm(tx, [row for row in rows if row.code == withheld.STILL_PUBLIC])
+    return rows
 
 
 def _waits_for_its_rse(tx: RucioTransaction, batch: Batch) -> bool:

@@ -117,6 +117,8 @@ class Branches:
         """The steps that were read of what one branch saw of another, in order. So all ops of a
         changeset share one query."""
         self._grants: dict[str, HomeGrants] = {}
+        self.has_new_grants = False
+        """Whether this transaction has applied a grant."""
         self._unsaved: Optional[dict[int, dict[str, Any]]] = None
         """The changed columns of each branch, within `saving_at_end`."""
 

@@ -182,6 +182,7 @@ withheld = Table(
     Column("field", Text, nullable=False),
     Column("code", String(32), nullable=False),
     Column("reason", Text, nullable=False),
+    Column("digest", LargeBinary),
     Index("nsync_withheld_key", "key"),
     Index("nsync_withheld_code", "code"),
 )

@@ -75,6 +75,7 @@ class Indexer:
                     deciders += self._index_op(position, op, instance, index_rows)
             elif wire[0] == GRANT_KIND:
                 grants.append((branch.id, seq))
+                self.branches.has_new_grants = True
             elif wire[0] == REVOKE_KIND:
                 revocations.append((branch.id, seq, wire[1], wire[2]))
         bulk_insert(self.connection, schema.about.name, INDEX_COLUMNS, sorted(index_rows.rows), is_plain=True)

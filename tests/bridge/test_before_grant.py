@@ -1,0 +1,179 @@
+"""Tests that a grant publishes nothing that was done before it (R7.25)."""
+
+import pytest
+from rucio.db.sqla.constants import OpenDataDIDState
+from sqlalchemy import text
+
+from nsync.core.charter.verbs import VERB_SETS
+from nsync.core.namespace.keys import Did, Scope
+from nsync.rucio_bridge import operations
+from nsync.rucio_bridge.dry_run import dry_run
+from nsync.store.sql import lock_waits
+from tests.support.bridge import foreign_links
+from tests.support.bridge.curating import set_meta, signed, status, withheld_at
+from tests.support.databases.instances import settle
+from tests.support.databases.polled import ask_for_audit
+from tests.support.histories.facts import rows_at
+
+SCOPE = "atlas"
+RECORD = Did(SCOPE, "d")
+ALL = (*VERB_SETS["write"], *VERB_SETS["publish"], "remove")
+
+
+def run(pair, shared=("cms",)):
+    settle(pair)
+    pair[1].bridge.update_grants(shared, pair[1].now_ms)
+    pair[1].bridge.retry_parked(pair[1].now_ms)
+    ask_for_audit(pair[1])
+    settle(pair)
+
+
+def grant(pair, verbs=ALL, prefix="", **more):
+    foreign_links.grant(pair[0], "cms", SCOPE, verbs, prefix)
+    run(pair, **more)
+
+
+def release(pair, what):
+    with pair[1].bridge.database.writing_rucio() as tx:
+        operations.release(tx, what)
+    settle(pair)
+
+
+def listed(at):
+    return {f"{row.field} {row.fact}".strip() for row in withheld_at(at)}
+
+
+def campaign(at):
+    return at.query("SELECT campaign FROM dids WHERE name = 'd'")[0][0]
+
+
+def edit(pair):
+    """cms changes, makes, attaches, removes and suspends without permission."""
+    atlas, cms = pair
+    atlas.publish_dataset(SCOPE, "d")
+    atlas.publish_dataset(SCOPE, "e", files=1)
+    set_meta(atlas, RECORD, {"campaign": "theirs"})
+    settle(pair)
+    set_meta(cms, RECORD, {"campaign": "local"})
+    cms.add_files(SCOPE, ["local.skim"])
+    cms.add_files("cms.private", ["local.own"])
+    cms.set_open(SCOPE, "d", True)
+    cms.attach(SCOPE, "d", [(SCOPE, "local.skim"), ("cms.private", "local.own")])
+    cms.set_open(SCOPE, "d", False)
+    cms.detach(SCOPE, "d", [(SCOPE, "d.f0")])
+    cms.set_open_data(SCOPE, "e", OpenDataDIDState.SUSPENDED)
+    return pair
+
+
+@pytest.fixture
+def pair(federation):
+    return edit(federation[:2])
+
+
+def test_the_past_stays_local_and_delays_nothing(either):
+    atlas, cms = pair = edit(either[:2])
+    before = rows_at(atlas)
+    with cms.bridge.database.writing_rucio() as tx:
+        operations.allow(tx, Scope(SCOPE))
+    foreign_links.grant(atlas, "cms", SCOPE, ALL)
+    cms.fetch(atlas)
+    assert not dry_run(cms.bridge, ["cms"], {}, cms.now_ms + 9000).published
+    run(pair)
+    assert rows_at(atlas) == before
+    assert listed(cms) == {
+        "campaign atlas:d",
+        "opendata atlas:e",
+        "atlas:local.skim",
+        *(f"{child} in atlas:d" for child in ("atlas:d.f0", "atlas:local.skim", "cms.private:local.own")),
+    }
+    assert "before-grant" in {note.code for note in status(cms, pair).notes}
+    assert foreign_links.public_files(cms, RECORD) == {Did(SCOPE, "d.f1"), Did(SCOPE, "d.f2")}
+
+    for did in (RECORD, Did(SCOPE, "local.skim")):
+        set_meta(cms, did, {"project": "later"})
+    run(pair)
+    assert atlas.query("SELECT name, campaign FROM dids WHERE project = 'later'") == [("d", "theirs")]
+    assert "local." not in signed(atlas)
+    set_meta(cms, RECORD, {"campaign": "anew"})
+    settle(pair)
+    assert campaign(atlas) == "anew"
+
+
+def test_the_operator_releases_it_once(pair):
+    atlas, cms = pair
+    grant(pair)
+    release(pair, Scope(SCOPE))
+    assert rows_at(atlas) == rows_at(cms)
+    assert campaign(atlas) == "local"
+    assert not listed(cms)
+
+    foreign_links.revoke(atlas, SCOPE)
+    run(pair)
+    set_meta(cms, RECORD, {"campaign": "between"})
+    grant(pair)
+    assert campaign(atlas) == "local"
+
+
+def test_a_repair_undoes_it_but_erases_no_users_file(pair):
+    atlas, cms = pair
+    grant(pair)
+    cms.bridge.repair_drift(None, cms.now_ms)
+    settle(pair)
+    assert {fact for fact in rows_at(cms) if "local." not in fact.name} == rows_at(atlas)
+    assert listed(cms) == {"atlas:local.skim"}
+
+
+@pytest.mark.parametrize("is_listed_first", [False, True])
+def test_shared_scopes_releases_only_the_dids_that_were_made_here(pair, is_listed_first):
+    atlas, cms = pair
+    if is_listed_first:
+        cms.bridge.share([SCOPE])
+        grant(pair, shared=[SCOPE])
+    else:
+        grant(pair)
+        cms.bridge.share([SCOPE])
+        settle(pair)
+    assert "local.skim" in atlas.names(SCOPE)
+    assert (campaign(atlas), atlas.children(SCOPE, "d")) == ("theirs", {"d.f0", "d.f1", "d.f2"})
+
+
+def test_a_wider_grant_holds_back_nothing_that_was_permitted(pair):
+    atlas, cms = pair
+    atlas.publish_dataset(SCOPE, "mc", files=2)
+    grant(pair, prefix="mc")
+    cms.set_open_data(SCOPE, "mc", OpenDataDIDState.SUSPENDED)
+    cms.detach(SCOPE, "mc", [(SCOPE, "mc.f0")])
+    cms.edit("DELETE FROM nsync_outbox")  # so they are still unpublished when the grant comes
+    grant(pair)
+    assert atlas.query("SELECT name FROM dids_opendata WHERE state = 'S'") == [("mc",)]
+    assert (campaign(atlas), atlas.children(SCOPE, "mc")) == ("theirs", {"mc.f1"})
+
+
+def test_a_record_in_a_scope_that_is_private_here_waits_too(federation):
+    atlas, cms = pair = federation[:2]
+    cms.add_scope("atlas.theirs")
+    cms.publish_dataset("atlas.theirs", "early")
+    foreign_links.grant(atlas, "cms", "atlas.theirs", ALL)
+    run(pair)
+    assert "early" not in signed(cms)
+    release(pair, Did("atlas.theirs", "early"))
+    assert "early.f0" in signed(cms)
+
+
+@pytest.mark.postgres
+def test_it_holds_for_a_row_that_is_parked_when_the_grant_comes(prepared_postgresql, tmp_path, monkeypatch):
+    monkeypatch.setattr(lock_waits, "LONG_WAIT_S", 0.02)
+    with prepared_postgresql.copied(tmp_path) as members:
+        atlas, cms = pair = edit(members[:2])
+        set_meta(cms, RECORD, {"note": "local.note"})
+        set_meta(atlas, RECORD, {"project": "new"})
+        with cms.session() as session:
+            session.execute(text("UPDATE dids SET accessed_at = now() WHERE name = 'd'"))
+            settle(pair)
+            foreign_links.grant(atlas, "cms", SCOPE, ALL)
+            settle(pair)
+            assert RECORD in cms.parked()
+        run(pair)
+        assert "'local" not in signed(cms).replace("'localhost", "")
+        assert "local.note" not in signed(cms)
+        assert cms.query("SELECT project, campaign FROM dids WHERE name = 'd'") == [("new", "local")]

@@ -1,0 +1,81 @@
+"""Tests what becomes of a grantee's own files in the open data of their home (R3.4)."""
+
+import pytest
+
+from nsync.core.namespace.keys import Did
+from nsync.rucio_bridge import operations
+from tests.support.bridge.curating import causes, set_meta, status, withheld_at
+from tests.support.bridge.foreign_links import collection, make_public
+from tests.support.databases.instances import settle
+from tests.support.histories.acts import DAEMON_ACTS
+
+SCOPE = "atlas.shared"
+RECORD = Did(SCOPE, "d")
+
+
+@pytest.fixture(params=[SCOPE, "cms.private"])
+def file(request, federation):
+    atlas, cms, _ = federation
+    cms.add_files(SCOPE, ["other"])
+    collection(cms, RECORD, [Did(SCOPE, "other")])
+    settle([atlas, cms])
+    make_public(atlas, RECORD)
+    settle([atlas, cms])
+    cms.add_files(request.param, ["f"])
+    cms.set_open(*RECORD.names, True)
+    cms.attach(*RECORD.names, [(request.param, "f")])
+    cms.set_open(*RECORD.names, False)
+    settle([atlas, cms])
+    assert atlas.children(*RECORD.names) == {"f", "other"}
+    return Did(request.param, "f")
+
+
+@pytest.mark.parametrize("daemon", ["lose", "reap"])
+def test_a_lost_file_stays_in_the_record_and_is_a_loss_at_both_ends(federation, file, daemon):
+    atlas, cms = pair = federation[:2]
+    DAEMON_ACTS[daemon](cms, file)
+    assert all(causes(pair, RECORD))
+    assert atlas.children(*RECORD.names) == {"f", "other"}
+    assert not atlas.query("SELECT 1 FROM replicas WHERE name = 'f'")
+
+
+def test_a_record_outlives_its_lifetime_at_the_grantee_and_is_restored_there(federation, file):
+    atlas, cms = pair = federation[:2]
+    DAEMON_ACTS["expire"](cms, RECORD)
+    assert causes(pair, RECORD)[0] == ""
+    assert atlas.children(*RECORD.names) == {"f", "other"}
+    assert {row.code for row in withheld_at(cms)} == {"still-public"}
+    cms.bridge.repair_drift(None, cms.now_ms)
+    assert causes(pair, RECORD) == ["", ""]
+    assert not withheld_at(cms)
+
+
+def test_a_user_takes_a_file_back_from_a_dataset_with_a_lifetime_while_the_home_is_down(federation, file):
+    atlas, cms = pair = federation[:2]
+    for did in (RECORD, file):
+        set_meta(cms, did, {"lifetime": 86400})
+    cms.detach(*RECORD.names, [file.names])
+    cms.work()
+    DAEMON_ACTS["reap"](cms, file)
+    settle(pair)
+    assert atlas.children(*RECORD.names) == {"other"}
+    assert file not in atlas.catalogue()
+    assert not withheld_at(cms)
+
+
+def test_the_operator_confirms_a_detachment_whose_traces_an_erasure_has_wiped_out(federation, file):
+    atlas, cms = pair = federation[:2]
+    cms.detach(*RECORD.names, [file.names])
+    DAEMON_ACTS["reap"](cms, file)
+    settle(pair)
+    assert "f" in atlas.children(*RECORD.names)
+    said = " ".join(problem.text for problem in status(cms, pair).problems)
+    assert "is still public" in said
+    assert f"nsync bridge allow {file}" in said
+
+    with cms.bridge.database.writing_rucio() as tx:
+        operations.release(tx, file)
+    settle(pair)
+    assert atlas.children(*RECORD.names) == {"other"}
+    assert file not in atlas.catalogue()
+    assert not withheld_at(cms)
