@@ -21,7 +21,7 @@ from sqlalchemy.orm import Session, sessionmaker
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.namespace.keys import Attachment, Did, Fact, Key
+from nsync.core.namespace.keys import Attachment, Did, Fact, Key, did_of
 from nsync.errors import ConfigError
 from nsync.rucio_access.host import late, release, rows_release
 from nsync.rucio_access.host.schema_version import unknown_schema
@@ -97,21 +97,44 @@ class RucioTransaction(Transaction):
     def visibility(self, audience: Audience) -> Visibility:
         """Returns what decides which DIDs an audience sees."""
         if audience is Audience.READER:
-            return Visibility(self.session, audience, self.passing_for_readers, self.late_among)
+            return Visibility(self.session, audience, self.passing_for_readers, self.absent_for_readers)
         return Visibility(self.session, audience, self.inheritance.passing)
 
     def passing_for_readers(self, links: Collection[AnyLink]) -> set[AnyLink]:
         """Returns the links that pass a state on (R5.9), without those whose removal is parked, or
-        that the rest of a lagging log may take back (R7.21)."""
-        passing = self.inheritance.passing(links)
-        if not passing:
-            return passing
-        if self._has_parked:
+        that the rest of a lagging log may take back (R7.21). None of `links` may be absent."""
+        passing = self.inheritance.passing(links, are_foreign_shown=True)
+        passing -= self._parked_rows(passing)
+        return passing - self.backlog.new_links(self.catalogue, passing) if passing else passing
+
+    def absent_for_readers(self, links: Collection[AnyLink]) -> set[AnyLink]:
+        """Returns the links that do not exist for readers, although they have rows (R9.4)."""
+        return self.hidden_among(links) | set(links).intersection(self.late_among(links))
+
+    def hidden_among(self, links: Collection[AnyLink]) -> set[AnyLink]:
+        """Returns the links that the catalogue hides. In a collection of another member, these are
+        all that it does not show. In an own one, they have a conflict or have left the namespace:
+        the other rows there are the home's will, also before they are signed."""
+        inheritance = self.inheritance
+        foreign = {link for link in links if inheritance.has_other_home(did_of(link).scope)}
+        hidden = foreign.difference(self.catalogue.entries(foreign)) if foreign else set()
+        own = set(links) - foreign
+        hidden |= own.intersection(self.catalogue.tables.attachment_conflicts(set(map(did_of, own))))
+        if leftovers := self._parked_rows(own):
+            # If the child has left too, the link tells readers that a part is not public.
+            shared = self.catalogue.entries({link.child for link in leftovers})
+            hidden.update(link for link in leftovers if link.child in shared)
+        return hidden
+
+    def _parked_rows(self, links: set[AnyLink]) -> set[AnyLink]:
+        """Returns the links whose rows stay, or wait for their removal."""
+        parked: set[AnyLink] = set()
+        if links and self._has_parked:
             row = schema.parked.c
-            for keys in chunks(list(map(key_column, passing))):
+            for keys in chunks(list(map(key_column, links))):
                 query = select(row.key, row.whole).where(is_among(self.connection, row.key, keys), row.had_row)
-                passing = passing.difference(map(key_in, self.connection.execute(query)))
-        return passing - self.backlog.new_links(self.catalogue, passing)
+                parked |= links.intersection(map(key_in, self.connection.execute(query)))
+        return parked
 
     @cached_property
     def _has_parked(self) -> bool:

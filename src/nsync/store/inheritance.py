@@ -66,18 +66,21 @@ class Inheritance:
         own = self._me and self._me.organisation
         return {link for link, its in makers.items() if its and all(maker.organisation != own for maker in its)}
 
-    def passing(self, links: Iterable[AnyLink]) -> set[AnyLink]:
-        """Returns those of `links` that pass a state on."""
-        own, foreign, crossing = set[AnyLink](), set[AnyLink](), set[AnyLink]()
+    def passing(self, links: Iterable[AnyLink], are_foreign_shown: bool = False) -> set[AnyLink]:
+        """Returns those of `links` that pass a state on. `are_foreign_shown`: the catalogue is
+        known to show those in other members' collections, so they are not looked up again."""
+        certain, foreign, crossing = set[AnyLink](), set[AnyLink](), set[AnyLink]()
         for link in links:
             parent = did_of(link)
             if self.crosses(parent.scope, link.child.scope):
                 crossing.add(link)
+            elif are_foreign_shown and self.has_other_home(parent.scope):
+                certain.add(link)
             elif self.is_foreign(parent.scope):
                 foreign.add(link)
             else:
-                own.add(link)
-        return own | self._signed_or_allowed(foreign) | self._by_will_of_home(crossing)
+                certain.add(link)
+        return certain | self._signed_or_allowed(foreign) | self._by_will_of_home(crossing)
 
     def may_pass(self, parent_scope: str, child_scope: str) -> bool:
         """Tells by the grants alone whether any link between two scopes can pass a state on to a

@@ -1,20 +1,27 @@
-"""Tests that readers get no attachment to reopened open data before the next close, at the home as
-at a peer (R6.5, R9.4)."""
+"""Tests that readers get no attachment to reopened open data before the next close, and none that
+the catalogue hides, at its maker as at a peer (R6.5, R9.4)."""
+
+import pytest
+from sqlalchemy import text
 
 from nsync.core.namespace.keys import Did
+from nsync.store.sql import lock_waits
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.foreign_links import (
+    WRITE,
     answer_to,
     attach,
     collection,
     container,
     dids_in,
     files,
+    grant,
     make_public,
     public_files,
     read,
     suspend,
 )
+from tests.support.databases.instances import settle
 from tests.support.plugins.repetitions import times
 from tests.support.web.guest_server import serving
 
@@ -77,3 +84,54 @@ def test_rucio_lists_no_late_file_of_a_record_that_is_not_signed_yet(either):
     atlas.set_open(*FIRST.names, True)
     attach(atlas, FIRST, [late])
     assert dids_in(read(atlas, "rucio", FIRST)["files"]) == {old}
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("either", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("attaching", ["grantee", "home"])
+def test_a_link_that_a_parked_close_hides_is_not_public_at_its_maker(either, attaching, monkeypatch):
+    monkeypatch.setattr(lock_waits, "LONG_WAIT_S", 0.1)
+    atlas, cms = both = either[:2]
+    closer, maker = (atlas, cms) if attaching == "grantee" else (cms, atlas)
+    old, new, public = files(atlas, "atlas", "old", "new", "public")
+    record = collection(atlas, Did("atlas", "record"), [old])
+    make_public(atlas, collection(atlas, SECOND, [public]))
+    grant(atlas, "cms", "atlas", (*WRITE, "publish"))
+    settle(both)
+    make_public(closer, record)
+    with maker.engine.connect() as user:
+        user.execute(text("UPDATE dids SET accessed_at = now() WHERE name = 'record'"))
+        settle(both)
+    attach(maker, record, [new, public])
+    settle(both)
+    maker.bridge.retry_parked(maker.now_ms)
+    settle_and_compare(both)
+
+    assert maker.children(*record.names) == {"old", "new", "public"}
+    said = answers(maker, [record, new, public])
+    assert (said[record]["files"], said[record]["rucio"][0], said[record]["length"]) == ({old}, {old}, 1)
+    assert new not in said
+    assert dids_in(said[public]["within"]) == {SECOND}
+    assert "lost" not in str(read(maker, "record", record)["incomplete"])
+
+    for is_open in (True, False):
+        atlas.set_open(*record.names, is_open)
+        settle(both)
+    assert public_files(maker, record) == {old, new, public}
+
+
+def test_a_link_that_stays_local_in_a_foreign_record_changes_no_answer(federation):
+    atlas, cms = both = federation[:2]
+    first, second, third = files(atlas, SCOPE, "f1", "f2", "f3")
+    parts = [collection(atlas, FIRST, [first]), collection(atlas, SECOND, [second])]
+    inner = container(atlas, Did(SCOPE, "inner"), parts)
+    make_public(atlas, container(atlas, TOP, [inner]))
+    outside = make_public(atlas, collection(atlas, Did(SCOPE, "outside"), [third]))
+    settle_and_compare(both)
+    before = answers(cms, [TOP, FIRST])
+
+    attach(cms, FIRST, [second, third])
+    attach(cms, inner, [outside])
+    assert answers(cms, [TOP, FIRST]) == before, "before the node has run"
+    settle_and_compare(both)
+    assert answers(cms, [TOP, FIRST]) == before

@@ -8,7 +8,8 @@
               (`store.inheritance`).
     below     A collection shows what is reached without passing a DID that is hidden. A part that
               does not inherit its state is hidden from readers, unless it is public by other ways.
-    late      For readers, an attachment to reopened open data does not exist until the next close.
+    absent    For readers, a link does not exist if the catalogue hides it. Nor does an attachment
+              to reopened open data, until the next close.
 
 `POLICIES` has all else that differs between those who ask. What becomes shared is another question,
 which `drain.sharing` answers. What a grant shows to a guest in addition is in `web.guests.rights`.
@@ -132,10 +133,10 @@ class Visibility:
         session: Session,
         audience: Audience,
         passing: LinkJudge,
-        late_among: Optional[Callable[[Collection[ContentLink]], set[Attachment]]] = None,
+        absent_among: Optional[Callable[[Collection[ContentLink]], set[ContentLink]]] = None,
     ) -> None:
-        """Without `late_among`, the audience sees late links too."""
-        self._late_among = late_among
+        """Without `absent_among`, the audience sees late and hidden links too."""
+        self._absent_among = absent_among
         self._session = session
         self._passing = passing
         self._sql = KeyedSql.of(session.connection())
@@ -232,7 +233,7 @@ class Visibility:
         self, types: Mapping[Did, str], records: Mapping[Did, str], links: Iterable[ContentLink]
     ) -> dict[Did, Located]:
         """Gives each DID in `types` the state of its nearest records."""
-        inheriting = self.without_late([link for link in links if link.child not in records])
+        inheriting = self.without_absent([link for link in links if link.child not in records])
         children = children_by_parent(self._passing(inheriting))
         nearest: dict[Did, dict[Did, str]] = defaultdict(dict)
         for record, state in records.items():
@@ -285,17 +286,17 @@ class Visibility:
 
     def shown_links(self, links: Collection[AnyLink]) -> set[AnyLink]:
         """Returns the links whose children are shown, if `shows_sql` holds for them."""
-        links = self.without_late(links)
+        links = self.without_absent(links)
         if not self.policy.hides_suspended:
             return set(links)
         passing = self._passing(links)
         public = self.public_among(link.child for link in links if link not in passing)
         return {link for link in links if link in passing or link.child in public}
 
-    def without_late(self, links: Collection[AnyLink]) -> list[AnyLink]:
-        """Leaves out the links that the audience sees only after the next close (R6.5)."""
-        late = self._late_among(links) if self._late_among is not None and links else ()
-        return [link for link in links if link not in late]
+    def without_absent(self, links: Collection[AnyLink]) -> list[AnyLink]:
+        """Leaves out the links that have rows, but do not exist for the audience."""
+        absent = self._absent_among(links) if self._absent_among is not None and links else ()
+        return [link for link in links if link not in absent]
 
     def below_sql(self) -> str:
         """Begins a query with the table `below (scope, name, did_type, parent_scope, parent_name)`.

@@ -8,7 +8,7 @@ values        what is known of a range
 content       reads Rucio's rows; no other code reads all files of a collection for these users
 table         marks, loads and saves the rows
 summing       answers with stored sums, and reads the ranges that have none
-for_readers   does the same without late links
+for_readers   does the same without late and hidden links
 """
 
 from nsync.rucio_bridge.sums.content import SPANS, Span, links_sql

@@ -80,6 +80,8 @@ class ChildDid(NamedTuple):
     """None unless it was asked for."""
     is_signed: bool
     """True if the rows alone show that its link to the parent came from a log."""
+    hidden_in: tuple[Did, ...] = ()
+    """The collections in which it has a row that the catalogue hides."""
 
 
 class ContentReader:
@@ -101,7 +103,7 @@ class ContentReader:
         # A link that came from a signed log needs no check of a local user's right to make it. Most
         # such links show by their date: nsync writes new files and their attachments with the same
         # one (`materialise.sheet_rows`), while Rucio reads the clock for each row. All other links
-        # are looked up in the catalogue (`_links_to_check`).
+        # are looked up in the catalogue (`_with_hidden_links`).
         is_signed = "c.created_at = d.created_at"
         columns = self._columns(is_other=f"NOT ({same('h', 'scope', 'name')})", is_signed=is_signed)
         bound = [(number, *span.row()) for number, span in enumerate(spans)]
@@ -109,9 +111,11 @@ class ContentReader:
         content: list[list[ChildDid]] = [[] for _ in spans]
         for span_number, its_rows in groupby(rows, _SPAN_NUMBER):
             content[span_number] += self._without_retracted(list(self._children(list(its_rows))))
-        if parent_type == fields.DATASET:
-            return self._with_inheritance([span.parent for span in spans], content)
-        return content
+        if parent_type == fields.FILE:
+            return content
+        parents = [span.parent for span in spans]
+        content = self._with_hidden_links(parents, content)
+        return self._with_inheritance(parents, content) if parent_type == fields.DATASET else content
 
     def named(self, dids: Collection[Did]) -> dict[Did, ChildDid]:
         """Returns those of `dids` that have a row."""
@@ -120,6 +124,19 @@ class ContentReader:
         names = [names_of(did) for did in dids]
         rows = list(look_up(self._tx.session, columns, self._source, ("d.scope", "d.name"), names))
         return {child.did: child for child in self._without_retracted(list(self._children(rows)))}
+
+    def _with_hidden_links(self, parents: Sequence[Did], content: list[list[ChildDid]]) -> list[list[ChildDid]]:
+        """Fills `ChildDid.hidden_in`."""
+        links: set[Attachment] = set()
+        for parent, children in zip(parents, content):
+            links.update(Attachment(parent, child.did) for child in children if not child.is_signed)
+            links.update(Attachment(other, child.did) for child in children for other in child.placement.datasets)
+        hidden_in: dict[Did, tuple[Did, ...]] = {}
+        for link in self._tx.hidden_among(links):
+            hidden_in[link.child] = (*hidden_in.get(link.child, ()), link.parent)
+        if not hidden_in:
+            return content
+        return [[child._replace(hidden_in=hidden_in.get(child.did, ())) for child in children] for children in content]
 
     def _with_inheritance(self, datasets: Sequence[Did], content: list[list[ChildDid]]) -> list[list[ChildDid]]:
         """Fills `Placement.public_through` for the files that are not PUBLIC themselves, and do not
@@ -148,13 +165,12 @@ class ContentReader:
         self, datasets: Sequence[Did], content: list[list[ChildDid]]
     ) -> dict[Attachment, tuple[Did, ...]]:
         """Returns the links that may pass no state, each with the other datasets of its file. These
-        join two homes, or local users may have added them to a foreign dataset."""
+        join two homes, or the catalogue hides them."""
         inheritance = self._tx.inheritance
         other_datasets = {}
         for dataset, files in zip(datasets, content):
-            is_foreign = inheritance.is_foreign(dataset.scope)
             for file in files:
-                if inheritance.crosses(dataset.scope, file.did.scope) or (is_foreign and not file.is_signed):
+                if inheritance.crosses(dataset.scope, file.did.scope) or dataset in file.hidden_in:
                     other_datasets[Attachment(dataset, file.did)] = file.placement.datasets
         return other_datasets
 

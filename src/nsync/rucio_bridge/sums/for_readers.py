@@ -1,12 +1,13 @@
-"""Gives readers the sums without late links (R6.5, R9.4).
+"""Gives readers the sums without late and hidden links (R6.5, R9.4).
 
 The stored sums count all rows, so that a reopening or a close marks no range (R7.15). A request of
-a reader reads those ranges again in which a late link may be counted.
+a reader reads those ranges again in which such a link may be counted.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 from typing import Optional
@@ -20,25 +21,33 @@ from nsync.rucio_bridge.sums.values import RangeSums, files_in
 
 
 class ReaderSums(Sums):
-    """Sums up as if late links had no rows. Its ranges must not be saved."""
+    """Sums up as if late and hidden links had no rows. Its ranges must not be saved."""
 
     audience = Audience.READER
 
     @cached_property
     def _is_affected(self) -> dict[Did, bool]:
-        """Says for each parent that was checked whether late links may be in its stored sums."""
+        """Says for each parent that was checked whether such links may be in its stored sums."""
         return {}
 
+    @cached_property
+    def _left_out(self) -> Counter[Did]:
+        """Counts for each parent the rows that were read and are not summed up."""
+        return Counter()
+
+    def count_rows(self, parents: Mapping[Did, str]) -> dict[Did, int]:
+        return {did: count + self._left_out[did] for did, count in super().count_rows(parents).items()}
+
     def of(self, parents: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
-        self._invalidate_late(parents)
+        self._invalidate_affected(parents)
         return super().of(parents, way)
 
     def same_as_stored(self, parents: Collection[Did]) -> Collection[Did]:
-        self._invalidate_late(parents)
+        self._invalidate_affected(parents)
         return [did for did in parents if not self._is_affected[did]]
 
-    def _invalidate_late(self, parents: Collection[Did]) -> None:
-        """Marks the ranges that may have the child of a late link, once for each parent."""
+    def _invalidate_affected(self, parents: Collection[Did]) -> None:
+        """Marks the ranges that may count a late or hidden link, once for each parent."""
         stored = self.as_stored([did for did in parents if did not in self._is_affected])
         if not stored:
             return
@@ -50,16 +59,19 @@ class ReaderSums(Sums):
         for did, ranges in stored.items():
             self._is_affected[did] = False
             for index, summed in enumerate(ranges):
-                if _may_have_any(summed, children):
+                if _may_have_any(summed, children) or (summed.sums is not None and summed.sums.has_hidden_links):
                     self._ranges[did][index] = summed._replace(is_valid=False)
                     self._is_affected[did] = True
 
     def _counted(self, parent: Did, children: list[ChildDid]) -> list[ChildDid]:
         links = [Attachment(did, child.did) for child in children for did in (parent, *child.placement.datasets)]
-        late = self.tx.late_among(links)
-        if not late:
+        hidden = {Attachment(did, child.did) for child in children for did in child.hidden_in}
+        absent = hidden | self.tx.late_among(links)
+        if not absent:
             return children
-        return [_without(late, child) for child in children if Attachment(parent, child.did) not in late]
+        counted = [_without(absent, child) for child in children if Attachment(parent, child.did) not in absent]
+        self._left_out[parent] += len(children) - len(counted)
+        return counted
 
 
 def _may_have_any(summed: SummedRange, sorted_dids: Sequence[Did]) -> bool:
@@ -69,9 +81,9 @@ def _may_have_any(summed: SummedRange, sorted_dids: Sequence[Did]) -> bool:
     return bisect_left(sorted_dids, least) < bisect_right(sorted_dids, greatest)
 
 
-def _without(late: Collection[Attachment], child: ChildDid) -> ChildDid:
-    """Takes the datasets to which a DID was attached late out of its placement."""
-    datasets = tuple(did for did in child.placement.datasets if Attachment(did, child.did) not in late)
+def _without(absent: Collection[Attachment], child: ChildDid) -> ChildDid:
+    """Takes the datasets of the `absent` links out of the placement of a DID."""
+    datasets = tuple(did for did in child.placement.datasets if Attachment(did, child.did) not in absent)
     sources = child.placement.public_through
     if sources is not None:
         sources = tuple(did for did in sources if did in datasets)

@@ -109,6 +109,10 @@ class Sums:
             parents = {did: did_type for did, did_type in inner if did not in reached}
         return reached
 
+    def count_rows(self, parents: Mapping[Did, str]) -> dict[Did, int]:
+        """Returns how many links each parent has in Rucio, whoever sees them."""
+        return {did: sum(sums.links for sums in ranges) for did, ranges in self.of(parents).items()}
+
     def as_stored(self, parents: Collection[Did]) -> dict[Did, list[SummedRange]]:
         """Returns the ranges of parents, valid or not. It reads no row of Rucio."""
         unknown = [did for did in parents if did not in self._ranges]
@@ -213,6 +217,7 @@ class Sums:
                 digests=self._digests(summed, parent_type, children, way),
                 prefixes=self._prefixes_for(placements),
                 publishers=self._publishers_for(span.parent, placements),
+                has_hidden_links=any(child.hidden_in for child in children),
             )
             pieces.append(SummedRange(span, sums, is_valid=True, versions=summed.versions))
         return pieces

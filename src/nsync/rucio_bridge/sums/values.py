@@ -104,6 +104,8 @@ class RangeSums(NamedTuple):
     prefixes: tuple[tuple[str, str], ...]
     """The scopes and prefixes of the grants by which the placements were made."""
     publishers: Publishers = ()
+    has_hidden_links: bool = False
+    """Whether the catalogue hides a link to one of these DIDs. Readers cannot use such sums."""
 
     @property
     def rse_ids(self) -> set[str]:
@@ -126,6 +128,7 @@ def joined(first: RangeSums, second: RangeSums) -> RangeSums:
         digests,
         tuple(sorted({*first.prefixes, *second.prefixes})),
         tuple(sorted({*first.publishers, *second.publishers})),
+        first.has_hidden_links or second.has_hidden_links,
     )
 
 
@@ -160,6 +163,9 @@ def distinct_files(datasets: Mapping[Did, Iterable[RangeSums]]) -> Iterator[tupl
 
 # ---- as JSON, since a sum of bytes may have more than 64 bits
 
+_HIDDEN_LINKS = ["", "hidden links"]
+"""The mark for `has_hidden_links`. Older releases take it for a grant that has changed."""
+
 
 def encode(sums: RangeSums) -> str:
     """Returns the stored form."""
@@ -182,6 +188,8 @@ def encode(sums: RangeSums) -> str:
         for way, (inventory, causes) in sorted(sums.digests.items())
     }
     values = [sums.links, _names(sums.bounds or ()), placements, inner, digests, sums.prefixes, *sums.publishers]
+    if sums.has_hidden_links:
+        values.append(_HIDDEN_LINKS)
     return json.dumps(values, separators=(",", ":"))
 
 
@@ -204,7 +212,8 @@ def decode(text: str) -> RangeSums:
         {Did(scope, name): did_type for scope, name, did_type in inner},
         digests,
         tuple(map(tuple, prefixes)),
-        tuple(map(tuple, publishers)),
+        tuple(tuple(publisher) for publisher in publishers if publisher != _HIDDEN_LINKS),
+        _HIDDEN_LINKS in publishers,
     )
 
 

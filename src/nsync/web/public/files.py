@@ -196,6 +196,6 @@ def _by_record(view: PublicView, located: Located, files: list[Did]) -> dict[Did
     for row in look_up(view.session, columns, "contents c", _CHILD, list(map(names_of, files))):
         if (dataset := Did(external(row.scope), row.name)) in datasets:
             links.append(Attachment(dataset, Did(external(row.child_scope), row.child_name)))
-    for link in view.visibility.without_late(links):
+    for link in view.visibility.without_absent(links):
         by_dataset[link.parent].append(link.child)
     return by_dataset

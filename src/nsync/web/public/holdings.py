@@ -207,7 +207,7 @@ def _lost_here(view: PublicView, did: Did) -> int:
         for collection, kind in view.collections_in(did).items()
         if view.charter.is_home(me, collection.scope)
     }
-    counts = {collection: sum(sums.links for sums in ranges) for collection, ranges in view.sums.of(own).items()}
+    counts = view.sums.count_rows(own)
     return sum(completeness.lost(view.session, counts).values()) if counts else 0
 
 

@@ -2,7 +2,8 @@
 
 That route needs no login, and lists all files below a PUBLIC DID. Any member could so expose the
 private or SUSPENDED files of another, by attaching their dataset to a collection of its own. The
-route also lists what users attach to reopened open data, which must wait for the next close.
+route also lists what users attach to reopened open data, which must wait for the next close, and
+the links that the catalogue hides.
 """
 
 from __future__ import annotations
@@ -137,7 +138,7 @@ def _with_public_files(tx: RucioTransaction, response: flask.Response) -> Option
 
 def _shown_files(tx: RucioTransaction, root: Did, files: list[dict[str, Any]]) -> tuple[list[dict[str, Any]], int]:
     """Returns the files that inherit the state of the listed DID, or are public by other ways, and
-    the number of the others. Late files are no content yet, and are in neither.
+    the number of the others. A file whose link is late or hidden is no content, and is in neither.
 
     What cannot be shared is no matter of the federation, and stays as Rucio lists it.
     """
@@ -145,20 +146,21 @@ def _shown_files(tx: RucioTransaction, root: Did, files: list[dict[str, Any]]) -
     if not is_shared and not tx.may_write_in(root.scope):
         return files, 0
     links = tx.rows.links_above(list(map(_did, files)))
-    if late := tx.late_among(links):
-        files = _without_late(files, root, links, late)
+    absent = tx.absent_for_readers(links) if is_shared else tx.late_among(links)
+    if absent:
+        files = _without_absent(files, root, links, absent)
     dids = list(map(_did, files))
-    public = _public_below(tx, root, set(dids), links - late) if is_shared else set(dids)
+    public = _public_below(tx, root, set(dids), links - absent) if is_shared else set(dids)
     shown = [file for did, file in zip(dids, files) if did in public]
     return shown, len(files) - len(shown)
 
 
-def _without_late(
-    files: list[dict[str, Any]], root: Did, links: Collection[ContentLink], late: set[Attachment]
+def _without_absent(
+    files: list[dict[str, Any]], root: Did, links: Collection[ContentLink], absent: Collection[ContentLink]
 ) -> list[dict[str, Any]]:
-    """Returns what Rucio would list without the `late` ones among `links`. It lists a file once for
-    each of its datasets."""
-    accepted = {link for link in links if isinstance(link, Attachment)} - late
+    """Returns what Rucio would list without the `absent` ones among `links`. It lists a file once
+    for each of its datasets."""
+    accepted = {link for link in links if isinstance(link, Attachment) and link not in absent}
     reached = reached_from([root], children_by_parent(accepted))
     lines_left = Counter([root, *(link.child for link in accepted if link.parent in reached)])
     listed = []
