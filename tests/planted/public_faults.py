@@ -12,7 +12,11 @@ COMPARED = "bridge.web.test_without_a_grant::test_a_member_without_a_grant_makes
 BEHIND = "bridge.test_catching_up::"
 
 PUBLIC_FAULTS = [
-    Fault("each link passes PUBLIC on", method(Inheritance, "passing", lambda _, links: set(links)), f"{COMPARED}[0]"),
+    Fault(
+        "each link passes PUBLIC on",
+        method(Inheritance, "passing", lambda _, links, **__: set(links)),
+        f"{COMPARED}[0]",
+    ),
     Fault(
         "no state waits for a lagging log",
         function(waiting_states.postpone, lambda *_: None),
