@@ -14,7 +14,7 @@ from tests.support.histories.replays import REPLAYS
 from tests.support.histories.search import Search
 from tests.support.histories.situations import SITUATIONS
 from tests.support.histories.verdicts import LONG, require_none
-from tests.support.histories.worlds import STARTS, WALKED, WORLDS
+from tests.support.histories.worlds import OF_GRANTEES, STARTS, WALKED, WORLDS
 from tests.support.plugins.repetitions import times
 
 EACH_ENCODING = pytest.mark.parametrize("is_bulk", [False, True], ids=["singly", "bulk"])
@@ -44,10 +44,12 @@ def test_the_known_histories_end_as_the_model_says(world, is_bulk, request):
 
 
 def walked_worlds():
-    """Yields each world with each encoding. The system tier has every second world, with one."""
+    """Yields each world with each encoding. The system tier has every second world and those of
+    grantees, with one."""
     for number, world in enumerate([*STARTS, *WALKED]):
+        is_sampled = number % 4 == 0 or world in OF_GRANTEES
         yield pytest.param(world, False, id=f"{world}-singly", marks=() if number % 4 == 2 else LONG)
-        yield pytest.param(world, True, id=f"{world}-bulk", marks=() if number % 4 == 0 else LONG)
+        yield pytest.param(world, True, id=f"{world}-bulk", marks=() if is_sampled else LONG)
 
 
 @pytest.mark.parametrize(("world", "is_bulk"), list(walked_worlds()))

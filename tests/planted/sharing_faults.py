@@ -2,14 +2,34 @@
 
 from __future__ import annotations
 
-from nsync.rucio_bridge.drain import accepting, sharing
+from nsync.rucio_bridge.drain import accepting, granted_removals, sharing
+from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.sharing import Sharing
+from nsync.rucio_bridge.drift import new_grants
 from tests.planted.faults import Fault, function, method, wrapped
 
 _SEARCH = "bridge.test_short_histories::test_all_short_histories_end_as_the_model_says"
 _REPLAYS = "bridge.test_short_histories::test_the_known_histories_end_as_the_model_says"
 
+GRANTEE_FAULTS = [
+    Fault(
+        "a missing row is a grantee's will",
+        function(granted_removals.doubtful, lambda tx, removed: set()),
+        f"{_REPLAYS}[grantee-daemons]",
+    ),
+    Fault(
+        "a grant publishes the past",
+        function(new_grants.keep_past_local, lambda *_: None),
+        f"{_REPLAYS}[grants]",
+    ),
+    Fault(
+        "a drain forgets what was done before a grant",
+        method(BeforeGrant, "withheld", lambda self, facts, rows: []),
+        f"{_REPLAYS}[grants]",
+    ),
+]
 SHARING_FAULTS = [
+    *GRANTEE_FAULTS,
     Fault(
         "a DID enters on the word of the catalogue",
         wrapped(Sharing, "_public_rows", lambda real: lambda self, dids: real(self, dids) | self._stated_public(dids)),

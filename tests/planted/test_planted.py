@@ -22,7 +22,7 @@ from tests.planted.guest_faults import GUEST_FAULTS
 from tests.planted.keeping_faults import KEEPING_FAULTS
 from tests.planted.log_faults import LOG_FAULTS
 from tests.planted.public_faults import PUBLIC_FAULTS
-from tests.planted.sharing_faults import SHARING_FAULTS
+from tests.planted.sharing_faults import GRANTEE_FAULTS, SHARING_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
 from tests.planted.verify_faults import VERIFY_FAULTS
 from tests.planted.whole_faults import WHOLE_FAULTS
@@ -89,7 +89,9 @@ def is_caught(test: Callable[[], None]) -> bool:
 
 
 @pytest.mark.parametrize(
-    "fault", sampled(DELETION_FAULTS[:3], ALL), ids=lambda fault: f"{fault.name} -> {fault.caught_by}"
+    "fault",
+    sampled([*DELETION_FAULTS[:3], *GRANTEE_FAULTS], ALL),
+    ids=lambda fault: f"{fault.name} -> {fault.caught_by}",
 )
 def test_a_planted_fault_is_caught(
     fault: Fault, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest

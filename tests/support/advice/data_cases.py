@@ -63,6 +63,21 @@ def withdrawn_and_public_again(bed):
     advice.paste("nsync did withdraw --undo", DID=data.did)
 
 
+@cures("before-grant", "withheld", is_alone=True, is_slow=True)
+def file_of_a_grantee(bed):
+    data, cms = bed.published(), bed.cms
+    cms.add_files(data.scope, ["early"])
+    change(cms, Did(data.scope, data.name), attach=[Did(data.scope, "early")])
+    bed.atlas.says("grant", "add", "cms", data.scope, "write")
+    bed.advice(cms, "before-grant").paste("nsync bridge allow")
+    data.files.append("early")
+    bed.wait_for_data()
+
+    cms.delete_replicas(data.scope, [data.files.pop()])
+    bed.advice(cms, "withheld", "still public").paste("nsync bridge allow")
+    bed.wait_for_data()
+
+
 @cures("leaked-data", is_alone=True, is_slow=True)
 def collection_of_an_earlier_release(bed):
     atlas, cms = bed.atlas, bed.cms

@@ -50,6 +50,15 @@ REPLAYS: Mapping[str, Mapping[str, str]] = {
     "stranger": {
         "a foreign link waits for its child": "publish d2, withdraw d2, audit, undo d2",
     },
+    "grantee-daemons": {
+        "a lifetime erases no record": "cms: expire d4, audit, repair",
+        "a lost file stays in its record": "grant-remove, cms: lose f3, cms: reap f4",
+        "a file outside open data leaves": "cms: detach d2 f3, cms: reap f3, cms: reap f5",
+    },
+    "grants": {
+        "a grant that returns publishes no edit": "revoke, cms: set f1, cms: create f4, cms: put d2 f4, grant-write",
+        "nor does a wider one": "cms: suspend d2, cms: detach d2 f2, grant-publish, grant-remove, restart, cms: unset d2",
+    },
     "restore": {
         "restored links are not late": "reopen d1, attach d1 f2, close d1, restore, reopen d1",
         "outdated rows retract nothing": "publish d2, attach c1 d2, close c1, publish c1, restore",

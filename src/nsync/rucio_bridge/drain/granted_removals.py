@@ -58,9 +58,7 @@ def doubtful(tx: RucioTransaction, removed: Collection[Key]) -> set[Key]:
     dids = {key for key in removed if isinstance(key, Did)}
     values = {key for key in removed if isinstance(key, Attribute) and _is_metadata(key.field) and key.fact not in dids}
     links = {key for key in removed if isinstance(key, (Attachment, Constituent))}
-    # A DID of an own scope is held only where this instance has put it.
-    to_dids = _shown_links_of(tx, dids)
-    holding = {link for link in to_dids if not tx.charter.is_home(tx.me, link.child.scope)} | tx.signed_here(to_dids)
+    holding = _holding_links(tx, dids)
     parts = {*values, *holding, *tx.catalogue.entries(links)}
     records, open_data = _foreign_open_data(tx, dids.union(did_of(fact_of(key)) for key in parts))
     in_doubt = {key for key in parts if did_of(fact_of(key)) in open_data} | (dids & records)
@@ -90,6 +88,18 @@ def confirm(tx: RucioTransaction, rows: Collection[Withheld]) -> None:
     confirmed = (row._replace(code=withheld.CONFIRMED, reason="the operator has confirmed its removal") for row in rows)
     withheld.add(tx.connection, [*confirmed, *(row for row in others if row.digest)])
     outbox.capture_again(tx.connection, facts, tx.me.name)
+
+
+def _holding_links(tx: RucioTransaction, dids: set[Did]) -> set[ContentLink]:
+    """Returns the links by which open data can hold `dids`. Of the own scopes they hold only the
+    files that this instance has put there, or any member could keep them public."""
+    links = {link for link in _shown_links_of(tx, dids) if not tx.charter.is_home(tx.me, did_of(link).scope)}
+    to_own = {link for link in links if tx.charter.is_home(tx.me, link.child.scope)}
+    entries = tx.catalogue.entries({link.child for link in to_own})
+    files = {
+        did for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.identity.type == fields.FILE
+    }
+    return (links - to_own) | tx.signed_here([link for link in to_own if link.child in files])
 
 
 def _is_metadata(field: str) -> bool:
