@@ -447,6 +447,8 @@ class Player:
                 is_allowed = subject in subjects and values.issuperset(_VALUE.findall(repr(statement.value)))
             elif field is None and not before.unfinished:
                 is_allowed = self.model.may_be_retracted(subject)
+                # cms may retract its own statement of a link, which stays since the home has one too.
+                is_allowed |= subject in self.now.grantee.missing & self.now.grantee.of_home
             else:
                 is_allowed = subject.dids <= self.model.ever_shared
             if not is_allowed:
@@ -460,6 +462,8 @@ class Player:
             self._require_none(f"the Rucio of {name} lacks", self.model.shared - self.now.rows[name])
         rows = self.now.rows[HOME]  # another writer closes a row that is open here
         lost, gained = (rows_before & self.model.rows) - rows, rows - rows_before - self.model.shared
+        made = (act for act in map(acts.parse, self.world.start.split(", ")) if act.verb == "create")
+        lost = about(lost, {str(act.dids[0]) for act in made if act.instance == HOME} | names(self.model.shared))
         self._require_none("the home's Rucio has lost", (fact for fact in lost if fact.kind != OPEN))
         self._require_none("the home's Rucio has gained", about(gained, names(self.model.shared)))
 

@@ -57,7 +57,7 @@ REPLAYS: Mapping[str, Mapping[str, str]] = {
     },
     "grants": {
         "a grant that returns publishes no edit": "revoke, cms: set f1, cms: create f4, cms: put d2 f4, grant-write",
-        "nor does a wider one": "cms: suspend d2, cms: detach d2 f2, grant-publish, grant-remove, restart, cms: unset d2",
+        "nor a wider one": "cms: suspend d2, cms: detach d2 f2, grant-publish, grant-remove, restart, cms: unset d2",
     },
     "restore": {
         "restored links are not late": "reopen d1, attach d1 f2, close d1, restore, reopen d1",
