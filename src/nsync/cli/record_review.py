@@ -41,7 +41,7 @@ def confirm_draft(record: UploadedRecord, yes: bool) -> None:
     """Warns of what matters for a draft. One that is shared is shown whole, and a terminal
     asked."""
     if not record.is_shared:
-        _warn(record)
+        show_warnings(_warnings(record))
         return
     show(record)
     if Terminal(yes).offer(f"Share the files of {record.did}?") is False:
@@ -60,7 +60,7 @@ def show(record: UploadedRecord) -> None:
     if record.metadata:
         _print(["Its metadata, which fill the gaps:", f"  {json.dumps(record.metadata, ensure_ascii=False)}"])
     _print(["Its citation:", f"  {as_text(record.citation)}"])
-    _warn(record)
+    show_warnings(_warnings(record))
     if is_public:
         click.echo(
             "Anybody can then read the files. Their names and checksums, the dataset's metadata, the document and the"
@@ -80,16 +80,20 @@ def _warnings(record: UploadedRecord) -> Iterator[str]:
     if not citation.licence:
         yield 'the record has no licence; give its document one, such as "license": "CC0-1.0"'
     if forms.states_embargo(record.document, time.strftime("%Y-%m-%d")):
-        yield "the document states an embargo, which nsync does not enforce: anybody can read a PUBLIC record"
+        yield (
+            "the document states an embargo or restricted access, which nsync does not enforce: anybody can read a"
+            " PUBLIC record"
+        )
     if record.is_shared and not is_public:
         yield "this draft is shared at once: users of all members can read its files, whose names stay in the logs"
     yield from record.warnings
 
 
-def _warn(record: UploadedRecord) -> None:
+def show_warnings(warnings: Iterable[str]) -> None:
+    """Prints warnings without their control characters."""
     from nsync.client.reader import printable
 
-    for warning in _warnings(record):
+    for warning in warnings:
         warn(printable(warning))
 
 

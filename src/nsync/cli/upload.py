@@ -92,7 +92,7 @@ class _DryRun(Exception):
     multiple=True,
     type=param_types.TEXT,
     metavar="PATTERN",
-    help="Leave out what this pattern of .gitignore matches.",
+    help="Leave out what this pattern of .gitignore matches. It may begin with the folder.",
 )
 @click.option(
     "--include",
@@ -162,7 +162,7 @@ def _upload(dataset: str, files: Sequence[Path], options: _Options, report: _Upl
         NsyncClient().upload(*where, files, create=options.create, **common)
         return
     document = None if options.document is None else read_document(options.document)
-    NsyncClient().upload_record(
+    record = NsyncClient().upload_record(
         *where,
         files or None,
         document,
@@ -175,6 +175,9 @@ def _upload(dataset: str, files: Sequence[Path], options: _Options, report: _Upl
         on_publish=report.ask,
         **common,
     )
+    if options.publish and not report.has_asked:  # the record was public already
+        report.close()
+        record_review.show_warnings(record.warnings)
 
 
 class _UploadReport:
@@ -184,6 +187,7 @@ class _UploadReport:
         self._options, self._shown = options, ExitStack()
         self._bar: Optional[Progress] = None
         self.total = 0
+        self.has_asked = False
         self.skipped: list[dict[str, str]] = []
         self.record: Optional[UploadedRecord] = None
         self._show()
@@ -218,6 +222,7 @@ class _UploadReport:
 
     def ask(self, record: UploadedRecord) -> None:
         self.close()
+        self.has_asked = True
         record_review.show(record)
         AskingOnStderr(self._options.yes).confirm(f"Publish {record.did}?")
         self._show()

@@ -38,9 +38,21 @@ class StoredFiles:
         for content in answer.get("withdrawn", ()):
             self._withdrawn_by_size.setdefault(content["bytes"], []).append(content)
 
-    def __contains__(self, path: object) -> bool:
-        """Tells whether the dataset has a file of this true name."""
-        return self.did(self.name(str(path))) in self.dids or path in self.sizes
+    def __contains__(self, file: object) -> bool:
+        """Tells whether the dataset has the bytes of a file under its true name. Reads the file
+        only if that name is taken."""
+        assert isinstance(file, FileToUpload)
+        if not self.described:  # a server of release 0.5.0 replaces nothing, and refuses other bytes
+            return self.did(self.name(file.name)) in self.dids
+        return file.name in self._md5s and file.checksums()["md5"] in self._md5s[file.name]
+
+    @cached_property
+    def _md5s(self) -> dict[str, set[Optional[str]]]:
+        """Returns the MD5s at each true name. An equal Adler-32 is no proof of equal bytes."""
+        md5s: dict[str, set[Optional[str]]] = {}
+        for file in self.described.values():
+            md5s.setdefault(file["path"], set()).add(file["md5"])
+        return md5s
 
     def is_withdrawn(self, file: FileToUpload) -> bool:
         """Tells whether a file would bring the bytes of a withdrawn one into the record. Reads it

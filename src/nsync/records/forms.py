@@ -7,6 +7,7 @@ itself, since curators mix them. Nothing here raises an error. The forms of an a
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
@@ -16,6 +17,7 @@ DataCite's schema has it."""
 ENTRIES_MAX = 100
 """Limits the titles, subjects or other entries that are read from one list."""
 
+_NOT_OPEN = re.compile(r"embargoed|\b(closed|restricted)", re.IGNORECASE)
 _UNKNOWN_CODES = {UNAVAILABLE, ":unac", ":unal", ":unap", ":unas", ":unkn", ":none", ":null", ":tba", ":etal"}
 
 
@@ -48,7 +50,8 @@ def states_embargo(document: Mapping[str, Any], today: str) -> bool:
     if embargo and as_object(embargo).get("active", True):
         return True
     rights = [entry.get("rightsUri") for entry in entries(fields.get("rightsList"))]
-    if any("embargoed" in str(text) for text in (access.get("status"), fields.get("access_right"), *rights)):
+    states = (access.get("status"), access.get("record"), access.get("files"), fields.get("access_right"), *rights)
+    if any(_NOT_OPEN.search(str(state)) for state in states):
         return True
     dates = [entry.get("date") for entry in entries(fields.get("dates")) if entry.get("dateType") == "Available"]
     return any(isinstance(date, str) and date[: len(today)] > today for date in (fields.get("embargo_date"), *dates))

@@ -1,6 +1,7 @@
-"""Changes a folder and a document at random, and runs the commands of the curator's page.
+"""Changes folders, links, patterns and a document at random, and runs a curator's commands.
 
-The model is what the curator has confirmed last. A reader at a peer must get exactly that.
+The model is what the curator has confirmed last. A reader at a peer must get exactly that, and
+the dry run must have listed it. Tables say what a pattern leaves out, and what is a secret.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import json
 import re
 from contextlib import closing
 from itertools import count
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, Phase, settings
@@ -24,14 +26,28 @@ from nsync.instance.dialogue import Dialogue
 from tests.support.databases.instances import settle
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.web.guest_server import serving, tell_of_node
-from tests.support.web.uploaded_records import PRIVATE, RSE, SCOPE, contents_of, planted, run, site
+from tests.support.web.uploaded_records import PRIVATE, RSE, SCOPE, planted, run, site
 
 __all__ = ["site"]  # a fixture
 pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
 
+KEY = "-----BEGIN PRIVATE KEY-----\n"
 SECRETS = ("sub/.env", ".git/config")
-PATHS = st.sampled_from(("a", "sub/b c", "x" * 225, *SECRETS))
-TEXTS = st.sampled_from(("aca", "bab", "longer"))  # the first two have the same Adler-32
+FILES = ("a", "sub/b c", "x" * 225, "private/notes", "sub/private/notes", *SECRETS)
+PATHS = st.sampled_from(FILES)
+TEXTS = st.sampled_from(("aca", "bab", "longer", KEY, f"{KEY}other"))  # the first two have the same Adler-32
+FOLDER = "data[1]"
+SPELLINGS = st.sampled_from((FOLDER, f"./{FOLDER}/", f"{{home}}/{FOLDER}", f"more/../{FOLDER}", "latest"))
+LEFT_OUT = {
+    "{folder}/private/": {"private/notes"},
+    "{folder}/**/notes": {"private/notes", "sub/private/notes"},
+    "{folder}/a": {"a"},
+    "private/": {"private/notes", "sub/private/notes"},
+    "*/private": {"sub/private/notes"},
+    "!{folder}/private/": set(),
+    "{folder}/mistyped": set(),
+}
+"""The files of the first folder that each pattern leaves out."""
 STEPS = st.sampled_from((None, None, "register", "write_record"))
 NUMBERS = count()
 
@@ -51,7 +67,11 @@ class RecordLife(RuleBasedStateMachine):
     def __init__(self, site, cms):
         super().__init__()
         self.site, self.cms, self.home = site, cms, site.directory / f"curator{next(NUMBERS)}"
-        self.folder = planted(self.home / "data", {"README": "stays", "a": "aca"})
+        first = {"README": "stays", "a": "aca", "private/notes": "internal", "sub/private/notes": "deep"}
+        self.folder = planted(self.home / FOLDER, first).resolve()
+        self.more = planted(self.home / "more", {"README": "more"})
+        (self.home / "latest").symlink_to(FOLDER)
+        self.typed, self.patterns, self.left_out = [FOLDER], [], set()
         self.drafted, self.public, self.title = None, {}, "First"
 
     @initialize(scope=st.sampled_from((SCOPE, PRIVATE)))
@@ -62,6 +82,7 @@ class RecordLife(RuleBasedStateMachine):
     def rename(self, scope):
         self.did, self.drafted = Did(scope, f"life{next(NUMBERS)}"), None
         self.doi = f"10.5072/{self.did.name}"
+        self.let_in = set()  # the true names and texts of the record's secrets
 
     @rule(path=PATHS, text=st.none() | TEXTS, interrupted=STEPS)
     def change_a_file(self, path, text, interrupted=None):
@@ -70,6 +91,55 @@ class RecordLife(RuleBasedStateMachine):
         else:
             planted(self.folder, {path: text})
         self.upload(interrupted=interrupted)
+
+    @rule(
+        link=st.sampled_from((f"{FOLDER}/link", "more/link")), to=st.sampled_from((*FILES, "private", "../more/README"))
+    )
+    def change_a_link(self, link, to):
+        (self.home / link).unlink(missing_ok=True)
+        (self.home / link).symlink_to(self.folder / to)
+        self.upload()
+
+    @rule(
+        typed=SPELLINGS,
+        start=SPELLINGS,
+        patterns=st.lists(st.sampled_from(list(LEFT_OUT)), max_size=3),
+        with_more=st.booleans(),
+        publish=st.booleans(),
+    )
+    def change_the_command(self, typed, start, patterns, with_more, publish):
+        self.typed = [typed.format(home=self.home), *(["more"] if with_more else [])]
+        self.patterns = [pattern.format(folder=start.format(home=self.home)) for pattern in patterns]
+        self.left_out = {self.folder / path for pattern in patterns for path in LEFT_OUT[pattern]}
+        self.upload(publish)
+
+    @rule(path=st.sampled_from(("a", "sub/.env")))
+    def include_a_key_once(self, path):
+        planted(self.folder, {path: KEY})
+        self.upload(included=path)
+
+    @precondition(lambda self: self.did not in self.public)
+    @rule()
+    def add_a_key_by_a_plain_upload(self):
+        name = f"plain{next(NUMBERS)}"
+        assert run("--create", self.did, planted(self.folder, {name: KEY}) / name).exit_code == 0
+        self.let_in.add((name, KEY))
+        self.upload(True, with_folder=False)
+
+    def wanted(self, included):
+        """Returns the text at each true name that the record should have, and its secrets."""
+        harmless, secrets = {}, {}
+        for typed, folder in zip(self.typed, (self.folder, self.more)):
+            for path in folder.rglob("*"):
+                if not path.is_file() or path.resolve() in self.left_out:
+                    continue
+                inner, text = str(path.relative_to(folder)), path.read_text()
+                name = f"{Path(typed).name}/{inner}" if len(self.typed) > 1 else inner
+                if KEY not in text and not str(path.resolve()).endswith(SECRETS):
+                    harmless[name] = text
+                elif inner == included or (name, text) in self.let_in:
+                    secrets[name] = text
+        return {**harmless, **secrets}, set(secrets.items())
 
     @rule(title=st.sampled_from(("First", "Second")), publish=st.booleans())
     def change_the_document(self, title, publish):
@@ -80,15 +150,21 @@ class RecordLife(RuleBasedStateMachine):
     def publish(self, interrupted=None):
         self.upload(True, interrupted=interrupted)
 
-    def upload(self, publish=False, with_folder=True, interrupted=None):
+    def upload(self, publish=False, with_folder=True, interrupted=None, included=None):
         """Runs the command, and follows the advice of each refusal."""
         (self.home / "record.json").write_text(json.dumps({"title": self.title}))
         options = ["--yes", "--document", self.home / "record.json", *(["--publish"] if publish else [])]
+        choice = [f"--exclude={pattern}" for pattern in self.patterns] + (
+            [f"--include=/{included}"] if included else []
+        )
         for _ in range(7):
+            command = [*options, "--doi", self.doi, self.did, *([*choice, *self.typed] if with_folder else [])]
             with pytest.MonkeyPatch.context() as patch:
+                patch.chdir(self.home)
+                listing = run("--dry-run", *command).stderr if "--publish" in options else ""
                 if interrupted:
                     patch.setattr(UploadRequests, interrupted, interrupt)
-                done = run(*options, "--doi", self.doi, self.did, *([self.folder] if with_folder else []))
+                done = run(*command)
             said = str(done.exception)
             if done.exit_code == 0 or "Aborted" in done.stderr:
                 break
@@ -102,8 +178,10 @@ class RecordLife(RuleBasedStateMachine):
         else:
             pytest.fail(f"the advice does not work: {said}")
         if done.exit_code == 0 and with_folder:
-            self.drafted = {path: text for path, text in contents_of(self.folder).items() if path not in SECRETS}
+            self.drafted, self.let_in = self.wanted(included)
         if done.exit_code == 0 and "--publish" in options:
+            listed = dict(re.findall(r"^  (.+)  (\d+) B$", listing, re.MULTILINE))
+            assert listed == {path: str(len(text)) for path, text in self.drafted.items()}
             self.public[self.did] = (self.title, self.doi, self.drafted)
         self.compare()
 
@@ -155,6 +233,23 @@ def test_the_whole_life_of_a_record(site, cms, scope):
     life.change_the_document("Second", publish=False)
     life.withdraw_and_publish_a_successor(is_undone=True)
     assert len(life.public) == 2
+
+
+def test_what_is_left_out_stays_out(site, cms):
+    life = RecordLife(site, cms)
+    life.rename(PRIVATE)
+    life.change_a_link("more/link", "private/notes")
+    life.change_the_command("latest", FOLDER, ["{folder}/private/"], with_more=True, publish=True)
+    assert set(life.drafted) == {"latest/README", "latest/a", "latest/sub/private/notes", "more/README"}
+
+
+def test_only_the_bytes_that_were_included_are_published(site, cms):
+    life = RecordLife(site, cms)
+    life.rename(PRIVATE)
+    life.include_a_key_once("sub/.env")
+    planted(life.folder, {"a": KEY})
+    life.publish()
+    assert [path for path, text in life.drafted.items() if text == KEY] == ["sub/.env"]
 
 
 def test_an_upload_without_files_takes_the_name_of_a_detached_file_out_of_the_document(site, cms):

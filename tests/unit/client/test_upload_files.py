@@ -11,6 +11,7 @@ import pytest
 from rucio.common.checksum import adler32, md5
 
 from nsync.client import upload_files
+from nsync.client.record_files import StoredFiles
 from nsync.client.upload_choice import FileChoice
 from nsync.client.upload_files import UploadRefused, find
 
@@ -84,13 +85,31 @@ def names(*arguments, **options):
     return {file.name for file in find(["."], *arguments, **options)}
 
 
+def stored(path, **changes):
+    file = {"path": path, "bytes": Path(path).stat().st_size, "adler32": adler32(path), "md5": md5(path), **changes}
+    did = f"s:d--{path.replace('/', '--')}"
+    return StoredFiles("s", "d", {"content": [did], "files": {did: file}})
+
+
+@pytest.mark.parametrize("path", ["mine.txt", "raw/.env", "settings", ".git/config"])
+@pytest.mark.parametrize("other", [{"md5": "0" * 32}, {"md5": None}, {"md5": None, "adler32": None}])
+def test_only_equal_bytes_exempt_a_secret(checkout, path, other):
+    assert path in names(lambda *_: None, in_record=stored(path))
+    assert path not in names(lambda *_: None, in_record=stored(path, **other))
+
+
+def test_a_key_is_found_in_a_folder_that_is_named_through_a_link_and_its_parent(run, checkout):
+    (run.parent / "link").symlink_to("run/raw")
+    assert "mine.txt" not in {file.name for file in find(["../link/.."], lambda *_: None, in_record=())}
+
+
 def test_a_record_takes_a_secret_only_if_it_is_included_or_there_already(checkout):
     with pytest.raises(UploadRefused, match=r"like a secret: './.git' \(version control\)"):
         names(None, in_record=())
     skipped, harmless = {}, {".a", "a", "ca.pem", "raw/a"}
     assert names(skipped.__setitem__, in_record=()) == harmless
     assert sorted(skipped) == ["./.git", "./mine.txt", "./raw/.env", "./settings", "./x509up_u7"]
-    chosen = names(skipped.__setitem__, FileChoice(include=[".env"]), in_record=[".git/config"])
+    chosen = names(skipped.__setitem__, FileChoice(include=[".env"]), in_record=stored(".git/config"))
     assert chosen == harmless | {"raw/.env", ".git/config"}
 
 
