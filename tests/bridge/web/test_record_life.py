@@ -270,6 +270,7 @@ def test_an_upload_without_files_takes_the_name_of_a_detached_file_out_of_the_do
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1200)
 def test_random_lives(site, cms):
     limits = settings(
         max_examples=40,
