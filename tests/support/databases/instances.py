@@ -267,6 +267,12 @@ class Instance:
         with self.sessions.begin() as session:
             yield session
 
+    def addresses(self, scope: str, name: str) -> list[str]:
+        """Returns the addresses that Rucio lists for the files of a DID."""
+        with self.session() as session:
+            files = replica.list_replicas([{"scope": InternalScope(scope), "name": name}], session=session)
+            return sorted(address for file in files for address in file["pfns"])
+
     def add_scope(self, scope: str) -> None:
         self.move_disk()  # not all kinds of instances begin with __init__
         with self.session() as session:

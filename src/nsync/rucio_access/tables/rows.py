@@ -182,6 +182,14 @@ class Rows:
             self._read_rses(query, name=fact.rse, local=rse_name(fact))
         return self._by_fact.setdefault(fact, None)
 
+    def reusable_rse(self, fact: Rse) -> Optional[LocalRse]:
+        """Returns the RSE that stands for a foreign `fact`, or else a deleted one whose attributes
+        say that it did. Rucio never frees the name of a deleted RSE."""
+        if (active := self.rse_of(fact)) is not None:
+            return active
+        deleted = (rse for rse in self._rses.values() if rse.fact == fact)  # `rse_of` has read them too
+        return min(deleted, key=lambda rse: rse.name, default=None)
+
     def forget_rses(self) -> None:
         """Forgets all RSEs that were read: some were added, or others are shared."""
         self._rses, self._by_fact, self._shared_rse_ids, self.path_rules = {}, {}, None, {}

@@ -29,7 +29,7 @@ from nsync.rucio_access.tables import accounts, metadata
 from nsync.rucio_access.tables.accounts import account_of
 from nsync.rucio_access.tables.opendata import UNIQUE_COLUMNS, dids_with
 from nsync.rucio_access.tables.rows import SCOPES
-from nsync.rucio_access.tables.rse_names import rse_name
+from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, rse_name
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
@@ -214,8 +214,8 @@ class EntryChecks:
         protocol is unsafe or reaches the own storage, or its name is taken."""
         if fact.instance == self.instance:
             return None
-        is_new = self.rows.rse_of(fact) is None
-        if is_new and (bad_name := _rse_name_misfit(rse_name(fact))):
+        needs_name = self.rows.reusable_rse(fact) is None
+        if needs_name and (bad_name := _rse_name_misfit(rse_name(fact))):
             return Reason(ReasonCode.LOCAL, f"{bad_name}; {_NAME_RSE.format(fact.instance, fact.rse)}")
         for protocol in entry.protocols:
             if unsafe := protocol_problem(protocol):
@@ -224,13 +224,22 @@ class EntryChecks:
         for protocol in entry.protocols:
             if overlap := own_storage.problem(protocol):
                 return Reason(ReasonCode.OWN_STORAGE, f"{fact} {overlap}; else {fact.instance} must change it")
-        same_name = self.session.execute(select(models.RSE.id).where(models.RSE.rse == rse_name(fact))).first()
-        if is_new and same_name is not None:
-            return Reason(
-                ReasonCode.LOCAL,
-                f"an RSE called {rse_name(fact)!r} exists here and is not {fact.instance}'s; rename it",
-            )
+        same_name = self.session.execute(select(models.RSE.deleted).where(models.RSE.rse == rse_name(fact))).first()
+        if needs_name and same_name is not None:
+            return Reason(ReasonCode.LOCAL, _taken_rse_name(fact, same_name.deleted))
         return None
+
+
+def _taken_rse_name(fact: Rse, is_deleted: bool) -> str:
+    """Says what to do if another RSE has the name for `fact`. Rucio renames no deleted RSE."""
+    name, other_name = rse_name(fact), shlex.quote(f"{rse_name(fact)}_NSYNC")
+    way_out = "it is deleted, but keeps its name, so" if is_deleted else "rename it, or"
+    set_attribute = f"rucio rse attribute set {other_name} --key"
+    return release.adapt_commands(
+        f"an RSE called {name!r} exists here and is not {fact.instance}'s; {way_out} use another name:"
+        f" 'rucio rse add {other_name}', '{set_attribute} {SHARED_NAME} --value {shlex.quote(fact.rse)}',"
+        f" '{set_attribute} {ORIGIN} --value {fact.instance}'"
+    )
 
 
 def _scope_problem(scope: str) -> Optional[str]:

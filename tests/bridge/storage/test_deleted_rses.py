@@ -1,0 +1,63 @@
+"""Tests that a deleted RSE comes back if, and only if, nsync has marked it as that foreign one."""
+
+from __future__ import annotations
+
+import pytest
+from rucio.core import rse
+
+from nsync.core.namespace.keys import Rse
+from tests.support.bridge.storage import changing
+from tests.support.databases.instances import Instance, settle
+
+
+def add_deleted(at: Instance, name: str, attributes: dict[str, str]) -> None:
+    with at.session() as session:
+        rse_id = rse.add_rse(name, deterministic=False, session=session)
+        for key, value in attributes.items():
+            rse.add_rse_attribute(rse_id, key, value, session=session)
+        rse.del_rse(rse_id, session=session)
+
+
+def publish_at_new(at: Instance) -> None:
+    at.publish_dataset(at.name, "d1")
+    with changing(at, "DISK") as its:
+        rse.update_rse(parameters={"name": "NEW"}, **its)
+
+
+@pytest.mark.parametrize(
+    ("name", "marks"),
+    [("ATLAS_NEW", {"nsync_origin": "atlas"}), ("CHOSEN", {"nsync_origin": "atlas", "nsync_rse": "NEW"})],
+)
+def test_a_deleted_rse_with_the_marks_is_restored(federation: list[Instance], name: str, marks: dict[str, str]) -> None:
+    atlas, cms, _ = federation
+    add_deleted(cms, name, {**marks, "istape": "True"})
+    publish_at_new(atlas)
+    settle([atlas, cms])
+    assert len(cms.addresses("atlas", "d1")) == 3
+    assert cms.query("SELECT rse FROM rses WHERE deleted OR rse = :name AND availability_write", name=name) == []
+    assert cms.query("SELECT value FROM rse_attr_map WHERE key = 'istape'") == []
+
+
+@pytest.mark.parametrize("marks", [{}, {"nsync_origin": "belle2"}, {"nsync_origin": "atlas", "nsync_rse": "OTHER"}])
+def test_any_other_deleted_rse_stays_deleted(federation: list[Instance], marks: dict[str, str]) -> None:
+    atlas, cms, _ = federation
+    add_deleted(cms, "ATLAS_NEW", marks)
+    publish_at_new(atlas)
+    settle([atlas, cms])
+    assert cms.query("SELECT rse FROM rses WHERE deleted") == [("ATLAS_NEW",)]
+    reason = cms.parked()[Rse("atlas", "NEW")]
+    assert "rename" not in reason
+    assert reason.endswith("ATLAS_NEW_NSYNC --key nsync_origin --value atlas'")
+
+
+def test_an_rse_that_was_deleted_with_its_replicas_is_restored(either: list[Instance]) -> None:
+    """Rucio allows that until its abacus has counted them."""
+    atlas, cms, _ = either
+    atlas.publish_dataset("atlas", "d1")
+    settle([atlas, cms])
+    with changing(cms, "ATLAS_DISK") as its:
+        rse.del_rse(**its)
+    atlas.publish_dataset("atlas", "d2")
+    settle([atlas, cms])
+    assert len(cms.addresses("atlas", "d1") + cms.addresses("atlas", "d2")) == 6
+    assert cms.parked() == {}
