@@ -62,6 +62,8 @@ class EntryChecks:
         self._owner_problems: dict[str, Optional[str]] = {}
         self.seen_scopes: set[str] = set()
         """The foreign scopes that a check has found here."""
+        self.abandoned_scopes: set[str] = set()
+        """Those of them that are empty, and still belong to the account of an earlier home."""
         self.seen_accounts: set[str] = set()
         """The instances whose accounts a check has found here, and not deleted."""
 
@@ -121,13 +123,21 @@ class EntryChecks:
             self.seen_scopes.add(scope)
         if owner is None or owner.external == account_of(home.name) or scope in self._shared_scopes:
             return None
+        if accounts.is_abandoned(self.session, local, owner):
+            problem = self._account_problem(home.name)
+            if problem is None:
+                self.abandoned_scopes.add(scope)
+            return problem
+        kind = "a private scope of the same name"
+        if accounts.is_proxy(self.session, owner):
+            kind = "it still has DIDs from an earlier home"
         account = account_of(home.name)
         hand_over = f"'rucio scope update --account {account} {shlex.quote(local)}'"
         if accounts.read_account(self.session, home.name) is None:
             hand_over = f"first 'rucio account add {account} SERVICE', then {hand_over}"
         return release.adapt_commands(
-            f"scope {local!r} of {home.name} exists here too, and belongs to account {owner.external!r}: a private"
-            f" scope of the same name; if it is meant to be {home.name}'s, give it to account {account!r}"
+            f"scope {local!r} of {home.name} exists here too, and belongs to account {owner.external!r}: {kind};"
+            f" if it is meant to be {home.name}'s, give it to account {account!r}"
             f" ({hand_over}), else show that of {home.name} under another name: '[nsync] scope_map ="
             f" {scope}:OTHER' in rucio.cfg"
         )

@@ -1,9 +1,11 @@
-"""Tests that a deleted RSE comes back if, and only if, nsync has marked it as that foreign one."""
+"""Tests that nsync reuses the rows of an earlier installation, and nobody else's."""
 
 from __future__ import annotations
 
 import pytest
-from rucio.core import rse
+from rucio.common.types import InternalAccount, InternalScope
+from rucio.core import account, rse, scope
+from rucio.db.sqla.constants import AccountType
 
 from nsync.core.namespace.keys import Rse
 from tests.support.bridge.storage import changing
@@ -61,3 +63,33 @@ def test_an_rse_that_was_deleted_with_its_replicas_is_restored(either: list[Inst
     settle([atlas, cms])
     assert len(cms.addresses("atlas", "d1") + cms.addresses("atlas", "d2")) == 6
     assert cms.parked() == {}
+
+
+@pytest.mark.parametrize(
+    ("owner", "kind", "local", "is_empty", "is_taken"),
+    [
+        ("nsync-pilot", AccountType.SERVICE, "atlas.open", True, True),
+        ("nsync-pilot", AccountType.SERVICE, "mapped", True, True),
+        ("nsync-pilot", AccountType.SERVICE, "atlas.open", False, False),
+        ("nsync-fan", AccountType.USER, "atlas.open", True, False),
+        ("robot", AccountType.SERVICE, "atlas.open", True, False),
+    ],
+)
+def test_only_an_empty_scope_of_nsync_passes_to_its_new_home(
+    federation: list[Instance], owner: str, kind: AccountType, local: str, is_empty: bool, is_taken: bool
+) -> None:
+    atlas, cms, _ = federation
+    with cms.session() as session:
+        account.add_account(InternalAccount(owner), kind, None, session=session)
+        scope.add_scope(InternalScope(local), InternalAccount(owner), session=session)
+    if not is_empty:
+        cms.add_did(local, "old")
+    if local != "atlas.open":
+        cms.bridge.map_scopes({"atlas.open": local})
+    atlas.add_scope("atlas.open")
+    atlas.publish_dataset("atlas.open", "d1")
+    settle([atlas, cms])
+    assert ("d1" in cms.names(local)) is is_taken
+    assert bool(cms.parked()) is not is_taken
+    owners = cms.query("SELECT account FROM scopes WHERE scope = :scope", scope=local)
+    assert owners == [("nsync-atlas" if is_taken else owner,)]
