@@ -10,7 +10,7 @@ from sqlalchemy import Connection, Engine
 
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did, Scope
-from nsync.errors import ConfigError
+from nsync.errors import ConfigError, some_of
 from nsync.instance import config, names
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
@@ -145,8 +145,12 @@ def remove(dialogue: Dialogue, tables: bool = False, data: bool = False) -> Unin
         _warn_of_public_data(engine, dialogue)
     dialogue.confirm(question)
     dropped = triggers.remove_live(engine)  # first, so that the deletions below are not captured
-    removed = BroughtData(bridge_of(settings).database).remove() if settings else None
-    if data:
+    removed = None
+    if settings is not None:
+        brought = BroughtData(bridge_of(settings).database)
+        removed = brought.remove()
+        if rses := brought.staying_rses():
+            dialogue.note(f"These foreign RSEs stay, since files here still have replicas there: {some_of(rses)}.")
         _warn_of_public_data(engine, dialogue)
         dialogue.note("The scopes of other organisations stay, since Rucio cannot delete a scope.")
     if tables:  # last: the steps above read them

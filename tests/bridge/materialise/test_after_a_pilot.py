@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import pytest
 from rucio.common.types import InternalAccount, InternalScope
-from rucio.core import account, rse, scope
-from rucio.db.sqla.constants import AccountType
+from rucio.core import account, did, identity, rse, scope
+from rucio.db.sqla.constants import AccountType, DIDType, IdentityType
 
 from nsync.core.namespace.keys import Rse
+from nsync.rucio_access.tables.distances import connect_rses
+from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.operations import BroughtData
 from tests.support.bridge.storage import changing
 from tests.support.databases.instances import Instance, settle
 
@@ -93,3 +96,31 @@ def test_only_an_empty_scope_of_nsync_passes_to_its_new_home(
     assert bool(cms.parked()) is not is_taken
     owners = cms.query("SELECT account FROM scopes WHERE scope = :scope", scope=local)
     assert owners == [("nsync-atlas" if is_taken else owner,)]
+
+
+@pytest.mark.parametrize("fts", ["https://new.invalid", None])
+def test_the_transfer_settings_of_a_pilot_follow_the_new_options(federation: list[Instance], fts: str | None) -> None:
+    atlas, cms, _ = federation
+    atlas.publish_dataset("atlas", "d1")
+    settle([atlas, cms])
+    with cms.session() as session:
+        connect_rses(session, "https://pilot.invalid", 1, None)
+        connect_rses(session, fts, 7, None)
+    assert cms.query("SELECT DISTINCT value FROM rse_attr_map WHERE key = 'fts'") == ([(fts,)] if fts else [])
+    assert cms.query("SELECT DISTINCT distance FROM distances") == ([(7,)] if fts else [])
+
+
+def test_a_removal_takes_the_data_of_a_pilot_and_not_those_of_namesakes(federation: list[Instance]) -> None:
+    _, cms, _ = federation
+    triggers.remove_live(cms.engine)
+    add_deleted(cms, "PILOT_DISK", {"nsync_origin": "pilot"})
+    with cms.session() as session:
+        for name in ("nsync-pilot", "nsync-robot"):
+            account.add_account(InternalAccount(name), AccountType.SERVICE, None, session=session)
+        person = InternalAccount("nsync-belle2")
+        account.update_account(person, "account_type", AccountType.USER, session=session)
+        identity.add_account_identity("somebody", IdentityType.X509, person, "a@b.invalid", session=session)
+        for name in ("nsync-pilot", "nsync-robot", "nsync-belle2"):
+            did.add_did(InternalScope("belle2"), name, DIDType.DATASET, InternalAccount(name), session=session)
+    BroughtData(cms.bridge.database).remove()
+    assert cms.names("belle2") == {"nsync-robot", "nsync-belle2"}

@@ -105,6 +105,19 @@ def deleted_rows(bed):
     advice.paste("nsync diff")
 
 
+@cures("parked", is_alone=True, is_slow=True)
+def deleted_rse_of_the_same_name(bed):
+    bed.published()
+    for verb in ("add", "remove"):
+        assert bed.cms.run(["rucio", "rse", verb, "ATLAS_NEW"]).returncode == 0
+    assert bed.atlas.run(["rucio", "rse", "update", "SE", "--key", "name", "--value", "NEW"]).returncode == 0
+    listed = bed.advice(bed.cms, "parked").paste("nsync conflict list", codes=(0, 4))
+    for command in dict.fromkeys(listed.commands):
+        if command.startswith("rucio rse"):
+            listed.paste(command)
+    bed.cms.restart()
+
+
 @cures("parked", "parked-at-peer", is_slow=True)
 def private_scope_of_the_same_name(bed):
     for member in bed.members:

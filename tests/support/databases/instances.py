@@ -15,7 +15,7 @@ from typing import Any
 from rucio.common.exception import RucioException
 from rucio.common.types import InternalAccount, InternalScope
 from rucio.core import did as core_did
-from rucio.core import opendata, replica
+from rucio.core import opendata, replica, rse_counter
 from rucio.core.rse import get_rse_id
 from rucio.core.rule import add_rule
 from rucio.core.scope import add_scope
@@ -268,10 +268,16 @@ class Instance:
             yield session
 
     def addresses(self, scope: str, name: str) -> list[str]:
-        """Returns the addresses that Rucio lists for the files of a DID."""
+        """Returns the addresses that Rucio lists for the files of a foreign DID."""
         with self.session() as session:
             files = replica.list_replicas([{"scope": InternalScope(scope), "name": name}], session=session)
             return sorted(address for file in files for address in file["pfns"])
+
+    def run_abacus(self) -> None:
+        """Updates the counters of all RSEs, as Rucio's daemon does."""
+        with self.session() as session:
+            for rse_id in rse_counter.get_updated_rse_counters(None, None, session=session):
+                rse_counter.update_rse_counter(rse_id, session=session)
 
     def add_scope(self, scope: str) -> None:
         self.move_disk()  # not all kinds of instances begin with __init__

@@ -58,7 +58,7 @@ def connect_rses(
     """
     before = _NONE if memory is None else _Connected(*json.loads(memory))
     now = _NONE if fts is None else _Connected(fts, distance, *_rses(session, vo))
-    if now == before:
+    if now == before and memory is not None:
         return memory
     # Existing rows follow the options. Only new RSEs get rows, so none deleted by hand returns.
     of_vo = select(_RSES.c.id).where(_RSES.c.vo == vo)
@@ -85,9 +85,12 @@ def _rses(session: Session, vo: str) -> tuple[list[str], list[str]]:
 
 
 def _follow(session: Session, table: Table, column: str, was: Any, value: Any, where: ColumnElement[bool]) -> None:
-    """Gives nsync's own rows another value, or deletes them if that is None."""
-    if was is not None and was != value:
-        own = (where, table.c[column] == was, table.c.updated_at == UNTOUCHED)
+    """Gives nsync's own rows another value, or deletes them if that is None. Where `was` is None,
+    an earlier installation may have left some."""
+    if was is None or was != value:
+        own = [where, table.c.updated_at == UNTOUCHED]
+        if was is not None:
+            own.append(table.c[column] == was)
         change = delete(table) if value is None else update(table).values({column: value, "updated_at": UNTOUCHED})
         session.execute(change.where(*own))
 
