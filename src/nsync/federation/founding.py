@@ -18,6 +18,7 @@ from nsync.store import join_requests
 
 FEDERATION = "opendata"
 """Names a new federation if its founder does not."""
+AFTER = "after"
 
 
 def organisation_entry(name: str, roots: Sequence[str], scopes: Sequence[str], dois: Sequence[str]) -> dict[str, Any]:
@@ -25,12 +26,22 @@ def organisation_entry(name: str, roots: Sequence[str], scopes: Sequence[str], d
     return {"name": name, "roots": [*roots], "threshold": 1, "scopes": [*scopes], "dois": [*dois]}
 
 
+def first_charter(name: Optional[str], organisation: dict[str, Any], after: Optional[str]) -> Document:
+    """Returns version 1, whose hash is the id of the federation. `after` is the id of the founder's
+    earlier federation: without it, the same root key and prefixes would give that id again."""
+    charter = documents.new_charter(name or FEDERATION, [organisation])
+    return charter if after is None else Document(charter.kind, {**charter.body, AFTER: after}, {})
+
+
 def first_documents(
-    name: Optional[str], organisation: dict[str, Any], instance_in: Callable[[FederationId], dict[str, Any]]
+    name: Optional[str],
+    organisation: dict[str, Any],
+    instance_in: Callable[[FederationId], dict[str, Any]],
+    after: Optional[str] = None,
 ) -> list[Document]:
     """Returns the first charter and its founder's manifest, without signatures. Raises ConfigError
     if they could never be valid."""
-    charter = documents.new_charter(name or FEDERATION, [organisation])
+    charter = first_charter(name, organisation, after)
     federation = documents.charter_body(charter).federation
     manifest = documents.new_manifest(federation, organisation["name"], 1, [instance_in(federation)])
     documents.manifest_body(manifest)

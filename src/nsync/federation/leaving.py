@@ -151,6 +151,8 @@ def _prepare(
         for line in Votes(known.current_document(), drafts[-1]).describe([me.organisation]):
             dialogue.note(line)
         dialogue.note(f"{me.organisation} can never come back with this name or its scope prefixes.")
+        if not forget:
+            dialogue.note("To come back under another name, add --forget. Otherwise your earlier data are parked here.")
     dialogue.confirm(f"Leave the federation {settings.charter.name!r}?")
     dialogue.note("waiting until every peer answers")
     _require_peers(settings, authors=())  # the logs still grow, so they cannot be compared yet

@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from shlex import quote
 from typing import Any, NamedTuple, Optional
 
-from nsync.core.charter import amendments, documents, prefixes, requests, roots, splits
+from nsync.core.charter import amendments, departures, documents, prefixes, requests, roots, splits
+from nsync.core.charter.charter import author_id
 from nsync.core.charter.documents import CHARTER, Document
 from nsync.core.charter.invitation import Invitation
 from nsync.core.charter.known_documents import KnownDocuments
@@ -56,7 +58,7 @@ def found(
     its address and proposes other prefixes. Raises ConfigError."""
     site = InstanceSetup(given.directory, dialogue)
     known = site.known()
-    site.desired = desired_setup(known, given)
+    site.desired = desired_setup(known, given, has_documents=bool(len(known)))
     organisation = site.desired.organisation
     stored.require_present(known, organisation)
 
@@ -68,7 +70,7 @@ def found(
     elif removed_dois:
         raise ConfigError("there is no charter here yet, so no prefix can be removed; leave out --remove-doi")
     else:
-        made = founding.first_documents(federation, site.organisation(signing), site.instance)
+        made = _first_documents(site, federation, site.organisation(signing))
 
     # The operator sees what will be shared before he signs, and signs before Rucio is changed.
     check_competing(known, next_charter, organisation, signing, dialogue)
@@ -77,6 +79,7 @@ def found(
     _decide_options(site, known)
     site.install()  # it makes the table for the documents
     saved = stored.save(site.engine, signed, site.files.key, checked=known)
+    stored.record_key(site.engine, site.desired.name, site.node_key())
     site.report_new_pin(known, saved)
     return _outcome(site, saved, made)
 
@@ -99,13 +102,14 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     # An organisation that only its own line has admitted asks for the same again.
     is_left_out = is_same_federation and mine.anchor is not None and theirs.member(mine.anchor.organisation) is None
     describing_me = mine if is_left_out else theirs
-    site.desired = desired_setup(describing_me, given)
+    site.desired = desired_setup(describing_me, given, has_documents=bool(len(mine)))
     stored.require_present(theirs, site.desired.organisation)
     if is_same_federation:
         _confirm_line(mine, theirs, dialogue)
     else:
         _require_new_name_for_heir(theirs, site.desired)
 
+    site.require_unused_key(theirs)
     entry = _entry(describing_me, site, signing)
     next_charter = _other_prefixes(theirs, site.desired) if member_of(theirs, entry) else []
     made = [*next_charter, *_manifest(describing_me, site)]
@@ -117,10 +121,18 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     # The request comes first, so that Rucio is unchanged if it is refused.
     admission.request(theirs, entry, site.desired.url)
     _leave_own_federation(site, theirs)
+    # A node that is started before the approval would fill the new tables from these files.
+    if len(earlier := saved_charter.read(site.files.key)) and earlier.federation != theirs.federation:
+        saved_charter.discard(site.files.key)
     site.install()
     # The manifest can be stored only with a charter that lists its organisation.
     admitting = admission.wait(theirs, entry)
     known = _store_and_send(site, admission, admitting, signed)
+    if not is_same_federation and theirs.charter().key_of(author_id(site.node_key().public)) is not None:
+        dialogue.note(
+            f"This database lacks the earlier log of {site.desired.name}. The node fetches it, and all members may then"
+            " report 'branched-log'. To end that, run 'nsync key rotate' when the peers are up to date."
+        )
     if not next_charter and _other_prefixes(known, site.desired):
         raise ConfigError(
             f"the members have approved an earlier request of {site.desired.organisation}, with other prefixes; run"
@@ -130,6 +142,27 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
 
 
 # ---- the steps
+
+
+def _first_documents(site: InstanceSetup, federation: Optional[str], organisation: dict[str, Any]) -> list[Document]:
+    """Returns the documents that found a federation. The key folder may be that of an earlier one.
+    Only its founder gets the same one again, if he repeats his command and has not left."""
+    earlier = saved_charter.read(site.files.key)
+    if not earlier.lines.versions:
+        return founding.first_documents(federation, organisation, site.instance)
+    name, after = earlier.charter().name, earlier.document(earlier.federation).body.get(founding.AFTER)
+    is_repeated = founding.first_charter(federation, organisation, after).hash == earlier.federation
+    staying = departures.staying(earlier)
+    if not is_repeated or organisation["name"] not in staying:
+        after = earlier.federation.hex()
+        site.dialogue.note(f"This founds a new federation. The keys in {site.files.directory} were used in {name!r}.")
+    elif others := sorted(staying - {organisation["name"]}):
+        site.dialogue.warn(
+            f"the same root key and options give the earlier federation {name!r} again, so nodes of"
+            f" {', '.join(others)} that still run will exchange data with this one. For a new federation, add"
+            f" --federation {quote(f'{name}-2')}"
+        )
+    return founding.first_documents(federation, organisation, site.instance, after)
 
 
 def _check_membership(known: KnownDocuments, organisation: str, federation: Optional[str], dialogue: Dialogue) -> None:
@@ -162,6 +195,7 @@ def _store_and_send(
     assert admitting.anchor is not None
     anchor = admitting.anchor._replace(organisation=site.desired.organisation)
     known = stored.save(site.engine, [*admitting, *signed], site.files.key, anchor)
+    stored.record_key(site.engine, site.desired.name, site.node_key())
     if splits.unsettled_lines(known):
         site.dialogue.warn("this invitation is too old to decide between the lines of the charter; ask for a new one")
     with suppress(NsyncError):  # the node sends them too
@@ -275,4 +309,4 @@ def _leave_own_federation(site: InstanceSetup, theirs: KnownDocuments) -> None:
     site.dialogue.note(f"the federation {charter.name!r}, in which {site.desired.name} was alone, ends")
     triggers.remove_live(site.engine)
     migrations.drop(site.engine)
-    saved_charter.anchor_file(site.files.key).unlink(missing_ok=True)
+    saved_charter.discard(site.files.key)

@@ -88,13 +88,14 @@ class DesiredSetup(NamedTuple):
         return organisation_of(self.name)
 
 
-def desired_setup(known: KnownDocuments, given: SiteOptions) -> DesiredSetup:
+def desired_setup(known: KnownDocuments, given: SiteOptions, has_documents: bool = True) -> DesiredSetup:
     """Completes the options of a command with what rucio.cfg and the documents say about this
-    instance. A given option wins. Raises ConfigError."""
+    instance. A given option wins. `has_documents` tells whether the database is in a federation.
+    Raises ConfigError."""
     _check_readers(given.readers, given.rucio, given.public)
     name = _instance_name(given)
     charter = known.charter() if len(known) else None
-    _require_same_name(name, charter)
+    _require_same_name(name, charter, has_documents)
     url = given.url or _url_in_manifest(known, charter, name)
     scopes = given.scopes or _scopes_in_charter(charter, organisation_of(name))
 
@@ -144,12 +145,20 @@ def _instance_name(given: SiteOptions) -> str:
     return name
 
 
-def _require_same_name(name: str, charter: Optional[Charter]) -> None:
+def _require_same_name(name: str, charter: Optional[Charter], has_documents: bool) -> None:
     """Raises ConfigError if this Rucio is a member already, under another name."""
     configured_name = configured_option("instance")
     if configured_name is None or configured_name == name:
         return
-    if charter is not None and charter.by_name(configured_name):
+    configured = None if charter is None else charter.by_name(configured_name)
+    if configured is None:
+        return
+    if configured.is_closed and has_documents:
+        raise ConfigError(
+            f"--name {name}: this Rucio still has the tables of {configured_name}, which has left; run 'nsync bridge"
+            " remove --tables' first"
+        )
+    if not configured.is_closed:
         raise ConfigError(
             f"--name {name}: this Rucio is the instance {configured_name!r} already, by [nsync] instance, and keeps"
             " its name; leave out --name. If rucio.cfg is the copy of another Rucio's, remove its section [nsync]"

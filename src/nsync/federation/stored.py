@@ -20,7 +20,7 @@ from nsync.instance import options, saved_charter
 from nsync.instance.config import egress_proxy
 from nsync.rucio_access.host.engine import get_engine
 from nsync.signing import SigningKey
-from nsync.store import documents, federation_id, migrations
+from nsync.store import documents, federation_id, migrations, own_keys
 from nsync.store.sql.transactions import writing
 from nsync.transport import clone_check
 from nsync.transport.http.client import ask_unauthenticated
@@ -75,6 +75,12 @@ def save(
     return saved
 
 
+def record_key(engine: Engine, instance: str, key: SigningKey) -> None:
+    """Remembers that this site has listed `key`. Call it when the manifest is stored."""
+    with writing(engine) as connection:
+        own_keys.record(connection, instance, key.public)
+
+
 def require_original(engine: Engine, key_file: Path) -> None:
     """Raises ConfigError if this database is a clone of the instance with this key (R4.5). A clone
     may have the root key too. With a missing or new key, `[nsync] instance` counts."""
@@ -124,8 +130,7 @@ def require_present(known: KnownDocuments, organisation: str) -> None:
     if member is not None and member.has_left:
         raise ConfigError(
             f"{organisation} has left the federation {known.charter().name!r}, or was expelled, and that is final. To"
-            " come back, run 'nsync bridge remove --tables', remove [nsync] from rucio.cfg, and join with another"
-            " --name and other scope prefixes"
+            " come back, run 'nsync bridge remove --tables', and join with another --name and other scope prefixes"
         )
 
 

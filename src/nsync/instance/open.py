@@ -18,7 +18,7 @@ from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
 from nsync.signing import verify
-from nsync.store import charter_upgrade, documents, migrations
+from nsync.store import charter_upgrade, documents, migrations, own_keys
 from nsync.store.sql.transactions import writing
 from nsync.transport.clone_check import CloneCheck
 
@@ -43,6 +43,7 @@ def prepare_documents(bridge: Bridge, key_file: Path) -> None:
     ConfigError if the upgrade needs a decision: 'nsync bridge install' may not have run."""
     with writing(bridge.engine) as connection:
         charter_upgrade.upgrade(connection)
+        own_keys.record(connection, bridge.me.name, bridge.me.key)  # an upgraded or restored database lacks it
         known = documents.known(connection)
     saved_charter.save(known, key_file)
 

@@ -58,6 +58,20 @@ def _write(path: Path, text: str, key_file: Path) -> None:
             os.chown(path, key_file.stat().st_uid, key_file.stat().st_gid)
 
 
+def read(key_file: Path) -> KnownDocuments:
+    """Returns the copied documents, of whichever federation they are."""
+    return _copied(KnownDocuments(), documents_file(key_file))
+
+
+def discard(key_file: Path) -> None:
+    """Deletes both files, so that empty tables do not get them. Logs a warning if it cannot."""
+    try:
+        anchor_file(key_file).unlink(missing_ok=True)  # first, since it names one of the documents
+        documents_file(key_file).unlink(missing_ok=True)
+    except OSError as error:
+        LOG.warning("the charter of the earlier federation stays beside the key: %s. Remove it", error)
+
+
 def restore(engine: Engine, key_file: Path) -> None:
     """Gives a database what only the files have. Raises ConfigError."""
     with engine.connect() as connection:

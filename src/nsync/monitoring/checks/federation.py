@@ -16,7 +16,7 @@ from nsync.errors import some_of
 from nsync.instance import names
 from nsync.instance.checks import Fault, Subject
 from nsync.instance.state import PeerSummary
-from nsync.store import documents, join_requests
+from nsync.store import documents, join_requests, own_keys
 from nsync.store.logs import stamps
 from nsync.store.logs.revoked_keys import not_in_effect
 from nsync.store.peers import running_nodes
@@ -237,6 +237,22 @@ def void_keys(subject: Subject) -> Iterator[Fault]:
                 " organisation runs 'nsync key relist KEY'; otherwise a root key is misused",
                 things=len(keys),
             )
+
+
+def keys_listed_elsewhere(subject: Subject) -> Iterator[Fault]:
+    """Finds the instances and keys of this organisation for which this site has not signed."""
+    me = subject.settings.me
+    for name, keys in own_keys.listed_elsewhere(subject.connection, me.name).items():
+        where = "this instance"
+        if name != me.name:
+            where = f"the instance {name} at {names.instance(documents.newest(subject.connection), name).url}"
+        named = [key.key.hex()[:12] + ("" if key.ends is None else " (revoked since)") for key in reversed(keys)]
+        yield Fault.advising(
+            f"a root key of {me.organisation} was used elsewhere to list the key {some_of(named)} for {where}",
+            f"If nobody of {me.organisation} has done that, the root key is stolen: replace it now"
+            " (docs/operator/root_keys.md)",
+            things=len(keys),
+        )
 
 
 def approvals(subject: Subject) -> Iterator[Fault]:

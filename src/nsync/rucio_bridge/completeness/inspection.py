@@ -16,6 +16,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Inventory
 from nsync.core.namespace.keys import Attachment, Did, Fact
 from nsync.records.file_lists import shortfall
+from nsync.rucio_access.tables.accounts import account_of, owner_of_scope
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.causes import (
@@ -96,6 +98,12 @@ class Inspector:
         if any(value.code == withheld.TOO_MANY for value in withheld.of(self.tx.connection, [root])):
             # It is paused by the publish limit. Peers are told the names of incomplete collections.
             return Inspected(None)
+        organisation = self.tx.charter.home(root.scope)
+        if organisation is not None and organisation.has_left:
+            owner = owner_of_scope(self.tx.session, swapped(root.scope))
+            if owner is not None and owner.external != account_of(organisation.name):
+                # The scope is local, as after a change of this site's name. Nobody can share it.
+                return Inspected(None)
         return Inspected(self._why_only_here(root).verdict(root, home, 0))
 
     def _why_only_here(self, root: Did) -> Causes:
