@@ -101,6 +101,8 @@ def _print_kept(kept_files: Iterable[KeptFile]) -> None:
         click.echo(f"rule {rule} of {account}, made for {rule_did}, keeps in {dataset}:")
         for file in files:
             why = f"taken out of {file.taken_from} by changeset {file.changeset} at {time_of(Stamp(file.since_ms, 0))}"
+            if not file.changeset:
+                why = "the changeset is not known"
             warning = "  MAY BE THE LAST COPY" if file.may_be_last else ""
             if file.withdrawn:
                 warning = "  WITHDRAWN BY ITS HOME"

@@ -323,3 +323,19 @@ def test_a_foreign_file_that_the_necromancer_here_has_marked_lost_is_found_and_r
     assert cms.query("SELECT DISTINCT state, tombstone FROM replicas WHERE scope = 'atlas'") == [("A", None)]
     assert causes(either, D) == ["", "", ""]
     assert rule_of(cms, mirror(cms))["locks_ok_cnt"] == 2
+
+
+def test_a_rule_that_an_earlier_installation_has_moved_goes_on_keeping(either):
+    atlas, cms = either[:2]
+    atlas.publish_dataset("atlas", "d", files=2)
+    settle([atlas, cms])
+    mirror(cms)
+    detaches(atlas)
+    settle([atlas, cms])
+    cms.edit("DELETE FROM nsync_keeping", "DELETE FROM nsync_kept_file")
+    atlas.set_open(*D[1:], True)
+    atlas.detach(*D[1:], [("atlas", "d.f1")])
+    atlas.set_open(*D[1:], False)
+    settle([atlas, cms])
+    assert not deleted(cms)
+    assert set(kept(cms)) == {"atlas:d.f0", "atlas:d.f1"}

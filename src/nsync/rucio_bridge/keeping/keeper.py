@@ -98,7 +98,8 @@ class Keeper:
         self._stage.count(_LEAVING)
         made_by_nsync = {keeping.container for keeping in keepings}
         for did in sorted(self._ruled):
-            if did.scope == KEPT_SCOPE and did.name not in made_by_nsync:
+            is_unknown = did.scope == KEPT_SCOPE and did.name not in made_by_nsync
+            if is_unknown and not containers.recover(self._session, did.name):
                 continue  # users have put this rule on kept files themselves
             for rule in containers.rules_of(self._session, *names_of(did)):
                 self._keep(rule, batch, now_ms)
