@@ -9,11 +9,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from rucio.common.types import InternalAccount, InternalScope
+from rucio.core import did, opendata
 from rucio.db.sqla import models
 from sqlalchemy import Connection, text
 
 from nsync.rucio_access.host import engine, schema_version
+from nsync.rucio_access.tables.distances import connect_rses
 from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.operations import BroughtData
 from nsync.store import migrations
 from nsync.store.sql import lock_waits, stand_alone, transactions
 from tests.support.databases.instances import Instance, cycle, everything, settle
@@ -160,6 +164,45 @@ def test_foreign_data_change_only_the_listed_tables_and_send_one_kind_of_message
         assert cms.query("SELECT name FROM dids WHERE is_new") == []
     skipped = names_in(" ".join(action for action, _, _ in rows_of("Rucio would")))
     assert {event for (event,) in atlas.query("SELECT event_type FROM messages")} <= skipped
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("is_counted", [False, True])
+def test_a_removal_leaves_rows_in_just_the_listed_tables_and_changes_no_older_row(
+    atlas: Instance, postgres_server: Server, rucio_on_postgres: str, tmp_path: Path, is_counted: bool
+) -> None:
+    with copied(postgres_server, rucio_on_postgres, tmp_path, "cms", ["cms"]) as cms:
+        cms.add_scope("cms")
+        cms.publish_dataset("cms", "own")
+        cms.run_abacus()
+        before = everything(cms)
+        atlas.add_scope("atlas")
+        atlas.add_files("atlas", ["a.zip"])
+        with atlas.session() as session:
+            scope = InternalScope("atlas")
+            inner = {"scope": scope, "name": "inner", "bytes": 1, "adler32": "00000001"}
+            did.attach_dids(scope, "a.zip", [inner], InternalAccount("root"), session=session)
+            did.set_metadata(scope, "a.zip", "colour", "red", session=session)
+        for _ in cycle(atlas, "atlas", 1):
+            with atlas.session() as session:
+                opendata.update_opendata_did(scope=scope, name="public1", meta={"title": "One"}, session=session)
+            settle([atlas, cms])
+        with cms.session() as session:
+            connect_rses(session, "https://fts.invalid", 1, None)
+        if is_counted:
+            cms.run_abacus()
+
+        triggers.remove_live(cms.engine)
+        BroughtData(cms.bridge.database).remove()
+        migrations.drop(cms.engine)
+
+        after = everything(cms)
+        listed = names_in(" ".join(what for what, _ in rows_of("what stays, even with `--data`")))
+        assert {table for table in after if after[table] != before[table]} == listed
+        assert [row for table in after for row in before[table] if row not in after[table]] == []
+        assert cms.query("SELECT rse FROM rses WHERE deleted") == [("ATLAS_DISK",)]
+        cms.run_abacus()
+        assert cms.query("SELECT used, files FROM rse_usage JOIN rses ON id = rse_id WHERE deleted") == [(0, 0)]
 
 
 # ---- locks and connections
