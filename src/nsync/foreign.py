@@ -7,15 +7,20 @@ Rucio, so this module needs Rucio's server code and its rucio.cfg.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, Optional
+
+from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import RseEntry
 from nsync.foreign_storage import SiteStorage, is_path_below, protocol_problem
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 from nsync.rucio_access.listing_cache import forget_listing
+from nsync.rucio_access.tables import subscriptions
 from nsync.rucio_access.tables.distances import connect_rses
 from nsync.rucio_access.tables.metadata import columns_of, metadata_problem
+from nsync.rucio_access.tables.rse_changes import foreign_columns, harmless_entry
 from nsync.rucio_access.tables.rse_names import rse_name
 from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES, protocol_of
 
@@ -23,7 +28,9 @@ __all__ = [
     "SiteStorage",
     "columns_of",
     "connect_rses",
+    "foreign_columns",
     "forget_listing",
+    "harmless_entry",
     "is_path_below",
     "is_valid",
     "metadata_problem",
@@ -33,6 +40,7 @@ __all__ = [
     "protocol_problem",
     "rse_attributes",
     "rse_name",
+    "subscription_problems",
 ]
 
 
@@ -69,3 +77,10 @@ def protocol_columns(entry: RseEntry, is_nullable: bool) -> list[dict[str, Any]]
             }
         )
     return rows
+
+
+def subscription_problems(session: Session, rse_ids: Collection[str]) -> dict[str, str]:
+    """Returns those of these read-only RSEs that break an active subscription. Each has a text that
+    names one such subscription, and says how to correct it."""
+    all_broken = subscriptions.broken_by(session, rse_ids)
+    return {harm.rse_id: broken.problem_with_command for broken in all_broken for harm in broken.harms}

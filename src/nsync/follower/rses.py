@@ -18,7 +18,6 @@ from rucio.core.rse import (
     update_rse,
 )
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import RSEType
 from sqlalchemy import Engine, false, inspect, select
 
 from nsync import Rse, RseEntry, foreign
@@ -28,6 +27,8 @@ from nsync.follower.state import Code, Kind, Misfit
 ORIGIN, SHARED_NAME = "nsync_origin", "nsync_rse"
 """The attributes that say for which shared RSE an RSE stands. The second is needed only if the
 operator has added it under another name."""
+FOREIGN = "nsync_foreign"
+"""The attribute by which an RSE expression excludes all foreign RSEs."""
 DOWNTIME = "nsync_downtime"
 """Marks an RSE that the follower has closed for reading. One that the operator closed stays so."""
 ALLOW_STORAGE = "[nsync-follow] allow_storage"
@@ -63,7 +64,7 @@ class RseWriter:
         self._storage = foreign.SiteStorage(own_protocols, options.allowed, ALLOW_STORAGE)
 
     def _read_attributes(self) -> dict[str, dict[str, Any]]:
-        keys = [ORIGIN, SHARED_NAME, DOWNTIME, *foreign.rse_attributes(NOT_SHARED)]
+        keys = [ORIGIN, SHARED_NAME, FOREIGN, DOWNTIME, *foreign.rse_attributes(NOT_SHARED)]
         table = models.RSEAttrAssociation.__table__
         attributes: dict[str, dict[str, Any]] = defaultdict(dict)
         for row in self._session.execute(select(table).where(table.c.key.in_(keys))):
@@ -82,11 +83,20 @@ class RseWriter:
         entries = dict.fromkeys(self._site.rse_ids, NOT_SHARED)
         if self._site.scopes.choice.patterns:
             entries.update(self._site.namespace.rses())
-        misfits = []
+        misfits = {}
         for rse, entry in sorted(entries.items()):
             if rse.instance not in self._own_instances and (misfit := self._write_or_close(rse, entry)):
-                misfits.append(misfit)
-        return misfits
+                misfits[rse] = misfit
+        # An RSE has one line. A subscription that is broken already is the more urgent reason.
+        return list((misfits | self._broken_subscriptions()).values())
+
+    def _broken_subscriptions(self) -> dict[Rse, Misfit]:
+        problems = foreign.subscription_problems(self._session, self._site.rse_ids.values())
+        return {
+            rse: Misfit(Kind.RSE, rse.instance, rse.rse, Code.LOCAL_RULE, problems[rse_id])
+            for rse, rse_id in self._site.rse_ids.items()
+            if rse_id in problems
+        }
 
     def _write_or_close(self, rse: Rse, entry: RseEntry) -> Optional[Misfit]:
         rse_id = self._site.rse_ids.get(rse)
@@ -94,14 +104,21 @@ class RseWriter:
         if misfit is None and rse_id is None:
             misfit = self._check_name(rse)
         if misfit is None:
+            entry, harm = foreign.harmless_entry(self._session, rse, entry, rse_id, self._site.vo)
+            if harm is not None:
+                misfit = Misfit(Kind.RSE, rse.instance, rse.rse, Code.LOCAL_RULE, harm)
+                if rse_id is None:
+                    return misfit
             refusal = refusal_of(self._session, partial(self._write, rse, entry))
             if refusal is None:
-                return None
+                return misfit
             misfit = Misfit(Kind.RSE, rse.instance, rse.rse, Code.REFUSED, refusal)
         if rse_id is None:
             self._site.rse_ids.pop(rse, None)  # its new row was rolled back
         else:
             self._write_protocols(rse_id, NOT_SHARED)  # the old ones may be unsafe now, or wrong
+            self._write_attribute(rse_id, FOREIGN, "True")
+            self._update(rse_id, {"availability_write": False, "availability_delete": False})
         return misfit
 
     def _check_protocols(self, rse: Rse, entry: RseEntry) -> Optional[Misfit]:
@@ -128,7 +145,7 @@ class RseWriter:
         rse_id = self._site.rse_ids[rse]
         self._write_columns(rse_id, dict(entry.attributes))
         self._write_protocols(rse_id, entry)
-        for key, value in foreign.rse_attributes(entry).items():
+        for key, value in {**foreign.rse_attributes(entry), FOREIGN: "True"}.items():
             self._write_attribute(rse_id, key, value)
 
     def _add(self, rse: Rse) -> None:
@@ -149,15 +166,10 @@ class RseWriter:
         is_down = stated.get("availability_read") == "False"
         is_open_here = row.availability_read or DOWNTIME in self._attributes[rse_id]
         self._write_attribute(rse_id, DOWNTIME, "True" if is_down and is_open_here else None)
-        columns = {
-            "deterministic": False,  # each replica has the path that its owner states
-            "availability_read": is_open_here and not is_down,
-            "availability_write": False,
-            "availability_delete": False,
-            "volatile": stated.get("volatile") == "True",
-            "staging_area": stated.get("staging_area") == "True",
-            "rse_type": RSEType.TAPE if stated.get("rse_type") == "TAPE" else RSEType.DISK,
-        }
+        self._update(rse_id, {**foreign.foreign_columns(stated), "availability_read": is_open_here and not is_down})
+
+    def _update(self, rse_id: str, columns: dict[str, Any]) -> None:
+        row = self._rows[rse_id]
         changed = {column: value for column, value in columns.items() if getattr(row, column) != value}
         if changed:
             update_rse(rse_id, changed, session=self._session)

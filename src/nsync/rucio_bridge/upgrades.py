@@ -18,7 +18,7 @@ from nsync.rucio_bridge import late_rows, stale
 from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.storage import released_rows
+from nsync.rucio_bridge.storage import read_only, released_rows
 from nsync.rucio_bridge.sums import table as sums
 from nsync.store.catalogue import rules_version
 from nsync.store.records import index as record_index
@@ -45,6 +45,11 @@ class Upgrade(NamedTuple):
     changes whose rows must be written. Its second argument says whether this Rucio is polled."""
     can_recur: Callable[[], bool] = lambda: False
     """Tells whether to look for it at each step, and not only when the node starts."""
+
+
+def _mark_foreign_rses(tx: RucioTransaction, _is_polled: bool) -> bool:
+    read_only.correct(tx.session)
+    return False
 
 
 UPGRADES = (
@@ -74,6 +79,12 @@ UPGRADES = (
         UpgradeMoment.AFTER_PUBLISHING,
         is_needed=released_rows.may_exist,
         list_changes=lambda tx, _: released_rows.list_again(tx),
+    ),
+    Upgrade(
+        "marks of foreign RSEs",
+        UpgradeMoment.AFTER_PUBLISHING,
+        is_needed=read_only.is_any_wrong,
+        list_changes=_mark_foreign_rses,
     ),
     Upgrade(
         "sums",

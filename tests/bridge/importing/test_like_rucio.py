@@ -26,6 +26,7 @@ from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES
 from tests.support.bridge.curating import key, set_open_data
 from tests.support.bridge.importing import HTTPS, ImportSite
 from tests.support.bridge.storage import changing, set_attribute
+from tests.support.bridge.subscriptions import subscribe
 from tests.support.databases.instances import ROOT
 from tests.support.scenarios import daemons
 
@@ -138,6 +139,20 @@ def test_an_rse_of_a_source_can_only_be_read_and_follows_its_source(site: Import
     for name, why in (("FAR", "no import of portal"), ("DISK", "no import of portal"), ("no name", "schema")):
         with pytest.raises(ConfigError, match=why):
             site.importer().storage([ImportedRse(name, (HTTPS,))])
+
+
+def test_an_import_warns_of_the_subscriptions_that_its_rse_breaks(site: ImportSite) -> None:
+    try:
+        with site.home.session() as session:
+            subscribe(session, {"copies": "*", "rse_expression": "*"})
+            subscribe(session, {"copies": "*", "rse_expression": "(*)\\nsync_foreign"}, name="corrected")
+        for importer in (site.importer(dry_run=True), site.importer()):
+            importer.storage([ImportedRse("WARNED", (HTTPS,))])
+            (warning,) = importer.rse_warnings(["WARNED", "DISK"])
+            assert "subscription custodial of root selects the read-only WARNED, so" in warning
+            assert "run: rucio subscription update custodial" in warning
+    finally:
+        site.home.edit("DELETE FROM subscriptions")
 
 
 def test_rucios_options_for_open_data_and_subscriptions_hold(site: ImportSite, monkeypatch: pytest.MonkeyPatch) -> None:

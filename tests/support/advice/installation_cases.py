@@ -14,9 +14,9 @@ from nsync.store import migrations
 from nsync.testbed.layout import free_ports
 from nsync.transport.http import tls
 from tests.support.advice.bed import cures
-from tests.support.bridge import storage
+from tests.support.bridge import storage, subscriptions
 from tests.support.nodes import LOOPBACK
-from tests.support.scenarios.daemons import FTS
+from tests.support.scenarios.daemons import FTS, judge_cleaner
 from tests.support.stores.database import set_back_to_0012
 
 _END_SESSIONS = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{}'"
@@ -232,6 +232,24 @@ def yes_for_true(bed):
     storage.set_attribute(bed.atlas, "OpenData", "yes")
     bed.publish()
     bed.advice(bed.atlas, "mistyped-attribute").paste("rucio rse")
+
+
+@cures("broken-subscription", is_alone=True, is_slow=True)
+def subscription_to_all_disks(bed):
+    bed.published()
+    with bed.cms.session() as session:
+        subscriptions.subscribe(session, {"copies": "*", "rse_expression": "*"})
+    bed.advice(bed.cms, "broken-subscription").paste("rucio subscription update")
+
+
+@cures("stuck-rule", is_alone=True, is_slow=True)
+def rule_at_a_foreign_rse(bed):
+    bed.published()
+    bed.cms.add_scope(subscriptions.SCOPE)
+    subscriptions.add_private_dataset(bed.cms, "raw")
+    subscriptions.add_rule(bed.cms, "raw", "ATLAS_SE", ignore_availability=True)
+    bed.advice(bed.cms, "stuck-rule").paste("rucio rule update")
+    judge_cleaner(bed.cms)
 
 
 @cures("unshared-rse", is_slow=True)

@@ -16,13 +16,13 @@ from nsync.importing.records import locations
 from nsync.importing.records.locations import Locations
 from nsync.importing.writer.importer import Importer, used_by
 from nsync.importing.writer.items import ImportedDid, ImportedRse
-from nsync.importing.writer.rses import SOURCE
 from nsync.instance import names
 from nsync.instance.dialogue import Dialogue
 from nsync.records import addresses
 from nsync.records.pfn import WEB_SCHEMES
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
+from nsync.rucio_access.tables.rse_names import SOURCE
 from nsync.rucio_access.tables.rse_rows import protocol_of, protocol_rows
 from nsync.wording import choices, hint, slip_of
 
@@ -79,7 +79,7 @@ class ImportTarget:
                 self._dialogue.note(f"The RSE {rse.name} {made} for {_addresses(rse.protocols)}, read-only.")
         for name in sorted(used - self._advised):
             self._advised.add(name)
-            for warning in importer.sharing_warnings([name]):
+            for warning in importer.rse_warnings([name]):
                 self._dialogue.warn(warning)
             self._note_missing_https(name)
 

@@ -161,7 +161,7 @@ class ImportRound:
         self._report.warnings += storage.left_out + storage.unused_options
         self._report.lacking += len(storage.unsupported)
         self._importer.storage(list(storage.rses.values()))
-        self._report.warnings += self._importer.sharing_warnings([rse.name for rse in storage.rses.values()])
+        self._report.warnings += self._importer.rse_warnings([rse.name for rse in storage.rses.values()])
         return storage
 
     def _await_recovery(self, listed: ListedStates) -> None:

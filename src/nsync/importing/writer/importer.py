@@ -40,7 +40,7 @@ from nsync.importing.writer.ownership import HasScope
 from nsync.importing.writer.parts import AT_ROW, ImportCase
 from nsync.importing.writer.refusals import Refusals, shared_identities
 from nsync.importing.writer.reports import ItemRefused, ItemReport
-from nsync.importing.writer.rses import RseWriter, sharing_warnings
+from nsync.importing.writer.rses import RseWriter, sharing_warnings, subscription_warnings
 from nsync.importing.writer.writing import ImportWriter
 from nsync.instance import config
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
@@ -84,10 +84,10 @@ class Importer:
         if self._dry_run_memory is not None:
             self._dry_run_memory.rses.update((rse.name, rse) for rse in rses)
 
-    def sharing_warnings(self, rses: Sequence[str]) -> list[str]:
-        """Returns a warning for each of these RSEs that is not shared. It is a step of the import,
-        so that a dry run sees the RSEs that it would have made."""
-        return self._run(lambda steps: steps.sharing_warnings(rses, config.rse_expression()))
+    def rse_warnings(self, rses: Sequence[str]) -> list[str]:
+        """Returns warnings for those of these RSEs that are not shared, or break a subscription. It
+        is a step of the import, so that a dry run sees the RSEs that it would have made."""
+        return self._run(lambda steps: steps.rse_warnings(rses, config.rse_expression()))
 
     def write(
         self, items: Sequence[ImportedDid], rses: Sequence[ImportedRse] = (), suspended: Collection[Did] = ()
@@ -261,8 +261,8 @@ class _Import:
     def storage(self, rses: Sequence[ImportedRse]) -> None:
         self.rses.write(rses)
 
-    def sharing_warnings(self, rses: Sequence[str], expression: str) -> list[str]:
-        return list(sharing_warnings(self._tx, rses, expression))
+    def rse_warnings(self, rses: Sequence[str], expression: str) -> list[str]:
+        return [*sharing_warnings(self._tx, rses, expression), *subscription_warnings(self._tx, rses)]
 
     def write_at(self, rses: Sequence[ImportedRse], items: Sequence[ImportedDid]) -> list[ImportOutcome]:
         """Writes RSEs, and then items. Raises _StorageUnused if no accepted item uses one of the

@@ -20,11 +20,12 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Replica, Rse
 from nsync.importing.writer.desired_state import MADE, can_be_stored
 from nsync.importing.writer.parts import AT_ROW, DIDS_MAX, ImportCase, ImportedPart, PartStore, streamed
-from nsync.importing.writer.rses import SOURCE, source_mark
+from nsync.importing.writer.rses import source_mark
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import sidecar
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.rse_names import SOURCE
 from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.own_rows import capture_again
 from nsync.store import schema

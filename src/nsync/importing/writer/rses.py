@@ -19,15 +19,14 @@ from nsync.importing.writer.items import ImportedRse
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid
-from nsync.rucio_access.tables import rse_rows
+from nsync.rucio_access.tables import rse_rows, subscriptions
 from nsync.rucio_access.tables.rows import RSES
+from nsync.rucio_access.tables.rse_names import FOREIGN, SOURCE
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.capture import shared_rses
-from nsync.rucio_bridge.storage import foreign_rses, offers
+from nsync.rucio_bridge.storage import foreign_rses, offers, read_only
 from nsync.store.sql import named_values
 
-SOURCE = "nsync_source"
-"""The attribute of an RSE that names the source which has made it."""
 _STATED = "attributes of imported RSEs"
 
 
@@ -83,6 +82,12 @@ def sharing_warnings(tx: RucioTransaction, names: Collection[str], expression: s
             yield f"the RSE {name} is not shared, so others cannot read its files; {why}"
 
 
+def subscription_warnings(tx: RucioTransaction, names: Collection[str]) -> list[str]:
+    """Returns a warning for each subscription that one of these RSEs breaks, as it is read-only."""
+    rse_ids = [rse_id for rse_id, name in read_only.names(tx.connection).items() if name in names]
+    return [broken.problem_with_command for broken in subscriptions.broken_by(tx.session, rse_ids)]
+
+
 def _changed_by_hand(stated: Mapping[str, str], current: Mapping[str, str]) -> dict[str, Optional[str]]:
     """Returns the attributes that are not as the import has left them; None for a deleted one."""
     downtime, _ = storage.DOWN  # `foreign_rses` itself keeps an RSE closed that was closed by hand
@@ -107,6 +112,7 @@ def _own_rse(tx: RucioTransaction, source: str, name: str) -> LocalRse:
     if rse_id is None:
         rse_id = add_rse(name, **foreign_rses.READ_ONLY, session=tx.session)
         add_rse_attribute(rse_id, SOURCE, source_mark(source), session=tx.session)
+        add_rse_attribute(rse_id, FOREIGN, True, session=tx.session)
     local = tx.rows.rses([rse_id])[rse_id]
     if local.deleted:
         raise ConfigError(f"RSE {name} was deleted here, and Rucio keeps its name; choose another one")

@@ -7,27 +7,32 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import chain
 from typing import Any, Optional
+from uuid import UUID
 
 from rucio.common.constants import RseAttr
-from sqlalchemy import Row, text
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import LockState, ReplicaState
+from sqlalchemy import Row, select, text
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields, storage
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
 from nsync.instance import config
-from nsync.instance.checks import Fault, Subject
+from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.monitoring.checks import anonymous_read
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
-from nsync.rucio_access.tables import opendata, rse_rows, scope_names
+from nsync.rucio_access.tables import opendata, rse_rows, scope_names, subscriptions
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
-from nsync.rucio_access.tables.rows import RSE_ID, RSES, Rows
+from nsync.rucio_access.tables.rows import REPLICAS, RSE_ID, RSES, Rows
+from nsync.rucio_access.tables.rse_names import only_own
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.completeness import current_sums
-from nsync.rucio_bridge.storage import offers, transfers
+from nsync.rucio_bridge.storage import offers, read_only, transfers
 from nsync.rucio_bridge.sums import PRIVATE, due_parents, files_in, parents_at, shared_types
+from nsync.store.sql.queries import using_indexes
 
 SAMPLES_MAX = 100
 """In how many datasets a file to read is looked for, at each RSE."""
@@ -48,6 +53,48 @@ def mistyped_attributes(subject: Subject) -> Iterator[Fault]:
     """Finds RSEs that were meant to be shared, but whose attribute misses the expression."""
     for attribute in shared_rses.mistyped(Session(bind=subject.connection), subject.settings.rse_expression):
         yield Fault(str(attribute), attribute.fix)
+
+
+def broken_subscriptions(subject: Subject) -> Iterator[Fault]:
+    """Finds the subscriptions that a foreign or imported RSE breaks (R7.4)."""
+    for broken in subscriptions.broken_by(Session(bind=subject.connection), read_only.names(subject.connection)):
+        yield Fault(broken.problem, broken.command)
+
+
+def stuck_rules(subject: Subject) -> Iterator[Fault]:
+    """Finds the rules that wait for a copy at a foreign or imported RSE. It starts from the
+    replicas there, so it reads no other rule (R7.14)."""
+    session = Session(bind=subject.connection)
+    rse_of_rule = {
+        rule_id: name
+        for rse_id, name in read_only.names(subject.connection).items()
+        for rule_id in _rules_waiting_at(session, rse_id)
+    }
+    for rule_id, name in sorted(rse_of_rule.items())[:NAMED_MAX]:
+        with using_indexes(subject.connection):
+            rule = session.get(models.ReplicationRule, rule_id)
+        if rule is None:  # it has just ended
+            continue
+        # A subscription with split_rule names the RSE itself.
+        expression = only_own("EXPRESSION" if rule.rse_expression == name else rule.rse_expression)
+        yield Fault(
+            f"rule {rule_id} on {rule.scope.external}:{rule.name} is stuck at the read-only RSE {name}. Add a rule for"
+            f" your own RSEs, {expression}, and when that is OK, end the stuck one",
+            f"rucio rule update {rule_id} --locked false --lifetime 0",
+        )
+    if (rest := len(rse_of_rule) - NAMED_MAX) > 0:
+        yield Fault(f"further rules that are stuck at read-only RSEs: {rest}", "", things=rest, is_rest=True)
+
+
+def _rules_waiting_at(session: Session, rse_id: str) -> set[str]:
+    """Returns the ids of the rules that lock a replica which is missing at an RSE."""
+    replica = REPLICAS.c
+    is_missing = (replica.rse_id == rse_id, replica.lock_cnt > 0, replica.state != ReplicaState.AVAILABLE)
+    with using_indexes(session.connection()):
+        missing = session.execute(select(replica.scope, replica.name).where(*is_missing))
+        files = [(scope.internal, name) for scope, name in missing]
+    locks = look_up(session, f"{RSE_ID}, c.rule_id, c.state", "locks c", ("c.scope", "c.name"), files)
+    return {UUID(str(rule_id)).hex for at, rule_id, state in locks if at == rse_id and state != LockState.OK.value}
 
 
 def sourceless_rses(subject: Subject) -> Iterator[Fault]:

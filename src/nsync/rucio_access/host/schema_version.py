@@ -59,10 +59,14 @@ COLUMNS = {
         "created_at delete_lan delete_wan extended_attributes hostname impl port prefix read_lan read_wan rse_id scheme"
         " third_party_copy_read third_party_copy_write updated_at write_lan write_wan"
     ),
-    "rses": "availability_read deleted deterministic id rse rse_type staging_area updated_at volatile",
+    "rses": (
+        "availability_delete availability_read availability_write deleted deterministic id rse rse_type staging_area"
+        " updated_at volatile"
+    ),
     "rules": "account copies deleted_at expires_at id locked name rse_expression scope",
     "scopes": "account scope updated_at",
     "sources": "name rse_id scope",
+    "subscriptions": "account filter lifetime name replication_rules state",
     "updated_dids": "created_at id name rule_evaluation_action scope updated_at",
     "virtual_placements": "name scope",
 }

@@ -16,6 +16,11 @@ ORIGIN = "nsync_origin"
 SHARED_NAME = "nsync_rse"
 """The attribute with the shared name of a foreign RSE, if the operator chose its name
 here."""
+SOURCE = "nsync_source"
+"""The attribute of an imported RSE that names the source which has made it."""
+FOREIGN = "nsync_foreign"
+"""The attribute that is True for each foreign or imported RSE. An expression cannot ask whether
+ORIGIN is set. It is never shared."""
 FORMER = "former:"
 """Comes before a name that no RSE of this instance has any more, in place of an id in the
 outbox."""
@@ -32,3 +37,8 @@ def shared_rse(instance: str, name: str, origin: Any, shared_name: Any) -> Rse:
     if origin is None:
         return Rse(instance, name)
     return Rse(str(origin), str(shared_name or name[len(str(origin)) + 1 :]))
+
+
+def only_own(expression: str) -> str:
+    """Returns an RSE expression that selects the same, without the foreign and imported RSEs."""
+    return f"({expression})\\{FOREIGN}"

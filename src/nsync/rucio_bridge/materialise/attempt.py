@@ -20,7 +20,7 @@ from typing import TypeVar
 
 from rucio.core.message import add_message
 
-from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
+from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import close_key, open_data_key
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Replica, Rse, did_of
@@ -29,6 +29,8 @@ from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import archives, metadata, opendata
 from nsync.rucio_access.tables.private_values import OF_DRAFTS
+from nsync.rucio_access.tables.rows import matches
+from nsync.rucio_access.tables.rse_changes import harmless_entry
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import waiting_rules, waiting_states
@@ -196,14 +198,32 @@ class Attempt:
         if self.parking.reasons:  # of this part or an earlier one: everything will be undone
             return
 
+        waiting = self._park_harmful_changes(desired, actual) if kind == fields.RSE else ()
         # What is gone is released by its writer, which alone knows whether the row stays.
-        self.parking.release_part(part, actual, but=gone)
+        self.parking.release_part(part, actual, but=[*gone, *waiting])
         if kind == fields.DID:
             new_but_with_rows = (desired.keys() & actual.keys()) - part.before.keys()
             LocalChanges(self.tx).require_not_new(new_but_with_rows)
             self.changed.note_written(part)
             self.to_read_again |= self.changed.unpublished_suspensions
         _WRITERS[kind](self, desired, gone, actual)
+
+    def _park_harmful_changes(self, desired: dict[Fact, Entry], actual: Mapping[Fact, Entry]) -> Collection[Fact]:
+        """Parks the existing RSEs whose changes would break a subscription, and returns them. Their
+        other changes stay in `desired`, since no address or downtime may wait for that (R7.6)."""
+        reasons: dict[Fact, Reason] = {}
+        for rse in _of(Rse, desired):
+            entry, local = desired[rse], self.rows.rse_of(rse)
+            if rse.instance == self.instance or local is None:
+                continue
+            assert isinstance(entry, RseEntry)
+            desired[rse], why = harmless_entry(self.session, rse, entry, local.id)
+            if why is not None:
+                reasons[rse] = Reason(ReasonCode.LOCAL, f"{rse}: {why}")
+                if matches(desired[rse], actual.get(rse)):
+                    del desired[rse]
+        self.parking.park_partly_written(reasons)
+        return reasons
 
     def _compare(
         self, kind: int, part: ChangedEntries, private: Mapping[Fact, Reason]

@@ -29,6 +29,7 @@ from nsync.rucio_access.tables import accounts, metadata
 from nsync.rucio_access.tables.accounts import account_of
 from nsync.rucio_access.tables.opendata import UNIQUE_COLUMNS, dids_with
 from nsync.rucio_access.tables.rows import SCOPES
+from nsync.rucio_access.tables.rse_changes import harmless_entry
 from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, rse_name
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import parked
@@ -211,7 +212,8 @@ class EntryChecks:
 
     def _rse_reason(self, fact: Rse, entry: RseEntry) -> Optional[Reason]:
         """Returns the first reason why a foreign RSE cannot be written: its name is not allowed, a
-        protocol is unsafe or reaches the own storage, or its name is taken."""
+        protocol is unsafe or reaches the own storage, its name is taken, or it would break a
+        subscription."""
         if fact.instance == self.instance:
             return None
         needs_name = self.rows.reusable_rse(fact) is None
@@ -227,7 +229,16 @@ class EntryChecks:
         same_name = self.session.execute(select(models.RSE.deleted).where(models.RSE.rse == rse_name(fact))).first()
         if needs_name and same_name is not None:
             return Reason(ReasonCode.LOCAL, _taken_rse_name(fact, same_name.deleted))
-        return None
+        return self._subscription_reason(fact, entry)
+
+    def _subscription_reason(self, fact: Rse, entry: RseEntry) -> Optional[Reason]:
+        """Says which subscription a new or restored RSE would break. An existing one is written in
+        part (`attempt`)."""
+        local = self.rows.reusable_rse(fact)
+        if local is not None and not local.deleted:
+            return None
+        _, why = harmless_entry(self.session, fact, entry, None if local is None else local.id)
+        return None if why is None else Reason(ReasonCode.LOCAL, f"{fact}: {why}")
 
 
 def _taken_rse_name(fact: Rse, is_deleted: bool) -> str:

@@ -93,13 +93,14 @@ class Parking:
         """The facts that do not fit in this try."""
         self._missing_ends: set[Fact] = set()
         """The DIDs and RSEs that refused facts need, and that this Rucio lacks."""
-        self._has_leftovers = False
+        self._has_rest = False
+        """Whether rows stay, or are written only in part."""
         self._new_count, self._new_reasons = 0, set[str]()
 
     @property
     def is_whole(self) -> bool:
         """Tells whether nothing of the batch waits or stays."""
-        return not self.reasons and not self._has_leftovers and not self._waiting_alone
+        return not self.reasons and not self._has_rest and not self._waiting_alone
 
     @property
     def was_joined(self) -> bool:
@@ -197,8 +198,14 @@ class Parking:
         The other facts of `gone` are no longer parked."""
         self.release([fact for fact in gone if fact not in leftovers])
         if leftovers:
-            self._has_leftovers = True
+            self._has_rest = True
             self._park(leftovers, leftovers, self.batch.as_kind(BatchKind.LEFTOVER), had_row=leftovers)
+
+    def park_partly_written(self, reasons: Mapping[Fact, Reason]) -> None:
+        """Parks foreign RSEs whose rows lack a change. Nothing else waits for them."""
+        if reasons:
+            self._has_rest = True
+            self._park_each(reasons, had_row=reasons)
 
     def leave_out(self) -> bool:
         """Lets refused facts wait alone, so that the next try leaves them out. Returns False if
@@ -217,6 +224,7 @@ class Parking:
         }
         if foreign_rses:  # only these for now; the next try shows what else does not fit
             self._let_wait_alone(foreign_rses)
+            self.catalogue.changes.add(foreign_rses)  # else one that only a replica needs would lose its reason
             return True
 
         if self._has_parked and refused == parked.waiting_alone(self.session, refused):
