@@ -12,6 +12,7 @@ from rucio.db.sqla.constants import AccountType, RequestState
 
 from nsync.errors import ConfigError
 from nsync.preservation.mirrors import rules, tables
+from nsync.rucio_bridge.storage import read_only
 from tests.support.bridge import storage
 from tests.support.bridge.curating import settle_and_compare, status
 from tests.support.bridge.mirrors import Heard, add, copy_all, problems, remove, report, ruled, run_node
@@ -133,7 +134,10 @@ def test_a_large_dataset_is_left_to_the_injector(federation: list[Instance], mon
     assert report(cms).amounts.copied == (1, 2, 20)
 
 
-def test_no_rule_is_made_while_a_foreign_rse_could_get_the_copy(federation: list[Instance]) -> None:
+def test_no_rule_is_made_while_a_foreign_rse_could_get_the_copy(
+    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(read_only, "correct", lambda _: None)  # the node has not closed the RSE again yet
     atlas, cms, _ = federation
     atlas.publish_dataset("atlas", "a", files=1)
     settle_and_compare(federation)
