@@ -476,7 +476,7 @@ def test_sizes_whose_sum_overflows_do_not_stop_the_bridge(what: str, atlas: Inst
 @pytest.mark.parametrize(
     "attributes",
     [
-        (("nsync_origin", "atlas"),),
+        (("nsync_foreign", "False"), ("nsync_origin", "atlas")),
         (("OpenData", "True"), ("nsync_origin", "belle2")),
         (("OpenData", "True"), ("fts", "https://cms.example.org:8446")),
         (("oidc_support", "True"), ("sign_url", "s3")),
@@ -494,6 +494,7 @@ def test_a_peer_sets_no_attribute_that_steers_the_local_rucio(
         atlas.query("SELECT a.key, a.value FROM rse_attr_map a JOIN rses r ON r.id = a.rse_id WHERE r.rse = 'CMS_DISK'")  # type: ignore[arg-type]
     )
     assert found.pop("nsync_origin") == "cms"
+    assert found.pop("nsync_foreign") == "true"
     assert set(found) <= {"OpenData", "CMS_DISK"}
 
 

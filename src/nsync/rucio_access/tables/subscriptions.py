@@ -156,6 +156,8 @@ class _Selection:
 
     def harms(self, subscription: Subscription) -> Iterator[Harm]:
         for index, rule in enumerate(subscription.rules):
+            if self._is_safe(subscription, rule):
+                continue
             selected = self._select(rule["rse_expression"])
             read_only = [rse for rse in selected if rse["id"] in self._rse_ids]
             if not read_only:
@@ -171,6 +173,12 @@ class _Selection:
                 if effect := self._effect(subscription, index, rse, own):
                     yield Harm(rse["id"], rse["rse"], index, effect)
 
+    def _is_safe(self, subscription: Subscription, rule: _Rule) -> bool:
+        """Tells whether the expression of a split rule need not be evaluated. A large site has
+        hundreds of them with weights, which no read-only RSE has."""
+        is_plain_split = subscription.is_split and rule["copies"] != "*" and not rule.get("chained_idx")
+        return is_plain_split and not self._eligible_for(subscription, rule)
+
     def _effect(
         self, subscription: Subscription, index: int, rse: RseColumns, own: Sequence[RseColumns]
     ) -> Optional[Effect]:
@@ -182,16 +190,16 @@ class _Selection:
                 return None
             # Rucio takes the account and the weight of an earlier rule.
             earlier_rules = subscription.rules[:index]
-            is_eligible = any(self._is_eligible(subscription, earlier, rse) for earlier in earlier_rules)
+            is_eligible = any(rse["id"] in self._eligible_for(subscription, earlier) for earlier in earlier_rules)
             return _effect_if_split(rule, is_eligible, rse)
-        is_eligible = self._is_eligible(subscription, rule, rse)
+        is_eligible = rse["id"] in self._eligible_for(subscription, rule)
         if subscription.is_split:
             return _effect_if_split(rule, is_eligible, rse)
         return _effect_if_whole(rule, is_eligible, rse, own)
 
-    def _is_eligible(self, subscription: Subscription, rule: _Rule, rse: RseColumns) -> bool:
+    def _eligible_for(self, subscription: Subscription, rule: _Rule) -> set[str]:
         account = rule.get("account", subscription.account.external)
-        return rse["id"] in self._eligible(account, subscription.account.vo, rule.get("weight"))
+        return self._eligible(account, subscription.account.vo, rule.get("weight"))
 
     def _read_eligible(self, name: str, vo: str, weight: Optional[str]) -> set[str]:
         """Returns the ids of the read-only RSEs that are eligible for an account and a weight."""
