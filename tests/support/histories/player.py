@@ -447,7 +447,7 @@ class Player:
                 is_allowed = subject in subjects and values.issuperset(_VALUE.findall(repr(statement.value)))
             elif field is None and not before.unfinished:
                 is_allowed = self.model.may_be_retracted(subject)
-                # cms may retract its own statement of a link, which stays since the home has one too.
+                # cms may retract its own statement of a link, which stays by that of the home.
                 is_allowed |= subject in self.now.grantee.missing & self.now.grantee.of_home
             else:
                 is_allowed = subject.dids <= self.model.ever_shared
