@@ -46,14 +46,16 @@ def list_(all_: bool, json_: bool) -> None:
 
     A conflict is the same at every instance: a merge rule preferred one statement to another. The
     list names the merge rule and the instance that must act, and begins with what this instance can
-    resolve. A parked fact concerns only this instance: its Rucio cannot take the rows.
+    resolve. A parked fact concerns only this instance: its Rucio cannot take the rows. The list
+    also has your records that a grantee has erased or shrunk.
 
     Exit codes: 0 there are none, 1 failed, 4 there are some.
     """
     with library.conflicts.unresolved() as unresolved:
         if json_:
             facts = map(library.conflicts.fact_json, unresolved.facts())
-            stream_json({"conflicts": [conflict.as_json() for conflict in unresolved.conflicts]}, "parked", facts)
+            conflicts = [conflict.as_json() for conflict in unresolved.conflicts]
+            stream_json({"conflicts": conflicts, **unresolved.removals_json(in_detail=False)}, "parked", facts)
         else:
             _print_list(unresolved, all_)
     if unresolved:
@@ -72,7 +74,8 @@ def show(what: str, json_: bool) -> None:
     WHAT is a DID (SCOPE:NAME), a scope, an RSE (INSTANCE/RSE), or a batch as 'conflict list' names
     it. For a conflict, the command shows which statement is in effect, which was overruled, and who
     must act. For a parked fact, it shows since when and why it is parked, whether Rucio has a row
-    for it, what waits for it, what resolves it, and what accepting its batch would do.
+    for it, what waits for it, what resolves it, and what accepting its batch would do. For a
+    record that a grantee has erased or shrunk, it shows what is missing.
 
     Exit codes: 0 nothing was found, 1 failed, 4 there are conflicts or parked facts.
     """
@@ -81,7 +84,8 @@ def show(what: str, json_: bool) -> None:
         if json_:
             batches = {name: batch._asdict() for name, batch in unresolved.batch_reports().items()}
             conflicts = [conflict.as_json() for conflict in unresolved.conflicts]
-            stream_json({"conflicts": conflicts, "batches": batches}, "parked", unresolved.details())
+            removals = unresolved.removals_json(in_detail=True)
+            stream_json({"conflicts": conflicts, "batches": batches, **removals}, "parked", unresolved.details())
         elif unresolved:
             _print_details(unresolved)
         else:
@@ -96,7 +100,7 @@ def show(what: str, json_: bool) -> None:
     )
 )
 @click.argument("batch", type=param_types.NAME)
-@click.option("--partial", is_flag=True, help="Leave the facts that do not fit parked. This option is required.")
+@click.option("--partial", is_flag=True, help="Leave the facts that do not fit parked. A batch requires this.")
 @click.option("--dry-run", is_flag=True, help="Show what would be written, and change nothing.")
 @yes_option()
 @json_option()
@@ -110,8 +114,21 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
     about 1 s for each 10000 files. On PostgreSQL the node and Rucio's writers wait only for the
     same rows. On SQLite they wait for all of it.
 
+    BATCH can also be your record (SCOPE:NAME) that a grantee has erased or shrunk. The command then
+    accepts the removal: it ends the report, and changes no data.
+
     Exit codes: 0 done, 1 failed.
     """
+    if (note := library.decisions.removal_note(batch)) is not None:
+        if not dry_run:
+            library.decisions.accept_removal(note, _Question(yes))
+        if json_:
+            as_json({"batch": batch, "written": 0, "rest": [], "dry_run": dry_run})
+        else:
+            click.echo(f"{'would be accepted' if dry_run else 'accepted'}: {note}")
+        return
+    if not partial and ":" in batch:
+        fail(f"no removal is reported for {batch}; 'nsync conflict list' lists the records and batches")
     if not partial:
         fail(
             f"a parked batch cannot be accepted as a whole; 'nsync conflict accept \"{batch}\" --partial' writes the"
@@ -136,7 +153,7 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
 
 @conflict.command(
     short_help="Publish local data again that another instance removed.",
-    epilog=examples("nsync conflict publish 'cms 12-40 left'"),
+    epilog=examples("nsync conflict publish 'cms 12-40 left'", "nsync conflict publish atlas.open:run1"),
 )
 @click.argument("batch", type=param_types.NAME)
 @yes_option()
@@ -147,9 +164,15 @@ def publish(batch: str, yes: bool, json_: bool) -> None:
     BATCH is a name that 'nsync conflict list' shows, and ends with 'left'. The node publishes the
     current rows.
 
+    BATCH can also be your record (SCOPE:NAME) that a grantee has erased or shrunk. The command then
+    restores its DIDs, its attachments and its state. It cannot bring lost bytes back.
+
     Exit codes: 0 done, 1 failed.
     """
-    count = library.decisions.publish_again(batch, _Question(yes))
+    if (note := library.decisions.removal_note(batch)) is not None:
+        count = library.decisions.restore(note, _Question(yes))
+    else:
+        count = library.decisions.publish_again(batch, _Question(yes))
     if json_:
         as_json({"batch": batch, "published": count})
     else:
@@ -171,6 +194,8 @@ class _Question(Dialogue):
 
 
 def _print_list(unresolved: Unresolved, all_: bool) -> None:
+    for note in unresolved.removals:
+        click.echo(f"{note}\n  {note.advice}")
     _print_conflicts(unresolved, all_)
     _print_parked(unresolved.causes_by_reason(), all_)
     if all_:
@@ -190,6 +215,8 @@ def _print_list(unresolved: Unresolved, all_: bool) -> None:
 
 
 def _print_details(unresolved: Unresolved) -> None:
+    for note in unresolved.removals:
+        click.echo(f"{note}\n  missing: {some_of(unresolved.missing(note), DETAILS_MAX)}\n  {note.advice}")
     for conflict in unresolved.conflicts:
         _print_rule(conflict, unresolved.instance)
         click.echo(f"  {_conflict_text(conflict)}\n    stamps: {conflict.conflict.stamps}")

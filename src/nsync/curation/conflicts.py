@@ -26,6 +26,7 @@ from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.completeness import RemovalNote, Retractions, removal_notes
 from nsync.rucio_bridge.parked import ParkedFact, locked_batches
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS
@@ -200,9 +201,12 @@ class Unresolved:
         self.conflicts = listing(tx, name)
         self.batches = self._counts()
         """How many of these facts each batch has, the oldest batch first."""
+        notes = removal_notes(tx.connection).values()
+        self.removals = [note for note in notes if name is None or name in names_of(note.record)]
+        """The own records that grantees have erased or shrunk."""
 
     def __bool__(self) -> bool:
-        return bool(self.conflicts or self.batches)
+        return bool(self.conflicts or self.batches or self.removals)
 
     def _counts(self) -> dict[str, int]:
         if self._name is None or self._name in self._all_batches:
@@ -265,6 +269,23 @@ class Unresolved:
                 {**fact_json(parked_fact), "here": _row(here.get(parked_fact.fact), shown.get(parked_fact.fact))}
                 for parked_fact in part
             )
+
+    def missing(self, note: RemovalNote) -> list[str]:
+        """Returns the DIDs and links that the record of `note` lacks."""
+        with scope_names.in_effect(self._tx.connection):
+            return list(map(str, sorted(Retractions(self._tx).missing(note))))
+
+    def removals_json(self, in_detail: bool) -> dict[str, Any]:
+        """Returns the field `removals` of `--json`; nothing if there are none."""
+        removals = [
+            {
+                "record": str(note.record),
+                "authors": sorted(note.since),
+                "missing": self.missing(note) if in_detail else [str(note.example)],
+            }
+            for note in self.removals
+        ]
+        return {"removals": removals} if removals else {}
 
     def batch_reports(self) -> dict[str, BatchReport]:
         """Describes each batch that has one of the facts."""

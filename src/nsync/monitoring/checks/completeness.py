@@ -109,6 +109,15 @@ def erased(subject: Subject) -> Iterator[Fault]:
         yield Fault(text, things=more, is_rest=True)
 
 
+def removed_by_grantees(subject: Subject) -> Iterator[Fault]:
+    """Finds the own records that grantees have erased or shrunk (R5.7)."""
+    notes = completeness.removal_notes(subject.connection)
+    for note in islice(notes.values(), NAMED_MAX):
+        yield Fault.advising(str(note), note.advice, note.command("show"))
+    if (more := len(notes) - NAMED_MAX) > 0:
+        yield Fault(f"grantees have erased or shrunk {more} more", things=more, is_rest=True)
+
+
 def outside_prefixes(subject: Subject) -> Iterator[Fault]:
     """Finds public data in scopes that the charter gives to nobody."""
     return _withheld(subject, [withheld.NO_HOME])

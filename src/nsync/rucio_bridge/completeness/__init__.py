@@ -2,16 +2,20 @@
 
 from nsync.rucio_bridge.completeness.causes import parked_example
 from nsync.rucio_bridge.completeness.digests import RowDigester
+from nsync.rucio_bridge.completeness.grantee_removals import RemovalNote, Retractions, removal_notes
 from nsync.rucio_bridge.completeness.losses import ERASED_MAX, erased, lost
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts, concerned_by_outbox, current_sums
 
 __all__ = [
     "ERASED_MAX",
     "CurrentVerdicts",
+    "RemovalNote",
+    "Retractions",
     "RowDigester",
     "concerned_by_outbox",
     "current_sums",
     "erased",
     "lost",
     "parked_example",
+    "removal_notes",
 ]

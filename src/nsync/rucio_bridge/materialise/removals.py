@@ -2,7 +2,7 @@
 
 Attachments are detached as Rucio detaches them. Rows of foreign replicas and DIDs are deleted if
 nothing local depends on them. This instance's own replicas, and the DIDs that its users made in its
-own scopes, stay.
+own scopes, stay. So do its records and drafts that a grantee has erased.
 
 What local rules, locks, replicas, attachments or users refer to stays too, and such DIDs are
 suspended. Each of these *leftover* rows gets a reason that names its local use, for the operator.
@@ -33,6 +33,7 @@ from nsync.rucio_access.tables.lookup import external, internal, look_up, names_
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.completeness.grantee_removals import erased_records
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, RSE_AND_SIZE, edge_rows, sums_by_rse
@@ -62,7 +63,7 @@ class Removal:
 
     def __init__(self, tx: RucioTransaction, stage: Stage) -> None:
         self.session, self.rows, self.charter, self.instance = tx.session, tx.rows, tx.charter, tx.me.name
-        self.stage, self.catalogue = stage, tx.catalogue
+        self._tx, self.stage, self.catalogue = tx, stage, tx.catalogue
         self.removed: Counter[str] = Counter()
         """How many rows were removed, by what they were."""
         self.suspended: set[Did] = set()
@@ -155,6 +156,7 @@ class Removal:
         # As in Rucio, links go with their child: a grantee may delete what it made in an own scope.
         own_children = {child for child in map(child_of, stated) if self.is_own(child)}
         deleted_children = self.removable(own_children - self.catalogue.entries(own_children).keys())
+        deleted_children -= erased_records(self._tx, deleted_children).keys()
         with_their_child = {link for link in stated if child_of(link) not in deleted_children}
         return with_their_child - self._detached_by_grantees(with_their_child)
 
@@ -186,6 +188,18 @@ class Removal:
             else:
                 reasons[fact] = Reason(ReasonCode.LOCAL, f"{text}; 'nsync conflict publish' shares it again")
         return reasons
+
+    def keep_records(self, gone: Collection[Did]) -> dict[Fact, Reason]:
+        """Returns the own records and drafts that grantees have erased, each with the reason why
+        its rows stay. Suspends the PUBLIC ones."""
+        authors = erased_records(self._tx, gone)
+        if not authors:
+            return {}
+        public = [did for did, row in self.rows.read_states(authors).items() if row.opendata == PUBLIC]
+        opendata.suspend(self.session, public)
+        self.suspended.update(public)
+        text = "{} was erased by {} and stays here, unshared, with its DOI and document"
+        return {did: Reason(ReasonCode.LOCAL, text.format(did, author)) for did, author in authors.items()}
 
     def suspend_restored(self, dids: Collection[Did]) -> None:
         """Suspends the PUBLIC rows whose retraction has just come back in the log of this instance.
