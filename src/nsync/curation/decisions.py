@@ -7,15 +7,19 @@ nothing.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Optional
 
 from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError, some_of
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
 from nsync.rucio_access.host.engine import get_engine
+from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.completeness import RemovalNote, removal_notes
 from nsync.rucio_bridge.operations import Accepted
 
 # ---- parked batches
@@ -37,6 +41,38 @@ def publish_again(batch: str, dialogue: Dialogue) -> int:
     bridge = bridge_of(config.read())
     dialogue.confirm(f"Publish the data of {batch!r} that was made here?")
     return bridge.publish_again(batch)
+
+
+# ---- records that grantees have erased or shrunk
+
+
+def removal_note(name: str) -> Optional[RemovalNote]:
+    """Returns the note about the record SCOPE:NAME; None if there is none."""
+    if ":" not in name:
+        return None
+    with bridge_of(config.read()).database.quick_read() as tx:
+        return removal_notes(tx.connection).get(Did(*name.split(":", 1)))
+
+
+def accept_removal(note: RemovalNote, dialogue: Dialogue) -> None:
+    """Ends the report about a record (R5.7)."""
+    dialogue.confirm(f"{note}. Accept this? 'nsync conflict publish' cannot restore it afterwards.")
+    operations.accept_removal(bridge_of(config.read()).database, note.record)
+
+
+def restore(note: RemovalNote, dialogue: Dialogue) -> int:
+    """Publishes again what a record has lost (R5.7). Returns the number of facts."""
+    bridge = bridge_of(config.read())
+    with bridge.database.reading() as tx:
+        facts = operations.restorable(tx, note.record)
+    if not facts:
+        raise ConfigError(
+            f"{note.record} cannot be restored here, since what it lacks is withdrawn or belongs to another"
+            f" home; '{note.command('accept')}' ends the report"
+        )
+    dialogue.confirm(f"Publish {some_of(list(map(str, sorted(facts))))} again?")
+    operations.restore_record(bridge.database, bridge.publisher, note.record, facts, wall_ms())
+    return len(facts)
 
 
 # ---- single DIDs

@@ -164,6 +164,12 @@ class ChangedFields:
                 entry, row = pairs[did]
                 changed[did].update(entry.stated())
                 changed[did].update(field for field in row.stated() if was_stated(statements, did, field))
+                # A grantee that makes an erased record again ends its large document (R3.8). Nobody
+                # has retracted that, so it stays at the home (R5.7).
+                if entry.opendata_meta is None and self._tx.charter.is_home(self._tx.me, did.scope):
+                    slots = statements.slots.get(Attribute(did, fields.OPENDATA_META), ())
+                    if did in waiting and not any(slot.retract for slot in slots):
+                        changed[did].discard(fields.OPENDATA_META)
         return changed
 
     def _protected(self, keys: Collection[Attribute], pairs: _EntriesWithRows) -> Iterator[Attribute]:

@@ -15,6 +15,7 @@ from sqlalchemy import Connection
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release, rows_release
 from nsync.rucio_bridge import late_rows, stale
+from nsync.rucio_bridge.completeness import grantee_removals
 from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
@@ -80,6 +81,12 @@ UPGRADES = (
         UpgradeMoment.AFTER_PUBLISHING,
         is_needed=sums.must_begin_again,
         list_changes=lambda tx, _: stale.begin_sums(tx),
+    ),
+    Upgrade(
+        "removals by grantees",
+        UpgradeMoment.AFTER_PUBLISHING,
+        is_needed=grantee_removals.must_search_logs,
+        list_changes=lambda tx, _: grantee_removals.search_logs(tx),
     ),
 )
 

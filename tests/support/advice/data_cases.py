@@ -139,6 +139,21 @@ def file_of_a_grantee_with_the_same_name(bed):
     bed.wait(lambda: cms.query("SELECT 1 FROM dids WHERE name = 'clash' AND did_type = 'D'"), bed.said)
 
 
+@cures("removed-by-grantee", is_slow=True, is_alone=True)  # its grant stays
+def file_that_a_grantee_detaches(bed):
+    atlas, cms = bed.atlas, bed.cms
+    data = bed.published(files=3)
+    atlas.says("grant", "add", "cms", atlas.scope, "write", "remove")
+    bed.wait(lambda: cms.query("SELECT 1 FROM nsync_shared_scope WHERE scope = :scope", scope=data.scope), bed.said)
+    for file, command in ((data.files[0], "nsync conflict publish"), (data.files[2], "nsync conflict accept")):
+        bed.wait_for_data()
+        change(cms, Did(data.scope, data.name), detach=[Did(data.scope, file)])
+        advice = bed.advice(atlas, "removed-by-grantee", saying=file)
+        assert f"missing: {data.scope}:{file}" in advice.paste("nsync conflict show", codes=(4,))
+        advice.paste(command)
+    data.files.pop()
+
+
 # ---- restores
 
 

@@ -159,7 +159,8 @@ class Attempt:
             dids = _of(Did, part)
             if not self.is_captured:
                 dataset_replicas.remove(self.tx, dids)
-            leaving = self.removal.removable(dids)
+            records = self.removal.keep_records(dids)
+            leaving = self.removal.removable(dids) - records.keys()
             if self.is_captured:  # the home retains the rows of what it retracts (R7.10)
                 leaving -= self.removal.retracted(dids)
             # The shared JSON goes first, since a row of metadata counts as a use of its DID.
@@ -172,7 +173,7 @@ class Attempt:
                 states = self.rows.read_states(withdrawn.among(self.tx.connection, _of(Did, made_here)))
                 opendata.suspend(self.session, [did for did, row in states.items() if row.opendata is not None])
             still_used = self.removal.dids(leaving)
-            self.parking.note_leftovers({**still_used, **made_here}, dids)
+            self.parking.note_leftovers({**still_used, **made_here, **records}, dids)
 
     def _write_sheets(self) -> None:
         """Writes the new files that came in sheets. Captured files have their rows already."""

@@ -25,6 +25,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.failures import RowsInUse, UnpublishedChanges
 from nsync.rucio_bridge import outdated, stale
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTarget
+from nsync.rucio_bridge.completeness import grantee_removals
 from nsync.rucio_bridge.materialise import private_content, row_locks
 from nsync.rucio_bridge.materialise.attempt import Attempt, DoesNotFit
 from nsync.rucio_bridge.materialise.checks import EntryChecks
@@ -34,7 +35,7 @@ from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.runs import writing
 from nsync.store import withdrawn, withheld
-from nsync.store.parked_codes import Reason, ReasonCode
+from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from nsync.store.sql import lock_waits
 from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_key_violation
 
@@ -74,6 +75,7 @@ class Materialise:
         """
         self.tx, self.catalogue = tx, tx.catalogue
         self.is_net = is_net
+        self.is_repair = repairs is not None
         self.patience = patience or row_locks.Patience()
         self.is_new = is_new
         self.sees_all = sees_all
@@ -88,6 +90,10 @@ class Materialise:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
         written. Raises StaleSnapshot and RowsInUse."""
         self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms)
+        if not self.is_repair and batch.kind is not BatchKind.LEFTOVER:  # these list no new removal
+            has_removals = grantee_removals.follow_changes(self.tx)
+            if has_removals and self.is_net:  # only single changesets tell what was open data then
+                raise DoesNotFit
         writing.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
         self.parking.join_batches(is_listed=self.patience.is_retry)
         last_attempt, to_read_again = self._write_or_park()
