@@ -25,7 +25,7 @@ from nsync.crdt import Slot, maximal
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import is_json, was_stated
 from nsync.rucio_access.tables.rows import matches
-from nsync.rucio_bridge import parked, waiting_states
+from nsync.rucio_bridge import cited_values, parked, waiting_states
 from nsync.store import schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import query_cache
@@ -190,13 +190,15 @@ class ChangedFields:
                 yield key
 
     def _is_own_change(self, reader: SlotReader, key: Attribute, slots: list[Slot], row: DidEntry) -> bool:
-        """Tells whether this instance has just stated a field, or has taken it back because it is
-        private."""
+        """Tells whether this instance has just stated a field from its row, or has taken it back
+        because it is private."""
         if not slots:
             return False
         if any(reader.name(slot.dot.author) != self._tx.me.name for slot in maximal(slots, reader.past)):
             return False
-        return self.is_captured or key.field in self._tx.private.public_values(row)
+        if key.field in self._tx.private.public_values(row):
+            return True
+        return self.is_captured and not cited_values.is_replaced(self._tx, key, row)
 
     # ---- what waits
 

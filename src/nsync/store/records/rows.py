@@ -17,6 +17,7 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.keys import Attribute, Did, did_of
+from nsync.crdt import Slot
 from nsync.records import doi, excerpts, facets, markup
 from nsync.records.authors import creators_of
 from nsync.records.citation import CITED_KEYS
@@ -51,21 +52,25 @@ def metadata_of(entry: DidEntry) -> dict[str, Any]:
 def as_published(catalogue: Catalogue, records: Mapping[Did, DidEntry]) -> dict[Did, DidEntry]:
     """Returns the entries as readers get them. A key of a citation has the last value of those who
     could also have written the document, so `write` neither adds nor replaces one."""
-    keys = [
-        Attribute(did, field)
-        for did, entry in records.items()
-        for field, _ in entry.meta
-        if field.removeprefix(fields.JSON_PREFIX) in CITED_KEYS
-    ]
+    keys = [Attribute(did, field) for did, entry in records.items() for field, _ in entry.meta if is_cited(field)]
     slots, published = catalogue.values(keys) if keys else {}, dict(records)
     for key in keys:
         did, stated = did_of(key.fact), slots.get(key, ())
-        document = Attribute(did, fields.OPENDATA_META)
-        allowed = [slot for slot in stated if catalogue.rulings.ruling(document, slot).effective]
+        allowed = [slot for slot in stated if is_of_publisher(catalogue, did, slot)]
         if len(allowed) < len(stated):
             winner = SlotReader(catalogue.rulings).value(key, allowed)
             published[did] = published[did].with_values({key.field: None if winner is None else winner.value})
     return published
+
+
+def is_cited(field: str) -> bool:
+    """Tells whether a field of the metadata can change a citation."""
+    return field.removeprefix(fields.JSON_PREFIX) in CITED_KEYS
+
+
+def is_of_publisher(catalogue: Catalogue, did: Did, slot: Slot) -> bool:
+    """Tells whether the author of a statement could also have written the document of `did`."""
+    return catalogue.rulings.ruling(Attribute(did, fields.OPENDATA_META), slot).effective
 
 
 def id_of(did: Did) -> int:
