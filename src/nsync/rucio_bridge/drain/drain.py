@@ -32,6 +32,7 @@ from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, DID
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.capture.outbox import facts_in
+from nsync.rucio_bridge.cited_values import with_citations_as_before
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.drain import accepting
 from nsync.rucio_bridge.drain.differences import takes_back
@@ -208,6 +209,7 @@ class Drain:
         statements = decision.statements + self._suspensions_of_emptying(shown)
         if self._only_takes_back:
             statements = [statement for statement in statements if takes_back(statement, shown)]
+        statements = with_citations_as_before(self.tx, statements, rows, shown)
 
         self._withheld.replace(
             facts, [*decision.withheld, *not_yet_public, *self._missed_by_others(unshared, unshared_rows)]
