@@ -45,6 +45,12 @@ def test_a_record_outlives_its_lifetime_at_the_grantee_and_is_restored_there(fed
     assert causes(pair, RECORD)[0] == ""
     assert atlas.children(*RECORD.names) == {"f", "other"}
     assert {row.code for row in withheld_at(cms)} == {"still-public"}
+
+    cms.add_files(SCOPE, ["scratch"])
+    collection(cms, RECORD, [Did(SCOPE, "scratch")])  # a user takes the name that seems free
+    cms.set_open(*RECORD.names, False)
+    settle(pair)
+    assert atlas.children(*RECORD.names) == {"f", "other"}
     cms.bridge.repair_drift(None, cms.now_ms)
     assert causes(pair, RECORD) == ["", ""]
     assert not withheld_at(cms)

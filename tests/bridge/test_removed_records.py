@@ -265,6 +265,18 @@ def test_the_report_ends_when_users_have_attached_everything_again(public):
         assert reported(atlas) == rest
 
 
+def test_a_new_dataset_of_the_grantee_does_not_become_the_erased_record(public):
+    atlas, cms = public
+    retract(public, *ERASURE)
+    settle(public)
+    cms.publish(Assert(D, Identity("D")))
+    settle(public)
+    assert held(atlas) == ("S", DOI, set())
+    assert cms.catalogue()[D].opendata == "SUSPENDED"
+    follow(atlas, "publish")
+    assert held(atlas) == ("S", DOI, {"a", "b"})
+
+
 def test_a_withdrawn_file_is_not_restored(public):
     atlas, _ = public
     retract(public, Attachment(D, B))

@@ -114,8 +114,14 @@ class ChangedFields:
 
     def _suspended_without_nsync(self, part: ChangedEntries, pairs: _EntriesWithRows) -> list[Did]:
         """Returns the SUSPENDED rows of DIDs that come back as PUBLIC in the own log, and that
-        these tables have never shown. They were suspended while nothing was captured (R4.5)."""
-        if not self._tx.is_applying_own_log:
+        these tables have never shown. They were suspended while nothing was captured (R4.5).
+
+        It also returns the own records whose name a grantee makes again after erasing them (R5.7).
+        """
+        tx = self._tx
+        author = None if tx.applying is None or self.is_captured else tx.charter.by_author(tx.applying)
+        is_foreign = author is not None and author.organisation != tx.me.organisation
+        if not is_foreign and not tx.is_applying_own_log:
             return []
         dids = []
         for did, (entry, row) in pairs.items():
@@ -123,6 +129,9 @@ class ChangedFields:
                 dids.append(did_of(did))
         if not dids:
             return []
+        if is_foreign:
+            own = {did for did in dids if tx.charter.is_home(tx.me, did.scope)}
+            return sorted(own.intersection(left.fact for left in parked.leftovers(tx.session))) if own else []
         # nsync itself suspends rows: those that wait, leftovers, and withdrawn ones.
         by_nsync = {*fields_of(self._tx.connection, dids), *parked.among(self._tx.session, dids)}
         statements = self._tx.catalogue.about(dids)

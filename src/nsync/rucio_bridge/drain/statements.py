@@ -36,7 +36,7 @@ from nsync.rucio_bridge.capture.outbox import can_leave
 from nsync.rucio_bridge.drain import accepting, granted_removals, withholding
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
-from nsync.rucio_bridge.drain.sharing import Unshared, is_public, links_among, named_dids
+from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids
 from nsync.store import schema, withheld
 from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_in
@@ -427,13 +427,25 @@ class StatementMaker:
                 return False  # this Retract waits for the home already
             return key in removable
 
-        new = list(filter(is_new, allowed))
+        new = self._without_namesakes(list(filter(is_new, allowed)))
         removed = retracted.intersection(statement.key for statement in new if keys.fact_of(statement.key) in facts)
         doubtful = granted_removals.doubtful(self.tx, removed)
         return Decision(
             [statement for statement in new if doubtful.isdisjoint((statement.key, keys.fact_of(statement.key)))],
             list(map(granted_removals.as_still_public, sorted(doubtful, key=keys.key_bytes))),
         )
+
+    def _without_namesakes(self, statements: list[Statement]) -> list[Statement]:
+        """Leaves out the values and content of DIDs that only have the name of a foreign record.
+        A daemon here has erased that, and the user who takes its name does not mean to publish."""
+        subjects = {}
+        for statement in statements:
+            fact = keys.fact_of(statement.key)
+            if isinstance(statement, Assert) and not isinstance(fact, (Scope, Rse, Replica)):
+                subjects[statement.key] = did_of(fact)
+        foreign = {did for did in subjects.values() if not self.charter.is_home(self.me, did.scope)}
+        namesakes = Sharing(self.tx).lacking_their_state(foreign) if foreign else ()
+        return [statement for statement in statements if subjects.get(statement.key) not in namesakes]
 
     def _removable(self, missing: Collection[Key], slots: Mapping[Key, Sequence[Slot]]) -> set[Key]:
         """Returns those of the `missing` keys that this instance retracts (R3.4). A grantee cancels
