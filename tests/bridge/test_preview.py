@@ -12,10 +12,11 @@ from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Attribute, Did, Replica
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.rucio_bridge import dry_run as dry_runs
+from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.dry_run import dry_run
 from nsync.store.sql import giving_way, transactions
 from tests.reference.bridge import below, names, records
-from tests.support.bridge.curating import authors, keep_private, set_meta, set_open_data
+from tests.support.bridge.curating import authors, causes, keep_private, set_meta, set_open_data
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.databases.polled import ask_for_audit
 from tests.support.histories import facts
@@ -81,7 +82,7 @@ def test_it_names_each_key_with_the_value_that_looks_personal_and_no_private_one
     set_open_data(atlas, record, meta={"authors": people, "internal_remark": "hush", "notes": []})
     set_meta(atlas, record, {"k" * 300: "its key is too long"})
     found = tried(atlas)
-    keys = {(key.kind, key.key): key[2:] for key in found.preview.metadata()}
+    keys = {(key.kind, key.key): key[2:6] for key in found.preview.metadata()}
     assert keys == {
         ("column", "campaign"): (41, "ann@example.org", f"{SCOPE}:d.f7", True),
         ("json", "shift.crew[].phone"): (1, "+41 22 000 00 00", f"{SCOPE}:d.f3", True),
@@ -89,6 +90,12 @@ def test_it_names_each_key_with_the_value_that_looks_personal_and_no_private_one
         ("document", "authors[].affiliation"): (1, "Some Institute of Physics", f"{SCOPE}:d", False),
         ("document", "notes"): (1, "[]", f"{SCOPE}:d", False),
     }
+    assert {key.key for key in found.preview.metadata() if key.has_other_values} == {"campaign", "authors[].name"}
+    assert found.preview.unprotected(["phone", "Campaign", "internal_*", "authors??.name"]) == [
+        "private_metadata has authors??.name, but 'authors[].name' is published; 'authors' hides it",
+        "private_metadata has phone, but 'shift.crew[].phone' is published; 'shift' hides it",
+        "private_metadata has Campaign, but 'campaign' is published; 'campaign' hides it",
+    ]
     assert found.private_keys == ("internal_*",)
     assert [(row["did"], row["code"]) for _, row in found.preview.withheld()] == [(f"{SCOPE}:d", "name")]
 
@@ -112,6 +119,20 @@ def test_it_finishes_beside_an_open_transaction_and_users_who_never_rest(members
     assert made
     assert found.is_all
     assert list(found.preview.records()) == [(f"{SCOPE}:d", "PUBLIC", 3, 30)]
+
+
+@pytest.mark.postgres
+def test_a_record_is_not_called_edited_while_the_first_audit_waits(members):
+    atlas, record = members[0], Did(SCOPE, "d")
+    atlas.publish_dataset(*record.names)
+    atlas.edit("DELETE FROM nsync_outbox")
+    ask_for_audit(atlas)
+    with atlas.bridge.database.writing_rucio() as tx:
+        stale.renew_all(tx)
+    with atlas.engine.begin() as slow:
+        slow.execute(text("UPDATE accounts SET email = 'x'"))
+        assert causes([atlas], record) == [None]
+    assert causes([atlas], record) == [""]
 
 
 def migrate(at):

@@ -125,4 +125,5 @@ def _rse(rse: RseSummary) -> str:
 
 def _key(key: KeySummary) -> str:
     mark = "!" if key.looks_personal else " "
-    return f'{mark} {key.key} ({key.kind}, {counted(key.dids, "DID")}): "{key.sample}" in {key.sample_did}'
+    others = ", and other values" if key.has_other_values else ""
+    return f'{mark} {key.key} ({key.kind}, {counted(key.dids, "DID")}): "{key.sample}" in {key.sample_did}{others}'

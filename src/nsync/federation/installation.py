@@ -125,7 +125,10 @@ def rebuild() -> int:
 def rehearse(settings: Settings, tell_progress: Callable[[str], None]) -> DryRun:
     """Returns what a node would publish and apply now. It changes nothing, and contacts nobody."""
     result = dry_run(bridge_of(settings), settings.shared_scopes, settings.scope_map, wall_ms(), tell_progress)
-    result.warnings += misread.problems()
+    result.warnings += [*misread.problems(), *result.preview.unprotected(result.private_keys)]
+    with get_engine().connect() as connection:
+        if problem := config.unloaded_private_keys(connection, wall_ms()):
+            result.incomplete = problem
     return result
 
 

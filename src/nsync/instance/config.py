@@ -30,6 +30,7 @@ from nsync.rucio_bridge.capture import PollingSettings
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.signing import AbsentKey, SigningKey
 from nsync.store import documents, migrations
+from nsync.store.peers import running_nodes
 from nsync.transport.http import tls
 
 DISTANCE_MAX = 1_000_000
@@ -352,9 +353,20 @@ def _private_metadata() -> tuple[str, ...]:
         if re.search(r"""[\s"';#\[\]]""", key):
             raise ConfigError(
                 f"[nsync] private_metadata, {key!r}: write keys without quotes or comments, separated by commas, as"
-                " 'internal_note, review_*'; a ? stands for a blank or any other character in a key"
+                " 'internal_note, review_*'; a ? stands for a blank or any other character in a key. Of a path"
+                " such as 'authors[].email', write the top-level key: 'authors'"
             )
     return keys
+
+
+def unloaded_private_keys(connection: Connection, now_ms: int) -> Optional[str]:
+    """Names the private keys of rucio.cfg that a running node lacks; None if there are none."""
+    from nsync.rucio_access.tables import private_values
+
+    keys = set(_private_metadata()).difference(private_values.hidden_from_guests(connection).patterns)
+    if not keys or not any(node.runs(now_ms) for node in running_nodes.load(connection)):
+        return None
+    return f"the running node still publishes {', '.join(sorted(keys))} of [nsync] private_metadata; reload or stop it"
 
 
 def rse_expression() -> str:

@@ -10,6 +10,7 @@ import json
 import re
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
+from fnmatch import fnmatchcase
 from itertools import repeat
 from typing import Any, NamedTuple, Optional
 
@@ -22,6 +23,7 @@ from nsync.core.namespace.storage import StorageProtocol
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.fact_set import FactSet, temporary_database
 from nsync.store.withheld import Withheld
+from nsync.wording import slip_of
 
 SAMPLE_CHARS_MAX = 100
 REMOVED = "REMOVED"
@@ -35,10 +37,11 @@ _TABLES = """
     CREATE TABLE dids (did PRIMARY KEY, scope, bytes) WITHOUT ROWID;
     CREATE TABLE links (parent, child, PRIMARY KEY (parent, child)) WITHOUT ROWID;
     CREATE TABLE records (did PRIMARY KEY, state) WITHOUT ROWID;
-    CREATE TABLE keys (kind, key, count, sample, did, rank, PRIMARY KEY (kind, key)) WITHOUT ROWID;
+    CREATE TABLE keys (kind, key, count, sample, did, rank, digest, PRIMARY KEY (kind, key)) WITHOUT ROWID;
     CREATE TABLE withheld (text, json)"""
 _ADD_KEY = """
-    INSERT INTO keys VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (kind, key) DO UPDATE SET count = count + excluded.count,
+    INSERT INTO keys VALUES (?, ?, ?, ?, ?, ?, ?) ON CONFLICT (kind, key) DO UPDATE SET count = count + excluded.count,
+        digest = CASE WHEN digest = excluded.digest THEN digest END,
         sample = CASE WHEN excluded.rank > rank THEN excluded.sample ELSE sample END,
         did = CASE WHEN excluded.rank > rank THEN excluded.did ELSE did END, rank = max(rank, excluded.rank)"""
 _FILES_BELOW = """
@@ -88,6 +91,7 @@ class KeySummary(NamedTuple):
     sample: str
     sample_did: str
     looks_personal: bool
+    has_other_values: bool
 
 
 class Preview:
@@ -122,8 +126,20 @@ class Preview:
         """Yields the keys, first those that are most likely a mistake: with a value that looks
         personal, and then the rarest."""
         query = "SELECT * FROM keys ORDER BY rank = ? DESC, count, kind, key"
-        for kind, key, count, sample, did, rank in self._database.execute(query, [_PERSONAL]):
-            yield KeySummary(kind, key, count, sample, did, rank == _PERSONAL)
+        for kind, key, count, sample, did, rank, digest in self._database.execute(query, [_PERSONAL]):
+            yield KeySummary(kind, key, count, sample, did, rank == _PERSONAL, digest is None)
+
+    def unprotected(self, private_keys: Sequence[str]) -> list[str]:
+        """Describes the private keys that were probably meant for a key which is published."""
+        problems: dict[str, str] = {}
+        for key in self.metadata() if private_keys else ():
+            top, *inner = key.key.replace("[]", "").split(".")
+            for private in private_keys:
+                if slip_of(private, [top]) or any(fnmatchcase(name, private) for name in (key.key, *inner)):
+                    problems.setdefault(
+                        private, f"private_metadata has {private}, but {key.key!r} is published; {top!r} hides it"
+                    )
+        return list(problems.values())
 
     def withheld(self) -> Iterator[tuple[str, dict[str, Any]]]:
         """Yields what is withheld, as a text and as JSON."""
@@ -174,8 +190,7 @@ class Preview:
             self._add_replicas(location.key, len(dids), location.paths or hashed_paths(sheet.scope, sheet.names[:1]))
         for field, column in {**{field: [value] for field, value in sheet.same.items()}, **sheet.columns}.items():
             if field not in _NO_METADATA:
-                value = max(column, key=_rank)
-                self._add_key("column", field, len(dids), value, dids[column.index(value)])
+                self._add_key("column", field, len(dids), column, dids[column.index(max(column, key=_rank))])
 
     def _add_statement(self, statement: Statement) -> None:
         key = statement.key
@@ -200,13 +215,13 @@ class Preview:
         elif field.startswith(fields.LARGE_PREFIX):
             self._large_parts[field] = value
         elif field == fields.OPENDATA_META:
-            for path, sample in _samples_by_path(json.loads(value)).items():
-                self._add_key("document", path, 1, sample, did)
+            for path, values in _values_by_path(json.loads(value)).items():
+                self._add_key("document", path, 1, values, did)
         elif field.startswith(fields.JSON_PREFIX):
-            for path, sample in _samples_by_path({field.removeprefix(fields.JSON_PREFIX): json.loads(value)}).items():
-                self._add_key("json", path, 1, sample, did)
+            for path, values in _values_by_path({field.removeprefix(fields.JSON_PREFIX): json.loads(value)}).items():
+                self._add_key("json", path, 1, values, did)
         else:
-            self._add_key("column", field, 1, value, did)
+            self._add_key("column", field, 1, [value], did)
 
     def _add_records_above(self, dids: set[Did], catalogue: Catalogue) -> None:
         """Adds the open data at and above `dids`, with the links that were shared before."""
@@ -242,8 +257,11 @@ class Preview:
     def _set_state(self, did: Did, state: str) -> None:
         self._database.execute("INSERT OR REPLACE INTO records VALUES (?, ?)", (str(did), state))
 
-    def _add_key(self, kind: str, key: str, count: int, value: Any, did: str) -> None:
-        self._database.execute(_ADD_KEY, (kind, key, count, _excerpt(value), did, _rank(value)))
+    def _add_key(self, kind: str, key: str, count: int, values: Sequence[Any], did: str) -> None:
+        sample = max(values, key=_rank)
+        rank = _PERSONAL if _rank(key) == _PERSONAL else _rank(sample)
+        digest = hash(repr(sample)) if values.count(sample) == len(values) else None  # None stands for several
+        self._database.execute(_ADD_KEY, (kind, key, count, _excerpt(sample), did, rank, digest))
 
 
 def kinds_in(ops: Iterable[bytes]) -> Counter[str]:
@@ -265,8 +283,8 @@ def _kind(part: OpContent) -> str:
     return type(part).__name__.lower()
 
 
-def _samples_by_path(document: dict[str, Any]) -> dict[str, Any]:
-    """Returns one value for each path that ends in a plain or an empty value."""
+def _values_by_path(document: dict[str, Any]) -> dict[str, list[Any]]:
+    """Returns the values of each path that ends in a plain or an empty value."""
     values: dict[str, list[Any]] = {}
     pending = deque(document.items())
     while pending:
@@ -277,7 +295,7 @@ def _samples_by_path(document: dict[str, Any]) -> dict[str, Any]:
             pending.extend((f"{path}[]", inner) for inner in value)
         else:
             values.setdefault(path, []).append(value)
-    return {path: max(found, key=_rank) for path, found in values.items()}
+    return values
 
 
 def _rank(value: Any) -> int:

@@ -10,7 +10,10 @@ from sqlalchemy import Connection
 
 from nsync.store.sql import named_values
 
-WAITING = "new DIDs, values and replicas are not published until you correct rucio.cfg, and reload or start the node"
+WAITING = (
+    "correct rucio.cfg, and reload or start the node. A node that has started with this mistake publishes no new"
+    " DIDs, values or replicas; one that ran before it goes on publishing, with its previous settings"
+)
 
 _NAME = "misread options"
 

@@ -105,6 +105,9 @@ def test_a_reload_takes_the_correction_and_refuses_a_new_mistake(atlas):
     node = atlas.serve()
     rename_and_reload("private_metdata", "private_metadata")
     wait_until(lambda: "d.f0" in signed(atlas), node.said)
+    atlas.options["private_metadata"] += ", shifter"
+    wait_until(lambda: "still publishes shifter" in nsync(atlas, "status", "--json").stdout, node.said)
+    assert nsync(atlas, "serve", "--dry-run").stdout.startswith("INCOMPLETE: the running node still publishes shifter")
     rename_and_reload("private_metadata", "private_metdata")
     wait_until(lambda: f"continues with the old ones: [nsync] {SPELLING}" in node.said(), node.said)
     atlas.publish_dataset("atlas", "later")

@@ -8,6 +8,7 @@ same ones from guests.
 from __future__ import annotations
 
 import json
+import logging
 from collections.abc import Collection
 from contextlib import suppress
 from fnmatch import fnmatchcase
@@ -20,6 +21,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import written
 from nsync.rucio_access.tables.metadata import DIDS, FLAGS, SHARED_COLUMNS
 from nsync.store.sql import named_values
+
+LOG = logging.getLogger(__name__)
 
 IDENTITY_COLUMNS = {
     "scope",
@@ -97,6 +100,10 @@ def store(connection: Connection, patterns: Collection[str], is_misread: bool = 
     """Stores these keys, which then take effect. Tells whether they are others than before. The
     keys of a misread option are only hidden from guests (R7.24)."""
     _write(connection, _MISREAD, patterns if is_misread else ())
+    if not is_misread and (dropped := set(_read(connection, _STORED)).difference(patterns)):
+        LOG.warning(
+            "these keys are not private any more, so their values are published: %s", ", ".join(sorted(dropped))
+        )
     return not is_misread and _write(connection, _STORED, patterns)
 
 

@@ -19,6 +19,7 @@ from nsync.records.file_lists import shortfall
 from nsync.rucio_access.tables.accounts import account_of, owner_of_scope
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import parked, waiting_states
+from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.causes import (
     AT_HOME,
@@ -104,6 +105,9 @@ class Inspector:
             if owner is not None and owner.external != account_of(organisation.name):
                 # The scope is local, as after a change of this site's name. Nobody can share it.
                 return Inspected(None)
+        is_auditing = audit.ended_ms(self.tx.connection) is None and audit.describe_blocked(self.tx.connection)
+        if is_auditing and not self.tx.catalogue.entries([root]):
+            return Inspected(None)  # that audit publishes it, and its end lets all be compared again
         return Inspected(self._why_only_here(root).verdict(root, home, 0))
 
     def _why_only_here(self, root: Did) -> Causes:
