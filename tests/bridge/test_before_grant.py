@@ -116,11 +116,25 @@ def test_the_operator_releases_it_once(pair):
 
 def test_a_repair_undoes_it_but_erases_no_users_file(pair):
     atlas, cms = pair
+    foreign_links.collection(cms, Did(SCOPE, "local.set"), [Did(SCOPE, "local.skim")])
     grant(pair)
     cms.bridge.repair_drift(None, cms.now_ms)
     settle(pair)
     assert {fact for fact in rows_at(cms) if "local." not in fact.name} == rows_at(atlas)
-    assert listed(cms) == {"atlas:local.skim"}
+    assert listed(cms) == {"atlas:local.skim", "atlas:local.set"}
+    release(pair, Did(SCOPE, "local.set"))
+    assert atlas.children(SCOPE, "local.set") == {"local.skim"}
+
+
+def test_what_is_public_only_here_keeps_its_later_doi_to_itself(pair):
+    atlas, cms = pair
+    atlas.add_did(SCOPE, "draft")
+    settle(pair)
+    foreign_links.make_public(cms, Did(SCOPE, "draft"))
+    grant(pair)
+    cms.set_open_data(SCOPE, "draft", doi="10.5072/LOCAL.1")
+    run(pair)
+    assert "LOCAL.1" not in signed(cms)
 
 
 @pytest.mark.parametrize("is_listed_first", [False, True])

@@ -2,10 +2,11 @@
 
 import pytest
 
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Attachment, Attribute, Did
+from nsync.core.namespace.ops import Assert
 from nsync.rucio_bridge import operations
 from tests.support.bridge.curating import causes, set_meta, status, withheld_at
-from tests.support.bridge.foreign_links import collection, make_public
+from tests.support.bridge.foreign_links import audit, collection, container, files, grant, make_public
 from tests.support.databases.instances import settle
 from tests.support.histories.acts import DAEMON_ACTS
 
@@ -85,3 +86,49 @@ def test_the_operator_confirms_a_detachment_whose_traces_an_erasure_has_wiped_ou
     assert atlas.children(*RECORD.names) == {"other"}
     assert file not in atlas.catalogue()
     assert not withheld_at(cms)
+
+
+def test_what_the_home_has_stated_again_is_listed_and_a_later_grant_does_not_remove_it(federation, file):
+    atlas, cms = pair = federation[:2]
+    atlas.publish(Assert(Attachment(RECORD, file), True), Assert(Attribute(RECORD, "closed"), True))
+    cms.bridge.share([SCOPE, file.scope])
+    settle(pair)
+    cms.detach(*RECORD.names, [file.names])
+    settle(pair)
+    audit(cms)
+    assert [(row.did, row.code) for row in withheld_at(cms)] == [(file, "stated-by-others")]
+    grant(atlas, "cms", SCOPE, ["remove"])
+    settle(pair)
+    audit(cms)
+    cms.bridge.repair_drift(None, cms.now_ms)
+    assert causes(pair, RECORD) == ["", ""]
+    assert atlas.children(*RECORD.names) == {"f", "other"}
+    assert not withheld_at(cms)
+
+
+def test_a_dataset_of_its_own_scope_stays_in_the_homes_container(federation):
+    atlas, cms = pair = federation[:2]
+    dataset = collection(cms, Did("cms.private", "part"), files(cms, "cms.private", "f"))
+    container(cms, RECORD, [dataset])
+    settle(pair)
+    make_public(atlas, RECORD)
+    settle(pair)
+    DAEMON_ACTS["expire"](cms, dataset)
+    settle(pair)
+    audit(cms)
+    settle(pair)
+    assert (atlas.children(*RECORD.names), atlas.children(*dataset.names)) == ({"part"}, {"f"})
+    cms.bridge.repair_drift(None, cms.now_ms)
+    assert causes(pair, RECORD) == ["", ""]
+    assert not withheld_at(cms)
+
+
+def test_its_values_stay_on_a_did_of_the_home_that_expires_here(federation):
+    atlas, cms = pair = federation[:2]
+    atlas.add_did(*RECORD.names)
+    settle(pair)
+    set_meta(cms, RECORD, {"campaign": "of-cms"})
+    settle(pair)
+    DAEMON_ACTS["expire"](cms, RECORD)
+    settle(pair)
+    assert atlas.query("SELECT campaign FROM dids") == [("of-cms",)]

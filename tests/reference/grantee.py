@@ -70,6 +70,8 @@ class Grantee(NamedTuple):
         is_own = fact in self.own and _verb(fact) in self.verbs
         if not is_own and "remove" not in self.verbs:
             return False
+        if by_daemon and fact.kind == VALUE and fact.name not in names(self.own):
+            return False  # the DID stays, and so do its values
         if fact in self.own and fact.name not in open_data(model):
             return True
         # The undertaker begins by taking a DID out of its collections.

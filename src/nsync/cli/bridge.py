@@ -95,7 +95,8 @@ def allow(what: str, json_: bool) -> None:
         as_json({"allowed": what, "was_held_back": was_held_back, "released": len(released)})
     elif released:
         names = some_of([f"{row.field} of {row.fact}" if row.field else str(row.fact) for row in released])
-        click.echo(f"the node now publishes {counted(len(released), 'change')}: {names}")
+        click.echo(f"released {counted(len(released), 'change')}: {names}")
+        click.echo("'nsync diff' shows what is still not published, such as a daemon's removal of the home's data")
     elif was_held_back:
         click.echo(f"{what} is allowed; the node shares it now, and later additions of any size too")
     else:

@@ -28,6 +28,8 @@ BEFORE_GRANT = "before-grant"
 STILL_PUBLIC, CONFIRMED = "still-public", "confirmed"
 """A grantee's removal from open data that a daemon may have made, and one that its operator has
 confirmed since (R3.4)."""
+STATED_BY_OTHERS = "stated-by-others"
+"""A grantee's own link that has gone here, and that it cannot cancel any more."""
 TOO_MANY = "too-many"
 """What `[nsync] publish_max` has paused. These rows stay until `drain.publish_limit` removes
 them."""
@@ -43,8 +45,12 @@ FIXES = {
     ),
     NO_HOME: "claim the scope for your organisation with 'nsync init --scope {scope}', or keep this out of public data",
     NO_GRANT: "keep this out of public data. Or ask the home of scope {scope} for a grant, and after that run: {allow}",
-    BEFORE_GRANT: "it may stay so. 'nsync diff --repair' undoes it, and this publishes it: {allow}",
+    BEFORE_GRANT: (
+        "it may stay so. 'nsync diff --repair' undoes it, but erases no DID that was made here. This releases it:"
+        " {allow}"
+    ),
     STILL_PUBLIC: "'nsync diff --repair' restores it here. To remove it for all members, run: {allow}",
+    STATED_BY_OTHERS: "ask the collection's home to detach it. Or 'nsync diff --repair' restores it here",
     CONFIRMED: "the node publishes it",
     REVOKED: "ask the home of scope {scope} to grant replica again, at least until this list is empty",
     REOPENED: "close the collection again to publish what was attached, or detach it",

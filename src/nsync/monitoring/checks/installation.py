@@ -98,8 +98,8 @@ def wrong_options(subject: Subject) -> Iterator[Fault]:
             yield Fault(f"when rucio.cfg was last read, {text}")
     if subject.reads_config and subject.settings_problem:
         yield Fault(subject.settings_problem)
-    elif subject.reads_config and (problem := config.unloaded_private_keys(subject.connection, subject.now_ms)):
-        yield Fault(problem)
+    elif subject.reads_config and (unloaded := config.unloaded_private_keys(subject.connection, subject.now_ms)):
+        yield Fault(unloaded)
 
 
 def absent_scopes(subject: Subject) -> Iterator[Fault]:

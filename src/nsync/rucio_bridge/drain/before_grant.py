@@ -10,9 +10,12 @@ from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property
 from hashlib import blake2b
 
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, Key, Replica, ends_of, fact_of, scope_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.private_values import OF_DRAFTS
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.drain.differences import differences
 from nsync.rucio_bridge.drain.withholding import withheld_for
@@ -63,11 +66,15 @@ class BeforeGrant:
         facts = {fact_of(statement.key) for statement in statements}
         listed = self.listed(facts.union(*map(ends_of, facts)))
         made, removed = ({row.fact for row in listed.values() if row.digest == digest} for digest in (_MADE, _REMOVED))
+        # What is open data only here is a draft for all others, and keeps its document to itself.
+        entries = self._tx.catalogue.entries([row.fact for row in listed.values() if row.field == fields.OPENDATA])
+        drafts = (did for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.opendata is None)
+        local = {*listed, *(Attribute(did, field) for did in drafts for field in OF_DRAFTS)}
         kept = []
         for statement in statements:
             fact = fact_of(statement.key)
             names_made = isinstance(statement, Assert) and not made.isdisjoint((fact, *ends_of(fact)))
-            if statement.key not in listed and fact not in removed and not names_made:
+            if statement.key not in local and fact not in removed and not names_made:
                 kept.append(statement)
         return kept
 

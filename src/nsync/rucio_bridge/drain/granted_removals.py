@@ -58,8 +58,8 @@ def doubtful(tx: RucioTransaction, removed: Collection[Key]) -> set[Key]:
     dids = {key for key in removed if isinstance(key, Did)}
     values = {key for key in removed if isinstance(key, Attribute) and _is_metadata(key.field) and key.fact not in dids}
     links = {key for key in removed if isinstance(key, (Attachment, Constituent))}
-    holding = _holding_links(tx, dids)
-    parts = {*values, *holding, *tx.catalogue.entries(links)}
+    holding = _holding(tx, _shown_links_of(tx, dids))
+    parts = {*values, *holding, *_holding(tx, links.intersection(tx.catalogue.entries(links)))}
     records, open_data = _foreign_open_data(tx, dids.union(did_of(fact_of(key)) for key in parts))
     in_doubt = {key for key in parts if did_of(fact_of(key)) in open_data} | (dids & records)
     if not in_doubt:
@@ -71,13 +71,19 @@ def doubtful(tx: RucioTransaction, removed: Collection[Key]) -> set[Key]:
     in_doubt = {key for key in in_doubt - stated - made_by_users(tx, in_doubt) if fact_of(key) not in confirmed}
     held = {link.child for link in holding & in_doubt}
     held -= {row.fact for row in withheld.of(tx.connection, held) if row.code == withheld.CONFIRMED}
-    return in_doubt.intersection(removed) | held
+    return {*in_doubt.intersection(removed), *held}
 
 
 def as_still_public(key: Key) -> Withheld:
     """Returns the row that lists a doubtful removal."""
     reason = "it has gone here, and is still public: a daemon may have removed it from the open data of another home"
     return withheld_for(key, withheld.STILL_PUBLIC, reason)
+
+
+def as_of_others(link: Key) -> Withheld:
+    """Returns the row that lists an own link which another instance has stated too."""
+    reason = "it has gone here, and all members still show it, since another one has stated it too"
+    return withheld_for(link, withheld.STATED_BY_OTHERS, reason)
 
 
 def confirm(tx: RucioTransaction, rows: Collection[Withheld]) -> None:
@@ -90,16 +96,19 @@ def confirm(tx: RucioTransaction, rows: Collection[Withheld]) -> None:
     outbox.capture_again(tx.connection, facts, tx.me.name)
 
 
-def _holding_links(tx: RucioTransaction, dids: set[Did]) -> set[ContentLink]:
-    """Returns the links by which open data can hold `dids`. Of the own scopes they hold only the
-    files that this instance has put there, or any member could keep them public."""
-    links = {link for link in _shown_links_of(tx, dids) if not tx.charter.is_home(tx.me, did_of(link).scope)}
+def _holding(tx: RucioTransaction, links: set[ContentLink]) -> set[ContentLink]:
+    """Returns the links by which foreign open data can hold their children. Of the own scopes they
+    hold no record, and only what this instance has attached, or any member could keep it public."""
     to_own = {link for link in links if tx.charter.is_home(tx.me, link.child.scope)}
-    entries = tx.catalogue.entries({link.child for link in to_own})
-    files = {
-        did for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.identity.type == fields.FILE
-    }
-    return (links - to_own) | tx.signed_here([link for link in to_own if link.child in files])
+    records = _records(tx, {link.child for link in to_own})
+    to_content = {link for link in to_own if link.child not in records}
+    within_own = {link for link in to_content if tx.charter.is_home(tx.me, did_of(link).scope)}
+    return (links - to_own) | within_own | tx.signed_here(to_content - within_own)
+
+
+def _records(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
+    entries = tx.catalogue.entries(dids)
+    return {did for did in dids if isinstance(entry := entries.get(did), DidEntry) and entry.opendata}
 
 
 def _is_metadata(field: str) -> bool:
@@ -107,16 +116,13 @@ def _is_metadata(field: str) -> bool:
 
 
 def _foreign_open_data(tx: RucioTransaction, dids: set[Did]) -> tuple[set[Did], set[Did]]:
-    """Returns the records of other homes at or above the foreign ones among `dids`, and these
-    records with what lies between."""
-    level = {did for did in dids if not tx.charter.is_home(tx.me, did.scope)}
-    links, seen = set[ContentLink](), set(level)
+    """Returns the records of other homes at or above `dids`, and these with what lies between."""
+    links, seen, level = set[ContentLink](), set(dids), dids
     while level:
-        links |= _shown_links_of(tx, level)
-        level = {did for did in map(did_of, links) if not tx.charter.is_home(tx.me, did.scope)} - seen
+        links |= _holding(tx, _shown_links_of(tx, level))
+        level = set(map(did_of, links)) - seen
         seen |= level
-    entries = tx.catalogue.entries(seen)
-    records = {did for did in seen if isinstance(entry := entries.get(did), DidEntry) and entry.opendata}
+    records = _records(tx, {did for did in seen if not tx.charter.is_home(tx.me, did.scope)})
     return records, reached_from(records, children_by_parent(tx.inheritance.passing(links)))
 
 

@@ -409,7 +409,7 @@ class StatementMaker:
         with_known_fields = changed_fields.fields_of(self.tx.connection, facts & parked_facts).keys() - never_written
 
         retracted = {statement.key for statement in allowed if isinstance(statement, Retract)}
-        removable = self._removable(retracted, slots)
+        removable, staying = self._removable(retracted, slots)
         reader = SlotReader(self.catalogue.rulings)
 
         def is_new(statement: Statement) -> bool:
@@ -429,10 +429,15 @@ class StatementMaker:
 
         new = self._without_namesakes(list(filter(is_new, allowed)))
         removed = retracted.intersection(statement.key for statement in new if keys.fact_of(statement.key) in facts)
+        once_own = [
+            link
+            for link in links_among((staying & facts) - never_written)
+            if any(reader.name(slot.dot.author) == self.me.name for slot in slots[link])
+        ]
         doubtful = granted_removals.doubtful(self.tx, removed)
         return Decision(
             [statement for statement in new if doubtful.isdisjoint((statement.key, keys.fact_of(statement.key)))],
-            list(map(granted_removals.as_still_public, sorted(doubtful, key=keys.key_bytes))),
+            [*map(granted_removals.as_still_public, doubtful - staying), *map(granted_removals.as_of_others, once_own)],
         )
 
     def _without_namesakes(self, statements: list[Statement]) -> list[Statement]:
@@ -447,16 +452,17 @@ class StatementMaker:
         namesakes = Sharing(self.tx).lacking_their_state(foreign) if foreign else ()
         return [statement for statement in statements if subjects.get(statement.key) not in namesakes]
 
-    def _removable(self, missing: Collection[Key], slots: Mapping[Key, Sequence[Slot]]) -> set[Key]:
-        """Returns those of the `missing` keys that this instance retracts (R3.4). A grantee cancels
-        the statements of others only with the verb `remove`, and only for what its users did.
+    def _removable(self, missing: Collection[Key], slots: Mapping[Key, Sequence[Slot]]) -> tuple[set[Key], set[Key]]:
+        """Returns those of the `missing` keys that this instance retracts, and those that stay by
+        the statements of others (R3.4). A grantee cancels these only with the verb `remove`, and
+        only for what its users did.
 
         A link of atlas has no row at cms any more, and cms may `remove`. If a user of cms has
         detached it, it is retracted for all. If the reaper of cms has deleted it with a local copy,
         atlas keeps it.
         """
         reader = SlotReader(self.catalogue.rulings)
-        removable, only_if_by_users = set[Key](), set[Key]()
+        removable, only_if_by_users, of_others = set[Key](), set[Key](), set[Key]()
         for key in missing:
             standing = reader.standing(key, slots.get(key, ()))
             if not standing:
@@ -465,14 +471,17 @@ class StatementMaker:
                 removable.add(key)
                 continue
             authors = {reader.name(slot.dot.author) for slot in standing}
-            if authors != {self.me.name} and self._may_remove(key):
+            if authors != {self.me.name}:
+                of_others.add(key)
+            if key in of_others and self._may_remove(key):
                 only_if_by_users.add(key)
             elif self.me.name in authors:
                 removable.add(key)
         by_users = granted_removals.made_by_users(self.tx, only_if_by_users)
         # A DID that stays in the namespace keeps the fields that this instance has given it.
-        staying = only_if_by_users - by_users
-        return by_users | {key for key in removable if keys.fact_of(key) not in staying}
+        staying = of_others - by_users
+        fields_of_staying = {key for key in removable if isinstance(key, Attribute) and key.fact in staying}
+        return by_users | (removable - fields_of_staying), staying
 
     def _may_remove(self, key: Key) -> bool:
         scope, name = keys.scope_of(key), verbs.name_for_prefix(key)

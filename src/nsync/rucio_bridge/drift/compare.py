@@ -38,7 +38,7 @@ from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import SlotReader, shown
 from nsync.core.charter.permissions import owner_of
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Rse, Scope, ends_of, fact_of, scope_of
+from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Rse, Scope, did_of, ends_of, fact_of, scope_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
@@ -49,7 +49,7 @@ from nsync.rucio_access.tables.rse_rows import shared_attributes
 from nsync.rucio_bridge import changed_fields, parked, waiting_states
 from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.drain.differences import statement_about
-from nsync.rucio_bridge.drain.sharing import Sharing, named_dids
+from nsync.rucio_bridge.drain.sharing import Sharing, links_among, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker, says_the_same
 from nsync.rucio_bridge.drift.packed_rows import compare_packed
 from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of, groups_of
@@ -204,6 +204,11 @@ class Comparison:
         unshown = set(facts) - self.catalogue.entries(facts).keys()
         rows = {fact: row for fact, row in self.rows.read(unshown).items() if not self._was_never_available(fact, row)}
         withdrawn = self.sharing.withdrawn(named_dids(rows))
+        # What was made here before a grant is reported without its content, which a repair leaves.
+        local = self.sharing.before_grant.whole(map(did_of, links_among(rows)))
+        for link in links_among(rows):
+            if did_of(link) in local:
+                del rows[link]
         pairs = {
             fact: Pair(None, row)
             for fact, row in rows.items()
@@ -397,6 +402,8 @@ class Comparison:
         reader = SlotReader(self.catalogue.rulings)
         made_already = set()
         for statement in statements:
+            if isinstance(statement, Retract) and statement.key not in waiting:
+                continue  # it has cancelled what it could, so what remains is another's
             own = waiting.get(statement.key) or reader.own_statement(self.me.name, slots.get(statement.key, ()))
             if says_the_same(own, statement):
                 made_already.add(statement)

@@ -15,7 +15,7 @@ from sqlalchemy import text
 from nsync.core.catalogue.entries import Entry
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.charter import verbs
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Key, did_of, fact_of, scope_of
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, did_of, fact_of, scope_of
 from nsync.core.namespace.ops import Assert, Grant, Retract, Statement
 from nsync.crdt import Dot
 from nsync.rucio_access.database import RucioTransaction
@@ -105,7 +105,9 @@ class _NewGrants:
                 continue
             if fact in waiting and fact not in shown:  # a leftover, which keeps its local keys if it returns
                 stated = tx.catalogue.values([change.key for change in changes])
-                yield from (change for change in changes if change.key not in stated)
+                yield from (
+                    change for change in changes if isinstance(change.key, Attribute) and change.key not in stated
+                )
             elif fact not in rows:
                 yield from changes[:1]  # its fields go with it
             elif did_of(fact) in shown or _permits(self._before, did_of(fact), ["create"]):

@@ -130,6 +130,9 @@ def release(tx: RucioTransaction, what: Union[Scope, Did]) -> list[Withheld]:
     else:
         listed = withheld.listing(tx.connection, [withheld.BEFORE_GRANT, withheld.STILL_PUBLIC])
         rows = [row for row in listed if what in (row.fact, *ends_of(row.fact))]
+        if rows:  # a collection needs the content that was made for it
+            made = before_grant.BeforeGrant(tx).whole(tx.rows.with_content(what) - {what})
+            rows += [row for row in withheld.of(tx.connection, made) if row.code == withheld.BEFORE_GRANT]
     before_grant.release(tx, [row for row in rows if row.code == withheld.BEFORE_GRANT])
     granted_removals.confirm(tx, [row for row in rows if row.code == withheld.STILL_PUBLIC])
     return rows
