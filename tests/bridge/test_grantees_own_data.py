@@ -2,11 +2,11 @@
 
 import pytest
 
-from nsync.core.namespace.keys import Attachment, Attribute, Did
-from nsync.core.namespace.ops import Assert
+from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge import operations
 from tests.support.bridge.curating import causes, set_meta, status, withheld_at
 from tests.support.bridge.foreign_links import audit, collection, container, files, grant, make_public
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle
 from tests.support.histories.acts import DAEMON_ACTS
 
@@ -90,9 +90,10 @@ def test_the_operator_confirms_a_detachment_whose_traces_an_erasure_has_wiped_ou
 
 def test_what_the_home_has_stated_again_is_listed_and_a_later_grant_does_not_remove_it(federation, file):
     atlas, cms = pair = federation[:2]
-    atlas.publish(Assert(Attachment(RECORD, file), True), Assert(Attribute(RECORD, "closed"), True))
     cms.bridge.share([SCOPE, file.scope])
-    settle(pair)
+    for is_undo in (False, True):
+        withdraw(atlas, RECORD, is_undo)
+        settle(pair)
     cms.detach(*RECORD.names, [file.names])
     settle(pair)
     audit(cms)
