@@ -314,6 +314,7 @@ def ask(path: Path, sql: str, *values: Any) -> list[tuple[Any, ...]]:
 
 
 _NODE_VALUES = (
+    "keys listed here",
     "basis of the counts",
     "calls of peers",
     "token key",
