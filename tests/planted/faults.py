@@ -623,7 +623,7 @@ FAULTS = (
     ),
     Fault(
         "a row that waits for the home is reported as drift",
-        method(Comparison, "_outruled", lambda self, statements: set()),
+        method(Comparison, "outruled", lambda self, statements: set()),
         f"{DRIFTS}::test_what_was_said_here_and_waits_or_lost_is_no_drift",
     ),
     Fault(
