@@ -191,6 +191,7 @@ def test_the_document_survives(prepared_postgresql, tmp_path, case):
             settle(pair)
             assert record_of(atlas, D) == written
             audit(atlas)
+            before = ("S", *before[1:])
         follow(atlas, "publish")
         settle(pair)
         assert (reported(atlas), held(atlas), record_of(atlas, D)) == ([], before, written)

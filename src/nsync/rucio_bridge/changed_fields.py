@@ -131,7 +131,7 @@ class ChangedFields:
             return []
         if is_foreign:
             own = {did for did in dids if tx.charter.is_home(tx.me, did.scope)}
-            return sorted(own.intersection(left.fact for left in parked.leftovers(tx.session))) if own else []
+            return [did_of(left.fact) for left in parked.leftovers(tx.session) if left.fact in own] if own else []
         # nsync itself suspends rows: those that wait, leftovers, and withdrawn ones.
         by_nsync = {*fields_of(self._tx.connection, dids), *parked.among(self._tx.session, dids)}
         statements = self._tx.catalogue.about(dids)

@@ -70,11 +70,12 @@ def time_limit(connection: Connection, seconds: float) -> Iterator[None]:
 def _ending(connection: Connection, reason_to_end: Callable[[], Optional[str]]) -> Iterator[None]:
     has_ended = False
 
-    def look(_connection: Connection, _cursor: object, statement: str, *_: object) -> None:
+    def look(_connection: Connection, cursor: Any, statement: str, *_: object) -> None:
         nonlocal has_ended
         # Neither a rollback nor the clean-up after the end must be interrupted.
         if not has_ended and "SAVEPOINT" not in statement and (reason := reason_to_end()):
             has_ended = True
+            cursor.close()
             raise GaveWay(reason)
 
     event.listen(connection, "before_cursor_execute", look)
