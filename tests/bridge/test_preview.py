@@ -229,12 +229,15 @@ def test_in_random_histories_it_equals_what_the_next_run_signs(world, is_bulk, r
     def work_after_a_dry_run(at):
         if at.name != HOME:
             return work(at)
+        if WORLDS[world].is_polled:
+            ask_for_audit(at)
         found, before = tried(at), set(at.frames())
         done = work(at)
         ops = [op for frame in at.frames() if frame not in before for op in decode_frame(frame).ops]
         stated = [part for op in ops for part in decode_op(op)]
-        assert found.is_all
-        require_the_same(found, stated, facts.shape_of(at.catalogue()))
+        assert found.is_all == (HOME not in found.changesets)
+        if found.is_all:
+            require_the_same(found, stated, facts.shape_of(at.catalogue()))
         compared.extend(stated)
         return done
 

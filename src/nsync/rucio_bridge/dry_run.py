@@ -141,6 +141,8 @@ class _Rehearsal:
             self._worker.adopt(self._tx, self._now_ms)
         self._publisher.share(self._tx, self._shared_scopes)
         audit.request_if_old(self._tx.connection, self._now_ms, self._publisher.audit_interval_ms)
+        if self._sweeper is not None:  # what polls miss leaves with the next audit
+            audit.request(self._tx.connection, audit.PERIODIC)
         audit.end_pauses(self._tx.connection)
         self._result.shared_scopes = sorted(self._tx.connection.execute(select(schema.shared_scope.c.scope)).scalars())
         self._result.private_keys = private_values.stored(self._tx.connection).patterns
@@ -181,6 +183,8 @@ class _Rehearsal:
                     result.changesets[tx.charter.name_of(applied.author)] += 1
                     for ops in self._ops(applied):
                         result.applied += kinds_in(ops)
+                if tx.me.name in result.changesets:
+                    result.incomplete = "this database is getting its own log back, and may have to correct it"
                 new_grants.keep_past_local(tx, theirs, self._shared_scopes)
                 for batch in batches:
                     if self._commands.is_worth_a_retry(tx, batch, self._now_ms):

@@ -130,6 +130,8 @@ def _put(instance: Instance, did: Did, child: Did) -> None:
 def _expire(instance: Instance, did: Did) -> None:
     user_actions.ACTIONS["expire"][0](instance, did, None)
     daemons.undertaker(instance)
+    if _is_file(did):  # the second round ends its lifetime
+        daemons.undertaker(instance)
 
 
 def _reap(instance: Instance, did: Did) -> None:
