@@ -70,12 +70,11 @@ def file_of_a_grantee(bed):
     change(cms, Did(data.scope, data.name), attach=[Did(data.scope, "early")])
     bed.atlas.says("grant", "add", "cms", data.scope, "write")
     bed.advice(cms, "before-grant").paste("nsync bridge allow")
-    data.files.append("early")
-    bed.wait_for_data()
+    bed.wait(lambda: "early" in bed.atlas.children(data.scope, data.name), bed.said)
 
-    cms.delete_replicas(data.scope, [data.files.pop()])
+    cms.delete_replicas(data.scope, ["early"])
     bed.advice(cms, "withheld", "still public").paste("nsync bridge allow")
-    bed.wait_for_data()
+    bed.advice(bed.atlas, "removed-by-grantee").paste("nsync conflict accept")
 
 
 @cures("leaked-data", is_alone=True, is_slow=True)
