@@ -405,6 +405,9 @@ class Player:
             settle(self._actors)
             if OTHER in self.instances:
                 self.instances[OTHER].bridge.update_grants([], now_ms)
+                # A change of a DID that its daemons have erased is parked until a repair (R7.6).
+                if names(self.now.grantee.missing) and self.instances[OTHER].bridge.count_parked():
+                    self.instances[OTHER].bridge.repair_drift(None, now_ms)
             for instance in self._actors if self.now.held_at is None else ():
                 instance.bridge.retry_parked(instance.now_ms)
             settle(self._actors)
