@@ -132,6 +132,30 @@ class Member:
 
         self._bridge.publish_ops([encode_grant(Grant(organisation, scope, "", ("replica",), None))], _now_ms())
 
+    def revoke(self, scope: str) -> None:
+        from tests.support.bridge.foreign_links import revoke
+
+        self._instance.now_ms = _now_ms()
+        revoke(self._instance, scope)
+
+    def hide(self, scope: str, name: str) -> None:
+        from nsync.core.namespace.keys import Did
+
+        self._bridge.hide(Did(scope, name), _now_ms())
+
+    def withdraw(self, scope: str, name: str, is_undo: bool) -> None:
+        from nsync.core.namespace.keys import Did
+        from nsync.rucio_bridge.operations import withdrawing
+
+        act = withdrawing.undo if is_undo else withdrawing.withdraw
+        act(self._bridge.database, self._bridge.publisher, Did(scope, name), _now_ms())
+
+    def add_rule(self, scope: str, name: str) -> None:
+        self._instance.add_rule(scope, name)
+
+    def retry(self) -> None:
+        self._bridge.retry_parked(_now_ms())
+
     def follow_grants(self) -> None:
         self._bridge.update_grants([], _now_ms())
 

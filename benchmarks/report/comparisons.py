@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, Optional
 
+from benchmarks.life import used
 from benchmarks.report.headlines import NOT_MEASURED, Results, by_name, table
 from benchmarks.results import Row, number
 
@@ -53,6 +54,7 @@ TABLES: Mapping[str, Sequence[Line]] = {
         Line("real_page_largest", "the web page of a record of {units} files", "s", "listing 100 files"),
         Line("real_page_container", "the web page of a container of {units} files", "s", "listing 100 files"),
     ),
+    "used": tuple(Line(f"used_{name}", title, "CPU s", "pristine members", ("used_s", "pristine_s")) for name, title in used.TITLES.items()),
     "transfers": (
         Line("download_vs_rucio_reader", "download {units} files of 1 MB, without an account", "files/s", "`rucio download`"),
         Line("download_vs_rucio_account", "the same with an account", "files/s", "`rucio download`"),

@@ -1,5 +1,7 @@
 """Tests that a grant publishes nothing that was done before it (R7.25)."""
 
+from unittest.mock import patch
+
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import text
@@ -7,13 +9,17 @@ from sqlalchemy import text
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.keys import Did, Scope
 from nsync.rucio_bridge import operations
+from nsync.rucio_bridge.drift import new_grants
 from nsync.rucio_bridge.dry_run import dry_run
 from nsync.store.sql import lock_waits
+from tests.support import released
 from tests.support.bridge import foreign_links
 from tests.support.bridge.curating import set_meta, signed, status, withheld_at
+from tests.support.call_counts import calls
 from tests.support.databases.instances import settle
 from tests.support.databases.polled import ask_for_audit
 from tests.support.histories.facts import rows_at
+from tests.support.histories.old_node import old_node
 
 SCOPE = "atlas"
 RECORD = Did(SCOPE, "d")
@@ -191,3 +197,39 @@ def test_it_holds_for_a_row_that_is_parked_when_the_grant_comes(prepared_postgre
         assert "'local" not in signed(cms).replace("'localhost", "")
         assert "local.note" not in signed(cms)
         assert cms.query("SELECT project, campaign FROM dids WHERE name = 'd'") == [("new", "local")]
+
+
+def test_an_upgraded_grantee_withholds_nothing_that_it_was_allowed_to_do(federation):
+    atlas, cms = pair = federation[:2]
+    atlas.publish_dataset(SCOPE, "d")
+    foreign_links.grant(atlas, "cms", SCOPE, VERB_SETS["write"])
+    atlas.work()
+    cms.fetch(atlas)
+    with old_node(next(commit for commit, version in released.RELEASES.items() if version == "0.6.0")) as old:
+        old(cms, "run")
+        old(cms, "share", "cms", SCOPE)
+        set_meta(cms, RECORD, {"campaign": "signed"})
+        foreign_links.collection(cms, Did(SCOPE, "made"), foreign_links.files(cms, SCOPE, "signed"))
+        old(cms, "run")
+    set_meta(cms, RECORD, {"project": "while-off"})
+    foreign_links.attach(cms, Did(SCOPE, "made"), foreign_links.files(cms, SCOPE, "while-off"))
+
+    for step in (run, grant):  # the upgrade, and then a wider grant
+        step(pair, shared=("cms", SCOPE))
+        assert not listed(cms)
+        assert atlas.children(SCOPE, "made") == {"signed", "while-off"}
+        assert atlas.query("SELECT campaign, project FROM dids WHERE name = 'd'") == [("signed", "while-off")]
+
+
+def test_a_grant_compares_only_its_scope_and_only_once(federation):
+    atlas, _ = pair = federation[:2]
+    costs, real = [], new_grants._NewGrants.list_changes
+    atlas.publish_dataset("atlas.private", "small")
+    with patch.object(new_grants._NewGrants, "list_changes", lambda self: costs.append(calls(lambda: real(self)))):
+        for verb, others in (("meta", 1), ("close", 1), ("attach", 200)):
+            atlas.publish_dataset(SCOPE, verb, others)
+            settle(pair)
+            foreign_links.grant(atlas, "cms", "atlas.private", [verb])
+            run(pair)
+    _, beside_few, beside_many = costs
+    assert beside_many < 1.1 * beside_few

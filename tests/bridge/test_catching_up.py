@@ -132,6 +132,21 @@ def test_a_local_did_survives_a_shared_one_of_its_name_that_has_come_and_gone(fe
     assert cms.parked() == {}
 
 
+@pytest.mark.parametrize("table", ["replicas", "contents"])
+def test_a_row_of_nsync_that_goes_and_comes_again_and_again_is_written_once(federation, table):
+    atlas, cms = pair = federation[:2]
+    collection(atlas, Did("atlas", "d"), files(atlas, "atlas", "f"))
+    settle(pair)
+    atlas.edit(f"CREATE TABLE saved AS SELECT * FROM {table}")
+    cms.edit("DELETE FROM messages")
+    for turn in range(5):
+        atlas.edit(f"INSERT INTO {table} SELECT * FROM saved" if turn % 2 else f"DELETE FROM {table}")
+        atlas.work()
+    settle(pair)
+    assert not cms.query(f"SELECT * FROM {table}")
+    assert cms.query("SELECT count(*) FROM messages WHERE event_type = 'NSYNC_CHANGESET'") == [(1,)]
+
+
 def test_a_value_that_was_changed_and_changed_back_replaces_a_local_one(federation):
     atlas, cms, _ = federation
     publish(atlas, GOOD)

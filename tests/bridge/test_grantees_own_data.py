@@ -133,3 +133,17 @@ def test_its_values_stay_on_a_did_of_the_home_that_expires_here(federation):
     DAEMON_ACTS["expire"](cms, RECORD)
     settle(pair)
     assert atlas.query("SELECT campaign FROM dids") == [("of-cms",)]
+
+
+def test_a_key_that_is_set_on_a_kept_row_arrives_with_the_undo(federation):
+    atlas, cms = pair = federation[:2]
+    atlas.publish_dataset(*RECORD.names, files=1)
+    settle(pair)
+    container(cms, Did("cms.private", "mine"), [RECORD])
+    withdraw(atlas, RECORD)
+    settle(pair)
+    set_meta(cms, RECORD, {"campaign": "of-cms"})
+    settle(pair)
+    withdraw(atlas, RECORD, True)
+    settle(pair)
+    assert atlas.query("SELECT campaign FROM dids WHERE name = 'd'") == [("of-cms",)]

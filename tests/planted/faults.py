@@ -538,7 +538,7 @@ FAULTS = (
     ),
     Fault(
         "a change of a parked dataset is written without the rest of it",
-        function(parked.batches_with, lambda session, wanted: set()),
+        function(parked.by_batch, lambda session, wanted: {}),
         f"{CONFLICTS}::test_a_parked_changeset_stays_whole_when_a_part_of_it_changes",
     ),
     Fault(

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Optional
 
+from nsync.core.namespace.keys import Attachment, Constituent, Fact, Replica
 from nsync.failpoints import failpoint
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge.completeness import unseen_changes
+from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.store.catalogue.net_changes import NetChanges, NoNetResult
@@ -93,7 +96,7 @@ class Applier:
         if not merged:
             return
         failpoint("apply-state-moved")
-        if tx.rows.read(net.put()):
+        if _has_local_row(tx, net.put()):
             raise NoNetResult("this Rucio has a row with the name of a fact that has come and gone")
         self._writer.write_net(tx, Batch.of(tx, merged[-1]), now_ms)
         for applied in merged:
@@ -157,6 +160,14 @@ class Applier:
         unseen_changes.follow_up(tx, applied)
         failpoint("apply-rows-written")
         return applied
+
+
+def _has_local_row(tx: RucioTransaction, facts: Collection[Fact]) -> bool:
+    """Tells whether one of `facts` has a row that may not be nsync's. Replicas at foreign RSEs are,
+    and so are the links between DIDs that nsync has written."""
+    rows = tx.rows.read([fact for fact in facts if not isinstance(fact, Replica) or fact.rse.instance == tx.me.name])
+    links = [fact for fact in rows if isinstance(fact, (Attachment, Constituent))]
+    return bool(rows) and rows.keys() != Removal(tx, Stage(tx.session)).written_by_nsync(links)
 
 
 def _warn_of_void(tx: RucioTransaction, applied: Applied) -> None:

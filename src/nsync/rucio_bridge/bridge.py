@@ -32,6 +32,7 @@ from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
 from nsync.rucio_bridge.operations import commands, hidden_dids
 from nsync.rucio_bridge.operations.commands import Accepted, Commands
 from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.retry_schedule import RetrySchedule
 from nsync.rucio_bridge.retrying import Retrying
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas
@@ -104,7 +105,9 @@ class Bridge:
         self._commands = Commands(self.publisher, self._writer)
         self._verify = verify
         self._worker = Worker(self.database, self.peer_log, self.publisher, self._applier, self._writer)
-        self._retrying = Retrying(self.database, self.publisher, self._commands)
+        self._retrying = Retrying(
+            self.database, self.publisher, self._commands, RetrySchedule(self._writer.is_still_locked)
+        )
         self.grants = GrantUpkeep(self.database, self.publisher, mirrors)
 
     @property

@@ -26,6 +26,7 @@ from nsync.rucio_bridge.drift import new_grants
 from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
 from nsync.rucio_bridge.operations.commands import Commands
 from nsync.rucio_bridge.preview import Preview, kinds_in
+from nsync.rucio_bridge.retry_schedule import RetrySchedule
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import offers
 from nsync.rucio_bridge.worker import Worker
@@ -187,7 +188,7 @@ class _Rehearsal:
                     result.incomplete = "this database is getting its own log back, and may have to correct it"
                 new_grants.keep_past_local(tx, theirs, self._shared_scopes)
                 for batch in batches:
-                    if self._commands.is_worth_a_retry(tx, batch, self._now_ms):
+                    if RetrySchedule(lambda tx, batch: False).is_due(tx, batch, self._now_ms):
                         self._commands.retry(tx, batch, self._now_ms)
                 if not batches and not result.changesets:
                     return False

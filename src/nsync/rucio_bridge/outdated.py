@@ -11,7 +11,7 @@ however large the changeset is.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 
 from sqlalchemy import Connection, delete, select
 
@@ -36,6 +36,9 @@ _ADD = BoundQuery(
         f"INSERT INTO nsync_outdated SELECT s.scope, s.name, s.cause FROM {sql.rows} WHERE TRUE ON CONFLICT DO NOTHING"
     ),
 )
+_FORGET = BoundQuery(
+    ("scope", "name", "cause"), lambda sql: sql.delete("nsync_outdated", same("t", "scope", "name", "cause"))
+)
 _AMONG = BoundQuery(
     ("scope", "name"), lambda sql: sql.select("t.scope, t.name", "nsync_outdated t", same("t", "scope", "name"))
 )
@@ -58,20 +61,33 @@ def is_listed(connection: Connection, changeset: str) -> bool:
 
 def follow_parked(tx: RucioTransaction, changesets: Iterable[str], can_read_rows: bool = True) -> None:
     """Lists anew what the parked facts of these changesets leave outdated."""
-    links_above: Callable[[set[Did]], Collection[Fact]] = (
-        tx.rows.links_above if can_read_rows else lambda dids: shown_links_above(tx.catalogue, dids)
-    )
     for changeset in sorted(changesets):
         tx.connection.execute(delete(schema.outdated).where(_ROW.cause == changeset))
         for kind in (BatchKind.WHOLE, BatchKind.PARTIAL):
-            for had_row in parked.in_batch(tx.session, parked.Batch(changeset, kind).name):
-                dids = {fact for fact in had_row if isinstance(fact, Did)}
-                changed = {did for did in dids if had_row[did]}
-                # What the operator has accepted to lack is reported as missing, and outdates
-                # nothing.
-                links = (fact for fact in had_row if isinstance(fact, Attachment))
-                changed.update(link.parent for link in links if had_row[link] or kind is BatchKind.WHOLE)
-                _add(tx.connection, {*dids, *changed, *map(did_of, links_above(changed))}, changeset)
+            batch = parked.Batch(changeset, kind)
+            for had_row in parked.in_batch(tx.session, batch.name):
+                add_parked(tx, batch, had_row, can_read_rows)
+
+
+def add_parked(
+    tx: RucioTransaction, batch: parked.Batch, had_row: Mapping[Fact, bool], can_read_rows: bool = True
+) -> None:
+    """Lists what some facts of a batch leave outdated."""
+    dids = {fact for fact in had_row if isinstance(fact, Did)}
+    changed = {did for did in dids if had_row[did]}
+    # What the operator has accepted to lack is reported as missing, and outdates nothing.
+    links = (fact for fact in had_row if isinstance(fact, Attachment))
+    changed.update(link.parent for link in links if had_row[link] or batch.kind is BatchKind.WHOLE)
+    above = tx.rows.links_above(changed) if can_read_rows else shown_links_above(tx.catalogue, changed)
+    _add(tx.connection, {*dids, *changed, *map(did_of, above)}, batch.changeset)
+
+
+def forget(connection: Connection, dids: Collection[Did], batches: Collection[parked.Batch]) -> None:
+    """Takes DIDs off the list of these batches."""
+    _FORGET.run(
+        connection,
+        [(*did.names, batch.changeset) for did in dids for batch in batches if name_column(did.name) is not None],
+    )
 
 
 def add_replayed(tx: RucioTransaction) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
-from sqlalchemy import ColumnElement, Connection, Row, case, delete, func, select, update
+from sqlalchemy import ColumnElement, Connection, Row, case, delete, func, select, text, update
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Rse, key_bytes
@@ -23,7 +23,7 @@ from nsync.store.sql import query_cache
 from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column, prefix_bytes
-from nsync.store.sql.queries import chunks
+from nsync.store.sql.queries import chunks, using_indexes
 
 if TYPE_CHECKING:
     from nsync.store.transaction import Applied, Transaction
@@ -52,6 +52,11 @@ _AFFIXES = {
 into commands, so these never change."""
 
 _HIDDEN = Reason(ReasonCode.HIDDEN, "the operator hides it here; 'nsync did unhide' shows it again")
+_PUBLIC_ROWS = """
+    SELECT w.scope, w.name FROM nsync_parked w LEFT JOIN nsync_scope_name m ON m.scope = w.scope{collation}
+    JOIN dids_opendata o ON o.scope = coalesce(m.local{collation}, w.scope{collation}) AND o.name = w.name{collation}
+    WHERE w.batch = :batch AND w.had_row AND o.state = 'P'
+    """
 
 
 class Batch(NamedTuple):
@@ -168,11 +173,14 @@ def hidden(session: Session, wanted: Collection[Did]) -> dict[Fact, Reason]:
     return coded_reasons(session.connection(), wanted, _IS_HIDDEN)
 
 
-def hides_any(session: Session) -> bool:
-    """Tells whether the operator hides any DID."""
-    return (
-        not _is_empty(session) and session.execute(select(_PARKED.key).where(_IS_HIDDEN).limit(1)).first() is not None
-    )
+def hides_any(session: Session, scope: Optional[str] = None, names: Sequence[str] = ()) -> bool:
+    """Tells whether the operator hides any DID, or one with these names in `scope`."""
+    if _is_empty(session):
+        return False
+    query = select(_PARKED.key).where(_IS_HIDDEN).limit(1)
+    if scope is not None:
+        query = query.where(_PARKED.scope == scope, is_among(session.connection(), _PARKED.name, names))
+    return session.execute(query).first() is not None
 
 
 def has_any(session: Session) -> bool:
@@ -185,19 +193,20 @@ def count(session: Session, batch: str) -> int:
     return session.execute(select(func.count()).where(_PARKED.batch == batch)).scalar_one()
 
 
-def batches_with(session: Session, wanted: Collection[Fact]) -> set[Batch]:
-    """Returns the batches in which one of `wanted` is parked."""
-    found: set[Batch] = set()
-    for chunk in chunks(sorted(map(key_column, wanted))):
-        found.update(
-            map(Batch.in_row, session.execute(select(*BATCH_COLUMNS).where(_among(session, chunk)).distinct()))
-        )
+def by_batch(session: Session, wanted: Collection[Fact]) -> dict[Batch, set[Fact]]:
+    """Returns those of `wanted` that are parked, by their batches."""
+    facts = {key_column(fact): fact for fact in wanted}
+    found: dict[Batch, set[Fact]] = {}
+    for chunk in chunks(sorted(facts)):
+        for row in session.execute(select(_PARKED.key, *BATCH_COLUMNS).where(_among(session, chunk))):
+            found.setdefault(Batch.in_row(row), set()).add(facts[row.key])
     return found
 
 
 def locked_batches(connection: Connection) -> set[str]:
     """Returns the names of the batches that wait for a lock."""
-    return set(connection.execute(select(_PARKED.batch).where(_PARKED.code == ReasonCode.LOCKED.value)).scalars())
+    query = select(_PARKED.batch).where(_PARKED.is_cause, _PARKED.code == ReasonCode.LOCKED.value)
+    return set(connection.execute(query).scalars())
 
 
 def waiting_alone(session: Session, wanted: Collection[Fact]) -> set[Fact]:
@@ -211,19 +220,34 @@ def waiting_alone(session: Session, wanted: Collection[Fact]) -> set[Fact]:
 
 def batches(session: Session) -> list[Batch]:
     """Returns all batches that are tried again, so not what the operator hides."""
-    query = select(_PARKED.batch, *BATCH_COLUMNS).where(~_IN_HIDDEN_BATCH).distinct().order_by(_PARKED.batch)
-    return [Batch.in_row(row) for row in session.execute(query)]
+    return list(batch_sizes(session))
 
 
-def waiting_rse(session: Session, batch: Batch) -> Optional[ParkedFact]:
-    """Returns the RSE whose batch this is, if nothing else in it has a reason of its own."""
-    if batch.kind is not BatchKind.PARTIAL or not batch.author:  # this only saves the query
-        return None
-    first_two = select(schema.parked).where(_PARKED.batch == batch.name, _PARKED.is_cause).limit(2)
-    causes = [_parked_fact(row) for row in session.execute(first_two)]
-    if len(causes) == 1 and isinstance(rse := causes[0].fact, Rse) and batch_of_rse(rse) == batch:
-        return causes[0]
-    return None
+def batch_sizes(session: Session) -> dict[Batch, int]:
+    """Returns the same batches, each with the number of its facts."""
+    group = (_PARKED.batch, *BATCH_COLUMNS)
+    query = select(*group, func.count().label("facts")).where(~_IN_HIDDEN_BATCH).group_by(*group)
+    return {Batch.in_row(row): row.facts for row in session.execute(query.order_by(_PARKED.batch))}
+
+
+def causes(session: Session, batch: Batch, most: int) -> dict[Fact, Reason]:
+    """Returns some facts of a batch that have a reason of their own."""
+    query = select(schema.parked).where(_PARKED.is_cause, _PARKED.kind == batch.kind.value, _PARKED.batch == batch.name)
+    with using_indexes(session.connection()):
+        return {_fact(row): Reason(ReasonCode(row.code), row.reason) for row in session.execute(query.limit(most))}
+
+
+def is_blocked_by(batch: Batch, facts: Collection[Fact]) -> bool:
+    """Tells whether nothing of a batch can be written while these facts of it are refused."""
+    if batch.kind is BatchKind.WHOLE:  # a refused RSE waits alone
+        return any(not isinstance(fact, Rse) for fact in facts)
+    return any(isinstance(fact, Rse) and batch_of_rse(fact) == batch for fact in facts)
+
+
+def public_rows(session: Session, batch: str) -> list[Did]:
+    """Returns the DIDs of a batch whose rows are PUBLIC."""
+    collation = ' COLLATE "default"' if session.connection().dialect.name == "postgresql" else ""
+    return [Did(*row) for row in session.execute(text(_PUBLIC_ROWS.format(collation=collation)), {"batch": batch})]
 
 
 def list_batch(session: Session, batch: str, changes: Changes) -> int:
@@ -411,9 +435,14 @@ def _hiding_batch(did: Did) -> Batch:
 
 
 def _make_partial(session: Session, batch: Batch) -> None:
-    partial = batch.as_kind(BatchKind.PARTIAL)
+    move(session, batch, batch.as_kind(BatchKind.PARTIAL))
+
+
+def move(session: Session, batch: Batch, target: Batch) -> int:
+    """Moves all facts of `batch` into `target`, and returns their number."""
     rows = update(schema.parked).where(_PARKED.batch == batch.name)
-    session.execute(rows.values(batch=partial.name, kind=partial.kind.value))
+    moved = rows.values(batch=target.name, changeset=target.changeset, kind=target.kind.value, author=target.author)
+    return session.connection().execute(moved).rowcount
 
 
 def why_not_accepted(batch: str, kind: BatchKind) -> str:
@@ -463,8 +492,9 @@ def change_reason(session: Session, facts: Collection[Fact], reason: Reason) -> 
         session.execute(changed.values(reason=reason.text, code=reason.code.value, withdrawal=reason.withdrawal))
 
 
-def release(session: Session, facts: Collection[Fact]) -> None:
-    """Removes `facts` from the parked ones. What the operator hides stays hidden."""
+def release(session: Session, facts: Collection[Fact]) -> list[Fact]:
+    """Removes `facts` from the parked ones, and returns those that were. What the operator hides
+    stays hidden."""
     released: list[Fact] = []
     for chunk in chunks(sorted(map(key_column, facts))):
         is_released = (_among(session, chunk), ~_IS_HIDDEN)
@@ -473,6 +503,7 @@ def release(session: Session, facts: Collection[Fact]) -> None:
             session.execute(delete(schema.parked).where(*is_released))
     if released:
         feed.add_facts(session.connection(), "no longer parked", released)
+    return released
 
 
 def _is_empty(session: Session) -> bool:

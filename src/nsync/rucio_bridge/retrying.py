@@ -14,6 +14,7 @@ from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.operations.commands import KEEPINGS, RECORD_IDS, Commands
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.retry_schedule import RetrySchedule
 from nsync.rucio_bridge.worker import WorkReport, count_ops
 from nsync.store.sql import lock_waits
 from nsync.store.sql.transactions import StillLocked, retried
@@ -27,8 +28,11 @@ only those that wait for a lock, and the next round begins with the others."""
 class Retrying:
     """Holds the rest of the present round."""
 
-    def __init__(self, database: RucioDatabase, publisher: Publisher, commands: Commands) -> None:
+    def __init__(
+        self, database: RucioDatabase, publisher: Publisher, commands: Commands, schedule: RetrySchedule
+    ) -> None:
         self._database, self._publisher, self._commands = database, publisher, commands
+        self._schedule = schedule
         self._left: list[Batch] = []
         self._locked: set[str] = set()
         self._in_vain_ms = 0.0
@@ -39,12 +43,14 @@ class Retrying:
         """Lists the batches, with the record ids that local DIDs had, and the containers that may
         keep nothing any more."""
         with self._database.quick_read() as tx:
-            batches = parked.batches(tx.session)
+            sizes = parked.batch_sizes(tx.session)
+            batches = list(sizes)
             self._locked = parked.locked_batches(tx.connection) if batches else set()
             if without_their_record_id(tx.connection):
                 batches.append(Batch(RECORD_IDS))
             if containers.keepings(tx.connection):
                 batches.append(Batch(KEEPINGS))
+        self._schedule.begin_round(sizes)
         self._left = sorted(batches, key=lambda batch: (batch.name <= self._last_name, batch.name))
         self._in_vain_ms = 0.0
 
@@ -74,8 +80,12 @@ class Retrying:
     def _retry(self, batch: Batch, now_ms: int, mine: list[Applied]) -> bool:
         """Publishes what was captured, and adds that to `mine`. Then tries to write the batch."""
         with self._database.writing_rucio() as tx:
-            if not self._database.is_known(tx) or not self._commands.is_worth_a_retry(tx, batch, now_ms):
+            if not self._database.is_known(tx) or not self._schedule.is_due(tx, batch, now_ms):
                 return False
             published = self._publisher.publish(tx, now_ms)
         mine += published
-        return self._publisher.merge(lambda tx: self._commands.retry(tx, batch, now_ms), now_ms, mine)
+        is_released = self._publisher.merge(lambda tx: self._commands.retry(tx, batch, now_ms), now_ms, mine)
+        if not is_released and batch.name not in (KEEPINGS, RECORD_IDS):
+            with self._database.writing_rucio() as tx:
+                self._schedule.note_try(tx, batch, now_ms)
+        return is_released

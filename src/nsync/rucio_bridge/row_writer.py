@@ -56,7 +56,9 @@ class RowWriter:
         sees_all = batch in self._clashed
         patience = self._patience_of_retries if is_retry else self._patience
         patience.obstacle = None
-        materialise = Materialise(tx, self._is_new, sees_all, is_captured, patience=patience)
+        materialise = Materialise(
+            tx, self._is_new, sees_all, is_captured, patience=patience, is_locked=self.is_still_locked
+        )
         with triggers.not_captured(tx.connection):
             earlier_failure = self._failed.pop(batch, None)
             try:
@@ -93,7 +95,9 @@ class RowWriter:
         """Writes the net result of several changesets. If any row does not fit or must stay, it
         raises, and the caller must undo all."""
         rows_release.note_writing(tx.connection)
-        materialise = Materialise(tx, self._is_new, is_net=True, patience=self._patience)
+        materialise = Materialise(
+            tx, self._is_new, is_net=True, patience=self._patience, is_locked=self.is_still_locked
+        )
         with triggers.not_captured(tx.connection):
             materialise.run(last_changeset, now_ms)
             own_withdrawals.follow_logs(tx)

@@ -167,6 +167,7 @@ def set_back_to_0012(engine: Engine) -> None:
         connection.exec_driver_sql("ALTER TABLE nsync_withheld DROP COLUMN digest")
         connection.exec_driver_sql("DROP TABLE nsync_outdated")
         connection.exec_driver_sql("DROP INDEX nsync_record_newest")
+        connection.exec_driver_sql("DROP INDEX nsync_parked_cause")
         for column in ("excerpt", "published_s"):
             connection.exec_driver_sql(f"ALTER TABLE nsync_record DROP COLUMN {column}")
         connection.exec_driver_sql("UPDATE nsync_alembic_version SET version_num = '0012'")

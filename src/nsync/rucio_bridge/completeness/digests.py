@@ -8,22 +8,25 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cached_property
+from itertools import compress, product
 from typing import Any, NamedTuple, Optional, Union
 
-from sqlalchemy import select
+from sqlalchemy import Table, exists, select
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.inventory import InventorySum, compared_values
-from nsync.core.namespace import codec, fields
+from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, anchor_of, key_of
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import NoJsonEntry, agree
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles
 from nsync.rucio_bridge.sums.content import ChildDid
 from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Placement
 from nsync.store import schema
-from nsync.store.sql.query_cache import is_known_empty
+from nsync.store.sql.bound_rows import is_among
+from nsync.store.sql.long_keys import key_column
+from nsync.store.sql.queries import chunks
 
 # There are three *ways* to compute a digest. These values are stored with the sums.
 AS_AUTHOR = "keeper"
@@ -33,10 +36,6 @@ AS_PEER = "peer"
 THOROUGH = "thorough"
 """The way of those other instances after their sums have differed from the inventory: each row is
 compared with the catalogue, and the metadata keys of local users are left out."""
-
-SUSPECTS_MAX = 50_000
-"""How many rows are read of each table that `RowDigester.suspects` reads. With more, every DID is
-compared with the catalogue."""
 
 
 _SharedPart = tuple[Identity, dict[str, Any]]
@@ -59,17 +58,20 @@ class RowDigester:
         self._is_home: dict[str, bool] = {}
 
     @cached_property
-    def suspects(self) -> Optional[set[Any]]:
-        """Returns the DIDs of which something is withheld, overruled, parked or not written; None
-        for all."""
-        suspects: set[Any] = set()
-        for table in (schema.withheld, schema.conflict, schema.parked, schema.unwritten):
-            if is_known_empty(self._tx.connection, table):
-                continue
-            rows = self._tx.connection.execute(select(table.c.key, table.c.whole).limit(SUSPECTS_MAX)).all()
-            if len(rows) == SUSPECTS_MAX:
-                return None
-            suspects.update(anchor_of(key_of(codec.load(row.whole or row.key))) for row in rows)
+    def _tables_of_troubles(self) -> list[Table]:
+        tables = (schema.withheld, schema.conflict, schema.parked, schema.unwritten)
+        has_rows = self._tx.connection.execute(select(*(exists(select(table.c.key)) for table in tables))).one()
+        return list(compress(tables, has_rows))
+
+    def _suspects(self, members: Sequence[Member]) -> set[Did]:
+        """Returns the DIDs whose row or link is withheld, overruled, parked or not written."""
+        if not self._tables_of_troubles:
+            return set()
+        connection, suspects = self._tx.connection, set[Did]()
+        dids = {key_column(fact): did for link, did, _ in members for fact in (link, did) if fact is not None}
+        for table, keys in product(self._tables_of_troubles, chunks(dids)):
+            found = connection.execute(select(table.c.key).where(is_among(connection, table.c.key, keys)))
+            suspects.update(dids[key] for key in found.scalars())
         return suspects
 
     def usual_way(self, parent: Did) -> str:
@@ -101,7 +103,12 @@ class RowDigester:
     def of_members(self, way: str, members: Sequence[Member]) -> Digest:
         """Sums up rows in one of the three ways."""
         total, causes = InventorySum(), Causes()
-        to_compare = [member for member in members if self._needs_the_catalogue(way, member)]
+        to_compare: list[Member] = []
+        others: list[Member] = []
+        for member in members:
+            (to_compare if self._needs_the_catalogue(way, member) else others).append(member)
+        suspects = self._suspects(others)
+        to_compare += [member for member in others if member.did in suspects]
         shared = self._as_shared(way, to_compare, causes) if to_compare else {}
         for link, did, row in members:
             identity, values = shared.get(did) or (row.identity, compared_values(row))
@@ -112,8 +119,6 @@ class RowDigester:
         """Tells whether a row may have more than what is shared, or something else."""
         is_collection = member.row.closed is not None
         if way == THOROUGH or is_collection:
-            return True
-        if self.suspects is None or member.did in self.suspects:
             return True
         if way == AS_AUTHOR:
             return not self.is_own(member.did) or bool(self._tx.private.public_values(member.row))

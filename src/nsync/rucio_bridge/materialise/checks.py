@@ -20,7 +20,7 @@ from sqlalchemy import bindparam, select
 from nsync.core.catalogue.entries import DidEntry, Entry, RseEntry
 from nsync.core.charter.charter import Charter, organisation_of
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Rse, scopes_in
+from nsync.core.namespace.keys import Did, Fact, Rse, ends_of, scopes_in
 from nsync.foreign_storage import is_path_below, protocol_problem
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
@@ -28,7 +28,7 @@ from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 from nsync.rucio_access.tables import accounts, metadata
 from nsync.rucio_access.tables.accounts import account_of
 from nsync.rucio_access.tables.opendata import UNIQUE_COLUMNS, dids_with
-from nsync.rucio_access.tables.rows import SCOPES
+from nsync.rucio_access.tables.rows import SCOPES, matches
 from nsync.rucio_access.tables.rse_changes import harmless_entry
 from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, rse_name
 from nsync.rucio_access.tables.scope_names import swapped
@@ -58,6 +58,7 @@ class EntryChecks:
 
     def __init__(self, tx: RucioTransaction) -> None:
         self.session, self.rows, self.charter, self.instance = tx.session, tx.rows, tx.charter, tx.me.name
+        self._catalogue = tx.catalogue
         self._private_scope_problems: dict[str, Optional[str]] = {}
         self._account_problems: dict[str, Optional[str]] = {}
         self._owner_problems: dict[str, Optional[str]] = {}
@@ -90,9 +91,18 @@ class EntryChecks:
                     reasons[fact] = reason
         return reasons | parked.hidden(self.session, [fact for fact in desired if isinstance(fact, Did)])
 
-    def hides_any(self) -> bool:
-        """Tells whether the operator hides any DID here."""
-        return parked.hides_any(self.session)
+    def again(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
+        """Returns why parked facts would be refused now, as far as that shows without writing."""
+        entries = self._catalogue.entries(facts)
+        ends = {end for fact in entries for end in ends_of(fact) if isinstance(end, Did)}
+        rows = self.rows.read({*entries, *ends})
+        desired = {fact: entry for fact, entry in entries.items() if not matches(entry, rows.get(fact))}
+        erased = ends - rows.keys() - parked.among(self.session, ends)
+        reasons = {fact: erased_here(end) for fact in desired for end in reversed(ends_of(fact)) if end in erased}
+        reasons |= self.taken_names(desired, fields.DOI, by_parked=False)
+        for kind in {fact.tag for fact in desired}:
+            reasons |= self.reasons(kind, {fact: entry for fact, entry in desired.items() if fact.tag == kind}, rows)
+        return reasons | self.in_private_scopes(entries)
 
     def in_private_scopes(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
         """Returns those of `facts` that touch a private scope of this Rucio with the name of a
@@ -196,9 +206,10 @@ class EntryChecks:
             return Reason(ReasonCode.BAD_VALUE, f"{did}: {problem}; its home must change it")
         return None
 
-    def taken_names(self, desired: Mapping[Fact, Entry], field: str) -> dict[Fact, Reason]:
+    def taken_names(self, desired: Mapping[Fact, Entry], field: str, by_parked: bool = True) -> dict[Fact, Reason]:
         """Returns the DIDs whose DOI or record id, as `field` says, another DID has here. Call it
-        after all names that change in this transaction are released."""
+        after all names that change in this transaction are released. `by_parked`: also if that DID
+        is parked, and so may give its name up when it is written."""
         claimants = {}
         for fact, entry in desired.items():
             value = getattr(entry, field, None)
@@ -212,7 +223,7 @@ class EntryChecks:
                 continue
             for value, bearer in dids_with(self.session, column, claimants).items():
                 claimant = claimants[value]
-                if bearer != claimant:
+                if bearer != claimant and (by_parked or not parked.among(self.session, [bearer])):
                     reasons[claimant] = Reason(
                         ReasonCode.LOCAL,
                         f"{what} {value} is {claimant} in the shared namespace, and belongs to {bearer} here; "
@@ -249,6 +260,11 @@ class EntryChecks:
             return None
         _, why = harmless_entry(self.session, fact, entry, None if local is None else local.id)
         return None if why is None else Reason(ReasonCode.LOCAL, f"{fact}: {why}")
+
+
+def erased_here(did: Fact) -> Reason:
+    """Returns the reason of a fact that needs a shared DID whose row has gone."""
+    return Reason(ReasonCode.LOCAL, f"{did} is not in this Rucio any more; 'nsync diff --repair' restores it")
 
 
 def _taken_rse_name(fact: Rse, is_deleted: bool) -> str:

@@ -29,6 +29,7 @@ from nsync.rucio_bridge.completeness import grantee_removals
 from nsync.rucio_bridge.materialise import private_content, row_locks
 from nsync.rucio_bridge.materialise.attempt import Attempt, DoesNotFit
 from nsync.rucio_bridge.materialise.checks import EntryChecks
+from nsync.rucio_bridge.materialise.joining import IsLocked
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.materialise.parking import Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
@@ -60,6 +61,7 @@ class Materialise:
         repairs: Optional[RowTarget] = None,
         is_net: bool = False,
         patience: Optional[row_locks.Patience] = None,
+        is_locked: IsLocked = lambda tx, batch: False,
     ) -> None:
         """Prepares to write within `tx`.
 
@@ -77,6 +79,7 @@ class Materialise:
         self.is_net = is_net
         self.is_repair = repairs is not None
         self.patience = patience or row_locks.Patience()
+        self._is_locked = is_locked
         self.is_new = is_new
         self.sees_all = sees_all
         self.is_captured = is_captured
@@ -89,7 +92,7 @@ class Materialise:
     def run(self, batch: Batch, now_ms: int) -> bool:
         """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
         written. Raises StaleSnapshot and RowsInUse."""
-        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms)
+        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms, self._is_locked)
         if not self.is_repair and batch.kind is not BatchKind.LEFTOVER:  # these list no new removal
             has_removals = grantee_removals.follow_changes(self.tx)
             if has_removals and self.is_net:  # only single changesets tell what was open data then
@@ -147,13 +150,13 @@ class Materialise:
         stale.mark_changes(self.tx)
         if self.parking.was_joined:  # their rows have changed, though their entries may not have
             stale.mark_facts(self.tx, self.parking.resumed)
-        self.to_read_again = to_read_again | self._unpublished() | self.parking.own_replicas
+        self.to_read_again = to_read_again | self._unpublished() | self.parking.unstated
         if not self.is_captured or self.parking.resumed:
             self.to_read_again |= private_content.links_to_read(self.tx, self.parking.resumed)
 
     def park_unread(self, batch: Batch, now_ms: int, why: Reason) -> None:
         """Parks all that changed without reading a row, after `run` has failed even to park it."""
-        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms)
+        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms, self._is_locked)
         self._take_sheets_apart()
         self.parking.park_unread(why, self.is_captured)
         self.parking.finish(can_read_rows=False)

@@ -30,8 +30,9 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import outdated, parked
-from nsync.rucio_bridge.changed_fields import ChangedFields, RowTargets, has_same_row
-from nsync.rucio_bridge.materialise.checks import EntryChecks
+from nsync.rucio_bridge.changed_fields import ChangedFields, RowTargets
+from nsync.rucio_bridge.materialise.checks import EntryChecks, erased_here
+from nsync.rucio_bridge.materialise.joining import FACTS, IsLocked, Joining
 from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.parked import Batch
 from nsync.store.catalogue.changes import ChangedEntries
@@ -45,16 +46,18 @@ ALONE_MAX = 100_000
 """How many facts of one call can wait alone. If more do not fit, nothing is written. Each
 takes some 500 bytes of memory."""
 
-FACTS = (fields.SCOPE, fields.RSE, fields.DID, fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
-"""The lists of changes in the order in which they are written: what others refer to comes
-first."""
-
 
 class Parking:
     """Decides for one batch what waits, over all tries to write it."""
 
     def __init__(
-        self, tx: RucioTransaction, checks: EntryChecks, changed: ChangedFields, batch: Batch, now_ms: int
+        self,
+        tx: RucioTransaction,
+        checks: EntryChecks,
+        changed: ChangedFields,
+        batch: Batch,
+        now_ms: int,
+        is_locked: IsLocked,
     ) -> None:
         self._tx = tx
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
@@ -74,22 +77,22 @@ class Parking:
         either."""
         self._parked_before = parked.count(tx.session, batch.name) if self._has_parked else 0
         """How many facts of the batch were parked before."""
-        self._joined: set[Batch] = set()
-        self._untouched: set[Fact] = set()
-        """The DIDs among the changes that stay parked in other batches."""
-        self.was_locked = False
-        """Whether a batch that waits for a lock is tried with this one."""
+        self._joining = Joining(tx, checks, batch, is_locked)
+        self._blocked: Optional[Batch] = None
+        """The parked batch with which the changes must wait."""
+        self._to_list_anew: set[Batch] = set()
+        """The other batches that may leave fewer DIDs outdated than before."""
         self.resumed: set[Did] = set()
         """The collections whose rows were parked or postponed, or were here before their
         entries."""
-        self.own_replicas: set[Fact] = set()
-        """The own replicas of released files. No drain has stated those that were made
-        meanwhile."""
+        self.unstated: set[Fact] = set()
+        """The own replicas of released files, and the released DIDs with further fields. No drain
+        has stated what users have added meanwhile."""
         self.begin()
 
     def begin(self) -> None:
         """Prepares each try."""
-        self.reasons: dict[Fact, Reason] = {}
+        self.reasons: dict[Fact, Reason] = dict(self._joining.blocked[self._blocked]) if self._blocked else {}
         """The facts that do not fit in this try."""
         self._missing_ends: set[Fact] = set()
         """The DIDs and RSEs that refused facts need, and that this Rucio lacks."""
@@ -105,7 +108,12 @@ class Parking:
     @property
     def was_joined(self) -> bool:
         """Tells whether parked batches were tried with the changes."""
-        return bool(self._joined)
+        return bool(self._joining.joined or self._joining.touched)
+
+    @property
+    def was_locked(self) -> bool:
+        """Tells whether a batch that waits for a lock is tried with this one."""
+        return self._joining.was_locked
 
     @property
     def is_as_before(self) -> bool:
@@ -118,7 +126,7 @@ class Parking:
 
     def finish(self, can_read_rows: bool = True) -> None:
         """Brings the list of outdated DIDs up to date, and logs what is newly parked."""
-        changesets = {batch.changeset for batch in self._joined}
+        changesets = {batch.changeset for batch in self._joining.joined | self._to_list_anew}
         if not self.is_whole:
             changesets.add(self.batch.changeset)
         if self.is_as_before and outdated.is_listed(self._tx.connection, self.batch.changeset):
@@ -129,33 +137,10 @@ class Parking:
             LOG.warning("parked %d facts of changeset %s: %s", self._new_count, self.batch.name, reasons)
 
     def join_batches(self, is_listed: bool = False) -> None:
-        """Adds the parked batches that contain something that changed or that a change needs: they
-        are tried together. `is_listed`: the changes have all facts of this batch already.
-
-        A batch that does not fit does not block an RSE that does. So the RSE of a replica does not
-        count as needed here. Nor does a new inventory join a batch: it changes no row, and one
-        changeset has those of many unrelated collections.
-
-        A changeset with the dataset d is parked, and a later one attaches d to a container. That
-        link cannot have a row without d, so both are written, or both wait.
-        """
-        if not self._has_parked:
-            return
-        changes = self.catalogue.changes
-        waiting: set[Fact] = set()
-        for kind in FACTS:
-            for part in changes.parts(kind):
-                needed = {need for fact in part for need in ends_of(fact) if not isinstance(need, Rse)}
-                same_rows = {did for did, was in part.before.items() if has_same_row(was, part[did])}
-                waiting |= same_rows & parked.among(self.session, same_rows)
-                for batch in parked.batches_with(self.session, (part.keys() - same_rows) | needed) - self._joined:
-                    self._joined.add(batch)
-                    if batch != self.batch or not is_listed:
-                        parked.list_batch(self.session, batch.name, changes)
-        self._untouched = {did for did in waiting if self._joined.isdisjoint(parked.batches_with(self.session, [did]))}
-        if self._joined:
-            locked = parked.locked_batches(self._tx.connection)
-            self.was_locked = any(batch.name in locked for batch in self._joined)
+        """Adds the parked facts that must be tried with the changes (`joining`)."""
+        if self._has_parked:
+            self._joining.join(is_listed)
+            self._blocked = min(self._joining.blocked, key=lambda batch: batch.name, default=None)
 
     def were_here(self, gone: list[Fact]) -> list[Fact]:
         """Returns those of the facts that left the namespace whose rows may be removed.
@@ -190,8 +175,11 @@ class Parking:
             here = self.rows.read(ends_of(fact))
             missing = next(need for need in ends_of(fact) if need not in here)
             self._missing_ends.add(missing)
-            self._dependants.add(fact)
-            self.refuse({fact: parked.waits_for(missing, "is not in this Rucio")})
+            if isinstance(missing, Did) and not parked.among(self.session, [missing]):
+                self.refuse({fact: erased_here(missing)})
+            else:
+                self._dependants.add(fact)
+                self.refuse({fact: parked.waits_for(missing, "is not in this Rucio")})
 
     def note_leftovers(self, leftovers: Mapping[Any, Reason], gone: Collection[Fact]) -> None:
         """Records the `leftovers`, whose rows stay although their facts left the namespace (R5.7).
@@ -245,7 +233,7 @@ class Parking:
     def take_out_alone(self, part: ChangedEntries, of_rses: bool = False) -> None:
         """Takes the facts that wait alone out of `part`, with those that depend on them by key, and
         parks them. `of_rses`: only RSEs."""
-        for did in self._untouched & part.keys():
+        for did in self._joining.untouched & part.keys():
             del part[did]
             part.before.pop(did, None)
         taken_out = self._reasons_to_wait_alone(part, of_rses)
@@ -314,19 +302,25 @@ class Parking:
 
     def release(self, facts: Collection[Fact]) -> None:
         """Removes `facts` from the parked ones."""
-        if self._has_parked:
-            parked.release(self.session, facts)
+        released = parked.release(self.session, facts) if self._has_parked else ()
+        if released and (touched := self._joining.touched):
+            dids = {did_of(fact) for fact in released if isinstance(fact, (Did, Attachment))}
+            if self.rows.read(dids):
+                self._to_list_anew |= touched
+            else:  # they have outdated nothing but themselves
+                outdated.forget(self._tx.connection, dids.intersection(released), touched)
 
     def release_part(self, part: ChangedEntries, actual: Mapping[Fact, Entry], but: Collection[Fact]) -> None:
-        """Releases the other facts of `part`, and notes `resumed` and `own_replicas`."""
+        """Releases the other facts of `part`, and notes `resumed` and `unstated`."""
         released = part.keys() - set(but)
         collections = {did_of(did) for did in released if getattr(actual.get(did), "closed", None) is not None}
         if self._has_parked:
             dids = {did for did in released if isinstance(did, Did) and did in actual and part[did] is not None}
             dids &= parked.among(self.session, dids)
             self.resumed |= dids & collections
+            self.unstated.update(did for did in dids if _fields(actual[did]) - _fields(part[did]))
             replicas = (link for link in self.rows.links_of(dids - collections) if isinstance(link, Replica))
-            self.own_replicas.update(replica for replica in replicas if replica.rse.instance == self._instance)
+            self.unstated.update(replica for replica in replicas if replica.rse.instance == self._instance)
         if not self._is_captured:
             self.resumed |= collections - part.before.keys()
         self.release(released)
@@ -344,7 +338,7 @@ class Parking:
         self.reasons = {self._first_fact(): why}
         for kind in FACTS:
             for part in self.catalogue.changes.parts(kind):
-                self._joined |= parked.batches_with(self.session, part.keys())
+                self._to_list_anew.update(parked.by_batch(self.session, part.keys()))
                 self.changed.note_unread(part)
                 self._park(part.keys(), self.reasons, self.batch, self._assumed_to_have_rows(part, is_captured))
 
@@ -373,12 +367,21 @@ class Parking:
         self.rows.forget_rses()  # the failed try may have made some, which are undone now
         # A fact that is parked in a PARTIAL batch thereby waits alone. Those that do so already go
         # on doing so, but the others must wait together, so they get a WHOLE batch.
-        whole_batch = self.batch
+        whole_batch = self._blocked or self.batch
         if whole_batch.kind is BatchKind.PARTIAL:
             whole_batch = whole_batch.as_kind(BatchKind.WHOLE)
         for kind in FACTS:
             for part in self.catalogue.changes.parts(kind):
                 self._park_part(part, whole_batch, why)
+        if self._new_count or self.batch in self._joining.joined:
+            self._unite(whole_batch)
+
+    def _unite(self, whole_batch: Batch) -> None:
+        """Makes one batch of all that wait together now, so that none is written without the
+        others."""
+        for other in self._joining.joined.union(self._joining.blocked) - {whole_batch}:
+            if other.kind is whole_batch.kind is BatchKind.WHOLE and parked.move(self.session, other, whole_batch):
+                self._to_list_anew |= {other, whole_batch}
 
     def _park_part(self, part: ChangedEntries, whole_batch: Batch, why: Optional[Reason]) -> None:
         """Parks the facts of `part` that differ from their rows, and releases the others. Those
@@ -410,6 +413,8 @@ class Parking:
         if why is not None and lacks_reason and waiting - alone:
             self.reasons = {min(waiting - alone, key=key_bytes): why}
         self._park(waiting - alone, self.reasons, whole_batch, had_row)
+        if self._blocked is not None:  # `finish` would read all of it
+            outdated.add_parked(self._tx, self._blocked, {fact: fact in had_row for fact in waiting - alone})
 
     def _to_write(self, part: ChangedEntries, actual: Mapping[Fact, Entry], private: Collection[Fact]) -> RowTargets:
         """Returns the rows that the batch would write or remove if it fitted."""
@@ -451,6 +456,10 @@ class Parking:
 
 def _state(entry: Optional[Entry]) -> Optional[str]:
     return entry.opendata if isinstance(entry, DidEntry) else None
+
+
+def _fields(entry: Optional[Entry]) -> set[str]:
+    return set(entry.stated()) if isinstance(entry, DidEntry) else set()
 
 
 def is_row_of(row: Any, entry: Any) -> bool:

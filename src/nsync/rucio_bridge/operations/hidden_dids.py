@@ -46,7 +46,7 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int, warn: Callable[[str], None
     if harmed:
         warn(bystanders.warning(harmed))
     collections.recount()
-    batches = parked.batches_with(tx.session, {did, *links})
+    batches = parked.by_batch(tx.session, {did, *links})
     parked.hide(tx.session, did, links, now_ms)
     outdated.follow_parked(tx, {batch.changeset for batch in batches})
 

@@ -134,6 +134,7 @@ parked = Table(
     Column("author", Text, nullable=False, server_default=EMPTY),
     Column("withdrawal", Text, nullable=False, server_default=EMPTY),
     Index("nsync_parked_batch", "batch"),
+    Index("nsync_parked_cause", "is_cause", "kind", "batch"),
     Index("nsync_parked_did", "scope", "name", **partial_index("name IS NOT NULL")),
     sqlite_with_rowid=False,
 )
