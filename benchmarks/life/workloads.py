@@ -95,7 +95,7 @@ class Writer:
     def attachments(self, files: int) -> Iterator[Change]:
         """Yields a release, and then the changes of ATTACHMENTS."""
         release = self.take(files)
-        yield Change("release", files, [rows.dataset(SHARED, "release", FIRST, release)])
+        yield Change("release", files, [rows.dataset(SHARED, "known", FIRST, release)])
         yield Change("attached", files, [rows.attach(SHARED, "open", release)])
         yield Change("detached", files, [rows.detach(SHARED, "open", release)])
 

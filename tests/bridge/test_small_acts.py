@@ -25,10 +25,12 @@ from nsync.library.packing import encode
 from nsync.signing import verify
 from nsync.store.peer_log import PeerLog
 from tests.support.bridge import held_copies, storage
-from tests.support.bridge.curating import withheld_at
+from tests.support.bridge.curating import settle_and_compare, withheld_at
+from tests.support.bridge.foreign_links import collection, grant, revoke
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import CHARTER, KEYS
+from tests.support.plugins.repetitions import times
 
 FEW, MANY, GROWTH_MAX = 10, 100, 1.5
 S = "atlas"
@@ -210,6 +212,55 @@ def test_no_count_grows_with_unrelated_things(prepared_sqlite, tmp_path, things)
     _, few, many = measured
     grown = {cell: round(many[cell] / few[cell], 1) for cell in few if many[cell] > GROWTH_MAX * few[cell]}
     assert grown == {}
+
+
+def use(atlas, cms):
+    """Gives both members what years leave behind."""
+    pair = [atlas, cms]
+    parked_facts(atlas, cms, [str(number) for number in range(times(FEW, MANY))])
+    grant(atlas, "cms", S, ["replica"])
+    for name in ("hidden", "undone", "kept"):
+        atlas.publish_dataset(S, name, 2)
+    settle(pair)
+    cms.bridge.hide(Did(S, "hidden.f0"), cms.now_ms)
+    held_copies.hold(cms, "DISK", ["kept.f0", "kept.f1"], S)
+    cms.add_rule(S, "kept")
+    revoke(atlas, S)
+    for name, is_undo in (("kept", False), ("undone", False), ("undone", True)):
+        withdraw(atlas, Did(S, name), is_undo)
+        settle(pair)
+    assert cms.query("SELECT * FROM nsync_kept_file")
+
+
+def bulk_costs(atlas, cms, record, count, is_used=False):
+    """Returns the calls of both members for each change of many files."""
+    its_files = f"name LIKE '{record}.f%'"
+    changes = {
+        "release": lambda: atlas.publish_dataset(S, record, count),
+        "column": lambda: atlas.edit(f"UPDATE dids SET datatype = 'AOD' WHERE {its_files}"),
+        "replicas": lambda: atlas.edit(f"DELETE FROM replicas WHERE {its_files}"),
+    }
+    cells = {}
+    settle_and_compare([atlas, cms])
+    for name, change in changes.items():
+        change()
+        cells[name] = counted(cms.engine, lambda: settle_and_compare([atlas, cms]))["calls"]
+        if is_used and name == "release":
+            collection(atlas, Did(S, "second"), [Did(S, child) for child in atlas.children(S, record)])
+            settle([atlas, cms])
+            atlas.edit("DELETE FROM contents WHERE name = 'second'")
+            settle_and_compare([atlas, cms])
+    return cells
+
+
+def test_used_members_stay_on_the_fast_paths(federation):
+    atlas, cms, _ = federation
+    bulk_costs(atlas, cms, "compiles", 40)
+    pristine = bulk_costs(atlas, cms, "pristine", times(80, 300))
+    use(atlas, cms)
+    bulk_costs(atlas, cms, "again", 40)
+    used = bulk_costs(atlas, cms, "used", times(80, 300), is_used=True)
+    assert {name: used[name] / calls for name, calls in pristine.items() if used[name] > GROWTH_MAX * calls} == {}
 
 
 def backlog_costs(members, rounds):

@@ -185,7 +185,7 @@ def hides_any(session: Session, scope: Optional[str] = None, names: Sequence[str
 
 def has_any(session: Session) -> bool:
     """Tells whether anything is parked."""
-    return not _is_empty(session) and session.execute(select(_PARKED.key).limit(1)).first() is not None
+    return query_cache.has_rows(session.connection(), schema.parked)
 
 
 def count(session: Session, batch: str) -> int:

@@ -12,7 +12,7 @@ from sqlalchemy import Connection, delete, insert, select, update
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.sql.bound_rows import among_dids
-from nsync.store.sql.query_cache import is_known_empty
+from nsync.store.sql.query_cache import has_rows
 
 WITH_COLLECTION_MS = 0
 """Stands for the time of content that was withdrawn with its collection before it had left this
@@ -23,9 +23,7 @@ _ROW = schema.withdrawn.c
 
 def has_any(connection: Connection) -> bool:
     """Tells whether any DID is withdrawn."""
-    if is_known_empty(connection, schema.withdrawn):
-        return False
-    return connection.execute(select(_ROW.name).limit(1)).first() is not None
+    return has_rows(connection, schema.withdrawn)
 
 
 def among(connection: Connection, dids: Collection[Did]) -> set[Did]:

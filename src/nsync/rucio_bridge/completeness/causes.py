@@ -206,6 +206,10 @@ class Troubles:
         return by_fact
 
     @cached_property
+    def _has_paused(self) -> bool:
+        return withheld.TOO_MANY in withheld.codes(self._tx.connection)
+
+    @cached_property
     def _unwritten(self) -> Mapping[Fact, Mapping[str, Optional[str]]]:
         return changed_fields.fields_of(self._tx.connection, self._facts)
 
@@ -227,7 +231,7 @@ class Troubles:
 
     def is_paused(self, did: Did) -> bool:
         """Tells whether `[nsync] publish_max` has paused the publication of a DID's content."""
-        return any(row.code == withheld.TOO_MANY for row in self._withheld.get(did, ()))
+        return self._has_paused and any(row.code == withheld.TOO_MANY for row in self._withheld.get(did, ()))
 
     def add_fields(self, causes: Causes, did: Did, wrong: Sequence[str], lacks_json: bool) -> None:
         """Adds why the fields `wrong` of a row are not the shared ones. Each known cause explains

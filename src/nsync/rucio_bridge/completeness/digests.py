@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cached_property
-from itertools import compress, product
+from itertools import product
 from typing import Any, NamedTuple, Optional, Union
 
-from sqlalchemy import Table, exists, select
+from sqlalchemy import Table, select
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.inventory import InventorySum, compared_values
@@ -27,6 +27,7 @@ from nsync.store import schema
 from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.long_keys import key_column
 from nsync.store.sql.queries import chunks
+from nsync.store.sql.query_cache import has_rows
 
 # There are three *ways* to compute a digest. These values are stored with the sums.
 AS_AUTHOR = "keeper"
@@ -60,8 +61,7 @@ class RowDigester:
     @cached_property
     def _tables_of_troubles(self) -> list[Table]:
         tables = (schema.withheld, schema.conflict, schema.parked, schema.unwritten)
-        has_rows = self._tx.connection.execute(select(*(exists(select(table.c.key)) for table in tables))).one()
-        return list(compress(tables, has_rows))
+        return [table for table in tables if has_rows(self._tx.connection, table)]
 
     def _suspects(self, members: Sequence[Member]) -> set[Did]:
         """Returns the DIDs whose row or link is withheld, overruled, parked or not written."""

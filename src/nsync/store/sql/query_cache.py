@@ -149,14 +149,21 @@ def is_known_empty(connection: Connection, table: Table) -> bool:
     if writer is None or not writer.sees_one_moment:
         return False
     if _HAVE_ROWS not in writer.answers.get(frozenset({table.name}), ()):
-        for name, has_rows in _have_rows(connection).items():
-            writer.answers.setdefault(frozenset({name}), {})[_HAVE_ROWS] = has_rows
-    has_rows = writer.answers[frozenset({table.name})][_HAVE_ROWS]
+        for name, is_filled in _have_rows(connection).items():
+            writer.answers.setdefault(frozenset({name}), {})[_HAVE_ROWS] = is_filled
+    is_filled = writer.answers[frozenset({table.name})][_HAVE_ROWS]
     if _verifications:
-        _verify(f"whether {table.name} has rows", has_rows, lambda: _have_rows(connection)[table.name])
-    return not has_rows
+        _verify(f"whether {table.name} has rows", is_filled, lambda: _have_rows(connection)[table.name])
+    return not is_filled
+
+
+def has_rows(connection: Connection, table: Table) -> bool:
+    """Tells whether one of these tables has a row, also where answers are not cached."""
+    if remembers(connection, frozenset({table.name})):
+        return not is_known_empty(connection, table)
+    return connection.execute(select(literal_column("1")).select_from(table).limit(1)).first() is not None
 
 
 def _have_rows(connection: Connection) -> dict[str, bool]:
     (row,) = direct.rows(connection, _HAVE_ROWS)
-    return {table.name: has_rows for table, has_rows in zip(_OFTEN_EMPTY, row)}
+    return {table.name: is_filled for table, is_filled in zip(_OFTEN_EMPTY, row)}
