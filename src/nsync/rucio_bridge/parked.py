@@ -22,6 +22,7 @@ from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode
 from nsync.store.sql import query_cache
 from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.bulk_insert import bulk_insert
+from nsync.store.sql.fact_rows import rows_about
 from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column, prefix_bytes
 from nsync.store.sql.queries import chunks, using_indexes
 
@@ -34,7 +35,6 @@ BATCH_COLUMNS = (_PARKED.changeset, _PARKED.kind, _PARKED.author)
 _IS_LEFTOVER = _PARKED.kind == BatchKind.LEFTOVER.value
 _IN_HIDDEN_BATCH = _PARKED.kind == BatchKind.HIDDEN.value
 _IS_HIDDEN = _IN_HIDDEN_BATCH & _PARKED.is_cause
-_WAITS_ALONE = (_PARKED.kind == BatchKind.PARTIAL.value) | _IN_HIDDEN_BATCH
 DOES_NOT_FIT: ColumnElement[bool] = _PARKED.is_cause & ~_IS_LEFTOVER & ~_IN_HIDDEN_BATCH
 """The condition for facts that have a reason of their own, and are neither hidden nor leftover."""
 
@@ -140,15 +140,8 @@ class ParkedBatch(NamedTuple):
 def among(session: Session, wanted: Collection[Key], had_row: tuple[bool, ...] = (True, False)) -> set[Key]:
     """Returns those of `wanted` that are parked. `had_row`: only those that had a row here when
     they were parked, or only those that had none."""
-    found: set[Key] = set()
-    for chunk in chunks(sorted(map(key_column, wanted)) if wanted and not _is_empty(session) else ()):
-        found |= {
-            key_in(row)
-            for row in session.execute(
-                select(_PARKED.key, _PARKED.whole).where(_among(session, chunk), _PARKED.had_row.in_(had_row))
-            )
-        }
-    return found
+    rows = rows_about(session.connection(), schema.parked, wanted, "key had_row")
+    return {fact for fact, row in rows if row.had_row in had_row}
 
 
 def reasons(connection: Connection, wanted: Collection[Fact]) -> dict[Fact, str]:
@@ -195,11 +188,9 @@ def count(session: Session, batch: str) -> int:
 
 def by_batch(session: Session, wanted: Collection[Fact]) -> dict[Batch, set[Fact]]:
     """Returns those of `wanted` that are parked, by their batches."""
-    facts = {key_column(fact): fact for fact in wanted}
     found: dict[Batch, set[Fact]] = {}
-    for chunk in chunks(sorted(facts)):
-        for row in session.execute(select(_PARKED.key, *BATCH_COLUMNS).where(_among(session, chunk))):
-            found.setdefault(Batch.in_row(row), set()).add(facts[row.key])
+    for fact, row in rows_about(session.connection(), schema.parked, wanted, "key changeset kind author"):
+        found.setdefault(Batch.in_row(row), set()).add(fact)
     return found
 
 
@@ -211,11 +202,8 @@ def locked_batches(connection: Connection) -> set[str]:
 
 def waiting_alone(session: Session, wanted: Collection[Fact]) -> set[Fact]:
     """Returns those of `wanted` that are parked alone, since their batch was accepted partially."""
-    found: set[Fact] = set()
-    for chunk in chunks(sorted(map(key_column, wanted))):
-        query = select(_PARKED.key, _PARKED.whole).where(_among(session, chunk), _WAITS_ALONE)
-        found |= set(map(_fact, session.execute(query)))
-    return found
+    rows = rows_about(session.connection(), schema.parked, wanted, "key kind")
+    return {fact for fact, row in rows if BatchKind(row.kind) in (BatchKind.PARTIAL, BatchKind.HIDDEN)}
 
 
 def batches(session: Session) -> list[Batch]:
@@ -495,12 +483,10 @@ def change_reason(session: Session, facts: Collection[Fact], reason: Reason) -> 
 def release(session: Session, facts: Collection[Fact]) -> list[Fact]:
     """Removes `facts` from the parked ones, and returns those that were. What the operator hides
     stays hidden."""
-    released: list[Fact] = []
-    for chunk in chunks(sorted(map(key_column, facts))):
-        is_released = (_among(session, chunk), ~_IS_HIDDEN)
-        if rows := session.execute(select(_PARKED.key, _PARKED.whole).where(*is_released)).all():
-            released += map(_fact, rows)
-            session.execute(delete(schema.parked).where(*is_released))
+    rows = rows_about(session.connection(), schema.parked, facts, "key kind is_cause")
+    released = [fact for fact, row in rows if not (row.is_cause and row.kind == BatchKind.HIDDEN.value)]
+    for chunk in chunks(list(map(key_column, released))):
+        session.execute(delete(schema.parked).where(_among(session, chunk)))
     if released:
         feed.add_facts(session.connection(), "no longer parked", released)
     return released

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cached_property
-from itertools import product
 from typing import Any, NamedTuple, Optional, Union
 
-from sqlalchemy import Table, select
+from sqlalchemy import Table
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.inventory import InventorySum, compared_values
@@ -24,9 +23,7 @@ from nsync.rucio_bridge.completeness.causes import Causes, Troubles
 from nsync.rucio_bridge.sums.content import ChildDid
 from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Placement
 from nsync.store import schema
-from nsync.store.sql.bound_rows import is_among
-from nsync.store.sql.long_keys import key_column
-from nsync.store.sql.queries import chunks
+from nsync.store.sql.fact_rows import rows_about
 from nsync.store.sql.query_cache import has_rows
 
 # There are three *ways* to compute a digest. These values are stored with the sums.
@@ -67,12 +64,10 @@ class RowDigester:
         """Returns the DIDs whose row or link is withheld, overruled, parked or not written."""
         if not self._tables_of_troubles:
             return set()
-        connection, suspects = self._tx.connection, set[Did]()
-        dids = {key_column(fact): did for link, did, _ in members for fact in (link, did) if fact is not None}
-        for table, keys in product(self._tables_of_troubles, chunks(dids)):
-            found = connection.execute(select(table.c.key).where(is_among(connection, table.c.key, keys)))
-            suspects.update(dids[key] for key in found.scalars())
-        return suspects
+        dids: dict[Fact, Did] = {fact: did for link, did, _ in members for fact in (link, did) if fact is not None}
+        return {
+            dids[fact] for table in self._tables_of_troubles for fact, _ in rows_about(self._tx.connection, table, dids)
+        }
 
     def usual_way(self, parent: Did) -> str:
         """Returns the way in which the content of a parent is most likely to be compared."""
