@@ -1,7 +1,7 @@
 """Tests that the public set and map are lattices, and show what an obvious oracle shows.
 
-The oracle keeps every change, with the set of all changes that its copy knew. The laws compare
-whole states, as bytes, and not only what is shown.
+The oracle keeps every change, with the set of all changes that its copy knew. The readings of the
+namespace must show the same of these changes. The laws compare whole states, as bytes.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from nsync.crdt import LWWMap, MissingChanges, ORSet
+from nsync.crdt import Dot, LWWMap, MissingChanges, ORSet, Slot, maximal, newest, standing
 from nsync.crdt.clock import Stamp, next_stamp
 from tests.support.plugins.repetitions import times
 
@@ -50,7 +50,9 @@ class Story:
             before = copy.version
             getattr(self, action)(index, *arguments)
             self.deltas.append((copy.delta(since=before).to_bytes(), set(self.known[index])))
-            assert shown(copy) == self.expected(self.known[index])
+            assert shown(copy) == self.expected(self.known[index]) == self.read(self.known[index])
+            remaining = [slot for key in "xy" for slot in maximal(self.slots(key, self.known[index]), self)]
+            assert len(copy.delta()) == len(remaining)
 
     def write(self, index, key, value, now_s):
         copy, known = self.copies[index], self.known[index]
@@ -84,6 +86,21 @@ class Story:
             if not any(later.key == change.key and number in later.knew for later in changes.values())
         ]
         return {change.key: change.value for change in sorted(left) if change.value is not None}
+
+    def read(self, known):
+        """Returns what `crdt.readings` shows of the whole history, of which nothing is dropped."""
+        winners = {key: newest(standing(self.slots(key, known), self), self) for key in "xy"}
+        return {key: winner.value for key, winner in winners.items() if winner}
+
+    def slots(self, key, known):
+        return [
+            Slot(Dot(bytes([change.writer]), number), change.stamp, change.value is None, change.value)
+            for number, change in enumerate(self.changes)
+            if number in known and change.key == key
+        ]
+
+    def saw(self, later, earlier):
+        return earlier.seq in self.changes[later.seq].knew
 
 
 def shown(copy):

@@ -177,7 +177,7 @@ def interrupted(call, line):
 
 
 def whole_state(copy):
-    return dict(copy), copy.version, copy.delta().to_bytes()
+    return dict(copy), copy.version, copy.delta().to_bytes(), copy._stamp
 
 
 @pytest.mark.parametrize("action", ["merge", "write"])

@@ -1,6 +1,6 @@
 """Offers a set and a map whose copies change independently and merge (docs/reference/crdt.md).
 
-    readings     statements, the state that holds them, and what a key shows; begin here
+    readings     statements, and what a key shows; begin here
     clock        the stamps that order concurrent values
     delta        what one copy sends to another, and its bytes
     containers   `ORSet` and `LWWMap`
@@ -14,7 +14,6 @@ from nsync.crdt.readings import Dot as Dot
 from nsync.crdt.readings import Past as Past
 from nsync.crdt.readings import Silences as Silences
 from nsync.crdt.readings import Slot as Slot
-from nsync.crdt.readings import SlotTable as SlotTable
 from nsync.crdt.readings import earliest_per_instance as earliest_per_instance
 from nsync.crdt.readings import latest_per_instance as latest_per_instance
 from nsync.crdt.readings import maximal as maximal

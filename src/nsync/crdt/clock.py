@@ -31,12 +31,17 @@ ZERO = Stamp(0, 0)
 
 
 def next_stamp(now_ms: int, seen: Iterable[Stamp]) -> Stamp:
-    """Returns the least stamp that is at least `now_ms` and greater than every stamp in `seen`.
+    """Returns the least stamp that is at least `now_ms` and greater than every stamp in `seen`."""
+    return Stamp(*stamp_after(now_ms, max(seen, default=ZERO)))
+
+
+def stamp_after(now_ms: int, last: tuple[int, int]) -> tuple[int, int]:
+    """Returns the parts of the least stamp that is at least `now_ms` and greater than `last`.
 
     After its maximum, the counter continues in the next millisecond. Otherwise one author who signs
     with the maximum could keep everybody who sees it from signing.
     """
-    last = max(seen, default=ZERO)
-    if now_ms > last.ms:
-        return Stamp(now_ms, 0)
-    return Stamp(last.ms, last.logical + 1) if last.logical < STAMP_MAX else Stamp(last.ms + 1, 0)
+    ms, logical = last
+    if now_ms > ms:
+        return (now_ms, 0)
+    return (ms, logical + 1) if logical < STAMP_MAX else (ms + 1, 0)

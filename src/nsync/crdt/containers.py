@@ -1,8 +1,12 @@
 """Implements the observed-remove set and the last-writer-wins map, in memory.
 
-Both are a `SlotTable`, read by `standing` and `newest` as in the SQL store. A set is a map whose
-values do not matter. A copy has no gaps: with a statement, it has merged all that its author had
-merged. So one number for each author, the version, says what the copy knows.
+A set is a map whose values do not matter. A key shows the `newest` of its `standing` statements, as
+in the namespace. But here every author may replace every statement, and no author can be revoked.
+So a copy forgets each statement that another one has seen, and shows the greatest value that is
+left. tests/property/test_crdt.py compares this with the readings of the whole history.
+
+A copy has no gaps: with a statement, it has merged all that its author had merged. So one number
+for each author, the version, says what the copy knows.
 
 Two copies that wrote as the same author would give one number to different statements, and merging
 would lose one in silence. So no caller chooses an author: each copy makes up its own.
@@ -12,13 +16,14 @@ from __future__ import annotations
 
 import os
 import threading
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping, MutableSet, Sequence
+from itertools import chain
+from operator import itemgetter
 from typing import Any, Callable, ClassVar, Generic, Optional, TypeVar, Union
 
-from nsync.crdt.clock import STAMP_MAX, ZERO, Stamp, next_stamp
-from nsync.crdt.delta import MAP, SET, Delta, KeyWrite, LogPart, pack_value, plain_key, unpack_value
-from nsync.crdt.readings import Dot, Slot, SlotTable, newest, standing
+from nsync.crdt.clock import STAMP_MAX, ZERO, stamp_after
+from nsync.crdt.delta import AUTHOR, MAP, SEQ, SET, VALUE, Delta, LogPart, Write, pack_value, plain_key, unpack_value
 from nsync.errors import NsyncError, ProtocolError
 
 K = TypeVar("K")
@@ -28,59 +33,13 @@ C = TypeVar("C", bound="Mergeable[Any]")
 AUTHOR_RANDOM_BYTES = 12
 """Enough that no two of a billion copies are likely to have the same author."""
 
-_LAST_STAMP = Stamp(STAMP_MAX, STAMP_MAX)
+_LAST_STAMP = (STAMP_MAX, STAMP_MAX)
 _PRESENT = pack_value(None)
+_ABSENT: Write = (0, 0, b"", 0, None, None, None)  # less than every statement
 
 
 class MissingChanges(NsyncError):
     """Reports a delta that follows changes which this copy has not merged yet."""
-
-
-class WriteIndex:
-    """The statements of a `SlotTable` by author, in ascending order. It is their `Past`."""
-
-    def __init__(self) -> None:
-        self._by_author: dict[bytes, dict[int, KeyWrite]] = {}
-
-    def __getitem__(self, dot: Dot) -> KeyWrite:
-        return self._by_author[dot.author][dot.seq]
-
-    def __delitem__(self, dot: Dot) -> None:
-        del self._by_author[dot.author][dot.seq]
-
-    def append(self, write: KeyWrite) -> None:
-        """Adds the next statement of an author."""
-        dot = write.slot.dot
-        self._by_author.setdefault(dot.author, {})[dot.seq] = write
-
-    def reset(self, version: Mapping[bytes, int], deleted: Iterable[KeyWrite]) -> None:
-        """Takes back the statements after `version`, and adds the `deleted` ones again."""
-        writes = [*(write for of_author in self._by_author.values() for write in of_author.values()), *deleted]
-        self._by_author = {}
-        for write in sorted(writes, key=lambda write: write.slot.dot):
-            if write.slot.dot.seq <= version.get(write.slot.dot.author, 0):
-                self.append(write)
-
-    def after(self, author: bytes, base: int) -> list[KeyWrite]:
-        """Returns the statements of `author` after number `base`, without visiting earlier ones."""
-        writes = []
-        for seq, write in reversed(self._by_author.get(author, {}).items()):
-            if seq <= base:
-                break
-            writes.append(write)
-        writes.reverse()
-        return writes
-
-    def saw(self, later: Dot, earlier: Dot) -> bool:
-        """Tells of two statements about one key whether `earlier` is in the past of `later`."""
-        if later.author == earlier.author:
-            return earlier.seq < later.seq
-        return earlier.seq <= self[later].seen.get(earlier.author, 0)
-
-    def replaces(self, later: Slot, earlier: Slot) -> bool:
-        """Lets a statement replace all that it had seen. Unlike in a namespace, every author has
-        the right to, and none can be revoked."""
-        return self.saw(later.dot, earlier.dot)
 
 
 class Mergeable(Generic[K]):
@@ -92,12 +51,12 @@ class Mergeable(Generic[K]):
         self._name = name
         self._clock = clock
         self._lock = threading.Lock()
-        self._writes = WriteIndex()
-        self._table: SlotTable[K] = SlotTable(self._writes.replaces)
         self._version: dict[bytes, int] = {}
-        self._stamp = ZERO
+        self._stamp: tuple[int, int] = ZERO
         # With a plain dict, each `pop` would walk over the empty slots of all keys popped before.
-        self._shown: OrderedDict[K, bytes] = OrderedDict()
+        self._shown: OrderedDict[K, Write] = OrderedDict()
+        self._hidden: dict[K, tuple[Write, ...]] = {}  # removals, and values that lose to the shown one
+        self._by_author: defaultdict[bytes, dict[int, Write]] = defaultdict(dict)  # all, by ascending seq
         self._become_new_author()
 
     def __contains__(self, key: object) -> bool:
@@ -127,7 +86,12 @@ class Mergeable(Generic[K]):
         with self._lock:
             for author, last in sorted(self._version.items()):
                 base = min(since.get(author.decode(), 0), last)
-                logs.append(LogPart(author, base, last, self._writes.after(author, base)))
+                writes = []
+                for seq, write in reversed(self._by_author[author].items()):  # earlier ones cost nothing
+                    if seq <= base:
+                        break
+                    writes.append(write)
+                logs.append(LogPart(author, base, last, writes[::-1]))
         return Delta(self._KIND, logs)
 
     def merge(self, other: Union[ORSet[K], LWWMap[K, Any], Delta, bytes]) -> set[K]:
@@ -140,11 +104,7 @@ class Mergeable(Generic[K]):
         with self._lock:
             for log in delta._logs:
                 self._check_continues(log)
-            last_seqs = {log.author: self._version.get(log.author, 0) for log in delta._logs}
-            writes = [
-                write for log in delta._logs for write in log.writes if write.slot.dot.seq > last_seqs[log.author]
-            ]
-            return self._apply(writes, {log.author: max(last_seqs[log.author], log.last) for log in delta._logs})
+            return self._merge_logs([log for log in delta._logs if log.last > self._version.get(log.author, 0)])
 
     def _as_delta(self, other: object) -> Delta:
         if isinstance(other, Mergeable):
@@ -159,7 +119,7 @@ class Mergeable(Generic[K]):
 
     def _check_continues(self, log: LogPart) -> None:
         last_here = self._version.get(log.author, 0)
-        if log.author == self._current_author() and log.last > last_here:
+        if log.last > last_here and log.author == self._current_author():
             raise ProtocolError(f"the delta names change {log.last} of this copy, which has made only {last_here}")
         if log.base > last_here:
             raise MissingChanges(
@@ -194,33 +154,16 @@ class Mergeable(Generic[K]):
             if key not in self._shown:
                 return False
             # The caller's key may be equal to the stored key and yet not plain, as 1.0 is to 1.
-            slot = self._table.slots_by_key[key][0]
-            self._write(self._writes[slot.dot].key, None)
+            _, _, _, _, stored_key, _, _ = self._shown[key]
+            self._write(stored_key, None)
             return True
 
-    def _write(self, key: K, value: Optional[bytes]) -> None:
-        """Makes the next statement of this copy. None retracts."""
-        author = self._current_author()
-        dot = Dot(author, self._version.get(author, 0) + 1)
-        slot = Slot(dot, self._next_stamp(), value is None, value)
-        seen = self._seen_about(key)
-        seen.pop(author, None)
-        self._apply([KeyWrite(key, slot, seen)], {author: dot.seq})
-
-    def _seen_about(self, key: K) -> dict[bytes, int]:
-        """Returns the number of each author's last statement about `key`, replaced or not."""
-        seen: dict[bytes, int] = {}
-        for slot in self._table.slots_by_key.get(key, ()):
-            for author, seq in [(slot.dot.author, slot.dot.seq), *self._writes[slot.dot].seen.items()]:
-                seen[author] = max(seq, seen.get(author, 0))
-        return seen
-
-    def _next_stamp(self) -> Stamp:
+    def _next_stamp(self) -> tuple[int, int]:
         now_ms = 0 if self._clock is None else int(self._clock() * 1000)
         if now_ms > STAMP_MAX:
             raise ValueError(f"`clock` must return seconds since 1970, not {now_ms // 1000}")
         # After a peer has sent the last stamp, the deltas of this copy must still be valid.
-        return min(next_stamp(now_ms, [self._stamp]), _LAST_STAMP)
+        return _LAST_STAMP if self._stamp == _LAST_STAMP else stamp_after(now_ms, self._stamp)
 
     def _current_author(self) -> bytes:
         if self._pid != os.getpid():  # a fork has made two copies of this one
@@ -231,53 +174,118 @@ class Mergeable(Generic[K]):
         self._pid = os.getpid()
         self._author = f"{self._name}#{os.urandom(AUTHOR_RANDOM_BYTES).hex()}".encode()
 
-    # ---- the state
+    # ---- the state; Ctrl-C or a time limit may end a change at any line
 
-    def _apply(self, writes: Sequence[KeyWrite], version: Mapping[bytes, int]) -> set[K]:
-        """Adds all of `writes` and advances to `version`, or changes nothing. Returns the keys that
-        show differently. Ctrl-C or a time limit may end it at any line."""
-        slots_before = {write.key: self._table.slots_by_key.get(write.key) for write in writes}
-        version_before = {author: self._version.get(author) for author in version}
-        stamp_before = self._stamp
-        deleted: list[KeyWrite] = []
+    def _write(self, key: K, value: Optional[bytes]) -> None:
+        """Makes the next statement of this copy, which has seen all others. None retracts."""
+        author = self._current_author()
+        last, replaced, stamp_before = self._version.get(author, 0), self._about(key), self._stamp
+        seq = last + 1
+        ms, logical = stamp = self._next_stamp()
+        write = (ms, logical, author, seq, key, value, _seen_with(replaced, author) if replaced else None)
         try:
-            for write in writes:
-                self._store(write, deleted)
-            self._version.update(version)
-            return {key for key in slots_before if self._refresh(key)}
+            for other in replaced:
+                del self._by_author[other[AUTHOR]][other[SEQ]]
+            self._by_author[author][seq] = write
+            self._store(key, (write,))
+            self._version[author], self._stamp = seq, stamp
         except BaseException:
-            self._stamp = stamp_before
-            _restore(self._version, version_before)
-            _restore(self._table.slots_by_key, slots_before)
-            self._writes.reset(self._version, deleted)
-            for key in slots_before:
-                self._refresh(key)
+            self._undo({key: replaced}, {author: last}, stamp_before)
             raise
 
-    def _store(self, write: KeyWrite, deleted: list[KeyWrite]) -> None:
-        self._writes.append(write)  # first, because the table asks for its past
-        for replaced in self._table.add(write.key, write.slot):
-            deleted.append(self._writes[replaced.dot])
-            del self._writes[replaced.dot]
-        self._stamp = max(self._stamp, write.slot.stamp)
+    def _merge_logs(self, logs: Sequence[LogPart]) -> set[K]:
+        """Adds the statements that this copy lacks. Returns the keys that show differently."""
+        before: dict[K, tuple[Write, ...]] = {}
+        merged: dict[K, tuple[Write, ...]] = {}
+        version_before, stamp_before = {log.author: self._version.get(log.author, 0) for log in logs}, self._stamp
+        try:
+            for write in chain.from_iterable(log.writes for log in logs):
+                ms, logical, author, seq, key, _, _ = write
+                if seq <= version_before[author]:
+                    continue
+                others = merged.get(key) or self._about(key)
+                before.setdefault(key, others)
+                self._by_author[author][seq] = write
+                if others:
+                    merged[key] = self._forget_replaced(others, write)
+                else:
+                    self._store(key, (write,))
+                if (ms, logical) > self._stamp:
+                    self._stamp = (ms, logical)
+            # Known keys change last, so that no other thread sees a removal that a value outlasts.
+            for key, writes in merged.items():
+                self._store(key, writes)
+            self._version.update((log.author, log.last) for log in logs)
+            return {key for key, old in before.items() if self._shown.get(key, _ABSENT)[VALUE] != _winner(old)[VALUE]}
+        except BaseException:
+            self._undo(before, version_before, stamp_before)
+            raise
 
-    def _refresh(self, key: K) -> bool:
-        """Reads the slots of a key again, and tells whether it shows differently."""
-        before = self._shown.get(key)
-        winner = newest(standing(self._table.slots_by_key.get(key, ()), self._writes), self._writes)
-        if winner is None:
+    def _forget_replaced(self, others: tuple[Write, ...], write: Write) -> tuple[Write, ...]:
+        """Compares a new statement with the others about its key. Returns those that remain."""
+        if any(_saw(other, write) for other in others):
+            del self._by_author[write[AUTHOR]][write[SEQ]]
+            return others
+        remaining = []
+        for other in others:
+            if _saw(write, other):
+                del self._by_author[other[AUTHOR]][other[SEQ]]
+            else:
+                remaining.append(other)
+        return (*remaining, write)
+
+    def _about(self, key: K) -> tuple[Write, ...]:
+        hidden = self._hidden.get(key, ())
+        return (self._shown[key], *hidden) if key in self._shown else hidden
+
+    def _store(self, key: K, writes: tuple[Write, ...]) -> None:
+        """Makes `writes` the statements about a key."""
+        winner = _winner(writes)
+        if winner is _ABSENT:
             self._shown.pop(key, None)
         else:
-            self._shown[key] = winner.value
-        return self._shown.get(key) != before
-
-
-def _restore(target: dict[K, V], before: Mapping[K, Optional[V]]) -> None:
-    for key, value in before.items():
-        if value is None:
-            target.pop(key, None)
+            self._shown[key] = winner
+        if writes in ((winner,), ()):
+            self._hidden.pop(key, None)
         else:
-            target[key] = value
+            self._hidden[key] = tuple(write for write in writes if write is not winner)
+
+    def _undo(self, about: Mapping[K, tuple[Write, ...]], version: Mapping[bytes, int], stamp: tuple[int, int]) -> None:
+        """Puts back these parts of the state, and derives the rest again."""
+        self._stamp = stamp
+        self._version = {author: last for author, last in {**self._version, **version}.items() if last}
+        for key, writes in about.items():
+            self._store(key, writes)
+        self._by_author.clear()
+        for write in sorted(chain(self._shown.values(), *self._hidden.values()), key=itemgetter(SEQ)):
+            self._by_author[write[AUTHOR]][write[SEQ]] = write
+
+
+def _saw(later: Write, earlier: Write) -> bool:
+    """Tells of two statements about one key whether `earlier` is in the past of `later`."""
+    _, _, author, seq, _, _, seen = later
+    if author == earlier[AUTHOR]:
+        return earlier[SEQ] < seq
+    return seen is not None and earlier[SEQ] <= seen.get(earlier[AUTHOR], 0)
+
+
+def _seen_with(replaced: Iterable[Write], own_author: bytes) -> Optional[dict[bytes, int]]:
+    """Returns the `seen` of a new statement: those that it replaces, and all that they had seen."""
+    last_seqs: dict[bytes, int] = {}
+    for _, _, author, seq, _, _, seen in replaced:
+        for other, last in [(author, seq), *(seen or {}).items()]:
+            last_seqs[other] = max(last, last_seqs.get(other, 0))
+    last_seqs.pop(own_author, None)
+    return last_seqs or None
+
+
+def _winner(concurrent: Iterable[Write]) -> Write:
+    """Returns the statement whose value a key shows; `_ABSENT` if all retract."""
+    winner = _ABSENT
+    for write in concurrent:
+        if write[VALUE] is not None and write > winner:
+            winner = write
+    return winner
 
 
 def _is_version(version: object) -> bool:
@@ -343,7 +351,7 @@ class LWWMap(Mergeable[K], MutableMapping[K, V]):
         self.update(items)
 
     def __getitem__(self, key: K) -> V:
-        value: V = unpack_value(self._shown[key])
+        value: V = unpack_value(self._shown[key][VALUE])
         return value
 
     def __setitem__(self, key: K, value: V) -> None:

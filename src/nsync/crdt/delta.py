@@ -6,21 +6,21 @@ The bytes are this array in msgpack, followed by its CRC-32 in four bytes, big-e
     log      [author, base, last, [write, ...]]
     write    [seq, ms, logical, key, value, [[index of a log, seq], ...]]
 
-A value is msgpack within bytes, or nil for a removal. The pairs are `KeyWrite.seen`.
+A value is msgpack within bytes, or nil for a removal. The pairs are the `seen` of a `Write`.
 """
 
 from __future__ import annotations
 
 import reprlib
 import zlib
+from collections import namedtuple
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple, Optional
 
 import msgpack
 
-from nsync.crdt.clock import STAMP_MAX, Stamp
-from nsync.crdt.readings import Dot, Slot
+from nsync.crdt.clock import STAMP_MAX
 from nsync.errors import ProtocolError
 
 FORMAT = 1
@@ -31,15 +31,18 @@ KEY_DEPTH_MAX = 16
 
 _MSGPACK_ERRORS = (ValueError, TypeError, OverflowError, RecursionError, msgpack.UnpackException)
 
+Write = tuple[int, int, bytes, int, Any, Any, Optional[Mapping[bytes, int]]]
+"""A statement: (ms, logical, author, seq, key, value, seen). Writes sort like `Slot.order`.
 
-class KeyWrite(NamedTuple):
-    """A statement about a key, with its past. Readings compare only statements about the same
-    key, so the past names no others."""
+`value` is packed, or None for a removal. `seen` has the number of each other author's last
+statement about the key, or is None if there is none. The tuple is a plain one, because the garbage
+collector never stops visiting a named one."""
+AUTHOR: Final = 2
+SEQ: Final = 3
+VALUE: Final = 5
 
-    key: Any
-    slot: Slot
-    seen: Mapping[bytes, int]
-    """The number of each other author's last statement about the key."""
+KeyWrite = namedtuple("KeyWrite", "key slot seen")
+"""A statement in a `Delta` that a release up to 0.6.0 has pickled."""
 
 
 class LogPart(NamedTuple):
@@ -49,7 +52,7 @@ class LogPart(NamedTuple):
     author: bytes
     base: int
     last: int
-    writes: Sequence[KeyWrite]
+    writes: Sequence[Write]
 
 
 @dataclass(frozen=True, repr=False)
@@ -68,13 +71,23 @@ class Delta:
     def __bytes__(self) -> bytes:
         return self.to_bytes()
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Gives `pickle` the bytes, which every release can read."""
+        return (self.from_bytes, (self.to_bytes(),))
+
+    def __setstate__(self, state: Mapping[str, Any]) -> None:
+        """Reads a pickle of a release up to 0.6.0."""
+        vars(self).update(state)
+        for log in state["_logs"]:
+            log.writes[:] = [
+                (*slot.stamp, slot.dot.author, slot.dot.seq, key, slot.value, seen or None)
+                for key, slot, seen in log.writes
+            ]
+
     def to_bytes(self) -> bytes:
         """Returns the form in which the delta is sent or stored."""
         indexes = {log.author: index for index, log in enumerate(self._logs)}
-        logs = [
-            (log.author.decode(), log.base, log.last, [_encode_write(write, indexes) for write in log.writes])
-            for log in self._logs
-        ]
+        logs = [(log.author.decode(), log.base, log.last, _encode_writes(log.writes, indexes)) for log in self._logs]
         body: bytes = msgpack.packb((FORMAT, self._kind, logs))
         return body + _checksum(body)
 
@@ -99,6 +112,8 @@ class Delta:
 
 def plain_key(key: object) -> Any:
     """Returns a key as other copies will read it. Raises TypeError if it cannot be sent."""
+    if type(key) is str and key.isascii():
+        return key
     try:
         _check_key(key)
         return msgpack.unpackb(msgpack.packb(key), use_list=False)
@@ -139,10 +154,11 @@ def _checksum(body: bytes) -> bytes:
     return zlib.crc32(body).to_bytes(CHECKSUM_BYTES, "big")
 
 
-def _encode_write(write: KeyWrite, indexes: Mapping[bytes, int]) -> tuple[object, ...]:
-    slot = write.slot
-    seen = sorted((indexes[author], seq) for author, seq in write.seen.items())
-    return (slot.dot.seq, slot.stamp.ms, slot.stamp.logical, write.key, slot.value, seen)
+def _encode_writes(writes: Sequence[Write], indexes: Mapping[bytes, int]) -> list[tuple[object, ...]]:
+    return [
+        (seq, ms, logical, key, value, sorted((indexes[author], last) for author, last in seen.items()) if seen else ())
+        for ms, logical, _, seq, key, value, seen in writes
+    ]
 
 
 def _decode_logs(encoded: object) -> list[LogPart]:
@@ -157,17 +173,20 @@ def _decode_logs(encoded: object) -> list[LogPart]:
     return [log._replace(writes=_decode_writes(writes, log, logs)) for log, writes in zip(logs, encoded_writes)]
 
 
-def _decode_writes(encoded: object, log: LogPart, logs: Sequence[LogPart]) -> list[KeyWrite]:
-    writes = []
-    previous = log.base
+def _decode_writes(encoded: object, log: LogPart, logs: Sequence[LogPart]) -> list[Write]:
+    writes: list[Write] = []
+    author, previous, last = log.author, log.base, log.last
+    # This loop runs for each key, and a call would cost more than the check that it makes.
     for seq, ms, logical, key, value, seen in map(_array, _array(encoded)):
-        _require(_is_within(seq, previous + 1, log.last), "a change is out of order")
-        _require(_is_within(ms, 0, STAMP_MAX) and _is_within(logical, 0, STAMP_MAX), "a stamp is out of range")
-        _check_key(key)
+        if not (type(seq) is int and previous < seq <= last):
+            raise ValueError("a change is out of order")
+        if not (type(ms) is int and type(logical) is int and 0 <= ms <= STAMP_MAX and 0 <= logical <= STAMP_MAX):
+            raise ValueError("a stamp is out of range")
+        if type(key) is not str:
+            _check_key(key)
         if value is not None:
             unpack_value(value)  # a bad value must fail now, not when it is read
-        slot = Slot(Dot(log.author, seq), Stamp(ms, logical), value is None, value)
-        writes.append(KeyWrite(key, slot, _decode_seen(seen, logs)))
+        writes.append((ms, logical, author, seq, key, value, None if seen == () else _decode_seen(seen, logs)))
         previous = seq
     return writes
 

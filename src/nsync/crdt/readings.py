@@ -18,7 +18,7 @@ knows nothing of Rucio, signatures or networks.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Callable, Generic, NamedTuple, Optional, Protocol, TypeVar
+from typing import Any, Callable, NamedTuple, Optional, Protocol
 
 from nsync.crdt.clock import Stamp
 
@@ -63,37 +63,6 @@ class Slot(NamedTuple):
     def order(self) -> tuple[Stamp, bytes, int, bytes]:
         """Returns the sort key of any two statements: stamp, author, number, segment (R3.5)."""
         return (self.stamp, self.dot.author, self.dot.seq, self.segment)
-
-
-# ---- the state
-
-K = TypeVar("K")
-
-
-class SlotTable(Generic[K]):
-    """Stores in memory the statements about each key that no other statement replaces.
-
-    `replaces(slot, other)` must be a strict partial order. Then the table has the same slots in
-    whatever order, and however often, they are added.
-    """
-
-    def __init__(self, replaces: Callable[[Slot, Slot], bool]) -> None:
-        self._replaces = replaces
-        self.slots_by_key: dict[K, list[Slot]] = {}
-
-    def add(self, key: K, slot: Slot) -> list[Slot]:
-        """Merges a statement into the table. Returns the slots that are dropped: those that it
-        replaces, or itself if it is replaced already."""
-        remaining, replaced = [], []
-        for other in self.slots_by_key.get(key, ()):
-            if self._replaces(other, slot):
-                return [slot]
-            if self._replaces(slot, other):
-                replaced.append(other)
-            elif other != slot:
-                remaining.append(other)
-        self.slots_by_key[key] = [*remaining, slot]
-        return replaced
 
 
 # ---- readings

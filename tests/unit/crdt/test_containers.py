@@ -1,13 +1,15 @@
-"""Tests the versions of a set or map, and deltas that overlap."""
+"""Tests the versions of a set or map, deltas that overlap, and how costs grow."""
 
 from __future__ import annotations
 
+import sys
 import zlib
 
 import msgpack
 import pytest
 
-from nsync.crdt import ORSet
+from nsync.crdt import LWWMap, ORSet
+from tests.support.call_counts import calls
 
 
 def test_a_version_may_say_that_nothing_of_an_author_is_known():
@@ -59,3 +61,42 @@ def test_a_delta_cannot_rewrite_changes_that_are_known():
     files.merge(adding("a", "b"))
     assert files.merge(adding("x", "y", "c")) == {"c"}
     assert files == {"a", "b", "c"}
+
+
+def test_a_key_that_stays_is_never_missing_during_a_merge():
+    """Other threads read without the lock. The delta has the removal before the value."""
+    receiver, remover, writer = LWWMap({"k": 0}), LWWMap(name="a"), LWWMap({"k": 1}, name="b")
+    remover.merge(receiver)
+    del remover["k"]
+    writer.merge(remover)
+    values = set()
+    sys.setprofile(lambda *_: values.add(receiver.get("k")))
+    try:
+        receiver.merge(writer)
+    finally:
+        sys.setprofile(None)
+    assert values == {0, 1}
+
+
+@pytest.mark.parametrize("rounds", [1, 2])
+def test_a_change_costs_in_proportion_to_the_concurrent_changes_of_its_key(rounds):
+    def cost(workers):
+        merged = ORSet()
+        for _ in range(rounds):  # in the second one, each change has seen all of the first
+            copies = [merged.copy() for _ in range(workers)]
+            for copy in copies:
+                copy.add("calibration.db")
+            for copy in copies[1:]:
+                merged.merge(copy)
+        return calls(lambda: merged.merge(copies[0]))
+
+    assert cost(32) < 4.5 * cost(8)
+
+
+def test_a_change_costs_the_same_among_many_keys():
+    def cost(keys):
+        sender = ORSet(range(keys))
+        receiver = sender.copy()
+        return calls(lambda: (sender.remove(0), receiver.merge(bytes(sender.delta(receiver.version)))))
+
+    assert cost(1000) < 1.5 * cost(2)
