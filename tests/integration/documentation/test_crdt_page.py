@@ -1,4 +1,4 @@
-"""Tests that the page on sets and maps names all that is public, and that its program runs."""
+"""Tests that the page on sets and maps names all that is public, and that its programs run."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ pytestmark = pytest.mark.quick
 PAGE = (ROOT / "docs/reference/crdt.md").read_text(encoding="utf-8")
 
 
-def test_the_program_runs():
-    (program,) = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
-    subprocess.run([sys.executable, "-c", program], check=True)
+def test_the_programs_run():
+    programs = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+    assert programs
+    subprocess.run([sys.executable, "-c", "\n".join(programs)], check=True)
 
 
 def test_each_public_name_is_described():
