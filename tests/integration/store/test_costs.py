@@ -4,12 +4,14 @@ measure time."""
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from sqlalchemy import Connection, Engine, insert, select
 
-from nsync import Namespace, SigningKey, file, grant, replica, rse, trial_charter
+from nsync import Namespace, SigningKey, file, grant, replica, rse, set_metadata, trial_charter
 from nsync.core.log.branches import BRANCHES_MAX, LogPosition
 from nsync.core.log.heads import RefusalCode
 from nsync.core.log.segment import EMPTY, Dep, Segment, Tip, build_changeset, decode_header
@@ -22,10 +24,12 @@ from nsync.store.logs.append import WAITING_SEGMENTS_MAX
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.grants import forget as forget_grants
 from nsync.store.logs.op_reader import OPS_BYTES_MAX
+from nsync.store.sql import direct
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from tests.support.call_counts import calls
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
+from tests.support.plugins.repetitions import times
 from tests.support.stores.database import apply_all, disposed, memory_engine, receive
 
 NOW_MS = 1_700_000_000_000
@@ -234,6 +238,31 @@ def test_names_that_are_remembered_have_a_bounded_size() -> None:
     for number in range(3000):
         known.node((fields.DID, "cms", f"{name}{number}"))
     assert len(known._hashes) <= NODES_BYTES_MAX // len(name.encode())
+
+
+# ---- many members write one key
+
+
+def test_concurrent_values_cost_queries_for_each_author_and_not_for_each_pair() -> None:
+    keys = {f"m{number:02}": SigningKey.generate() for number in range(times(12, 50))}
+    charter, did = trial_charter(keys), "m00.open:f1"
+    with ExitStack() as stack:
+        home, *writers = (stack.enter_context(Namespace.open("sqlite://", charter, key)) for key in keys.values())
+        home.publish(file(did, 1), *(grant(name, "m00.open", "write") for name in list(keys)[1:]))
+        for number, writer in enumerate(writers):
+            writer.pull(home)
+            if number == len(writers) - 1:  # the last value replaces every second one
+                for other in writers[1:-1:2]:
+                    writer.pull(other)
+            writer.publish(set_metadata(did, "run", number))
+        for writer in writers[1:]:
+            home.pull(writer)
+        with patch.object(direct, "tuples", wraps=direct.tuples) as queries:
+            home.pull(writers[0])
+        conflicts = [conflict for _, conflict in home.conflicts()]
+        shown = {side.split()[-1] for conflict in conflicts for side in (conflict.winner, conflict.loser)}
+        assert shown == set(map(str, range(0, len(writers), 2)))
+        assert len(keys) < queries.call_count < 8 * len(keys)
 
 
 # ---- segments that are never applied

@@ -11,7 +11,8 @@ revocations. So those of one organisation are read only when they are asked for 
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, insort
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property, partial
@@ -31,6 +32,10 @@ from nsync.store.logs import grants
 from nsync.store.logs.grants import GrantingBranch, HomeGrants
 from nsync.store.sql import direct, named_values, query_cache
 from nsync.store.sql.watch import BY_KEY
+
+STEP_QUERIES_MAX = 3
+"""How many steps are read for one op, before its whole past is read at once. Otherwise a key that
+many members wrote would cost a query for each pair of them."""
 
 _BRANCH, _STEP, _SEGMENT = schema.branch.c, schema.step.c, schema.segment.c
 _OP = schema.op.c
@@ -116,6 +121,8 @@ class Branches:
         self._seen: dict[tuple[int, int], list[_Step]] = {}
         """The steps that were read of what one branch saw of another, in order. So all ops of a
         changeset share one query."""
+        self._step_queries: Counter[LogPosition] = Counter()
+        self._pasts: dict[LogPosition, dict[int, int]] = {}
         self._grants: dict[str, HomeGrants] = {}
         self.has_new_grants = False
         """Whether this transaction has applied a grant."""
@@ -125,10 +132,15 @@ class Branches:
     def forget(self) -> None:
         """Forgets what was read, so that it is read again."""
         self._counting.clear()
-        self._seen.clear()
+        self._forget_steps()
         self._grants.clear()
         for name in ("by_id", "_by_author", "_newest_grants"):
             self.__dict__.pop(name, None)
+
+    def _forget_steps(self) -> None:
+        self._seen.clear()
+        self._step_queries.clear()
+        self._pasts.clear()
 
     # ---- branches
 
@@ -281,8 +293,15 @@ class Branches:
     def _has_seen(self, part: LogPosition, position: LogPosition) -> bool:
         if part.branch == position.branch:
             return position.seq <= part.seq
-        seen_at = self._first_seen_at(part.branch, position)
-        return seen_at is not None and seen_at <= part.seq
+        if part not in self._pasts:
+            step = self._cached_step(part.branch, position)
+            if step is None and self._step_queries[part] < STEP_QUERIES_MAX:
+                self._step_queries[part] += 1
+                step = self._read_step(part.branch, position)
+            if step is not None:
+                return step.seen_at is not None and step.seen_at <= part.seq
+            self._pasts[part] = self._read_past(part)
+        return position.seq <= self._pasts[part].get(position.branch, 0)
 
     def first_seen(self, by: Organisation, dot: Dot) -> Optional[Stamp]:
         """Returns the least stamp at which organisation `by` had `dot`, an op of another
@@ -302,13 +321,19 @@ class Branches:
 
     def _first_seen_at(self, branch: int, position: LogPosition) -> Optional[int]:
         """Returns the first seq of `branch` that has `position` in its past."""
-        steps = self._seen.setdefault((branch, position.branch), [])
+        return (self._cached_step(branch, position) or self._read_step(branch, position)).seen_at
+
+    def _cached_step(self, branch: int, position: LogPosition) -> Optional[_Step]:
+        steps = self._seen.get((branch, position.branch), [])
         at = bisect_left(steps, (position.seq,))
-        if at == len(steps) or steps[at].after >= position.seq:  # no cached step includes it
-            asked = {"branch": branch, "other": position.branch, "seq": position.seq}
-            ((last, before, seen_at),) = direct.tuples(self._connection, _STEP_OF, asked)
-            steps.insert(at, _Step(last or OPEN, before or 0, seen_at))
-        return steps[at].seen_at
+        return steps[at] if at < len(steps) and steps[at].after < position.seq else None
+
+    def _read_step(self, branch: int, position: LogPosition) -> _Step:
+        asked = {"branch": branch, "other": position.branch, "seq": position.seq}
+        ((last, before, seen_at),) = direct.tuples(self._connection, _STEP_OF, asked)
+        step = _Step(last or OPEN, before or 0, seen_at)
+        insort(self._seen.setdefault((branch, position.branch), []), step)
+        return step
 
     def past(self, position: LogPosition) -> dict[int, int]:
         """Returns what the op at `position` had seen: the last seq of each branch. Its own log
@@ -362,7 +387,7 @@ class Branches:
                 {"branch": branch, "other": other, "position": first, "seq": seq} for other, (_, seq) in grown.items()
             ]
             self._connection.execute(insert(schema.step), rows)
-            self._seen.clear()
+            self._forget_steps()
         return grown
 
     def use_charter(self, charter: Charter) -> None:
