@@ -1,21 +1,23 @@
-"""Measures the set and the map of `nsync.crdt` beside pycrdt, on the same keys, by CPU time.
+"""Measures the set and the map of `nsync.crdt` beside pycrdt and loro, on the same keys.
 
-pycrdt binds Yrs, which is written in Rust. It neither signs nor stores, and nor does `nsync.crdt`.
-It has no set, so a map with empty values stands for one.
+Both rivals bind libraries in Rust. They neither sign nor store, and nor does `nsync.crdt`. They
+have no set, so a map with empty values stands for one.
 """
 
 from __future__ import annotations
 
 import gc
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from statistics import median
 from typing import Any
 
+from benchmarks.memory import in_own_process, resident_bytes_max
 from benchmarks.results import Goal, Row, number, timed
 from nsync.crdt import LWWMap, ORSet
 
-ROUNDS = 3
+ROUNDS = 5
 SINGLE_CHANGES = 100
 STEPS = {
     "write": "to write a key",
@@ -23,8 +25,21 @@ STEPS = {
     "single": "to write one more key, and take it there alone",
     "remove": "to remove a key at both copies",
 }
-NAMES = tuple(f"crdt_{kind}_{step}" for kind in ("set", "map") for step in (*STEPS, "growth"))
-GOALS = {"crdt_set_growth": Goal(most=2), "crdt_map_growth": Goal(most=2)}
+COMPARED = {
+    **{step: f"CPU µs {purpose}" for step, purpose in STEPS.items()},
+    "bulk": "CPU µs to write a key and take it to a new copy",
+    "authors": "CPU µs to merge each of the copies that wrote one key",
+    "memory": "bytes for a key at two copies, at the peak",
+}
+KEYS_PER_AUTHOR = 100
+"""Merging 1000 copies that wrote one key should cost no more than 100,000 ordinary writes."""
+KINDS = ("set", "map")
+NAMES = tuple(f"crdt_{kind}_{row}" for kind in KINDS for row in (*COMPARED, "growth", "contention"))
+GOALS = {
+    f"crdt_{kind}_{row}": Goal(most=most)
+    for kind in KINDS
+    for row, most in {"bulk": 2.5, "memory": 1.25, "growth": 2, "contention": 1}.items()
+}
 
 
 class NsyncMap:
@@ -39,6 +54,12 @@ class NsyncMap:
     def remove(self, keys: Iterable[str]) -> None:
         for key in keys:
             del self.content[key]
+
+    def saved(self) -> bytes:
+        return self.content.delta().to_bytes()
+
+    def merge(self, data: bytes) -> None:
+        self.content.merge(data)
 
     def pull(self, sender: NsyncMap) -> None:
         self.content.merge(sender.content.delta(since=self.content.version).to_bytes())
@@ -79,11 +100,55 @@ class PycrdtMap:
             for key in keys:
                 del self.content[key]
 
+    def saved(self) -> bytes:
+        return self.document.get_update()
+
+    def merge(self, data: bytes) -> None:
+        self.document.apply_update(data)
+
     def pull(self, sender: PycrdtMap) -> None:
         self.document.apply_update(sender.document.get_update(self.document.get_state()))
 
     def shown(self) -> dict[str, Any]:
         return self.content.to_py()
+
+
+class LoroMap:
+    """Runs the steps on a map of loro, each in one commit."""
+
+    def __init__(self) -> None:
+        import loro  # here, as pycrdt
+
+        self.loro = loro
+        self.document = loro.LoroDoc()
+        self.content = self.document.get_map("content")
+
+    def write(self, items: Mapping[str, Any]) -> None:
+        for key, value in items.items():
+            self.content.insert(key, value)
+        self.document.commit()
+
+    def remove(self, keys: Iterable[str]) -> None:
+        for key in keys:
+            self.content.delete(key)
+        self.document.commit()
+
+    def saved(self) -> bytes:
+        return self.document.export(self.loro.ExportMode.Updates(self.loro.VersionVector()))
+
+    def merge(self, data: bytes) -> None:
+        self.document.import_(data)
+
+    def pull(self, sender: LoroMap) -> None:
+        self.document.import_(sender.document.export(self.loro.ExportMode.Updates(self.document.oplog_vv)))
+
+    def shown(self) -> dict[str, Any]:
+        return self.content.get_value()
+
+
+def libraries(kind: str) -> dict[str, Callable[[], Any]]:
+    """Returns how each library makes a copy, by the name of its figure."""
+    return {"ours": NsyncSet if kind == "set" else NsyncMap, "rival": PycrdtMap, "loro": LoroMap}
 
 
 def items_of(kind: str, numbers: range) -> dict[str, Any]:
@@ -125,23 +190,71 @@ def _cpu_us(work: Callable[[], None]) -> float:
     return timed(work).cpu_s * 1e6
 
 
+def _author_us(new_copy: Callable[[], Any], kind: str, authors: int) -> float:
+    """Returns the CPU microseconds to merge each of many copies that wrote one key concurrently."""
+    item, receiver, messages = items_of(kind, range(1)), new_copy(), []
+    for _ in range(authors):
+        sender = new_copy()
+        sender.write(item)
+        messages.append(sender.saved())
+
+    def merge() -> None:
+        for message in messages:
+            receiver.merge(message)
+        assert receiver.shown() == item
+
+    return _cpu_us(merge) / authors
+
+
+def _peak_bytes(library: str, kind: str, size: int) -> float:
+    """Returns the memory to write a key and take it to a new copy. It needs a new process."""
+    new_copy = libraries(kind)[library]
+    sender, receiver = new_copy(), new_copy()
+    before = resident_bytes_max()
+    # In parts, so that a key counts only if the library keeps it.
+    for start in range(0, size, 100):
+        sender.write(items_of(kind, range(start, start + 100)))
+    receiver.pull(sender)
+    return max(resident_bytes_max() - before, 1) / size
+
+
+def _round(library: str, kind: str, size: int) -> dict[str, float]:
+    """Returns a library's figure for each of COMPARED."""
+    new_copy = libraries(kind)[library]
+    spent = steps_us(new_copy, kind, size)
+    return {
+        **spent,
+        "bulk": spent["write"] + spent["send"],
+        "authors": _author_us(new_copy, kind, size // KEYS_PER_AUTHOR),
+        "memory": in_own_process("benchmarks.crdt", library, kind, size),
+    }
+
+
 def measure(directory: Path, entries: int) -> Iterator[Row]:
     size = max(entries // 100, 100)
-    for kind, new_copy in (("set", NsyncSet), ("map", NsyncMap)):
-        ours, theirs, smaller = [], [], []
+    sizes = {"units": size, "authors": size // KEYS_PER_AUTHOR}
+    for kind in KINDS:
+        rounds: dict[str, list[dict[str, float]]] = {library: [] for library in libraries(kind)}
+        smaller = []
         for _ in range(ROUNDS):
-            ours.append(steps_us(new_copy, kind, size))
-            theirs.append(steps_us(PycrdtMap, kind, size))
-            smaller.append(steps_us(new_copy, kind, size // 10))
-        for step, purpose in STEPS.items():
-            our_us, their_us = _median(ours, step), _median(theirs, step)
-            what = f"times the CPU of pycrdt {purpose}, in a {kind} of {size:,}: {number(our_us)} and {number(their_us)} µs"
-            yield Row(
-                f"crdt_{kind}_{step}", our_us / their_us, what, {"ours": our_us, "rival": their_us, "units": size}
-            )
-        growth = _median(ours, "single") / _median(smaller, "single")
+            for library, results in rounds.items():
+                results.append(_round(library, kind, size))
+            smaller.append(steps_us(libraries(kind)["ours"], kind, size // 10))
+        for row, unit in COMPARED.items():
+            figures = {library: _median(results, row) for library, results in rounds.items()}
+            ours, pycrdt, loro = map(number, figures.values())
+            what = f"times pycrdt, in a {kind}: {ours} {unit}; pycrdt {pycrdt}, loro {loro}"
+            yield Row(f"crdt_{kind}_{row}", figures["ours"] / figures["rival"], what, {**figures, **sizes})
+        growth = _median(rounds["ours"], "single") / _median(smaller, "single")
         yield Row(f"crdt_{kind}_growth", growth, f"times the CPU for one more key in this {kind} as in a tenth of it")
+        contention = _median(rounds["ours"], "authors") / (_median(rounds["ours"], "write") * KEYS_PER_AUTHOR)
+        what = f"times the CPU of {size:,} writes, to merge {sizes['authors']:,} copies that wrote one key"
+        yield Row(f"crdt_{kind}_contention", contention, what)
 
 
 def _median(rounds: Iterable[Mapping[str, float]], step: str) -> float:
     return median(spent[step] for spent in rounds)
+
+
+if __name__ == "__main__":
+    print(_peak_bytes(sys.argv[1], sys.argv[2], int(sys.argv[3])))

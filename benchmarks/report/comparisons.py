@@ -84,10 +84,6 @@ TABLES: Mapping[str, Sequence[Line]] = {
         Line("library_map", "send each key to a new copy", "CPU µs", "pycrdt", ("send", "rival_send")),
         Line("library_map", "write and send one more key", "CPU µs", "pycrdt", ("single", "rival_single")),
         Line("library_map", "remove a key at both copies", "CPU µs", "pycrdt", ("remove", "rival_remove")),
-        Line("crdt_map_write", "`nsync.crdt`: write each of {units} keys of a map", "CPU µs", "pycrdt"),
-        Line("crdt_map_send", "send each key to a new copy", "CPU µs", "pycrdt"),
-        Line("crdt_map_single", "write and send one more key", "CPU µs", "pycrdt"),
-        Line("crdt_map_remove", "remove a key at both copies", "CPU µs", "pycrdt"),
     ),
     "follow": (
         Line("follow_vs_core", "write each of {files} new files", "CPU µs", "Rucio's own bulk functions", ("us", "core_us")),
@@ -97,6 +93,28 @@ TABLES: Mapping[str, Sequence[Line]] = {
 }
 # fmt: on
 """The lines of each table, by the name of its mark on the page."""
+
+CRDT_LINES = {
+    "crdt_map_write": "write each of {units} keys of a map, CPU µs",
+    "crdt_map_send": "send each key to a new copy, CPU µs",
+    "crdt_map_memory": "the peak memory of these two steps, bytes for each key",
+    "crdt_map_single": "write and send one more key, CPU µs",
+    "crdt_map_remove": "remove a key at both copies, CPU µs",
+    "crdt_map_authors": "merge each of {authors} copies that wrote one key, CPU µs",
+}
+"""The tasks of the table that has two rivals, by their rows."""
+
+
+def crdt(results: Results) -> Iterator[str]:
+    """Yields the table of `nsync.crdt`."""
+    if "crdt" not in results:
+        yield f"This is {NOT_MEASURED}."
+        return
+    rows, cells = by_name(results), []
+    for row, task in CRDT_LINES.items():
+        figures = {name: number(value) for name, value in rows[row].figures.items()}
+        cells.append((task.format(**figures), f"**{figures['ours']}**", figures["rival"], figures["loro"]))
+    yield from table(("task", "`nsync.crdt`", "pycrdt", "loro"), cells)
 
 
 def compared(lines: Sequence[Line], results: Results) -> Iterator[str]:

@@ -85,6 +85,7 @@ def _run(results: Results) -> Iterator[str]:
 _BLOCKS: Mapping[str, Callable[[Results], Iterator[str]]] = {
     "workloads": _workloads,
     **{mark: partial(comparisons.compared, lines) for mark, lines in comparisons.TABLES.items()},
+    "crdt": comparisons.crdt,
     "run": _run,
     "headlines": headlines.readme,
     "portal": headlines.portal,
