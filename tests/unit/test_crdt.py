@@ -7,7 +7,6 @@ import json
 import os
 import pickle
 import sys
-import time
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -62,12 +61,17 @@ def test_what_cannot_be_sent_is_refused_at_once(key, value):
 def test_wrong_arguments_are_named():
     with pytest.raises(TypeError, match="a map cannot be merged into a set"):
         ORSet().merge(LWWMap())
+    with pytest.raises(TypeError, match="a set cannot be merged into a map"):
+        LWWMap().merge(ORSet())
     with pytest.raises(TypeError, match="not set"):
         ORSet().merge({1})
     with pytest.raises(TypeError, match="since"):
         LWWMap().delta(LWWMap())
-    with pytest.raises(ValueError, match="seconds"):
-        LWWMap({"k": 1}, clock=time.time_ns)
+    with pytest.raises(ValueError, match=r"seconds since 1970, not 1700000000000$"):
+        LWWMap({"k": 1}, clock=lambda: 1_700_000_000_000)
+    for kind in (ORSet, LWWMap):
+        with pytest.raises(TypeError, match="positional"):
+            kind((), "name")
 
 
 @pytest.mark.parametrize(
@@ -82,10 +86,11 @@ def test_a_clone_is_another_author(clone):
     assert twin.merge(files) == {1}
 
 
-def test_a_forked_process_is_another_author(monkeypatch):
+@pytest.mark.parametrize("pid", [-1, 1 << 40])
+def test_a_forked_process_is_another_author(monkeypatch, pid):
     files = ORSet([0])
     with monkeypatch.context() as patch:
-        patch.setattr(os, "getpid", lambda: -1)
+        patch.setattr(os, "getpid", lambda: pid)
         files.add(1)
     assert len(files.version) == 2
 
@@ -104,6 +109,8 @@ def test_a_delta_holds_only_the_change_and_needs_what_came_before():
         files.add(5)
     delta = files.delta(version)
     assert len(delta) == 1
+    with pytest.raises(AttributeError):
+        delta._logs = []
     assert len(bytes(delta)) < 64
     with pytest.raises(MissingChanges, match="follows change 1000"):
         ORSet().merge(delta)
@@ -114,6 +121,48 @@ def test_the_format_stays():
     metadata.merge(sealed(CONTENT))
     assert metadata == {"k": 7}
     assert metadata.delta().to_bytes() == sealed(CONTENT)
+
+
+def stamps(copy):
+    """Returns the stamp of each key in the bytes of a copy."""
+    _, _, logs = msgpack.unpackb(bytes(copy.delta())[:-4])
+    return {key: (ms, logical) for *_, writes in logs for _, ms, logical, key, _, _ in writes}
+
+
+@pytest.mark.parametrize(
+    ("clock", "stamp"), [(None, (0, 1)), (lambda: 2.5, (2500, 0)), (lambda: STAMP_MAX / 1000, (STAMP_MAX, 0))]
+)
+def test_a_stamp_has_the_milliseconds_of_the_clock(clock, stamp):
+    assert stamps(LWWMap({"k": 1}, clock=clock)) == {"k": stamp}
+
+
+def test_the_least_stamp_shows_and_does_not_turn_the_clock_back():
+    metadata = LWWMap({"first": 1})
+    metadata.merge(sealed([1, "map", [["", 0, 1, [[1, 0, 0, "k", b"\x07", []]]]]]))
+    metadata["second"] = metadata["k"]
+    assert stamps(metadata) == {"k": (0, 0), "first": (0, 1), "second": (0, 2)}
+
+
+def test_a_value_may_be_a_dict_with_numbers_as_keys():
+    assert LWWMap({"events": {2024: 7}}).copy()["events"] == {2024: 7}
+
+
+def test_a_delta_may_have_hundreds_of_authors():
+    assert not Delta.from_bytes(sealed([1, "set", [[str(author), 0, 1, []] for author in range(300)]]))
+
+
+def test_an_equal_value_is_no_change():
+    assert LWWMap({"k": "text"}, name="a").merge(LWWMap({"k": "text"}, name="b")) == set()
+
+
+def test_a_removal_replaces_the_earlier_additions_of_an_author_too():
+    adder = ORSet("k")
+    receiver = adder.copy()
+    adder.add("k")
+    remover = adder.copy()
+    remover.remove("k")
+    receiver.merge(remover)
+    assert not receiver
 
 
 def test_cut_and_damaged_bytes_are_refused():
