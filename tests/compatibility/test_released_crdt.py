@@ -14,9 +14,9 @@ import pytest
 import nsync
 from nsync import crdt
 from nsync.errors import NsyncError
+from tests.support.deltas import CONTENT, sealed, variants
 from tests.support.plugins.repetitions import times
 from tests.support.released import RELEASES, source
-from tests.unit.test_crdt import CONTENT, sealed, variants
 
 KEYS = ["a", "é", b"a", 1, None, ("run", 1), 1.5]
 VALUES = [None, 0, 1, "text", [1.5, {"a": b"b"}], {(1,): 2}]

@@ -7,7 +7,6 @@ import json
 import os
 import pickle
 import sys
-import zlib
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
@@ -17,13 +16,7 @@ import pytest
 from nsync.crdt import Delta, LWWMap, MissingChanges, ORSet
 from nsync.crdt.clock import STAMP_MAX
 from nsync.errors import ProtocolError
-
-CONTENT = [1, "map", [["a", 0, 1, []], ["b", 0, 2, [[1, 5, 0, "k", b"\x07", [[0, 1]]], [2, 5, 1, "gone", None, []]]]]]
-
-
-def sealed(content):
-    body = msgpack.packb(content)
-    return body + zlib.crc32(body).to_bytes(4, "big")
+from tests.support.deltas import CONTENT, sealed, variants
 
 
 def test_the_set_behaves_like_a_set():
@@ -171,15 +164,6 @@ def test_cut_and_damaged_bytes_are_refused():
         for damaged in (data[:index], data[:index] + bytes([byte ^ 1]) + data[index + 1 :]):
             with pytest.raises(ProtocolError, match="not a valid delta"):
                 Delta.from_bytes(damaged)
-
-
-def variants(content):
-    """Yields `content` with each of its parts replaced by each odd value."""
-    yield from (None, True, -1, 0, 3, (1 << 64) - 1, 1.5, "a", b"\xc1", [], [[]], {"a": 1}, msgpack.ExtType(1, b"x"))
-    if isinstance(content, list):
-        for index, part in enumerate(content):
-            for variant in variants(part):
-                yield [*content[:index], variant, *content[index + 1 :]]
 
 
 def test_odd_content_is_refused_or_leaves_a_working_copy():
