@@ -1,20 +1,19 @@
-"""Tests that a table of slots holds the same, however often and in whatever order they come."""
+"""Tests which statements count for an instance."""
 
 from __future__ import annotations
 
-from itertools import permutations
+from types import SimpleNamespace
 
-from nsync.crdt import Dot, Slot, SlotTable
-from nsync.crdt.clock import Stamp
-
-
-def slot(author, seq):
-    return Slot(Dot(author, seq), Stamp(seq, 0), False, "value")
+from nsync.crdt import Dot, Slot, earliest_per_instance, latest_per_instance
+from nsync.crdt.clock import ZERO
 
 
-def test_a_slot_that_comes_again_is_held_once():
-    for dots in permutations([(b"a", 1), (b"a", 2), (b"a", 2), (b"b", 1), (b"b", 1)]):
-        table = SlotTable(lambda one, other: one.dot.author == other.dot.author and one.dot.seq > other.dot.seq)
-        for dot in dots:
-            table.add("key", slot(*dot))
-        assert sorted(table.slots_by_key["key"]) == [slot(b"a", 2), slot(b"b", 1)]
+def test_only_a_statement_of_the_same_instance_displaces_another():
+    def same(slot, other):
+        return slot.dot.author == other.dot.author
+
+    past = SimpleNamespace(saw=lambda later, earlier: earlier.seq < later.seq)
+    slots = [Slot(dot, ZERO, False, "value") for dot in (Dot(b"a", 1), Dot(b"b", 2), Dot(b"a", 3))]
+    first, foreign, last = slots
+    assert earliest_per_instance(slots, past, same) == [first, foreign]
+    assert latest_per_instance(slots, past, same) == [foreign, last]
