@@ -17,7 +17,7 @@ from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.sums.content import ChildDid
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.table import SummedRange
-from nsync.rucio_bridge.sums.values import RangeSums, files_in
+from nsync.rucio_bridge.sums.values import FileSum, Placement, RangeSums, files_in
 
 
 class ReaderSums(Sums):
@@ -34,6 +34,15 @@ class ReaderSums(Sums):
     def _left_out(self) -> Counter[Did]:
         """Counts for each parent the rows that were read and are not summed up."""
         return Counter()
+
+    @cached_property
+    def _files(self) -> dict[Did, tuple[Placement, FileSum]]:
+        """The single files that were read. The record of a file asks for it three times."""
+        return {}
+
+    def of_files(self, files: Collection[Did]) -> dict[Did, tuple[Placement, FileSum]]:
+        self._files.update(super().of_files([did for did in files if did not in self._files]))
+        return {did: self._files[did] for did in files if did in self._files}
 
     def count_rows(self, parents: Mapping[Did, str]) -> dict[Did, int]:
         return {did: count + self._left_out[did] for did, count in super().count_rows(parents).items()}

@@ -16,7 +16,6 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.preservation.copies import holders
 from nsync.preservation.copies import tables as copies
-from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.records.file_lists import shortfall
 from nsync.rucio_access.host import open_states
@@ -36,7 +35,6 @@ from nsync.rucio_bridge.sums import (
 from nsync.store import comparisons, schema
 from nsync.store.peers import running_nodes
 from nsync.store.records.documents import shortfalls
-from nsync.web.public.storage import open_rses
 from nsync.web.public.view import PublicView
 
 Files = Sequence[tuple[Placement, FileSum]]
@@ -88,7 +86,7 @@ def _copies(view: PublicView, shown: Files, bad: Counter[tuple[str, str]]) -> li
     files_at = Counter[str]()
     for placement, amount in shown:
         files_at.update(dict.fromkeys(placement.available_at(), amount.files))
-    rses = open_rses(view)
+    rses = view.open_rses
     good_files = {}
     for rse_id, files in files_at.items():
         rse = rses.get(rse_id)
@@ -243,7 +241,7 @@ def counts(view: PublicView, located: Located) -> list[PublicDataset]:
     """
     if located.state == fields.SUSPENDED:
         return []
-    counting = Counting(view.sums)
+    counting = view.counting
     types = {located.did: located.did_type}
     if located.did_type == fields.CONTAINER and view.audience is Audience.READER:
         types = view.datasets_in(located.did)
