@@ -55,7 +55,7 @@ from nsync.rucio_access.tables.rse_rows import (
 from nsync.store import schema
 from nsync.store.inheritance import ContentLink, children_by_parent
 from nsync.store.sql import direct
-from nsync.store.sql.bound_rows import KEYS_MAX
+from nsync.store.sql.bound_rows import KEYS_MAX, same
 from nsync.store.sql.queries import FEW_ROWS
 from nsync.store.sql.watch import BY_KEY
 
@@ -80,7 +80,7 @@ _REOPENED = (
 _SINCE_CLOSE = (
     f"{CONTENTS.name} c JOIN {DIDS.name} d ON d.scope = c.scope AND d.name = c.name AND c.created_at > d.closed_at"
 )
-_IN_DID = f"FROM {CONTENTS.name} c WHERE c.scope = d.scope AND c.name = d.name"
+_IN_DID = f"FROM {CONTENTS.name} c WHERE {same('c', 'scope', 'name', of='d')}"
 _PARENT, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
 _EDGE = ", ".join((*_PARENT, *_CHILD))
 
@@ -309,13 +309,8 @@ class Rows:
             yield links
 
     def links_in(self, dids: Collection[Did]) -> list[ContentLink]:
-        """Returns the same links at once. It asks for no attachments in a file: if one dataset has
-        most files, PostgreSQL may read the whole table for each such question."""
-        attached, packed = _link_searches(_PARENT, None)
-        names, source = list(map(names_of, dids)), f"(SELECT * FROM {DIDS.name} WHERE did_type <> 'F') d"
-        collections = list(map(tuple, self._look_up("d.scope, d.name", source, AT_DID, names)))
-        rows = (*look_up_all(self.session, (attached,), collections), *look_up_all(self.session, (packed,), names))
-        return list(map(_link, rows))
+        """Returns the same links at once."""
+        return self._links(_PARENT, dids)
 
     def with_content(self, did: Did) -> set[Did]:
         """Returns `did` with everything that lies in it, at any depth, also in archives."""
