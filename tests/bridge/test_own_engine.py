@@ -143,3 +143,12 @@ def test_in_a_program_of_nsync_rucios_engine_has_time_outs_too(configure: Config
     with rucios.connect() as connection:
         options = connection.connection.dbapi_connection.info.get_parameters()
     assert (options["tcp_user_timeout"], options["application_name"]) == ("30000", "nsync")
+
+
+@pytest.mark.parametrize("version_at_start", [(14, 0), (18, 0)])
+def test_the_time_limits_are_those_of_the_present_server(configure: Configure, version_at_start) -> None:
+    """SQLAlchemy reads the version once. A server before 17 refuses `transaction_timeout`."""
+    configure()
+    engine = host.get_engine()
+    engine.dialect.server_version_info = version_at_start
+    assert ask(engine, "SELECT source FROM pg_settings WHERE name = 'transaction_timeout'") in (None, "session")

@@ -6,6 +6,8 @@ from contextlib import contextmanager
 from sqlalchemy import event
 
 READ = "SELECT sum(pg_stat_get_xact_tuples_returned(one)) FROM unnest(CAST(%s AS oid[])) one"
+BLOCKS = READ.replace("tuples_returned", "blocks_fetched")
+"""Counts blocks instead. Only they show a pass through a whole index that finds nothing."""
 RELATIONS = """
     SELECT DISTINCT unnest(ARRAY[indrelid, indexrelid]) FROM pg_index WHERE indrelid::regclass::text = ANY(:tables)
     """
@@ -13,7 +15,7 @@ OF_RUCIO = ["dids", "did_meta", "contents", "archive_contents", "replicas", "col
 
 
 @contextmanager
-def counting(instance, tables=OF_RUCIO):
+def counting(instance, tables=OF_RUCIO, query=READ):
     """Yields how many rows of `tables` and their indexes each statement has read."""
     relations, found, last = [oid for (oid,) in instance.query(RELATIONS, tables=tables)], Counter(), {}
 
@@ -22,7 +24,7 @@ def counting(instance, tables=OF_RUCIO):
         if connection not in last and "FROM" not in (statement or ""):
             return  # a query would take the snapshot too early
         driver = connection.connection.dbapi_connection
-        (read,) = driver.execute(READ, [relations]).fetchone()
+        (read,) = driver.execute(query, [relations]).fetchone()
         if connection in last:
             earlier, before = last.pop(connection)
             found[" ".join(earlier.split())] += int(read - before)

@@ -164,7 +164,9 @@ def _lift_time_limit(connection: Connection) -> None:
     """
     if single_statements.is_single(connection):
         return
-    has_transaction_timeout = (connection.dialect.server_version_info or ()) >= (17,)
+    # SQLAlchemy knows only the version at its first connection, perhaps before an upgrade.
+    driver: Any = connection.connection.driver_connection
+    has_transaction_timeout = driver.info.server_version >= 170_000
     sql = f"SET LOCAL statement_timeout = 0; {lock_waits.limit(lock_waits.READER_WAIT_MS)}"
     if has_transaction_timeout:
         sql += "; SET LOCAL transaction_timeout = 0"

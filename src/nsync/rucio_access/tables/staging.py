@@ -24,14 +24,13 @@ from sqlalchemy import (
     Uuid,
     and_,
     cast,
-    delete,
     func,
 )
 from sqlalchemy.orm import Session
-from sqlalchemy.schema import CreateTable
 
 from nsync.rucio_access.tables.lookup import Names
 from nsync.rucio_access.tables.metadata import COLUMNS, DIDS
+from nsync.store.sql import temporary_tables
 from nsync.store.sql.bulk_insert import bulk_insert
 
 _METADATA = MetaData()
@@ -39,7 +38,7 @@ _METADATA = MetaData()
 
 def staged_table(name: str, *columns: Column[Any]) -> Table:
     """Defines a temporary table that a `Stage` fills."""
-    return Table(f"nsync_stage_{name}", _METADATA, *columns, prefixes=["TEMPORARY"], postgresql_on_commit="DELETE ROWS")
+    return Table(f"nsync_stage_{name}", _METADATA, *columns, prefixes=["TEMPORARY"])
 
 
 def _text(*names: str) -> list[Column[Any]]:
@@ -108,13 +107,11 @@ class Stage:
             self.session.connection().exec_driver_sql(f"ANALYZE {table.name} (name)")
 
     def _prepare(self, table: Table) -> bool:
-        """Makes `table` and empties it, at its first use in this transaction: a table, and perhaps
-        its rows, stay with their connection. Tells whether it was used before."""
+        """Makes `table` at its first use in this transaction. Tells whether it was used before."""
         if table.name in self.used:
             return True
         self.used.add(table.name)
-        self.session.execute(CreateTable(table, if_not_exists=True))
-        self.session.execute(delete(table))
+        temporary_tables.create(self.session.connection(), table)
         return False
 
     def _empty(self, table: Table) -> None:

@@ -33,7 +33,6 @@ _LEAVING = Table(
     *(Column(name, String, primary_key=True) for name in ("rule", "scope", "name")),
     *(Column(name, String) for name in ("from_scope", "from_name")),
     prefixes=["TEMPORARY"],
-    postgresql_on_commit="DELETE ROWS",
 )
 """The files that were below a detachment, with each rule that protects a local copy of
 them."""

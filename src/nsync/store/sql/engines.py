@@ -175,10 +175,10 @@ if hasattr(os, "register_at_fork"):  # Windows has no fork
 
 # ---- connection poolers, such as PgBouncer in transaction mode
 #
-# There each transaction may get another session of PostgreSQL. So nsync leaves no lock or setting
-# beyond a transaction, and makes its temporary tables where they are missing. What is left is the
-# driver: psycopg prepares each statement that it has sent five times, and the next session does not
-# know it, or has another one by that name.
+# There each transaction may get another session of PostgreSQL. So nsync leaves no lock, setting or
+# temporary table beyond a transaction. What is left is the driver: psycopg prepares each statement
+# that it has sent five times, and the next session does not know it, or has another one by that
+# name.
 
 _IS_POOLED = "nsync is pooled"
 

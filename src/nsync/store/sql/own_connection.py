@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, Optional
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import IntegrityError
 
-from nsync.store.sql import sequences
+from nsync.store.sql import sequences, temporary_tables
 from nsync.store.sql.transactions import repeatable_read
 
 PREPARED_MAX = 400
@@ -50,7 +50,8 @@ class OwnConnection:
         self._unused: Optional[_Unused] = None
 
     def claim(self) -> None:
-        """Reserves a connection for the calling thread from now on."""
+        """Reserves a connection for the calling thread from now on. That thread must `connect`
+        regularly, as the upkeep of a node does, or its `temporary_tables` age."""
         if self._engine.dialect.name == "postgresql":
             self._owner = threading.current_thread()
 
@@ -67,6 +68,7 @@ class OwnConnection:
         connection, closing, _ = self._unused or self._open()
         self._unused = None
         with closing:
+            temporary_tables.drop_old(connection)
             with _with_sequences(connection):
                 yield connection
             # This is reached only without an error. `pop_all` saves the connection from `closing`.
@@ -77,6 +79,7 @@ class OwnConnection:
         with ExitStack() as closing:
             connection = closing.enter_context(self._engine.connect())
             closing.enter_context(repeatable_read(connection))
+            closing.enter_context(temporary_tables.reusing(connection))
             driver: Any = connection.connection.driver_connection
             driver.prepared_max = PREPARED_MAX
             return _Unused(connection, closing.pop_all(), time.monotonic())

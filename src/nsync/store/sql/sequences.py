@@ -14,11 +14,11 @@ import logging
 from collections.abc import Sequence
 from functools import cache
 
-from sqlalchemy import Column, Connection, Select, cast, func, select, text
+from sqlalchemy import Column, Connection, Select, Table, cast, func, select, text
 from sqlalchemy.dialects.postgresql import REGCLASS
 
 from nsync.store import schema
-from nsync.store.sql import direct
+from nsync.store.sql import direct, single_statements
 from nsync.store.sql.bulk_insert import RowValues, bulk_insert
 from nsync.store.sql.watch import BY_KEY
 
@@ -65,6 +65,14 @@ def catch_up(connection: Connection) -> None:
             LOG.warning("the sequence %s was at %d, behind its table, and is advanced to %d", sequence, last, highest)
             values = {"sequence": sequence, "highest": highest, "count": highest - last}
             connection.execute(_SET if may_set else _DRAW, values)
+
+
+def last_drawn(connection: Connection, table: Table) -> int:
+    """Returns the last number that a table's sequence has given. It needs no search path."""
+    names = (connection.get_execution_options().get(single_statements.SCHEMA), table.name)
+    name = ".".join(map(connection.dialect.identifier_preparer.quote_identifier, filter(None, names)))
+    sequence = cast(func.pg_get_serial_sequence(name, "id"), REGCLASS)
+    return connection.scalar(select(func.pg_sequence_last_value(sequence))) or 0
 
 
 @cache

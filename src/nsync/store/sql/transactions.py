@@ -225,11 +225,12 @@ def repeatable_read(connection: Connection) -> Iterator[None]:
         yield
         return
     connection.execution_options(isolation_level="REPEATABLE READ")  # until it returns to the pool
-    connection.info[_REPEATABLE_READ] = True
+    session = connection.info  # a lost connection would try to connect again for this
+    session[_REPEATABLE_READ] = True
     try:
         yield
     finally:
-        connection.info.pop(_REPEATABLE_READ, None)
+        session.pop(_REPEATABLE_READ, None)
 
 
 def retry_conflicts(transaction: Callable[[], T], patience_s: Optional[float] = None) -> T:
