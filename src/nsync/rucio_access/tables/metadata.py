@@ -26,7 +26,7 @@ from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.core.namespace.large_values import large_field
 from nsync.rucio_access.host import later_columns
 from nsync.rucio_access.tables.lookup import Names, external, look_up, names_of
-from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, same
+from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, rows_of, same
 
 DIDS = models.DataIdentifier.__table__
 CONTENTS = models.DataIdentifierAssociation.__table__
@@ -360,7 +360,7 @@ _CHANGE_ATTACHMENTS = BoundQuery(
         "t.child_scope = s.scope AND t.child_name = s.name",
     ),
 )
-_EVENTS = f"(SELECT sum(c.events) FROM {CONTENTS.name} c WHERE {same('c', *_DID)})"
+_EVENTS = f"(SELECT sum(c.events) {rows_of(f'{CONTENTS.name} c', same('c', *_DID))})"
 _ADD_UP_EVENTS = BoundQuery(_DID, lambda sql: sql.update(DIDS.name, f"events = {_EVENTS}, updated_at = :now", _AT_DID))
 _REPLACE_JSON = BoundQuery(
     (*_DID, "new_values", "gone"),

@@ -55,7 +55,7 @@ from nsync.rucio_access.tables.rse_rows import (
 from nsync.store import schema
 from nsync.store.inheritance import ContentLink, children_by_parent
 from nsync.store.sql import direct
-from nsync.store.sql.bound_rows import KEYS_MAX, same
+from nsync.store.sql.bound_rows import KEYS_MAX, rows_of
 from nsync.store.sql.queries import FEW_ROWS
 from nsync.store.sql.watch import BY_KEY
 
@@ -80,7 +80,7 @@ _REOPENED = (
 _SINCE_CLOSE = (
     f"{CONTENTS.name} c JOIN {DIDS.name} d ON d.scope = c.scope AND d.name = c.name AND c.created_at > d.closed_at"
 )
-_IN_DID = f"FROM {CONTENTS.name} c WHERE {same('c', 'scope', 'name', of='d')}"
+_IN_DID = rows_of(f"{CONTENTS.name} c", "c.scope = d.scope AND c.name = d.name")
 _PARENT, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
 _EDGE = ", ".join((*_PARENT, *_CHILD))
 

@@ -30,7 +30,7 @@ from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store import schema
 from nsync.store.inheritance import ContentLink
 from nsync.store.sql import query_cache
-from nsync.store.sql.bound_rows import matching, same
+from nsync.store.sql.bound_rows import rows_of
 
 
 class PartKind(Enum):
@@ -59,8 +59,9 @@ ROWS_PER_LINK = 8
 
 _MARK = schema.audit.c
 _LINK_TYPES: dict[int, type[ContentLink]] = {fields.ATTACHMENT: Attachment, fields.CONSTITUENT: Constituent}
-_IN_CHILD = matching(("i.scope", "i.name"), ("c.child_scope", "c.child_name"))
-_CONTENT_SIZE = f"CASE WHEN c.child_type = 'F' THEN 0 ELSE (SELECT count(*) FROM contents i WHERE {_IN_CHILD}) END"
+_IN_DID = rows_of("contents c", "c.scope = d.scope AND c.name = d.name")
+_IN_CHILD = rows_of("contents i", "i.scope = c.child_scope AND i.name = c.child_name")
+_CONTENT_SIZE = f"CASE WHEN c.child_type = 'F' THEN 0 ELSE (SELECT count(*) {_IN_CHILD}) END"
 _SOURCES = ((Attachment, "contents c", _CONTENT_SIZE), (Constituent, "archive_contents c", "0"))
 
 
@@ -125,7 +126,7 @@ def request(session: Session, kind: PartKind, dids: Collection[Did], links_max: 
 
 def holding_more(session: Session, dids: Collection[Did], links_max: int) -> set[Did]:
     """Returns the collections among `dids` that have more than one part of attachments."""
-    beyond = f"(SELECT 1 FROM contents c WHERE {same('c', 'scope', 'name', of='d')} LIMIT 1 OFFSET {links_max})"
+    beyond = f"(SELECT 1 {_IN_DID} LIMIT 1 OFFSET {links_max})"
     rows = look_up(session, f"d.scope, d.name, {beyond}", "dids d", ("d.scope", "d.name"), list(map(names_of, dids)))
     return {Did(external(scope), name) for scope, name, has_more in rows if has_more}
 
