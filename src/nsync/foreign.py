@@ -19,6 +19,7 @@ from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 from nsync.rucio_access.listing_cache import forget_listing
 from nsync.rucio_access.tables import subscriptions
 from nsync.rucio_access.tables.distances import connect_rses
+from nsync.rucio_access.tables.istape import with_istape
 from nsync.rucio_access.tables.metadata import columns_of, metadata_problem
 from nsync.rucio_access.tables.rse_changes import foreign_columns, harmless_entry
 from nsync.rucio_access.tables.rse_names import rse_name
@@ -41,6 +42,7 @@ __all__ = [
     "rse_attributes",
     "rse_name",
     "subscription_problems",
+    "with_istape",
 ]
 
 

@@ -81,6 +81,8 @@ class DesiredSetup(NamedTuple):
     """The options for the port of a sidecar's readers, if they change."""
     publish_max: Optional[int]
     """The limit for a new instance. None leaves the option as it is."""
+    derive_istape: bool = False
+    """Whether to turn that option on. False leaves it as it is."""
 
     @property
     def organisation(self) -> str:

@@ -31,7 +31,7 @@ from nsync.follower.rses import ALLOW_STORAGE, StorageOptions
 from nsync.follower.state import Code, Misfit, Position, State
 
 SECTION = "nsync-follow"
-OPTIONS = ("sidecar", "vo", "scopes", "fts", "distance", "allow_storage")
+OPTIONS = ("sidecar", "vo", "scopes", "fts", "distance", "allow_storage", "derive_istape")
 METRICS = MetricManager(prefix="daemons.nsync_follow")
 
 MISSED_BEATS_MAX = 10
@@ -218,10 +218,15 @@ def read_options() -> Options:
         raise ConfigError(f"[{SECTION}] distance = {distance} is not a whole number")
     allowed = config_get_list(SECTION, "allow_storage", raise_exception=False, default=[], check_config_table=False)
     foreign.SiteStorage({}, allowed, ALLOW_STORAGE)  # so that a wrong URL ends the start, and not each round
+    derives = _option("derive_istape") or "false"
+    if derives.lower() not in ("true", "false"):
+        raise ConfigError(f"[{SECTION}] derive_istape = {derives} is neither true nor false")
     chosen = choice.parse(get_config().get(SECTION, "scopes", raw=True, fallback="*"))
     if is_old_db():
         raise ConfigError("Rucio's database is not of the installed release of Rucio; upgrade it first")
-    return Options(sidecar, _vo(), StorageOptions(fts, int(distance), tuple(allowed)), chosen)
+    return Options(
+        sidecar, _vo(), StorageOptions(fts, int(distance), tuple(allowed), derives.lower() == "true"), chosen
+    )
 
 
 def _vo() -> str:

@@ -44,6 +44,8 @@ class StorageOptions(NamedTuple):
     """Their distance to each local RSE. Sites use smaller numbers, so local sources come first."""
     allowed: tuple[str, ...] = ()
     """The URLs below which their protocols may lie, although that is storage of this site."""
+    derive_istape: bool = False
+    """Whether they get the attribute `istape` by their type."""
 
 
 class RseWriter:
@@ -52,6 +54,7 @@ class RseWriter:
     def __init__(self, site: Site, own_instances: set[str], options: StorageOptions) -> None:
         self._site, self._session = site, site.session
         self._own_instances = own_instances
+        self._derives_istape = options.derive_istape
         query = select(models.RSE.__table__).where(models.RSE.deleted == false())
         self._rows = {row.id: row for row in self._session.execute(query)}
         self._attributes = self._read_attributes()
@@ -83,6 +86,8 @@ class RseWriter:
         entries = dict.fromkeys(self._site.rse_ids, NOT_SHARED)
         if self._site.scopes.choice.patterns:
             entries.update(self._site.namespace.rses())
+        if self._derives_istape:
+            entries = {rse: foreign.with_istape(entry) for rse, entry in entries.items()}
         misfits = {}
         for rse, entry in sorted(entries.items()):
             if rse.instance not in self._own_instances and (misfit := self._write_or_close(rse, entry)):

@@ -70,6 +70,7 @@ class Bridge:
         mirrors: Optional[Collection[str]] = None,
         publish_max: int = 0,
         misread: Optional[Mapping[str, str]] = None,
+        derive_istape: Optional[bool] = None,
     ) -> None:
         """Takes the engine that Rucio uses, and what the operator has configured.
 
@@ -83,6 +84,7 @@ class Bridge:
         - `mirrors`: who may mirror public data; None leaves the grants as they are
         - `publish_max`: how many files one change may newly share; 0 for any number
         - `misread`: the limiting options that are mistyped, each with its problem (R7.24)
+        - `derive_istape`: foreign RSEs get `istape` by their type; None for what is in effect
         """
         self.peer_log = PeerLog(engine, charter, verify)
         self.database = RucioDatabase(engine, charter, me)
@@ -99,6 +101,7 @@ class Bridge:
             storage=storage,
             publish_max=publish_max,
             misread=misread,
+            derive_istape=derive_istape,
         )
         self._applier = Applier(self._writer)
         self._commands = Commands(self.publisher, self._writer)

@@ -23,6 +23,7 @@ from nsync.core.namespace.canonical_json import normal_json
 from nsync.core.namespace.keys import Attribute, Did, Fact, did_of
 from nsync.crdt import Slot, maximal
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import istape
 from nsync.rucio_access.tables.metadata import is_json, was_stated
 from nsync.rucio_access.tables.rows import matches
 from nsync.rucio_bridge import cited_values, parked, waiting_states
@@ -70,7 +71,8 @@ class ChangedFields:
             targets = {fact: self._repairs(entry, rows.get(fact)) for fact, entry in part.items()}
         else:
             targets = self._with_only_changed_fields(part, rows)
-        return {fact: target for fact, target in targets.items() if not matches(target, rows.get(fact))}
+        written = istape.as_written(self._tx.rows, targets)
+        return {fact: target for fact, target in written.items() if not matches(target, rows.get(fact))}
 
     def _with_only_changed_fields(
         self, part: ChangedEntries, rows: Mapping[Fact, Entry]

@@ -19,6 +19,7 @@ from nsync.testbed.layout import free_ports
 from nsync.transport.http import tls
 from tests.sites import servers
 from tests.support import nodes
+from tests.support.bridge import storage
 from tests.support.federation_commands import charter, member
 from tests.support.new_members import NewMember
 from tests.support.nodes import LOOPBACK, Process
@@ -81,7 +82,7 @@ def test_a_command_names_each_key_that_it_makes_and_each_answer_that_the_node_ne
     for name in ("root.key", "nsync.key", "tls.key"):
         (line,) = (line for line in said.splitlines() if line.startswith(f"Created {ska.home}/nsync/{name}"))
         assert "Keep a copy" in line
-    for variable in ("MIRRORS=all", "PUBLIC=true", "PUBLISH_MAX=1000000", "INSTANCE=ska"):
+    for variable in ("MIRRORS=all", "PUBLIC=true", "PUBLISH_MAX=1000000", "DERIVE_ISTAPE=true", "INSTANCE=ska"):
         assert f"\nRUCIO_CFG_NSYNC_{variable}\n" in said
 
     said = ska.says("init", "--yes")
@@ -93,6 +94,16 @@ def test_a_command_names_each_key_that_it_makes_and_each_answer_that_the_node_ne
     assert "LISTEN=[::]:8450" in said
     assert "listen = [::]:8450" in ska.config.read_text()
     assert "keep a copy" in ska.says("charter", "keygen", str(ska.home / "spare.key"))
+
+
+@pytest.mark.long
+def test_a_site_that_uses_istape_decides_itself_whether_it_is_derived(member: Members) -> None:
+    ska = member("ska")
+    storage.set_attribute(ska, "istape", False, "DISK")
+    assert "Foreign RSEs get no attribute istape" in ska.says("init", *ska.described)
+    storage.set_attribute(ska, "istape", None, "DISK")
+    ska.says("init", "--yes")
+    assert "derive_istape" not in ska.config.read_text()
 
 
 @pytest.mark.long

@@ -106,6 +106,7 @@ def test_a_sidecar_whose_node_has_stopped_is_not_up_to_date(site, options, caplo
         ("fts", "fts.example.org"),
         ("ftss", "https://fts.example.org"),
         ("allow_storage", "eos/open"),
+        ("derive_istape", "perhaps"),
     ],
 )
 def test_a_wrong_option_ends_the_start(options, option, value):

@@ -10,6 +10,7 @@ from rucio.db.sqla.constants import RSEType
 from sqlalchemy import delete
 
 import nsync
+from nsync.follower.rses import StorageOptions
 from tests.support.bridge.subscriptions import subscribe
 from tests.support.follower.site import OTHER_VO, VO, public
 
@@ -60,3 +61,21 @@ def test_an_rse_of_an_older_release_stays_gets_its_mark_and_is_listed(site):
     assert len(site.urls("a")) == 2
     subscribe_to_all(site, "(*)\\nsync_foreign")
     assert site.follow(retry=True) == {}
+
+
+def istape_after(site, *changes, derives):
+    site.options["storage"] = StorageOptions(derive_istape=derives)
+    misfits = site.follow(*changes, retry=True)
+    with site.session() as session:
+        return rse.list_rse_attributes(site.rse_id(), session=session).get("istape"), misfits
+
+
+def test_istape_is_derived_only_with_the_option_and_breaks_no_subscription(site):
+    assert istape_after(site, public("a"), derives=False) == (None, {})
+    subscribe_to_all(site, "DISK|istape=False")
+    assert istape_after(site, derives=True) == (None, WAITS)
+    subscribe_to_all(site, "DISK")
+    assert istape_after(site, derives=True) == (False, {})
+    url = "root://new.example.org:1094//open/"
+    assert istape_after(site, nsync.rse("DISK", url, rse_type="TAPE"), derives=True) == (True, {})
+    assert istape_after(site, derives=False) == (None, {})

@@ -107,7 +107,7 @@ def set_attribute(at: Instance, key: str, value: Any, name: str = "SE") -> None:
     with changing(at, name) as its:
         if value is not None:
             rse.add_rse_attribute(key=key, value=value, **its)
-        elif rse.has_rse_attribute(key=key, **its):
+        elif key in rse.list_rse_attributes(**its):  # `has_rse_attribute` misses the value False
             rse.del_rse_attribute(key=key, **its)
 
 
@@ -124,9 +124,11 @@ def copy(at: Instance, files: Sequence[str] = ("d.f0", "d.f1"), name: str = "SE"
         its["session"].execute(insert(models.RSEFileAssociation.__table__), rows)
 
 
-def restart(at: Instance, storage: Optional[StorageSettings] = None) -> None:
+def restart(at: Instance, storage: Optional[StorageSettings] = None, **options: Any) -> None:
     old = at.bridge
-    at.bridge = Bridge(at.engine, old.charter, old.me, KEYS[at.name].sign, verify, EXPRESSION, storage=storage)
+    at.bridge = Bridge(
+        at.engine, old.charter, old.me, KEYS[at.name].sign, verify, EXPRESSION, storage=storage, **options
+    )
     at.bridge.share(SHARED[at.name])
     at.work()
 

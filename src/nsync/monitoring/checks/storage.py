@@ -18,12 +18,13 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace import fields, storage
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
-from nsync.instance import config
+from nsync.instance import config, options
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.monitoring.checks import anonymous_read
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
-from nsync.rucio_access.tables import opendata, rse_rows, scope_names, subscriptions
+from nsync.rucio_access.host.sidecar import is_sidecar
+from nsync.rucio_access.tables import istape, opendata, rse_rows, scope_names, subscriptions
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rows import REPLICAS, RSE_ID, RSES, Rows
 from nsync.rucio_access.tables.rse_names import only_own
@@ -162,6 +163,18 @@ def _reached_from(rows: Rows, sources: Collection[LocalRse]) -> set[str]:
     """Returns the ids of the RSEs to which one of `sources` has a distance."""
     source_ids = {rse.id for rse in sources}
     return {target for source, target in rows.session.execute(_DISTANCES) if source in source_ids}
+
+
+def underived_istape(subject: Subject) -> Iterator[Fault]:
+    """Suggests `[nsync] derive_istape`, until the operator has set it to either value."""
+    if options.text("derive_istape", "") or is_sidecar() or istape.is_derived(subject.connection):
+        return
+    yield Fault(
+        "foreign RSEs have the attribute istape only if their home sets it. Without it, Rucio's client reads from their"
+        " tapes, and istape=False misses their disks. To derive it, set 'derive_istape = true' in [nsync], and restart"
+        " the node. Your expressions with istape then select read-only RSEs too, on which uploads by expression and BB8"
+        f" fail: first change those to {only_own('EXPRESSION')}. With 'derive_istape = false' this note ends"
+    )
 
 
 def unlisted_rses(subject: Subject) -> Iterator[Fault]:

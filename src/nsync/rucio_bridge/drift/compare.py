@@ -42,7 +42,7 @@ from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Rse, Scope,
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
-from nsync.rucio_access.tables import metadata
+from nsync.rucio_access.tables import istape, metadata
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rows import REPLICAS, matches
 from nsync.rucio_access.tables.rse_rows import shared_attributes
@@ -193,7 +193,7 @@ class Comparison:
 
     def differences_of(self, facts: Collection[Fact]) -> Iterator[Difference]:
         """Yields the differences of `facts`."""
-        entries, rows = self.catalogue.entries(facts), self.rows.read(facts)
+        entries, rows = istape.as_written(self.rows, self.catalogue.entries(facts)), self.rows.read(facts)
         yield from self._classified({fact: Pair(entries[fact], rows.get(fact)) for fact in facts if fact in entries})
         yield from self._lost(entries)
         yield from self.unexpected([fact for fact in facts if fact not in entries])
@@ -250,7 +250,7 @@ class Comparison:
     def _mismatches(self, entries: Mapping[Fact, Entry], present: Counter[RowGroup]) -> dict[Fact, Pair]:
         """Returns the entries of a page that differ from their rows. Counts in `present` what has a
         row."""
-        rows = self.rows.read(entries.keys())
+        entries, rows = istape.as_written(self.rows, entries), self.rows.read(entries.keys())
         self.compared += len(entries)
         present.update(group_of(fact, self._rse_ids) for fact in rows)
         return {

@@ -24,7 +24,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import FILE, Attachment, Constituent, Did, Fact, Replica, Rse, ends_of, key_bytes
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import bystanders
+from nsync.rucio_access.tables import bystanders, istape
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import look_up, names_of
 from nsync.rucio_access.tables.opendata import OPEN
@@ -285,7 +285,7 @@ class Repair:
 
     def _repaired(self, facts: set[Fact]) -> set[Fact]:
         """Returns those whose rows are right now, and records the others in `left`."""
-        entries, rows = self.tx.catalogue.entries(facts), self.tx.rows.read(facts)
+        entries, rows = istape.as_written(self.tx.rows, self.tx.catalogue.entries(facts)), self.tx.rows.read(facts)
         target = self._comparison.target
         right = {fact for fact in facts if matches(target(entries.get(fact), rows.get(fact)), rows.get(fact))}
         reasons = parked.reasons(self.session.connection(), facts)
