@@ -8,6 +8,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import threading
@@ -15,6 +16,7 @@ import zlib
 from contextlib import closing
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import pytest
 import requests
@@ -23,7 +25,9 @@ from playwright.sync_api import expect, sync_playwright
 
 from nsync.testbed import control, layout
 from nsync.testbed.instance import client_environment, reader_environment, server_environment
+from nsync.testbed.layout import LOOPBACK, free_ports
 from nsync.testbed.site import lent_rse
+from tests.sites import servers
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.plugins import left_out
 from tests.support.programs.storage_servers import xrootd
@@ -320,3 +324,43 @@ def test_a_reader_gets_the_files_with_a_browser_wget_or_xrdcp(portal, tmp_path):
         assert code != 0
         assert plain not in saved
         assert saved[odd] == odd_data
+
+
+@pytest.mark.long
+def test_an_import_says_whether_the_client_of_rucio_can_read_from_nginx(portal, tmp_path):
+    def imported(recid, url):
+        file = {**portal.store(f"web/{recid}.csv"), "uri": f"{url}/web/{recid}.csv"}
+        portal.store("web.json", {"recid": recid, "files": [file]})
+        words = ("import", "records", portal.folder / "web.json", "--scope=atlas.portal", "--publish")
+        said = portal.run(server_environment(portal.atlas), *words, f"--storage={url}/web/", f"--rse=WEB{recid}")
+        wait_until_idle(portal.atlas, portal.cms)
+        return said
+
+    def is_downloaded(recid):
+        command = [
+            Path(sys.executable).with_name("rucio"),
+            "download",
+            "--dir",
+            tmp_path,
+            f"atlas.portal:record-{recid}",
+        ]
+        subprocess.run(command, env=client_environment(portal.cms), capture_output=True)
+        return any(tmp_path.rglob(f"*{recid}.csv"))
+
+    with open_directory() as home:
+        for name in ("etc", "log", "tmp"):
+            (home / name).mkdir()
+        (port,) = free_ports(1)
+        url = f"https://{LOOPBACK}:{port}"
+        assert "it is not known whether 'rucio download' can use" in imported("901", url)
+        shutil.copytree(portal.folder / "web", home / "files/web")
+        with servers.nginx_with(home, port, servers.certificates(home), f"root {home}/files;"):
+            assert re.search("cannot use .* answers 403 .* an empty index.html", imported("901", url))
+            assert not is_downloaded("901")
+            (home / "files/web/index.html").touch()
+            assert f"'rucio download' can use {url}/web/ of the RSE WEB901, if" in imported("901", url)
+            assert is_downloaded("901")
+    assert "only at https://" in imported("902", portal.url)
+    assert not is_downloaded("902")
+    (described,) = re.findall(r'"DataDownload".*?"name": "(.*?)"', portal.page("record-901"))
+    assert described == "901.csv", "machines get the true name"

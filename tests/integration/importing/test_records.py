@@ -1,4 +1,7 @@
-"""Tests `nsync import records` by what Rucio's own functions show at a peer."""
+"""Tests `nsync import records` by what Rucio's own functions show at a peer.
+
+No address here is https: an import would ask that server about its folder.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +15,7 @@ from rucio.db.sqla import session as rucio_session
 from nsync.core.namespace.keys import Did
 from tests.compatibility.observed import json_lines
 from tests.support import json_page
+from tests.support.bridge import storage
 from tests.support.bridge.curating import causes, key, record_of
 from tests.support.databases.instances import everything, settle
 from tests.support.network.postgres_nodes import PostgresSite, places
@@ -56,7 +60,7 @@ def replicas(at, did):
     with pytest.MonkeyPatch.context() as patch, at.session() as session:
         patch.setattr(rucio_session, "_ENGINE", at.engine)  # Rucio reads protocols in a session of its own
         patch.setattr(rucio_session, "_MAKER", None)
-        found = replica.list_replicas([key(did)], domain="wan", schemes=["root", "https"], session=session)
+        found = replica.list_replicas([key(did)], domain="wan", schemes=["root", "http"], session=session)
         return sorted((one["bytes"], one["adler32"], sorted(one["pfns"])) for one in found)
 
 
@@ -150,10 +154,10 @@ def test_a_doi_in_other_letters_and_a_late_checksum_are_not_dropped_silently(sit
 
 def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):
     atlas, cms = sites
-    folders = ("--storage", "https://www.example.org/data/", "--storage", EOS + "more")
+    folders = ("--storage", "http://www.example.org/data/", "--storage", EOS + "more")
     imported(atlas, [record(30, file("more/d.root"))], "--publish", "--rse", "MORE", *folders)
     settle(sites)
-    both = ["https://www.example.org:443/data/d.root", "root://eos.example.org:1094//eos/open/more/d.root"]
+    both = ["http://www.example.org:80/data/d.root", "root://eos.example.org:1094//eos/open/more/d.root"]
     assert replicas(cms, Did("atlas.open", "record-30")) == [(7, "0a1b2c3d", both)]
 
     assert "would lose that address" in imported(
@@ -207,7 +211,7 @@ def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
 @pytest.mark.long
 def test_an_rse_that_the_expression_does_not_select_is_not_called_shared(sites, monkeypatch):
     atlas, _ = sites
-    records, name = [record(80, {**file("x"), "uri": "https://other.example.org/x"})], "HTTPS_OTHER-EXAMPLE-ORG"
+    records, name = [record(80, {**file("x"), "uri": "http://other.example.org/x"})], "HTTP_OTHER-EXAMPLE-ORG"
     warning, advised = f"the RSE {name} is not shared, so others cannot read its files", f"(tier=7)|{name}"
     assert warning not in imported(atlas, records, "--dry-run")
     monkeypatch.setitem(atlas.options, "rse_expression", "tier=7")
@@ -226,8 +230,17 @@ def test_a_refused_record_leaves_no_rse_behind(sites):
     imported(atlas, [record(70, file("r/70")), record(71, file("r/71")), kept], "--publish")
     settle(sites)
     before = everything(atlas)
-    elsewhere = {**file("x"), "uri": "https://new.example.org/x"}
+    elsewhere = {**file("x"), "uri": "http://new.example.org/x"}
     said = imported(atlas, [record(70, elsewhere), record(71, file("r/71", size=8), elsewhere), kept], code=4)
     assert "1 unchanged, 2 refused" in said
     assert "is made" not in said
     assert everything(atlas) == before
+
+
+def test_an_import_advises_istape_for_its_tape_until_it_is_set(sites):
+    atlas, _ = sites
+    records, tape = [record(90, {**file("cold"), "availability": "on demand"})], "ROOT_EOS-EXAMPLE-ORG_ON-DEMAND"
+    assert f"'rucio rse attribute set {tape} --key istape --value True'" in imported(atlas, records)
+    assert atlas.query("SELECT value FROM rse_attr_map WHERE key = 'istape'") == []
+    storage.set_attribute(atlas, "istape", True, tape)
+    assert "istape" not in imported(atlas, records)

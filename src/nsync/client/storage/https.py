@@ -144,6 +144,12 @@ class Connections:
         _release(answer)
         return int(answer.status)
 
+    def head_status(self, url: str, wait_s: float) -> int:
+        """Asks once with HEAD, without a token. Returns the HTTP status."""
+        answer = self._follow("HEAD", url, None, {}, wait_s)
+        _release(answer)
+        return int(answer.status)
+
     def _stat_by_head(self, url: str, token: Optional[str], algorithm: Optional[str], size: int) -> FileFacts:
         headers = {"Want-Digest": algorithm} if algorithm else {}
         answer = self._follow("HEAD", url, token, headers, SILENCE_S + (checksum_wait_s(size) if algorithm else 0))

@@ -12,7 +12,7 @@ from sqlalchemy import select
 
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.errors import ConfigError
-from nsync.importing.records import locations
+from nsync.importing.records import locations, rucio_download
 from nsync.importing.records.locations import Locations
 from nsync.importing.writer.importer import Importer, used_by
 from nsync.importing.writer.items import ImportedDid, ImportedRse
@@ -81,12 +81,14 @@ class ImportTarget:
             self._advised.add(name)
             for warning in importer.rse_warnings([name]):
                 self._dialogue.warn(warning)
-            self._note_missing_https(name)
+            if not name.endswith(locations.ON_DEMAND):
+                self._note_missing_https(name)
+                rucio_download.report(name, self.locations.protocols(name), self._dialogue)
 
     def _note_missing_https(self, name: str) -> None:
         """Says how to give browsers the files of an RSE on disk, if they cannot get them."""
         protocols = self.locations.protocols(name)
-        if name.endswith(locations.ON_DEMAND) or any(protocol.scheme in WEB_SCHEMES for protocol in protocols):
+        if any(protocol.scheme in WEB_SCHEMES for protocol in protocols):
             return
         if name in self._protocols and name not in self._imported:
             how = f"add it with 'rucio rse protocol add {name}'"

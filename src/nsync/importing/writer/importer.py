@@ -40,7 +40,7 @@ from nsync.importing.writer.ownership import HasScope
 from nsync.importing.writer.parts import AT_ROW, ImportCase
 from nsync.importing.writer.refusals import Refusals, shared_identities
 from nsync.importing.writer.reports import ItemRefused, ItemReport
-from nsync.importing.writer.rses import RseWriter, sharing_warnings, subscription_warnings
+from nsync.importing.writer.rses import RseWriter, sharing_warnings, subscription_warnings, tape_warnings
 from nsync.importing.writer.writing import ImportWriter
 from nsync.instance import config
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
@@ -85,8 +85,8 @@ class Importer:
             self._dry_run_memory.rses.update((rse.name, rse) for rse in rses)
 
     def rse_warnings(self, rses: Sequence[str]) -> list[str]:
-        """Returns warnings for those of these RSEs that are not shared, or break a subscription. It
-        is a step of the import, so that a dry run sees the RSEs that it would have made."""
+        """Returns warnings for RSEs that are not shared, break a subscription, or lack `istape`.
+        It is a step of the import, so that a dry run sees the RSEs that it would have made."""
         return self._run(lambda steps: steps.rse_warnings(rses, config.rse_expression()))
 
     def write(
@@ -262,7 +262,8 @@ class _Import:
         self.rses.write(rses)
 
     def rse_warnings(self, rses: Sequence[str], expression: str) -> list[str]:
-        return [*sharing_warnings(self._tx, rses, expression), *subscription_warnings(self._tx, rses)]
+        tx = self._tx
+        return [*sharing_warnings(tx, rses, expression), *subscription_warnings(tx, rses), *tape_warnings(tx, rses)]
 
     def write_at(self, rses: Sequence[ImportedRse], items: Sequence[ImportedDid]) -> list[ImportOutcome]:
         """Writes RSEs, and then items. Raises _StorageUnused if no accepted item uses one of the

@@ -13,13 +13,14 @@ from sqlalchemy import select
 
 from nsync.core.catalogue.entries import RseEntry
 from nsync.core.namespace import storage
+from nsync.core.namespace.keys import Rse
 from nsync.errors import ConfigError
 from nsync.foreign_storage import protocol_problem
 from nsync.importing.writer.items import ImportedRse
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid
-from nsync.rucio_access.tables import rse_rows, subscriptions
+from nsync.rucio_access.tables import istape, rse_rows, subscriptions
 from nsync.rucio_access.tables.rows import RSES
 from nsync.rucio_access.tables.rse_names import FOREIGN, SOURCE
 from nsync.rucio_access.tables.rse_rows import LocalRse
@@ -86,6 +87,19 @@ def subscription_warnings(tx: RucioTransaction, names: Collection[str]) -> list[
     """Returns a warning for each subscription that one of these RSEs breaks, as it is read-only."""
     rse_ids = [rse_id for rse_id, name in read_only.names(tx.connection).items() if name in names]
     return [broken.problem_with_command for broken in subscriptions.broken_by(tx.session, rse_ids)]
+
+
+def tape_warnings(tx: RucioTransaction, names: Collection[str]) -> Iterator[str]:
+    """Yields a warning for each of these RSEs that is a tape without `istape`. The import does not
+    set that, since it changes what expressions select, here and at all members."""
+    for name in sorted(names):
+        rse = tx.rows.rse_of(Rse(tx.me.name, name))
+        if rse is not None and storage.TAPE in rse.columns and istape.KEY not in rse.attributes:
+            yield release.adapt_commands(
+                f"the RSE {name} is a tape, but Rucio's client reads from it unless it has istape=True. That attribute"
+                f" is shared, and RSE expressions select by it; to set it, run 'rucio rse attribute set {name} --key"
+                " istape --value True'"
+            )
 
 
 def _changed_by_hand(stated: Mapping[str, str], current: Mapping[str, str]) -> dict[str, Optional[str]]:
