@@ -452,10 +452,11 @@ components:
         title: {type: string, nullable: true}
         doi: {type: string, nullable: true}
         record_id: {type: integer, nullable: true}
-        length: {type: integer, nullable: true, description: The number of files. A search has Rucio's figure; a record counts those that are listed.}
+        length: {type: integer, nullable: true, description: The number of files. A search usually has Rucio's figure; a record counts those that are listed.}
         bytes: {type: integer, nullable: true}
         facets: {type: object, additionalProperties: {type: array, items: {type: string}}, description: The values of each facet. Only a search has them.}
         lacks: {type: array, items: {type: string}, description: 'Only for a hit that is not exact. The words that it lacks, or none if it spells them differently.'}
+        is_incomplete: {type: boolean, nullable: true, description: 'Only for a hit. Whether its record is incomplete, by the last results of the node; null if that is not known.'}
         excerpt: {type: string, description: 'The start of the description, as plain text.'}
     counts:
       type: object

@@ -17,6 +17,8 @@ from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
 from nsync.client.reader import Reader, did_of, families, printable, why_unreadable
 from nsync.client.reader.reader import datasets_in
 from nsync.client.reader.shapes import Json
+from nsync.errors import some_of
+from nsync.records import root_files
 from nsync.records.pfn import address, scheme_of
 from nsync.records.true_names import paths_of
 
@@ -167,6 +169,20 @@ def _fileset(reader: Reader, listing: AddressListing, records: Sequence[Json], t
 
 
 def _dataset(record: Json, files: Iterable[Json], tree: str) -> Json:
-    """Returns one dataset of coffea's fileset."""
+    """Returns one dataset of coffea's fileset. A file with another name than ROOT's stays in it,
+    with a warning: only its content could prove that it holds no events."""
+    trees, others = {}, []
+    for file in files:
+        if file["address"] is not None:
+            trees[file["address"]] = tree
+            if not any(map(root_files.is_root, [file["name"], *paths_of(file)])):
+                others.append(file["path"])
+    if others:
+        warn(
+            printable(
+                f"coffea reads only ROOT files, but {did_of(record)} has {some_of(others)}; to leave out such files,"
+                f" use --filter-name '{root_files.PATTERNS}'"
+            )
+        )
     metadata = {key: record[key] for key in ("title", "doi", "record_id")}
-    return {"files": {file["address"]: tree for file in files if file["address"] is not None}, "metadata": metadata}
+    return {"files": trees, "metadata": metadata}

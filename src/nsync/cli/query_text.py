@@ -131,6 +131,7 @@ def _summary(line: _Line, is_terminal: bool) -> _Cells:
         line.get("did_type") or line.get("type"),
         _size_cell(line.get("bytes"), is_terminal),
         _length_cell(line.get("length")),
+        "incomplete" if line.get("is_incomplete") else "",
         line.get("state"),
         line.get("home") and f"home {line['home']}",
         line.get("doi") and f"doi:{line['doi']}",

@@ -15,18 +15,22 @@ _TYPES = {"": "Dataset", "dataset": "Dataset", "software": "Software", "document
 """Maps the curators' types to those of DataCite. All others are "Other"."""
 
 
+def general_type(citation: Citation) -> str:
+    """Returns the kind of a record in DataCite's words."""
+    return _TYPES.get(citation.kind.lower(), "Other")
+
+
 def as_datacite(citation: Citation) -> dict[str, Any]:
     """Returns the attributes of a DOI, as DataCite's REST API takes them."""
     rights = _without_empty(rights=citation.licence, rightsUri=citation.licence_url)
     related, other_relations = _related(citation)
-    general_type = _TYPES.get(citation.kind.lower(), "Other")
     return _without_empty(
         doi=citation.doi if re.match(r"10\.[0-9]{4,9}/", citation.doi) else "",
         creators=[_creator(creator) for creator in citation.creators] or [{"name": UNAVAILABLE}],
         titles=_titles(citation),
         publisher={"name": citation.publisher or UNAVAILABLE},
         publicationYear=citation.year or UNKNOWN_YEAR,
-        types=_without_empty(resourceTypeGeneral=general_type, resourceType=citation.kind),
+        types=_without_empty(resourceTypeGeneral=general_type(citation), resourceType=citation.kind),
         version=citation.version,
         subjects=[{"subject": keyword} for keyword in citation.keywords],
         alternateIdentifiers=_alternate_identifiers(citation),

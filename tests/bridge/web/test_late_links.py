@@ -111,6 +111,7 @@ def test_a_link_that_a_parked_close_hides_is_not_public_at_its_maker(either, att
     said = answers(maker, [record, new, public])
     assert (said[record]["files"], said[record]["rucio"][0], said[record]["length"]) == ({old}, {old}, 1)
     assert new not in said
+    assert said["search"]["record"] == 1
     assert dids_in(said[public]["within"]) == {SECOND}
     assert "lost" not in str(read(maker, "record", record)["incomplete"])
 

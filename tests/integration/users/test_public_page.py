@@ -1,6 +1,7 @@
 """Tests the page for readers in a real browser, below a prefix that the server does not know.
 
 With NSYNC_PICTURE=docs/user/public_page.png, the picture for the manual is made too.
+With NSYNC_RECORDS=FOLDER, the records in its JSON files are shown too, such as those of a portal.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ from rucio.db.sqla.constants import RSEType
 from sqlalchemy import select
 from werkzeug.serving import make_server
 
+from nsync.importing.records import reading
 from nsync.instance.server_limits import ServerLimits
+from nsync.records import root_files
 from nsync.rucio_access.host.engine import searching_schema
 from nsync.store import schema
 from nsync.web.limits import turns
@@ -250,6 +253,73 @@ def test_search_engines_read_a_dataset(client: FlaskClient) -> None:
     assert plain["url"] == SERVER + path_of(PLAIN)
     assert len(plain["distribution"]) == 3
     assert (hostile["name"], hostile["keywords"], of_file) == (HOSTILE, [HOSTILE], [])
+
+
+def tags_in(shown, name):
+    return [tag["content"] for tag in shown.select(f'head meta[name="{name}"]')]
+
+
+def links_in(shown, relation):
+    return [link["href"] for link in shown.select(f"head link[rel={relation}]")]
+
+
+def documents():
+    yield from (DOCUMENT, {}, {"title": HOSTILE, "authors": [HOSTILE], "abstract": "Short.", "keywords": [HOSTILE]})
+    authors = [{"name": f"Doe, J{number}", "orcid": f"0000-0002-1825-009{number}"} for number in range(7)]
+    for kind in ("Software", "Documentation"):
+        yield {**DOCUMENT, "type": {"primary": kind}, "abstract": None, "authors": authors}
+    if folder := os.environ.get("NSYNC_RECORDS"):
+        for path in sorted(Path(folder).glob("*.json")):
+            yield from reading.records_in(path)
+
+
+@pytest.mark.parametrize("document", list(documents()))
+def test_machines_are_told_what_people_see(client, monkeypatch, document):
+    shown = shown_with(client, monkeypatch, document)
+    (script,) = shown.select("script")
+    described, cited = json.loads(script.text), shown.select_one("#cite blockquote").text
+    facts = {term.text: term.find_next("dd").text.strip() for term in shown.select("aside dt")}
+    assert not shown.select("img")
+
+    assert tags_in(shown, "DC.title") == [described["name"]]
+    assert described["name"] in cited
+    people = shown.select(".all-authors li") or shown.select(".authors")
+    names = "; ".join("".join(part.text for part in one.children if part.name != "small").strip() for one in people)
+    assert "; ".join(name.removesuffix(",") for name in tags_in(shown, "citation_author")) == names
+    assert "; ".join(creator["name"] for creator in described.get("creator", ())) == names
+    assert set(links_in(shown, "author")) == {link["href"] for link in shown.select("a[title=ORCID]")}
+    assert ", ".join(tags_in(shown, "DC.date") + tags_in(shown, "DC.publisher")) == facts.get("Published", "")
+    assert tags_in(shown, "citation_doi") == [facts["DOI"]]
+    assert links_in(shown, "cite-as") == [shown.select_one(".doi a")["href"]] == described["identifier"][:1]
+    assert links_in(shown, "license") == [link["href"] for link in shown.select("a[rel~=license]")]
+    assert links_in(shown, "describedby")[::-1] == [link["href"] for link in shown.select("#cite a")]
+
+    kind = facts.get("Type", "Dataset").split(", ")[0]
+    assert tags_in(shown, "DC.type") == [kind]
+    assert described["@type"] == {"Dataset": "Dataset", "Software": "SoftwareSourceCode"}.get(kind, "CreativeWork")
+    assert f"https://schema.org/{described['@type']}" in links_in(shown, "type")
+    assert tags_in(shown, "DC.description") == [described["description"]]
+    assert 50 <= len(described["description"]) <= 5000
+
+
+@pytest.mark.parametrize(
+    ("name", "args", "count"),
+    [(PLAIN, {}, 3), (PLAIN, {"after": f"{SCOPE}:muons_1.root"}, 0), (ODD_NAME, {}, 0), ("all", {}, 0)],
+    ids=["whole", "last page", "first page", "incomplete"],
+)
+def test_machines_get_all_files_or_none(client, name, args, count):
+    shown = BeautifulSoup(client.get(path_of(name, **args)).text, "html.parser")
+    visible = [(link.text, link["href"]) for link in shown.select("#files td a")]
+    assert visible
+    files = json.loads(shown.script.text).get("distribution", ())
+    assert [(file["name"], file["contentUrl"]) for file in files] == visible[:count]
+    assert links_in(shown, "item") == [url for _, url in visible[:count]]
+
+
+def test_the_command_for_root_selects_its_files(client):
+    shown = BeautifulSoup(client.get(path_of(PLAIN)).text, "html.parser")
+    (command,) = (label.find_next("pre").text for label in shown.select("#client p") if "coffea" in label.text)
+    assert shlex.split(command)[-2:] == ["--filter-name", root_files.PATTERNS]
 
 
 def test_a_record_shows_its_events_formats_and_software(client, monkeypatch):

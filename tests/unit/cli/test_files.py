@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import subprocess
 import sys
 from urllib.request import urlopen
@@ -68,6 +69,17 @@ def test_a_fileset_has_the_form_that_coffea_takes(bed: MadeUpFederation) -> None
     done = run("files", D1, "--fileset", "Events", "--scheme", "root", "--filter-name", "b*")
     told = {"title": "Muons", "doi": "10.5072/d1", "record_id": None}
     assert (done.returncode, json.loads(done.stdout)) == (0, {D1: {"files": {ROOT: "Events"}, "metadata": told}})
+
+
+def test_a_fileset_warns_of_other_files_and_its_advice_leaves_them_out(bed: MadeUpFederation) -> None:
+    bed.publish("atlas.open:mixed", dict.fromkeys(("x.root", "y.pool.root.1", "x.root.md5", "README.md"), b"a"))
+    words = ("files", "atlas.open:mixed", "--fileset", "Events")
+    done = run(*words)
+    assert (done.returncode, len(json.loads(done.stdout)["atlas.open:mixed"]["files"])) == (0, 4)
+    assert "README.md" in done.stderr
+    done = run(*words, *shlex.split(done.stderr)[-2:])
+    names = [url.rpartition("/")[2] for url in json.loads(done.stdout)["atlas.open:mixed"]["files"]]
+    assert (names, done.stderr) == (["x.root", "y.pool.root.1"], "")
 
 
 @pytest.mark.parametrize("told", [{"state": "SUSPENDED"}, {"suspended": [{"scope": "atlas.open", "name": "part"}]}])

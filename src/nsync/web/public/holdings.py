@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import chain
-from typing import Any, Optional
+from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import select
 
@@ -42,8 +42,18 @@ from nsync.web.public.view import PublicView
 Files = Sequence[tuple[Placement, FileSum]]
 
 
-def holdings(view: PublicView, located: Located, document: Any) -> dict[str, Any]:
-    """Returns the keys of a record that are about its files."""
+class Extent(NamedTuple):
+    """Says what a request sees of the files of a DID."""
+
+    files: Files
+    shown: Files
+    length: int
+    bytes: int
+    incomplete: Optional[str]
+
+
+def extent(view: PublicView, located: Located, document: Any) -> Extent:
+    """Counts the files that are shown, and says why there are others."""
     if located.did_type == fields.FILE:
         files = list(view.sums.of_files([located.did]).values())
     else:
@@ -54,14 +64,20 @@ def holdings(view: PublicView, located: Located, document: Any) -> dict[str, Any
     is_hidden = {PRIVATE: policy.hides_private, SUSPENDED: policy.hides_suspended, NOT_PUBLIC: True, SHOWN: False}
     shown = [(placement, amount) for placement, amount in files if not is_hidden[placement.visibility]]
     hidden = sum(amount.files for placement, amount in files if is_hidden[placement.visibility])
-    datasets = counts(view, located)
+    length, size = sum(amount.files for _, amount in shown), sum(amount.bytes for _, amount in shown)
+    return Extent(files, shown, length, size, _incomplete(view, located, hidden) or _shortfall(view, located, document))
+
+
+def holdings(view: PublicView, located: Located, document: Any) -> dict[str, Any]:
+    """Returns the keys of a record that are about its files."""
+    counted, datasets = extent(view, located, document), counts(view, located)
     return {
-        "length": sum(amount.files for _, amount in shown),
-        "bytes": sum(amount.bytes for _, amount in shown),
-        "copies": _copies(view, shown, _found_bad(datasets)),
+        "length": counted.length,
+        "bytes": counted.bytes,
+        "copies": _copies(view, counted.shown, _found_bad(datasets)),
         "holders": [holder.as_json() for holder in holders.together(datasets).holders],
-        "incomplete": _incomplete(view, located, hidden) or _shortfall(view, located, document),
-        "suspended": [] if view.audience is Audience.READER else _suspended(view, located.did, files),
+        "incomplete": counted.incomplete,
+        "suspended": [] if view.audience is Audience.READER else _suspended(view, located.did, counted.files),
     }
 
 

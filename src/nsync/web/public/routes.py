@@ -19,6 +19,7 @@ from nsync.rucio_access.tables.visibility import Audience
 from nsync.web.guests import accounts
 from nsync.web.guests.rights import DidName
 from nsync.web.public import access, files, instances, lookup, pages, records
+from nsync.web.public.hits import mark_incomplete
 from nsync.web.public.view import PublicView
 from nsync.web.query import views
 
@@ -87,7 +88,9 @@ def _instances() -> flask.Response:
 def _records(audience: Audience) -> flask.Response:
     args = _arguments(*records.PARAMETERS)
     with access.viewing(audience, is_search=True) as view:
-        return _json(records.search(view, args))
+        page = records.search(view, args)
+        mark_incomplete(view, page["records"])
+        return _json(page)
 
 
 def _record(audience: Audience) -> flask.Response:

@@ -11,16 +11,16 @@ from typing import Any, Callable
 import flask
 from rucio.common.exception import DataIdentifierNotFound, InvalidObject
 
-from nsync.records import doi, facets, tree_paths
+from nsync.records import doi, facets, root_files, tree_paths
 from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text
 from nsync.records.datacite import as_datacite
 from nsync.records.description import RecordKeys
-from nsync.records.relations import HEADINGS, PART
-from nsync.records.schema_org import as_schema_org
+from nsync.records.relations import HEADINGS
 from nsync.records.tombstones import citation_in
 from nsync.web.public import access, addresses, files, records
 from nsync.web.public.pages import file_list
+from nsync.web.public.pages.head import has_parts, head_of
 from nsync.web.public.pages.rendering import grouped, render
 from nsync.web.public.pages.texts import texts_of
 from nsync.web.public.view import PublicView, RecordGone
@@ -78,7 +78,7 @@ def show() -> flask.Response:
         content = _content(view, record, args.get("after_dataset", ""))
         keys = RecordKeys(record["document"], record["metadata"])
         texts = texts_of(view, record, keys)
-    rows = list(map(_row, page_of_files["files"]))
+    rows = [_row(record, file) for file in page_of_files["files"]]
     address = addresses.canonical(view, record)
     return render(
         "record.html",
@@ -103,7 +103,7 @@ def show() -> flask.Response:
         citation=citation,
         text_citation=as_text(citation),
         bibtex=as_bibtex(citation),
-        schema_org=None if record["within"] else as_schema_org(citation, address, [row for row in rows if row["url"]]),
+        for_machines=None if record["within"] else head_of(record, citation, address, rows),
     )
 
 
@@ -151,8 +151,9 @@ def _grouped(count: str) -> str:
     return grouped(int(count)) if re.fullmatch("[0-9]{1,20}", count) else count
 
 
-def _row(file: Mapping[str, Any]) -> dict[str, Any]:
-    return {**file, "url": file_list.link_for_browsers(file), "checksum": file_list.checksum_of(file)}
+def _row(record: Mapping[str, Any], file: Mapping[str, Any]) -> dict[str, Any]:
+    label = file["path"] if file["scope"] == record["scope"] else f"{file['scope']}:{file['path']}"
+    return {**file, "label": label, "url": file_list.link_for_browsers(file), "checksum": file_list.checksum_of(file)}
 
 
 def _stream_url(record: Mapping[str, Any], file: Mapping[str, Any], rows: list[dict[str, Any]]) -> str:
@@ -167,16 +168,19 @@ def _stream_url(record: Mapping[str, Any], file: Mapping[str, Any], rows: list[d
 def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]) -> dict[str, str]:
     """Returns the commands of nsync's client, for a shell or for Python, by what they do."""
     where = ["--from", server, f"{record['scope']}:{record['name']}"]
-    has_parts = any(related["relation"] == PART for related in record["related"])
-    if has_parts:
+    if has_parts(record):
         where.insert(0, "--with-parts")
     commands = {
         "Download and verify the files": shlex.join(["nsync", "download", "--true-names", *where]),
-        "List their addresses, for ROOT or coffea": shlex.join(["nsync", "files", *where]),
+        "List their addresses": shlex.join(["nsync", "files", *where]),
     }
-    root_files = [row for row in rows if row["name"].endswith(".root") and row["replicas"]]
-    if root_files:
-        path = _stream_url(record, root_files[0], rows)
+    for_root = [row for row in rows if root_files.is_root(row["path"])]
+    has_others = has_parts(record) or len(rows) < record["length"]
+    if for_root or has_others:
+        label = f"List only the ROOT files{'' if for_root else ', if there are any'}, for ROOT or coffea"
+        commands[label] = shlex.join(["nsync", "files", *where, "--filter-name", root_files.PATTERNS])
+    if readable := [row for row in for_root if row["replicas"]]:
+        path = _stream_url(record, readable[0], rows)
         lines = ["import os, uproot", f"os.environ['NSYNC_FROM'] = {server!r}", f"uproot.open({path!r})"]
         commands["Read a file in Python, without a download"] = "\n".join(lines)
-    return commands if rows or has_parts else {}
+    return commands if rows or has_parts(record) else {}

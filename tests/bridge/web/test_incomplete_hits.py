@@ -1,0 +1,56 @@
+"""Tests that a search marks the records whose own answers say that they are incomplete."""
+
+import pytest
+from bs4 import BeautifulSoup
+
+from nsync.core.namespace.keys import Did
+from nsync.web.public import hits
+from tests.support.bridge.curating import set_open_data, settle_and_compare
+from tests.support.bridge.foreign_links import answer_to, collection, container, files, make_public, suspend
+from tests.support.web.guest_server import serving
+
+# Rucio cannot write a document on SQLite.
+pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either", ["postgresql"], indirect=True)]
+
+SCOPE = "atlas.private"
+INCOMPLETE = {"short", "with-short", "with-suspended", "with-suspended-file", "skim"}
+
+
+def publish(atlas, cms):
+    names = ("whole", "short", "suspended", "with-suspended-file")
+    whole, short, suspended, _ = (
+        make_public(atlas, collection(atlas, Did(SCOPE, name), files(atlas, SCOPE, f"{name}.f"))) for name in names
+    )
+    set_open_data(atlas, short, meta={"distribution": {"number_files": 9, "size": 9000}})
+    for part in (whole, short, suspended):
+        make_public(atlas, container(atlas, Did(SCOPE, f"with-{part.name}"), [part]))
+    file = Did(SCOPE, "with-suspended-file.f")
+    atlas.add_open_data(*file.names)
+    atlas.edit(f"UPDATE dids_opendata SET state = 'S' WHERE name = '{file.name}'")
+    not_public = files(atlas, "atlas", "shared")
+    settle_and_compare([atlas, cms])
+    suspend(atlas, suspended)
+    make_public(cms, collection(cms, Did("cms", "skim"), not_public))
+    settle_and_compare([atlas, cms])
+
+
+def test_a_hit_agrees_with_its_record(either, monkeypatch):
+    atlas, cms, _ = either
+    publish(atlas, cms)
+    monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)
+    with serving(cms) as client:
+        for hit in answer_to(client, "records")["records"]:
+            record = answer_to(client, "record", Did(hit["scope"], hit["name"]))
+            assert hit["is_incomplete"] is bool(record["incomplete"]) is (hit["name"] in INCOMPLETE), hit["name"]
+            assert "incomplete" not in hit, "released clients would take it for the record"
+        shown = BeautifulSoup(client.get("/nsync/public/").text, "html.parser")
+    assert {hit.h3.text for hit in shown.select(".results li:has(.problem)")} == INCOMPLETE
+
+
+def test_only_records_in_doubt_are_counted(either, monkeypatch):
+    atlas, cms, _ = either
+    publish(atlas, cms)
+    monkeypatch.setattr(hits, "COUNTING_S_MAX", 0)
+    with serving(cms) as client:
+        unknown = {hit["name"] for hit in answer_to(client, "records")["records"] if hit["is_incomplete"] is None}
+    assert unknown == INCOMPLETE - {"short", "with-short"}
