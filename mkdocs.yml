@@ -52,6 +52,7 @@ nav:
       - user/finding_data.md
       - user/downloading.md
       - user/streaming.md
+      - user/other_tools.md
       - user/*.md
   - Curator:
       - started/curator.md

@@ -66,7 +66,12 @@ def certificates(directory: Path) -> Certificates:
 
 
 def apache(
-    home: Path, port: int, tls: Certificates, environment: Mapping[str, str], slashes: str = "NoDecode"
+    home: Path,
+    port: int,
+    tls: Certificates,
+    environment: Mapping[str, str],
+    slashes: str = "NoDecode",
+    directives: str = "",
 ) -> AbstractContextManager[None]:
     """Serves Rucio as its image does. `slashes` is the value of AllowEncodedSlashes."""
     program = _program("apache2")
@@ -75,7 +80,17 @@ def apache(
         left_out.without(wsgi.name, "apt: libapache2-mod-wsgi-py3")
     packages = sysconfig.get_path("purelib")
     python = f"home={home} python-home=/usr python-path={packages}"
-    modules = ("mpm_event", "authz_core", "authn_core", "ssl", "socache_shmcb", "headers", "cache", "cache_disk")
+    modules = (
+        "mpm_event",
+        "authz_core",
+        "authn_core",
+        "ssl",
+        "socache_shmcb",
+        "headers",
+        "cache",
+        "cache_disk",
+        "alias",
+    )
     (home / "cache").mkdir(exist_ok=True)
     config = "".join(f"LoadModule {name}_module {MODULES}/mod_{name}.so\n" for name in modules)
     config += f"""
@@ -93,6 +108,7 @@ def apache(
         WSGIRestrictEmbedded On
         WSGIDaemonProcess rucio processes={PROCESSES} threads={THREADS} {python}
         WSGIApplicationGroup rucio
+        {directives}
         <VirtualHost {LOOPBACK}:{port}>
           SSLEngine on
           SSLCertificateFile {tls.host}
