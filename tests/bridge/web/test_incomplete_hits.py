@@ -47,10 +47,16 @@ def test_a_hit_agrees_with_its_record(either, monkeypatch):
     assert {hit.h3.text for hit in shown.select(".results li:has(.problem)")} == INCOMPLETE
 
 
-def test_only_records_in_doubt_are_counted(either, monkeypatch):
+def count_too_slowly(view, *_):
+    for statement in ("SET LOCAL statement_timeout = 1", "SELECT pg_sleep(60)"):
+        view.session.connection().exec_driver_sql(statement)
+
+
+@pytest.mark.parametrize("obstacle", [("COUNTING_S_MAX", 0), ("extent", count_too_slowly)])
+def test_only_records_in_doubt_are_counted_and_a_search_answers_without_that(either, monkeypatch, obstacle):
     atlas, cms, _ = either
     publish(atlas, cms)
-    monkeypatch.setattr(hits, "COUNTING_S_MAX", 0)
+    monkeypatch.setattr(hits, *obstacle)
     with serving(cms) as client:
         unknown = {hit["name"] for hit in answer_to(client, "records")["records"] if hit["is_incomplete"] is None}
     assert unknown == INCOMPLETE - {"short", "with-short"}

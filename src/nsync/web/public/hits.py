@@ -6,20 +6,26 @@ decide, with a few queries for all hits. Only a record that they leave in doubt 
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Collection, Sequence
+from contextlib import nullcontext
 from typing import Any
 
 from sqlalchemy import select
+from sqlalchemy.exc import OperationalError
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
 from nsync.rucio_bridge.sums import SHOWN
 from nsync.store import comparisons, schema
 from nsync.store.records.documents import published_documents
 from nsync.store.sql.bound_rows import among_dids
 from nsync.web.public.holdings import extent
 from nsync.web.public.view import PublicView
+
+LOG = logging.getLogger(__name__)
 
 COUNTING_S_MAX = 1.0
 """After this time no further hit of a page is counted, so that the search still answers."""
@@ -32,20 +38,34 @@ def mark_incomplete(view: PublicView, hits: Sequence[dict[str, Any]]) -> None:
     """Gives each hit `is_incomplete`, which is None if that is not known. One that is counted also
     gets the size of its page. Released clients take a hit with the key `incomplete` for a whole
     record, so this one has another name."""
+    view.sums_s_max = COUNTING_S_MAX
     dids = [Did(view.rename(hit["scope"]), hit["name"]) for hit in hits]
     causes = comparisons.last_causes(view.session.connection(), set(dids))
     compared = {did for did, cause in causes.items() if cause != comparisons.DUE}
     in_doubt = _may_hide_parts(view, compared) | {did for did in compared if causes[did] not in _IS_INCOMPLETE}
-    ends_s = time.monotonic() + COUNTING_S_MAX
+    counted = _count_in_time(view, [did for did in dict.fromkeys(dids) if did in in_doubt])
     for did, hit in zip(dids, hits):
         if hit["did_type"] == "FILE":
             hit["is_incomplete"] = False
-        elif did in in_doubt and time.monotonic() < ends_s:
-            hit.update(_counted(view, did))
         elif did in compared and did not in in_doubt:
             hit["is_incomplete"] = _IS_INCOMPLETE[causes[did]]
         else:
-            hit["is_incomplete"] = None
+            hit.update(counted.get(did, {"is_incomplete": None}))
+
+
+def _count_in_time(view: PublicView, dids: Sequence[Did]) -> dict[Did, dict[str, Any]]:
+    """Counts as many of `dids` as the time allows, so that no huge record makes a search fail."""
+    counted, ends_s = {}, time.monotonic() + COUNTING_S_MAX
+    for did in dids:
+        if time.monotonic() >= ends_s:
+            break
+        try:
+            with view.session.connection().begin_nested() if view.is_postgresql else nullcontext():
+                counted[did] = _counted(view, did)
+        except (ConfigError, OperationalError) as error:  # the time limits of the sums and of a query
+            LOG.warning("a search cannot tell whether %s is complete: %s", did, error)
+            break
+    return counted
 
 
 def _counted(view: PublicView, did: Did) -> dict[str, Any]:
