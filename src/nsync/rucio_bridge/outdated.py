@@ -25,7 +25,7 @@ from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.parked_codes import BatchKind
 from nsync.store.sql import query_cache
-from nsync.store.sql.bound_rows import BoundQuery, same
+from nsync.store.sql.bound_rows import BoundQuery, among_dids, same
 from nsync.store.sql.long_keys import name_column
 
 _REPLAYED = ""
@@ -35,9 +35,6 @@ _ADD = BoundQuery(
     lambda sql: (
         f"INSERT INTO nsync_outdated SELECT s.scope, s.name, s.cause FROM {sql.rows} WHERE TRUE ON CONFLICT DO NOTHING"
     ),
-)
-_FORGET = BoundQuery(
-    ("scope", "name", "cause"), lambda sql: sql.delete("nsync_outdated", same("t", "scope", "name", "cause"))
 )
 _AMONG = BoundQuery(
     ("scope", "name"), lambda sql: sql.select("t.scope, t.name", "nsync_outdated t", same("t", "scope", "name"))
@@ -84,10 +81,10 @@ def add_parked(
 
 def forget(connection: Connection, dids: Collection[Did], batches: Collection[parked.Batch]) -> None:
     """Takes DIDs off the list of these batches."""
-    _FORGET.run(
-        connection,
-        [(*did.names, batch.changeset) for did in dids for batch in batches if name_column(did.name) is not None],
-    )
+    is_theirs = _ROW.cause.in_([batch.changeset for batch in batches])
+    listed = [did for did in dids if name_column(did.name) is not None]
+    for is_named in among_dids(connection, schema.outdated, listed):
+        connection.execute(delete(schema.outdated).where(is_named, is_theirs))
 
 
 def add_replayed(tx: RucioTransaction) -> None:

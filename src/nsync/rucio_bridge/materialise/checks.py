@@ -25,7 +25,7 @@ from nsync.foreign_storage import is_path_below, protocol_problem
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
-from nsync.rucio_access.tables import accounts, metadata
+from nsync.rucio_access.tables import accounts, istape, metadata
 from nsync.rucio_access.tables.accounts import account_of
 from nsync.rucio_access.tables.opendata import UNIQUE_COLUMNS, dids_with
 from nsync.rucio_access.tables.rows import SCOPES, matches
@@ -93,7 +93,7 @@ class EntryChecks:
 
     def again(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
         """Returns why parked facts would be refused now, as far as that shows without writing."""
-        entries = self._catalogue.entries(facts)
+        entries = istape.as_written(self.rows, self._catalogue.entries(facts))
         ends = {end for fact in entries for end in ends_of(fact) if isinstance(end, Did)}
         rows = self.rows.read({*entries, *ends})
         desired = {fact: entry for fact, entry in entries.items() if not matches(entry, rows.get(fact))}
