@@ -31,7 +31,7 @@ from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.store import schema, withheld
 from nsync.store.inheritance import reached_from
 from nsync.store.sql import named_values
-from nsync.store.sql.bound_rows import rows_of, KEYS_MAX, BoundRows, KeyedSql, has_row, is_among, same
+from nsync.store.sql.bound_rows import KEYS_MAX, BoundRows, KeyedSql, has_row, is_among, rows_of, same
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.queries import chunks, using_indexes
 from nsync.store.withheld import NO_FIELD, TOO_MANY, Withheld
@@ -205,10 +205,15 @@ def _count_sql(tx: RucioTransaction, sql: KeyedSql, only_new_children: bool) -> 
         (f"{child}, TRUE", "archive_contents c", f"b.is_file AND {is_its_child}"),
     ]
     if sql.is_postgresql:  # it allows only one reference to `below`
-        children = " UNION ALL ".join(f"(SELECT {columns} {rows_of(source, on)} AND {is_followed} OFFSET 0)" for columns, source, on in steps)
+        children = " UNION ALL ".join(
+            f"(SELECT {columns} {rows_of(source, on)} AND {is_followed} OFFSET 0)" for columns, source, on in steps
+        )
         step = f"SELECT n.* FROM below b CROSS JOIN LATERAL ({children}) n"
     else:
-        step = " UNION ".join(f"SELECT {columns} FROM below b CROSS JOIN {source} WHERE {on} AND {is_followed}" for columns, source, on in steps)
+        step = " UNION ".join(
+            f"SELECT {columns} FROM below b CROSS JOIN {source} WHERE {on} AND {is_followed}"
+            for columns, source, on in steps
+        )
     return f"""
         SELECT s.scope, s.name, (
             WITH RECURSIVE below (scope, name, is_file) AS (
