@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from fnmatch import fnmatchcase
 
-PATTERNS = "*.root,*.root.[0-9],*.root.[0-9][0-9]"
+PATTERNS = "*.root,*.ROOT,*.root.[0-9],*.root.[0-9][0-9]"
 """The value of --filter-name for them. `*.root*` would also match `a.root.md5`."""
 
 

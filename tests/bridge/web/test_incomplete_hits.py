@@ -5,7 +5,7 @@ from bs4 import BeautifulSoup
 
 from nsync.core.namespace.keys import Did
 from nsync.web.public import hits
-from tests.support.bridge.curating import set_open_data, settle_and_compare
+from tests.support.bridge.curating import set_open_data, settle_and_compare, status
 from tests.support.bridge.foreign_links import answer_to, collection, container, files, make_public, suspend
 from tests.support.web.guest_server import serving
 
@@ -13,16 +13,16 @@ from tests.support.web.guest_server import serving
 pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either", ["postgresql"], indirect=True)]
 
 SCOPE = "atlas.private"
-INCOMPLETE = {"short", "with-short", "with-suspended", "with-suspended-file", "skim"}
+INCOMPLETE = {"short", "with-short", "with-suspended", "with-suspended-file", "skim", "with-with-suspended-file"}
 
 
 def publish(atlas, cms):
     names = ("whole", "short", "suspended", "with-suspended-file")
-    whole, short, suspended, _ = (
+    whole, short, suspended, with_file = (
         make_public(atlas, collection(atlas, Did(SCOPE, name), files(atlas, SCOPE, f"{name}.f"))) for name in names
     )
     set_open_data(atlas, short, meta={"distribution": {"number_files": 9, "size": 9000}})
-    for part in (whole, short, suspended):
+    for part in (whole, short, suspended, with_file):
         make_public(atlas, container(atlas, Did(SCOPE, f"with-{part.name}"), [part]))
     file = Did(SCOPE, "with-suspended-file.f")
     atlas.add_open_data(*file.names)
@@ -43,8 +43,42 @@ def test_a_hit_agrees_with_its_record(either, monkeypatch):
             record = answer_to(client, "record", Did(hit["scope"], hit["name"]))
             assert hit["is_incomplete"] is bool(record["incomplete"]) is (hit["name"] in INCOMPLETE), hit["name"]
             assert "incomplete" not in hit, "released clients would take it for the record"
+        for name, size in (("with-whole", 10), ("with-with-suspended-file", None)):
+            assert [part["bytes"] for part in answer_to(client, "content", Did(SCOPE, name))["content"]] == [size]
         shown = BeautifulSoup(client.get("/nsync/public/").text, "html.parser")
     assert {hit.h3.text for hit in shown.select(".results li:has(.problem)")} == INCOMPLETE
+
+
+def test_people_and_machines_are_told_of_a_file_without_a_copy(either):
+    atlas, cms, _ = either
+    atlas.publish_dataset(SCOPE, "lost")
+    atlas.edit("DELETE FROM replicas WHERE name = 'lost.f1'")
+    settle_and_compare([atlas, cms])
+    with serving(cms) as client:
+        assert [hit["is_incomplete"] for hit in answer_to(client, "records")["records"]] == [True]
+        page = client.get(f"/nsync/public/page?scope={SCOPE}&name=lost").text
+    assert "This record is incomplete here" in page
+    assert '"creativeWorkStatus": "Incomplete"' in page
+
+
+@pytest.mark.parametrize(
+    "document", [{"files": [{"uri": "https://127.0.0.1/data/d.f1"}]}, {"_nsync": {"paths": {"d.f1": "it's.root"}}}]
+)
+def test_the_home_is_told_while_a_document_names_a_suspended_file(either, document):
+    atlas, cms, _ = either
+
+    def told():
+        settle_and_compare([atlas, cms])
+        return [at.name for at in (atlas, cms) for one in status(at, [at]).problems if one.code == "named-in-document"]
+
+    atlas.publish_dataset(SCOPE, "d")
+    set_open_data(atlas, Did(SCOPE, "d"), meta=document)
+    for name, expected in (("d.f0", []), ("d.f1", ["atlas"])):
+        atlas.add_open_data(SCOPE, name)
+        atlas.edit(f"UPDATE dids_opendata SET state = 'S' WHERE name = '{name}'")
+        assert told() == expected
+    set_open_data(atlas, Did(SCOPE, "d"), meta={"title": "d"})
+    assert not told()
 
 
 def count_too_slowly(view, *_):

@@ -25,10 +25,10 @@ TIMEOUT_S = 4.0
 
 
 def report(rse: str, protocols: Sequence[StorageProtocol], dialogue: Dialogue) -> None:
-    """Tells the operator for each web address of an RSE whether Rucio's client can use it."""
-    for protocol in protocols:
-        if protocol.impl != SCHEMES["https"].impl or protocol.wan is None:
-            continue
+    """Tells the operator whether Rucio's client can use the web addresses of an RSE, in the order
+    in which it tries them, up to the first that works."""
+    at_web = [protocol for protocol in protocols if protocol.impl == SCHEMES["https"].impl and protocol.wan is not None]
+    for protocol in sorted(at_web, key=lambda protocol: protocol.wan or 0):
         where = f"{pfn_of(protocol, '')} of the RSE {rse}"
         try:
             problem = _problem(protocol)
@@ -40,14 +40,16 @@ def report(rse: str, protocols: Sequence[StorageProtocol], dialogue: Dialogue) -
             continue
         if problem is None:
             dialogue.note(f"'rucio download' can use {where}, if its user has an X.509 proxy or an OIDC token.")
-        else:
-            dialogue.warn(f"'rucio download' cannot use {where}: {problem}. 'nsync download' does not need that")
+            return
+        dialogue.warn(f"'rucio download' cannot use {where}: {problem}. 'nsync download' does not need that")
 
 
 def _problem(protocol: StorageProtocol) -> Optional[str]:
     """Says what must change at the server; None if nothing. Raises ReplicaFailed or ConfigError."""
     if protocol.scheme != "https":
-        return "Rucio's client reads a web server only at https://. Give the RSE such an address too"
+        return (
+            "Rucio's client reads a web server only at https://. Import again with that address as the first --storage"
+        )
     # No host needs a check: the operator has chosen these records, and nothing is read.
     with closing(Connections(None, check_host=lambda host: None, is_strict=False)) as connections:
         status = connections.head_status(address(pfn_of(protocol, "")), TIMEOUT_S)

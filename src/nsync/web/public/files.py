@@ -19,11 +19,12 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.records.true_names import TrueNames, may_have_true_name
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
-from nsync.rucio_access.tables.visibility import Located, as_in_nsync, as_in_rucio
+from nsync.rucio_access.tables.visibility import Audience, Located, as_in_nsync, as_in_rucio
 from nsync.rucio_bridge.sums import SPANS, Span, SummedRange, links_sql
 from nsync.store.records.documents import published_documents
 from nsync.store.sql.queries import using_indexes
 from nsync.web.public import storage
+from nsync.web.public.hits import hides_parts
 from nsync.web.public.view import PublicView
 
 PAGE_MAX = 1000
@@ -51,6 +52,10 @@ def content(view: PublicView, scope: str, name: str, after: str = "", limit: int
         {**view.named(Did(row.scope, row.name)), "did_type": DIDType(row.did_type).name, "bytes": row.bytes}
         for row in rows
     ]
+    collections = {Did(row.scope, row.name): line for row, line in zip(rows, shown) if line["did_type"] != "FILE"}
+    for did, hides in hides_parts(view, collections if view.audience is Audience.READER else ()).items():
+        if hides:  # Rucio's size counts the hidden files too
+            collections[did]["bytes"] = None
     return {"content": shown, "next": following}
 
 

@@ -36,7 +36,10 @@ def head_of(record: Mapping[str, Any], citation: Citation, url: str, rows: Seque
     if record["incomplete"] or len(downloads) != record["length"] or has_parts(record):
         downloads = []
     links = [*_links(record, citation), *(Link("item", download["url"]) for download in downloads)]
-    return Head(_tags(citation, url), links, schema_org.as_schema_org(citation, url, downloads))
+    json_ld = schema_org.as_schema_org(citation, url, downloads)
+    if record["incomplete"]:
+        json_ld["creativeWorkStatus"] = "Incomplete"
+    return Head(_tags(citation, url), links, json_ld)
 
 
 def has_parts(record: Mapping[str, Any]) -> bool:

@@ -6,11 +6,12 @@ import json
 import re
 import shlex
 from collections.abc import Mapping
-from typing import Any, Callable
+from typing import Any, Callable, Optional
 
 import flask
 from rucio.common.exception import DataIdentifierNotFound, InvalidObject
 
+from nsync.core.namespace.keys import Did
 from nsync.records import doi, facets, root_files, tree_paths
 from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text
@@ -18,6 +19,7 @@ from nsync.records.datacite import as_datacite
 from nsync.records.description import RecordKeys
 from nsync.records.relations import HEADINGS
 from nsync.records.tombstones import citation_in
+from nsync.store import comparisons
 from nsync.web.public import access, addresses, files, records
 from nsync.web.public.pages import file_list
 from nsync.web.public.pages.head import has_parts, head_of
@@ -78,6 +80,7 @@ def show() -> flask.Response:
         content = _content(view, record, args.get("after_dataset", ""))
         keys = RecordKeys(record["document"], record["metadata"])
         texts = texts_of(view, record, keys)
+        lacks = record["incomplete"] or _unreadable(view, record)
     rows = [_row(record, file) for file in page_of_files["files"]]
     address = addresses.canonical(view, record)
     return render(
@@ -85,6 +88,7 @@ def show() -> flask.Response:
         federation=view.charter.name,
         me=view.me,
         record=record,
+        lacks=lacks,
         cited=cited,
         texts=texts,
         facts=_facts(keys),
@@ -103,8 +107,15 @@ def show() -> flask.Response:
         citation=citation,
         text_citation=as_text(citation),
         bibtex=as_bibtex(citation),
-        for_machines=None if record["within"] else head_of(record, citation, address, rows),
+        for_machines=None if record["within"] else head_of({**record, "incomplete": lacks}, citation, address, rows),
     )
+
+
+def _unreadable(view: PublicView, record: Mapping[str, Any]) -> Optional[str]:
+    """Says so if the node's last comparison has found files without a usable copy."""
+    did = Did(view.rename(record["scope"]), record["name"])
+    cause = comparisons.last_causes(view.session.connection(), {did}).get(did)
+    return "some of its files have no copy that can be read" if cause == comparisons.UNREADABLE else None
 
 
 def _tombstone_page(view: PublicView, citation: Citation) -> flask.Response:
@@ -179,7 +190,7 @@ def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]
     if for_root or has_others:
         label = f"List only the ROOT files{'' if for_root else ', if there are any'}, for ROOT or coffea"
         commands[label] = shlex.join(["nsync", "files", *where, "--filter-name", root_files.PATTERNS])
-    if readable := [row for row in for_root if row["replicas"]]:
+    if readable := [row for row in for_root if row["replicas"] and "::" not in row["path"]]:  # fsspec splits there
         path = _stream_url(record, readable[0], rows)
         lines = ["import os, uproot", f"os.environ['NSYNC_FROM'] = {server!r}", f"uproot.open({path!r})"]
         commands["Read a file in Python, without a download"] = "\n".join(lines)
