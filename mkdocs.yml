@@ -61,6 +61,7 @@ nav:
           - operator/grants.md
           - operator/completeness.md
           - operator/taking_back.md
+          - operator/personal_data.md
           - user/what_happens_when.md
       - Import:
           - operator/importing_records.md
