@@ -26,6 +26,8 @@ BACKGROUND_PAGES = ("developer/", "reference/json.md", "reference/rest.md", "rep
 
 _LINK = re.compile(r"(?P<before>\]\(|^\[[^\]]+\]: )(?P<path>[\w./-]+)(?=[#) ]|$)", re.MULTILINE)
 _LIST_ITEM = re.compile(r"^(?P<marker>- |\d\. ).*(?:\n+  .*)*", re.MULTILINE)
+_PROMPT_AS_OUTPUT = re.compile(r'<span class="go">(?P<prompt>\w+\$ )(?P<command>[^<]*)</span>')
+"""Pygments knows the prompt `alice@cms$`, but takes a line with `atlas$` for output."""
 
 
 def on_config(config: MkDocsConfig) -> None:
@@ -66,7 +68,9 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
 
 
 def on_page_content(html: str, **_: Any) -> str:
-    """Removes the backslash that GitHub needs before a | in code within a table."""
+    """Marks the operators' prompts, and removes the backslash that GitHub needs before a | in code
+    within a table."""
+    html = _PROMPT_AS_OUTPUT.sub(r'<span class="gp">\g<prompt></span>\g<command>', html)
     return re.sub(r"<td>.*?</td>", lambda cell: cell[0].replace(r"\|", "|"), html)
 
 
