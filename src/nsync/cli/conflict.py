@@ -137,7 +137,7 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
     preview, question = library.decisions.preview_accept(batch), _Question(yes)
     if not json_:
         name = Batch(batch, BatchKind.PARTIAL).name
-        click.echo(f"{preview.written} facts of {batch} are written, {len(preview.rest)} stay parked as '{name}':")
+        click.echo(f"{preview.written} facts of {batch} fit, {len(preview.rest)} stay parked as '{name}':")
         causes = [parked_fact for parked_fact in preview.rest if parked_fact.is_cause]
         _print_parked(sorted(causes, key=lambda parked_fact: parked_fact.reason), all_=False)
         _print_waiting(len(preview.rest) - len(causes))

@@ -358,13 +358,14 @@ def park(
     now_ms: int,
     had_row: Collection[Fact] = (),
     waiting: Collection[Fact] = (),
+    which: str = "came with it",
 ) -> bool:
     """Parks `facts` together. Tells whether anything is new in that.
 
     `problems` says why facts do not fit; the other facts wait for the first of these. Those in
     `waiting` only wait for another fact.
     """
-    with_the_first = waits_for(min(problems, key=key_bytes), "came with it")
+    with_the_first = waits_for(min(problems, key=key_bytes), which)
     reason_of = {fact: problems.get(fact, with_the_first) for fact in facts}
     if reason_of == coded_reasons(session.connection(), facts):
         return False

@@ -18,6 +18,7 @@ from nsync.core.namespace.keys import Did, Fact, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import outdated, parked
+from nsync.rucio_bridge.materialise import joining
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.joining import IsLocked
 from nsync.rucio_bridge.materialise.parking import REASONS_MAX
@@ -26,10 +27,8 @@ from nsync.rucio_bridge.parked import Batch
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 
-SMALL_FACTS_MAX = 1000
-"""Up to how many facts a batch makes no pause."""
 PAUSE_MS = 30
-"""The pause of a larger one for each fact. So its tries take about 1 % of the time."""
+"""The pause of a large batch for each fact. So its tries take about 1 % of the time."""
 PAUSE_MS_MAX = 6 * 3600 * 1000
 LEFTOVERS_CHECKED = 100
 """How many rows stand for a batch of leftovers. Most often the same rule holds them all."""
@@ -50,6 +49,8 @@ class _Try(NamedTuple):
     state: _State
     facts: int
     pauses_until_ms: int
+    may_need_others: bool
+    """Whether it may only wait for another batch."""
 
 
 class RetrySchedule:
@@ -62,14 +63,14 @@ class RetrySchedule:
 
     def begin_round(self, sizes: dict[Batch, int]) -> None:
         """Takes all batches that are parked now, each with the number of its facts."""
-        has_lost_one = any(batch.kind is BatchKind.PARTIAL for batch in self._sizes.keys() - sizes.keys())
+        has_lost_one = any(batch.kind is not BatchKind.LEFTOVER for batch in self._sizes.keys() - sizes.keys())
         self._sizes = sizes
         for batch, last in list(self._tries.items()):
-            # A batch that waits alone grows by a removal or a command. Others may wait for it.
+            # A batch that waits alone grows by a removal or a command.
             has_grown = batch.kind is not BatchKind.WHOLE and sizes.get(batch, 0) > last.facts
             if batch not in sizes:
                 del self._tries[batch]
-            elif has_grown or (has_lost_one and batch.kind is not BatchKind.LEFTOVER):
+            elif has_grown or (has_lost_one and last.may_need_others):
                 self._tries[batch] = last._replace(pauses_until_ms=0)
 
     def is_due(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:
@@ -95,8 +96,10 @@ class RetrySchedule:
     def note_try(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> None:
         """Notes a committed try after which the batch is still parked."""
         facts = parked.count(tx.session, batch.name)
-        pause_ms = min(facts * PAUSE_MS, PAUSE_MS_MAX) if facts > SMALL_FACTS_MAX else 0
-        self._tries[batch] = _Try(_state(tx, batch, _causes(tx, batch)), facts, now_ms + pause_ms)
+        until_ms = now_ms + min(facts * PAUSE_MS, PAUSE_MS_MAX) if facts > joining.SMALL_FACTS_MAX else 0
+        causes = _causes(tx, batch)
+        may_need_others = not causes or batch.kind is BatchKind.PARTIAL
+        self._tries[batch] = _Try(_state(tx, batch, causes), facts, until_ms, may_need_others)
 
 
 def _causes(tx: RucioTransaction, batch: Batch) -> dict[Fact, Reason]:

@@ -6,11 +6,15 @@ import pytest
 from sqlalchemy import text
 
 from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
 from nsync.rucio_bridge import parked, retry_schedule
+from nsync.rucio_bridge.materialise import joining
 from nsync.store.sql import lock_waits
 from tests.support.bridge.curating import set_meta, set_open_data
-from tests.support.bridge.foreign_links import collection, container, files, suspend
+from tests.support.bridge.foreign_links import attach, collection, container, files, suspend
+from tests.support.bridge.held_copies import hold
 from tests.support.bridge.parking import accept, batches
+from tests.support.bridge.storage import add_rse, protocol
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle
 
@@ -84,7 +88,7 @@ def test_rounds_and_small_changes_check_only_the_cause(either, reads, obstruct):
         change()
         settle(pair)
         retry(cms, 10**9)
-        assert (reads(), set(batches(cms))) == (set(), {batch})
+        assert batch in batches(cms).keys() - reads()
     assert outdated(cms) - {"gone"} == {"top", "d", "d.f0", "d.f1"}
     assert cms.names(S).isdisjoint({"top", "d", "d.f0"})
 
@@ -112,20 +116,52 @@ def test_a_removal_of_the_cause_or_of_a_waiting_link_acts_at_once(federation):
     assert cms.query("SELECT bytes FROM dids WHERE name = 'd.f1'") == [(7,)]
 
 
-def test_a_change_that_needs_two_batches_is_written_with_both(federation):
+@pytest.mark.parametrize("first", "de")
+def test_a_change_that_needs_two_batches_lets_neither_wait_for_the_other(federation, first):
     atlas, cms = pair = federation[:2]
-    mends = []
+    mends = {}
     for name in "de":
-        mends.append(take_a_name(atlas, cms, name))
+        mends[name] = take_a_name(atlas, cms, name)
         settle(pair)
+    add_rse(atlas, protocol("davs"), name="SECOND")
+    settle(pair)
+    hold(atlas, "SECOND", ["d.f0", "e.f0"], S)
+    atlas.edit("UPDATE dids SET campaign = 'both'")
     container(atlas, TOP, [D, Did(S, "e")])
     settle(pair)
-    for mend in mends:
-        assert len(batches(cms)) == 1
-        assert "top" in outdated(cms) - cms.names(S)
-        mend()
-        retry(cms)
-    assert (cms.children(*TOP.names), outdated(cms)) == ({"d", "e"}, set())
+    retry(cms)
+
+    mends.pop(first)()
+    retry(cms)
+    assert cms.names(S) & {"top", "d", "e"} == {first}
+    assert len(cms.query("SELECT * FROM replicas WHERE name LIKE '_.f0'")) == 2
+    assert outdated(cms) & {"top", first} == {"top"}
+    atlas.detach(*TOP.names, [(S, *mends)])
+    settle(pair)
+    retry(cms)
+    assert cms.children(*TOP.names) == {first}
+    assert "top" not in outdated(cms)
+
+
+def test_later_content_is_written_in_one_transaction_with_its_parked_dataset(federation):
+    atlas, cms = pair = federation[:2]
+    cms.add_files(S, ["f"], size=7)
+    collection(atlas, D, files(atlas, S, "f"))
+    settle(pair)
+    attach(atlas, D, files(atlas, S, "later"))
+    settle(pair)
+    (facts,) = batches(cms).values()
+    assert {D, Did(S, "later")} <= facts
+
+
+def test_hiding_spares_the_local_did_that_has_the_name(federation):
+    atlas, cms = pair = federation[:2]
+    cms.add_did(S, "d.f1")
+    atlas.publish_dataset(S, "d")
+    settle(pair)
+    with pytest.raises(ConfigError, match="local DID"):
+        cms.bridge.hide(Did(S, "d.f1"), cms.now_ms)
+    assert cms.names(S) == {"d.f1"}
 
 
 def test_a_doi_that_the_same_change_frees_blocks_nothing(federation):
@@ -174,7 +210,7 @@ def test_a_suspension_is_written_once_its_row_is_free(prepared_postgresql, tmp_p
 def failed(federation, monkeypatch, reads):
     """Provides the members after an error has parked a batch that counts as large."""
     atlas, cms = pair = federation[:2]
-    monkeypatch.setattr(retry_schedule, "SMALL_FACTS_MAX", 0)
+    monkeypatch.setattr(joining, "SMALL_FACTS_MAX", 0)
     monkeypatch.setattr(retry_schedule, "PAUSE_MS", 10**9)
     cms.edit(REFUSE)
     atlas.publish_dataset(S, "d")
@@ -186,13 +222,13 @@ def failed(federation, monkeypatch, reads):
 
 def test_a_batch_whose_cause_cannot_be_checked_pauses_up_to_the_limit(failed, reads):
     atlas, cms = failed
-    container(atlas, TOP, [D])
+    set_meta(atlas, D, {"campaign": "later"})
     settle(failed)
     cms.edit("DROP TRIGGER no")
     retry(cms, retry_schedule.PAUSE_MS_MAX // 2)
     assert not reads()
     retry(cms, retry_schedule.PAUSE_MS_MAX)
-    assert cms.children(*TOP.names) == {"d"}
+    assert cms.query("SELECT name FROM dids WHERE campaign = 'later'") == [("d",)]
 
 
 @pytest.mark.parametrize("act", ["removal", "command"])
@@ -209,7 +245,7 @@ def test_a_removal_and_a_command_end_the_pause(failed, act):
 
 def test_leftovers_pause_until_their_use_ends(federation, monkeypatch, reads):
     atlas, cms = pair = federation[:2]
-    monkeypatch.setattr(retry_schedule, "SMALL_FACTS_MAX", 0)
+    monkeypatch.setattr(joining, "SMALL_FACTS_MAX", 0)
     (file,) = files(atlas, S, "f")
     settle(pair)
     collection(cms, Did("cms.private", "mine"), [file])

@@ -81,6 +81,17 @@ def test_the_home_is_told_while_a_document_names_a_suspended_file(either, docume
     assert not told()
 
 
+def test_the_route_of_rucio_marks_a_record_of_which_a_file_is_hidden(either):
+    atlas, cms, _ = either
+    atlas.publish_dataset(SCOPE, "d")
+    for files_left in (3, 2):
+        settle_and_compare([atlas, cms])
+        with serving(cms) as client:
+            answer = client.get(f"/opendata/public/dids/{SCOPE}/d?files=1").json
+        assert (len(answer["files"]), "incomplete" in answer) == (files_left, files_left < 3)
+        cms.bridge.hide(Did(SCOPE, "d.f0"), cms.now_ms)
+
+
 def count_too_slowly(view, *_):
     for statement in ("SET LOCAL statement_timeout = 1", "SELECT pg_sleep(60)"):
         view.session.connection().exec_driver_sql(statement)

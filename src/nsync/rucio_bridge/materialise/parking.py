@@ -78,8 +78,6 @@ class Parking:
         self._parked_before = parked.count(tx.session, batch.name) if self._has_parked else 0
         """How many facts of the batch were parked before."""
         self._joining = Joining(tx, checks, batch, is_locked)
-        self._blocked: Optional[Batch] = None
-        """The parked batch with which the changes must wait."""
         self._to_list_anew: set[Batch] = set()
         """The other batches that may leave fewer DIDs outdated than before."""
         self.resumed: set[Did] = set()
@@ -92,13 +90,16 @@ class Parking:
 
     def begin(self) -> None:
         """Prepares each try."""
-        self.reasons: dict[Fact, Reason] = dict(self._joining.blocked[self._blocked]) if self._blocked else {}
+        self.reasons: dict[Fact, Reason] = self._causes_of_others()
         """The facts that do not fit in this try."""
         self._missing_ends: set[Fact] = set()
         """The DIDs and RSEs that refused facts need, and that this Rucio lacks."""
         self._has_rest = False
         """Whether rows stay, or are written only in part."""
         self._new_count, self._new_reasons = 0, set[str]()
+
+    def _causes_of_others(self) -> dict[Fact, Reason]:
+        return {fact: reason for causes in self._joining.blocked.values() for fact, reason in causes.items()}
 
     @property
     def is_whole(self) -> bool:
@@ -140,7 +141,6 @@ class Parking:
         """Adds the parked facts that must be tried with the changes (`joining`)."""
         if self._has_parked:
             self._joining.join(is_listed)
-            self._blocked = min(self._joining.blocked, key=lambda batch: batch.name, default=None)
 
     def were_here(self, gone: list[Fact]) -> list[Fact]:
         """Returns those of the facts that left the namespace whose rows may be removed.
@@ -367,7 +367,7 @@ class Parking:
         self.rows.forget_rses()  # the failed try may have made some, which are undone now
         # A fact that is parked in a PARTIAL batch thereby waits alone. Those that do so already go
         # on doing so, but the others must wait together, so they get a WHOLE batch.
-        whole_batch = self._blocked or self.batch
+        whole_batch = self._joining.batch_to_park_in(self.reasons != self._causes_of_others()) or self.batch
         if whole_batch.kind is BatchKind.PARTIAL:
             whole_batch = whole_batch.as_kind(BatchKind.WHOLE)
         for kind in FACTS:
@@ -379,7 +379,9 @@ class Parking:
     def _unite(self, whole_batch: Batch) -> None:
         """Makes one batch of all that wait together now, so that none is written without the
         others."""
-        for other in self._joining.joined.union(self._joining.blocked) - {whole_batch}:
+        joining = self._joining
+        together = joining.with_new_content | {self.batch} if joining.blocked else joining.joined
+        for other in together - {whole_batch}:
             if other.kind is whole_batch.kind is BatchKind.WHOLE and parked.move(self.session, other, whole_batch):
                 self._to_list_anew |= {other, whole_batch}
 
@@ -412,9 +414,25 @@ class Parking:
         lacks_reason = all(isinstance(fact, Rse) for fact in self.reasons)  # see `_first_fact`
         if why is not None and lacks_reason and waiting - alone:
             self.reasons = {min(waiting - alone, key=key_bytes): why}
-        self._park(waiting - alone, self.reasons, whole_batch, had_row)
-        if self._blocked is not None:  # `finish` would read all of it
-            outdated.add_parked(self._tx, self._blocked, {fact: fact in had_row for fact in waiting - alone})
+        if self._joining.blocked:
+            self._park_beside_others(waiting - alone, whole_batch, had_row)
+        else:
+            self._park(waiting - alone, self.reasons, whole_batch, had_row)
+
+    def _park_beside_others(self, facts: set[Fact], whole_batch: Batch, had_row: Collection[Fact]) -> None:
+        """Parks facts while other batches are blocked. What is in one of these stays there, and
+        gets its new replicas."""
+        replicas = {fact for fact in facts if isinstance(fact, Replica)}
+        batches = parked.by_batch(self.session, facts.union(map(did_of, replicas)))
+        others = {batch: its for batch, its in batches.items() if batch != self.batch and batch.kind is BatchKind.WHOLE}
+        rest = facts.difference(*others.values())
+        for batch, its_facts in others.items():
+            new = {replica for replica in replicas if replica in rest and replica.did in its_facts}
+            self._park(new, self._joining.blocked.get(batch, self.reasons), batch, had_row)
+            rest -= new
+        self._park(rest, self.reasons, whole_batch, had_row)
+        if whole_batch != self.batch:  # `finish` would read all of it
+            outdated.add_parked(self._tx, whole_batch, {fact: fact in had_row for fact in rest})
 
     def _to_write(self, part: ChangedEntries, actual: Mapping[Fact, Entry], private: Collection[Fact]) -> RowTargets:
         """Returns the rows that the batch would write or remove if it fitted."""
@@ -449,7 +467,8 @@ class Parking:
         self, facts: Collection[Fact], reasons: Mapping[Fact, Reason], batch: Batch, had_row: Collection[Fact] = ()
     ) -> None:
         """Parks `facts` together, and notes for `report` if that is new."""
-        if facts and parked.park(self.session, batch, facts, reasons, self.now_ms, had_row, self._dependants):
+        which = "is parked" if self._joining.blocked else "came with it"
+        if facts and parked.park(self.session, batch, facts, reasons, self.now_ms, had_row, self._dependants, which):
             self._new_count += len(facts)
             self._new_reasons.update(reason.text for reason in reasons.values())
 

@@ -31,9 +31,13 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int, warn: Callable[[str], None
     if parked.hidden(tx.session, [did]):
         return
 
-    stale.mark_hidden(tx, did)  # first, since it finds the collections above by their rows
     stage = Stage(tx.session)
     removal, collections = Removal(tx, stage), CollectionWriter(tx.session, stage)
+    if parked.among(tx.session, [did]) and tx.rows.read([did]) and not removal.written_by_nsync([did]):
+        raise ConfigError(
+            f"{did} is a local DID here, and hiding would delete it; the shared one is parked ('nsync conflict list')"
+        )
+    stale.mark_hidden(tx, did)  # first, since it finds the collections above by their rows
     row_locks.lock_facts(tx, [did, *removal.foreign_replicas([did])])
     links = _links(tx, removal, did)
     harmed = bystanders.of(tx.session, [did])

@@ -31,7 +31,7 @@ from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.gate import CannotTell, Gate
-from nsync.store import documents, schema, token_key, withdrawn
+from nsync.store import comparisons, documents, schema, token_key, withdrawn
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.bound_rows import is_among
 from nsync.web import did_paths
@@ -121,12 +121,21 @@ def _list_without(tx: RucioTransaction, refused: set[Did]) -> flask.Response:
 
 
 def _with_public_files(tx: RucioTransaction, response: flask.Response) -> Optional[flask.Response]:
-    """Returns a record without the files that are not public; None if all are."""
+    """Returns a record without the files that are not public, and marks it if it lacks any. Returns
+    None if it is whole."""
     answer = json.loads(response.get_data()) if response.status_code == 200 else {}
-    if not answer.get("files"):
+    if answer.get("files") is None:
         return None
-    shown, hidden = _shown_files(tx, _did(answer), answer["files"])
-    if len(shown) == len(answer["files"]):
+    did = _did(answer)
+    shown, hidden = _shown_files(tx, did, answer["files"]) if answer["files"] else ([], 0)
+    if comparisons.last_causes(tx.connection, {did}).get(did) in (
+        comparisons.PARKED,
+        comparisons.HIDDEN,
+        comparisons.REMOVED,
+        comparisons.LOST,
+    ):
+        answer["incomplete"] = "this Rucio lacks a part of it"
+    elif len(shown) == len(answer["files"]):
         return None
     answer["files"] = shown
     if hidden:
