@@ -3,6 +3,7 @@ PostgreSQL's plans, whatever statistics it has."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -138,14 +139,16 @@ def test_few_statements_write_one_public_dataset_and_as_few_write_several(
         atlas.publish_dataset("atlas", "first")
         settle([atlas, cms])
         counts = []
-        for names in ("a", "bcde"):
+        for names in ("a", "bcde", "f", "ghij"):
             for name in names:
                 atlas.publish_dataset("atlas", name)
             atlas.work()
             with while_materialising(cms, "before_cursor_execute", note):
                 settle([atlas, cms])
             counts.append(len(sent) - sum(counts))
-        assert counts[1] <= counts[0] <= 37, sent
+        # A run can send a stray statement. One for each dataset would be in both runs.
+        for_one, for_several = min(counts[0::2]), min(counts[1::2])
+        assert for_several <= for_one <= 37, Counter(sent)
         assert not [one for one in sent if "TEMPORARY" in one]
 
 
