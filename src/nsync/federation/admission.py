@@ -21,13 +21,12 @@ from nsync.instance.dialogue import Dialogue
 from nsync.net import EgressProxy
 from nsync.signing import verify
 from nsync.store.join_requests import encode
+from nsync.transport import restarts
 from nsync.transport.http.client import REQUEST_S_MAX, ask_unauthenticated, fetch_documents
 from nsync.transport.protocol import messages
 
 POLL_S = 2.0
 """The time between two polls of a newcomer who waits to be admitted."""
-TRIES = 3
-"""Limits the requests to a node that does not answer. It may be restarting."""
 
 T = TypeVar("T")
 
@@ -113,21 +112,13 @@ class Admission:
         self._ask(lambda: ask_unauthenticated(self._invited.url, self._invited.pins, verb, body, self._proxy))
 
     def _ask(self, request: Callable[[], Awaitable[T]]) -> T:
-        left_s = self._end_s + REQUEST_S_MAX - time.monotonic()
+        left_s = self._end_s - time.monotonic()
+        wait_s = min(max(left_s, restarts.SHORT_WAIT_S), restarts.RESTART_S_MAX)
+        asking = restarts.ask(request, wait_s, self._dialogue.note)
         try:
-            return asyncio.run(asyncio.wait_for(ask(request), None if left_s == math.inf else left_s))
+            return asyncio.run(asyncio.wait_for(asking, None if left_s == math.inf else left_s + REQUEST_S_MAX))
         except asyncio.TimeoutError as error:
             raise TransportError(f"{self._invited.url} has not answered in time; try again later") from error
-
-
-async def ask(request: Callable[[], Awaitable[T]]) -> T:
-    """Returns the answer of another node. Asks again if there is none, since a node restarts when
-    documents change."""
-    for _ in range(TRIES - 1):
-        with suppress(TransportError):
-            return await request()
-        await asyncio.sleep(POLL_S)
-    return await request()
 
 
 def _require_one_line(

@@ -22,7 +22,6 @@ from nsync.core.charter.prefixes import ListedEntry, entries_of
 from nsync.core.charter.quorum import Quorum, roots_of
 from nsync.errors import ConfigError, NsyncError
 from nsync.federation import stored
-from nsync.federation.admission import ask
 from nsync.federation.signing import Signing, check_competing, is_public_key, sign
 from nsync.federation.stored import DocumentState
 from nsync.instance import config, names
@@ -31,6 +30,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.rucio_access.host.engine import get_engine
 from nsync.signing import SigningKey, verify
 from nsync.store.peer_log import PeerLog
+from nsync.transport import restarts
 from nsync.transport.http.client import fetch_documents
 
 
@@ -80,7 +80,7 @@ def replace(
         _report_end(settings, member, stolen, dialogue)
 
     if stolen:  # for the same reason as above, this does not rely on the node
-        stored.send(known, _peers(settings))
+        stored.send(known, _peers(settings), dialogue)
     return states
 
 
@@ -259,8 +259,9 @@ def _fetch_from_peers(settings: Settings, dialogue: Dialogue) -> None:
     peer_log = PeerLog(get_engine(), settings.charter, verify)
 
     async def fetch(peer: Instance) -> None:
+        request = partial(fetch_documents, peer.url, peer.tls, egress_proxy())
         try:
-            peer_log.learn(await ask(partial(fetch_documents, peer.url, peer.tls, egress_proxy())))
+            peer_log.learn(await restarts.ask(request, restarts.SHORT_WAIT_S, dialogue.note))
         except NsyncError as error:
             dialogue.warn(f"{peer.name} may have newer manifests, and does not answer: {error}")
 

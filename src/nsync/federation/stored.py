@@ -18,11 +18,12 @@ from nsync.errors import ConfigError, NsyncError, TransportError
 from nsync.failpoints import failpoint
 from nsync.instance import options, saved_charter
 from nsync.instance.config import egress_proxy
+from nsync.instance.dialogue import Dialogue
 from nsync.rucio_access.host.engine import get_engine
 from nsync.signing import SigningKey
 from nsync.store import documents, federation_id, migrations, own_keys
 from nsync.store.sql.transactions import writing
-from nsync.transport import clone_check
+from nsync.transport import clone_check, restarts
 from nsync.transport.http.client import ask_unauthenticated
 from nsync.transport.protocol import messages
 
@@ -98,7 +99,7 @@ def _require_same_competitors(checked: KnownDocuments, current: KnownDocuments, 
             )
 
 
-def send(known: KnownDocuments, peers: Iterable[Instance]) -> list[str]:
+def send(known: KnownDocuments, peers: Sequence[Instance], dialogue: Dialogue) -> list[str]:
     """Sends the documents to `peers` without waiting for the node. One answer is enough, because a
     peer passes them on. Returns the texts of the documents in their answers. Raises TransportError
     if nobody answers."""
@@ -114,13 +115,17 @@ def send(known: KnownDocuments, peers: Iterable[Instance]) -> list[str]:
             failures.append(str(error))
 
     async def send_to_all() -> None:
+        failures.clear()
         await asyncio.gather(*map(send_to, peers))
+        if failures and not answers:
+            raise TransportError("; ".join(failures))
 
-    asyncio.run(send_to_all())
-    if failures and not answers:
+    try:
+        asyncio.run(restarts.ask(send_to_all, restarts.RESTART_S_MAX, dialogue.note))
+    except TransportError as error:
         raise TransportError(
-            f"no peer has received the new charter or manifest yet; run this again: {'; '.join(failures)}"
-        )
+            f"no peer has received the new charter or manifest yet; run this again: {error}"
+        ) from error
     return [text for answer in answers for text in answer]
 
 

@@ -38,6 +38,7 @@ from nsync.transport.http.listener import Listener
 from nsync.transport.http.server import server_of
 from nsync.transport.peer_table_writer import PeerTableWriter
 from nsync.transport.ports import AsyncLog
+from nsync.transport.restarts import RestartWait
 
 LOG = logging.getLogger(__name__)
 
@@ -45,14 +46,12 @@ STEP_S = 1.0
 """How often the duties are checked while nothing wakes them."""
 MEET_S_MAX = 5.0
 """How long the start waits for the peers, whose clocks show whether the local one is right."""
-RESTART_PAUSES_S = (0.3, 1.0)
-"""When a new session asks again. A peer does not listen while it adopts the new manifest."""
+RESTART_S = 1.5
+"""How long a new session asks again. A peer does not listen while it adopts the new manifest."""
 CLOSE_S = 0.05
 """How long the loop runs on, since asyncio closes the socket of a TLS connection later."""
 LAST_SYNC_S_MAX = 10.0
 """How long the end waits for the peers to take what was published."""
-LAST_SYNC_PAUSE_S = 0.5
-"""The pause between its attempts."""
 
 T = TypeVar("T")
 
@@ -385,15 +384,15 @@ class _Session:
         """Exchanges until all that the peers have reported is applied, and they have the answers of
         this home."""
         reports = await self._gossip.sync_once()
-        pauses_s = list(RESTART_PAUSES_S) if self._follows_documents else []
+        waiting = RestartWait(RESTART_S if self._follows_documents else 0)
         while True:
             await self._work()
             latest = await self._gossip.sync_once()
             reports = [total.then(report) for total, report in zip(reports, latest)]
             is_young = time.monotonic() - self._began_s < MEET_S_MAX
-            if pauses_s and is_young and any(report.error for report in latest):
-                await asyncio.sleep(pauses_s.pop(0))
-            elif not any(report.pulled for report in latest) or not await self._gossip.count_missing_ops():
+            if is_young and any(report.error for report in latest) and await waiting.pause():
+                continue
+            if not any(report.pulled for report in latest) or not await self._gossip.count_missing_ops():
                 break
         await self._work()
         await self._peer_table.write()
@@ -404,13 +403,13 @@ class _Session:
         await self._work()
         failures = [f"the last exchange took over {LAST_SYNC_S_MAX:g} s"]
         end_s = time.monotonic() + LAST_SYNC_S_MAX
+        waiting = RestartWait(LAST_SYNC_S_MAX)
         with suppress(asyncio.TimeoutError):
             while True:
                 reports = await asyncio.wait_for(self._gossip.sync_once(), end_s - time.monotonic())
                 failures = [f"{report.peer}: {report.error}" for report in reports if report.error]
-                if not self._waits_for_a_peer(reports):
+                if not self._waits_for_a_peer(reports) or not await waiting.pause():
                     break
-                await asyncio.sleep(LAST_SYNC_PAUSE_S)
         await self._peer_table.write()
         await self._work()
         if failures:
