@@ -15,6 +15,8 @@ Every text says what happened, to which object, and what to do.
 
 from collections.abc import Sequence
 
+from nsync.peer_texts import is_waiting
+
 
 class NsyncError(Exception):
     """Is the base class of all errors that nsync raises on purpose."""
@@ -58,10 +60,6 @@ class ConfigError(NsyncError):
     """Reports a configuration, a key file or a charter that cannot be used."""
 
 
-WAITS = ": it waits"
-"""Follows the statement in a reason, if it can still take effect."""
-
-
 class _WithoutEffect(Exception):
     def __init__(self, outcome: str, reasons: Sequence[str], count: int) -> None:
         super().__init__(outcome, reasons, count)
@@ -73,8 +71,8 @@ class _WithoutEffect(Exception):
         first = self.reasons[:3]
         more = f"; and {self.count - len(first)} more" if self.count > len(first) else ""
         groups = {
-            "Without effect": [reason for reason in first if WAITS not in reason],
-            "Not yet in effect": [reason for reason in first if WAITS in reason],
+            "Without effect": [reason for reason in first if not is_waiting(reason)],
+            "Not yet in effect": [reason for reason in first if is_waiting(reason)],
         }
         told = [f"{title}: {'; '.join(reasons)}" for title, reasons in groups.items() if reasons]
         return ". ".join([self.args[0], *told]) + more

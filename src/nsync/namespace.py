@@ -33,7 +33,7 @@ from nsync.core.namespace.fields import JSON_PREFIX
 from nsync.core.namespace.keys import Attribute, Did, Key, Rse
 from nsync.core.namespace.large_values import large_field
 from nsync.core.namespace.ops import Grant
-from nsync.errors import WAITS, ConfigError, NoEffectWarning, RejectedSegment, TransportError
+from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment, TransportError
 from nsync.library import arguments, clock_guard, duties, guards, packing, reading
 from nsync.library.arguments import Name
 from nsync.library.changes import ChangeStream
@@ -43,6 +43,7 @@ from nsync.library.publishing import Publication
 from nsync.library.reading import DidDetails, FileReplica
 from nsync.library.statements import Said, attach, container, dataset, detach, file, grant
 from nsync.net import EgressProxy
+from nsync.peer_texts import WAITS
 from nsync.records.doi import keys as doi_keys
 from nsync.signing import SigningKey, verify
 from nsync.store import backlog, feed, migrations, restating, schema

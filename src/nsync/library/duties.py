@@ -21,7 +21,7 @@ from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Retract, Statement, en
 from nsync.library import clock_guard, inventories
 from nsync.library.database import LibraryDatabase
 from nsync.library.effects import telling_accepted
-from nsync.peer_texts import REFUSES_SEGMENT
+from nsync.peer_texts import is_refused_segment
 from nsync.store import feed, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.feed import FeedCursor
@@ -116,7 +116,7 @@ def problems(database: LibraryDatabase, tx: Transaction) -> list[str]:
     if database.gossip_failure is not None:
         found.append(f"the gossip has ended: {database.gossip_failure}")
     for peer in peer_table.load(tx.connection):
-        if REFUSES_SEGMENT in peer.reason:
+        if is_refused_segment(peer.reason):
             found.append(peer.reason)
         parked = None if peer.compared is None else peer.compared.parked_of(instance)[0]
         if parked is not None:

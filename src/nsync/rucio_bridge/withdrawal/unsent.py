@@ -19,8 +19,12 @@ from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
 
 
-def may_leave(tx: RucioTransaction, did: Did) -> bool:
-    """Tells whether a DID has a row in a shared scope, or as open data, or below them."""
+def is_withdrawable(tx: RucioTransaction, did: Did) -> bool:
+    """Tells whether a DID has a row in a shared scope, or as open data, or below them.
+
+    This is wider than the rule of `drain.sharing`, on purpose: a draft can be withdrawn before it
+    leaves. It never decides what is shared.
+    """
     rows = tx.rows.read_states({did, *map(did_of, tx.rows.links_above([did]))})
     return did in rows and (any(row.opendata for row in rows.values()) or did.scope in shared_scopes(tx))
 

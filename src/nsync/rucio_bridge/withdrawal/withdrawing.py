@@ -24,7 +24,7 @@ from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.rucio_bridge.withdrawal.own_content import shared_among
-from nsync.rucio_bridge.withdrawal.unsent import hold_back, may_leave, release_content
+from nsync.rucio_bridge.withdrawal.unsent import hold_back, is_withdrawable, release_content
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartPlan
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
@@ -83,7 +83,9 @@ def check_reason(reason: str) -> None:
 def is_known(tx: RucioTransaction, did: Did) -> bool:
     """Tells whether a DID is withdrawn, was ever shared, or is on its way into the namespace."""
     return (
-        bool(withdrawn.among(tx.connection, [did])) or withdrawals.was_shared(tx.catalogue, did) or may_leave(tx, did)
+        bool(withdrawn.among(tx.connection, [did]))
+        or withdrawals.was_shared(tx.catalogue, did)
+        or is_withdrawable(tx, did)
     )
 
 
