@@ -14,6 +14,7 @@ from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Attribute, Did, to_wire
 from nsync.core.namespace.ops import GRANT_KIND, STATEMENTS_KIND, encode_op
 from nsync.crdt.clock import Stamp
+from nsync.federation import founding
 from tests.support import released
 from tests.support.fixed_keys import CHARTER, KEYS
 from tests.support.plugins.repetitions import sampled
@@ -74,3 +75,22 @@ def test_a_release_skips_new_fields_and_kinds_of_ops_and_stops_at_new_keys_and_v
     skips = {"shown": ["after", "before"], "complains": False}
     stops = {"shown": ["before"], "complains": True}
     assert results == {"field": skips, "kind of op": skips, "kind of key": stops, "verb": stops}
+
+
+READ_CHARTER = """
+import sys
+from nsync.core.charter import documents
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.signing import verify
+
+known, refused = KnownDocuments().with_documents([documents.decode(sys.argv[1])], verify)
+print(known.federation.hex(), len(refused))
+"""
+
+
+@pytest.mark.parametrize("commit", sampled(released.FIRST_AND_LAST, released.RELEASES))
+def test_a_release_reads_the_charter_of_a_founders_second_federation(commit):
+    root = KEYS["atlas"]
+    founder = founding.organisation_entry("atlas", [root.public.hex()], ["atlas"], [])
+    charter = founding.first_charter(None, founder, after=CHARTER.federation.hex()).with_signature(root)
+    assert released.python(commit, READ_CHARTER, charter.text()).split() == [charter.hash.hex(), "0"]

@@ -199,7 +199,7 @@ class Holdings:
     def rows(self):
         return [self.world.rows(at, data) for at in self.world.instances for data in (*self.public, self.mistake)]
 
-    def upgrade_in_turn(self):
+    def upgrade_in_turn(self, after_each=lambda: None):
         """Upgrades each member. New data arrive and are mirrored after each, and the old stay."""
         world, before = self.world, self.rows()
         atlas, cms, belle2 = world.instances
@@ -207,6 +207,7 @@ class Holdings:
             world.upgrade(member)
             world.publish(member, 1)
             world.wait_for_copies(world.publish(atlas, 1, self.mirrored.scope), atlas, cms)
+            after_each()
             assert self.rows() == before
 
         world.import_folder(self.record)
@@ -239,6 +240,33 @@ class Holdings:
             world.wait_for_success(at, "doctor")
             world.wait_for_success(at, "status")
         assert [problem["code"] for problem in world.ask(belle2, "status")[1]["problems"]] == ["withdrawn-copy"]
+
+
+class Grantees:
+    """Lets cms and belle2 write in a scope of atlas. One is upgraded before it, and one after."""
+
+    def __init__(self, world):
+        self.world, self.sites = world, (world.cms, world.belle2)
+        self.of_home, self.written = world.publish(world.atlas, 1), []
+        for at in self.sites:
+            world.operate(world.atlas, "grant", "add", at.name, self.of_home.scope, "write", "publish")
+            world.wait_for_success(at, "grant", "test", at.name, self.of_home.did, "publish")
+
+    def write(self):
+        """Each publishes a dataset, and names it in a column of the home's. All get both."""
+        world = self.world
+        latest = [world.publish(at, 1, self.of_home.scope) for at in self.sites]
+        for data, column in zip(latest, ("campaign", "project")):
+            rucio(data.home, "did", "metadata", "set", self.of_home.did, "--key", column, "--value", data.name)
+        sql = f"SELECT campaign, project FROM dids WHERE name = '{self.of_home.name}'"
+        names = tuple(data.name for data in latest)
+        world.wait(lambda: all(world.query(at, sql) == [names] for at in world.instances))
+        self.written += latest
+
+    def assert_whole(self, downloads):
+        for data in self.written:
+            self.world.wait_for_content(data)
+            assert self.world.download(self.world.atlas, data, downloads) == data.files
 
 
 def test_a_federation_with_mirrors_imports_and_a_withdrawal_stays_whole(archive, tmp_path):
@@ -284,16 +312,15 @@ def test_a_federation_that_also_has_an_heir_stays_whole(archive, tmp_path):
             heir.stop()
 
 
-def test_a_federation_with_a_sidecar_and_a_follower_stays_whole(archive, postgres_server, tmp_path):
-    with released_federation(released.RELEASE_0_5) as world, ExitStack() as stack:
+@pytest.mark.parametrize("commit", [released.RELEASE_0_5, released.RELEASE_0_6])
+def test_a_federation_with_grantees_a_sidecar_and_a_follower_stays_whole(commit, archive, postgres_server, tmp_path):
+    with released_federation(commit) as world, ExitStack() as stack:
         directory, packages = world.bed.directory.parent, (f"rucio=={version('rucio')}", "psycopg[binary]", "pymysql")
-        programs = venvs.fresh(
-            sys.executable, tmp_path / "venv", str(released.source(released.RELEASE_0_5)), *packages
-        ).parent
+        programs = venvs.fresh(sys.executable, tmp_path / "venv", str(released.source(commit)), *packages).parent
         sidecar_url = stack.enter_context(postgres_server.database())
         site_url = stack.enter_context(stack.enter_context(mariadb.serve()).database("ska"))
         site = Federation(stack, directory, world.atlas, sidecar_url, site_url, str(programs / "nsync"))
-        assert "0.5.0" in site.type("--version").stdout
+        assert released.RELEASES[commit] in site.type("--version").stdout
         site.add_disk()
         site.publish_at_ska("sky", b"radio waves")
         site.join(world.operate, [world.cms])
@@ -315,8 +342,10 @@ def test_a_federation_with_a_sidecar_and_a_follower_stays_whole(archive, postgre
             )
 
         holdings = Holdings(world, archive)
+        grantees = Grantees(world)
+        grantees.write()
         wait_until_followed(holdings.mistake)
-        holdings.upgrade_in_turn()
+        holdings.upgrade_in_turn(after_each=grantees.write)
         wait_until_followed(holdings.mistake)
 
         site.node.stop()
@@ -333,6 +362,7 @@ def test_a_federation_with_a_sidecar_and_a_follower_stays_whole(archive, postgre
         assert json.loads(follow().stdout)["misfits"] == []
         assert sorted(site.downloaded(site.user, holdings.mirrored.did)) == sorted(holdings.mirrored.files.values())
         assert site.downloaded(client_environment(world.cms), "ska.open:sky") == [b"radio waves"]
+        grantees.assert_whole(tmp_path / "granted")
         holdings.assert_whole(tmp_path)
         for command in ("diff", "status"):
             world.wait(lambda c=command: site.type(c).returncode == 0, lambda c=command: site.type(c).stdout)

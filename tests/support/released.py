@@ -44,13 +44,15 @@ RELEASE_0_4 = "04876da1"
 """The commit of release 0.4.0."""
 RELEASE_0_5 = "c8210b59"
 """The commit of release 0.5.0."""
+RELEASE_0_6 = "ce0bd486"
+"""The commit of release 0.6.0."""
 RELEASES = {
     RELEASED: "0.2.0",
     "f882d60": "0.3.0",
     "7a2bc27c": "0.3.1.dev0",
     RELEASE_0_4: "0.4.0",
     RELEASE_0_5: "0.5.0",
-    "ce0bd486": "0.6.0",
+    RELEASE_0_6: "0.6.0",
 }
 """All released commits with their versions, the oldest first."""
 FIRST_AND_LAST = (RELEASED, list(RELEASES)[-1])

@@ -16,11 +16,11 @@ from tests.support import nodes, released
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.new_members import NewMember
 from tests.support.programs.postgres import Server
+from tests.support.released import RELEASE_0_6
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.postgres, pytest.mark.timeout(900)]
 
-RELEASE_0_6 = "ce0bd486"
 REMOVE = ("bridge", "remove", "--data", "--tables", "--yes")
 LIST_REPLICAS = """
 import sys
