@@ -56,7 +56,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
             )
             figures = {"units": count, "wall_s": singly.wall_s, "at_once_wall_s": at_once.wall_s}
             yield Row(f"age_{name}_cpu_ms", singly.cpu_s / count * 1000, what, figures)
-    yield Row("age_round_trips", singly.round_trips / old, "round trips to its database for each, with storing them")
+    yield Row("age_round_trips", singly.round_trips / old, "database round trips of a new member for each changeset")
     yield Row("age_memory_mib", singly.memory_mib, "MiB at most for its node")
 
 

@@ -66,10 +66,14 @@ FAMILIES: Mapping[str, Family] = {
 GOALS: Mapping[str, Goal] = {name: goal for family in FAMILIES.values() for name, goal in family.goals.items()}
 
 
+def is_missed(row: Row) -> bool:
+    return row.name in GOALS and not GOALS[row.name].met(row.value)
+
+
 def verdict(row: Row) -> str:
     """Returns the goal of a row and whether it is met, or "" if it has none."""
     goal = GOALS.get(row.name)
-    return f"{goal}: {'met' if goal.met(row.value) else '**missed**'}" if goal else ""
+    return f"{goal}: {'**missed**' if is_missed(row) else 'met'}" if goal else ""
 
 
 def measure(name: str, parent: Optional[Path], entries: int) -> Optional[list[Row]]:

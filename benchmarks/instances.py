@@ -195,13 +195,3 @@ def add_shared_rse(instance: Any) -> str:
         rse_id = add_rse("SECOND", session=session)
         add_rse_attribute(rse_id, "OpenData", True, session=session)
     return str(rse_id)
-
-
-def count(instance: Any, dataset: str = DATASET) -> int:
-    """Returns how many files of a dataset have all their rows, with GUID and events."""
-    sql = (
-        "SELECT count(*) FROM contents c JOIN dids d ON d.scope = c.child_scope AND d.name = c.child_name "
-        "JOIN replicas r ON r.scope = d.scope AND r.name = d.name WHERE c.name = :name AND c.bytes = d.bytes AND r.adler32 = d.adler32"
-        f" AND (d.name = '{SEED_FILE}' OR c.guid = d.guid AND c.events = d.events)"
-    )
-    return int(instance.query(sql, name=dataset)[0][0])

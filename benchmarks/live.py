@@ -42,6 +42,7 @@ WARM_TURNS = 2
 PAUSE_S = (0.3, 0.5)
 """Lies after each turn. It is random, so that no turn keeps step with a poll."""
 SETTLE_S, ARRIVAL_S_MAX = 15, 240
+IS_PUBLIC = "SELECT EXISTS (SELECT FROM dids_opendata WHERE scope = %s AND name = %s AND state = 'P')"
 
 
 class Size(NamedTuple):
@@ -125,11 +126,11 @@ def federation_of(
             node.wait_for_ping()
         members = [Member(*one) for one in zip(names, connections, (node.pid for node in nodes))]
         for one in members:
-            _wait(one.connection, f"SELECT count(*) >= {len(names)} FROM scopes WHERE scope = ANY(%s)", list(names))
+            wait(one.connection, f"SELECT count(*) >= {len(names)} FROM scopes WHERE scope = ANY(%s)", list(names))
         yield members
 
 
-def _wait(connection: Connection, condition: str, *values: object) -> float:
+def wait(connection: Connection, condition: str, *values: object) -> float:
     """Returns after how many seconds the condition holds. It errs by 2 % or half a millisecond."""
     began = time.perf_counter()
     while connection.execute(condition.encode(), values).fetchall() != [(True,)]:
@@ -143,8 +144,7 @@ def publish(source: Member, targets: Sequence[Member], turn: int) -> float:
     """Returns the seconds from the COMMIT of a public dataset until all `targets` show it."""
     name = f"record.{turn}"
     source.connection.execute(rows.dataset(source.scope, name, RSE, range(FILES * turn, FILES * (turn + 1))).encode())
-    is_there = "SELECT EXISTS (SELECT FROM dids_opendata WHERE scope = %s AND name = %s)"
-    return sum(_wait(one.connection, is_there, source.scope, name) for one in targets)
+    return sum(wait(one.connection, IS_PUBLIC, source.scope, name) for one in targets)
 
 
 # ---- COMMIT to visible

@@ -233,5 +233,5 @@ def _beside_release(name: str, ours: list[Work], theirs: list[Work]) -> Iterator
     ratios = [one.cpu_s / other.cpu_s for one, other in zip(ours, theirs)]
     now, then = (statistics.median(work.cpu_s for work in works) * 1000 for works in (ours, theirs))
     extremes = f"{number(min(ratios))} to {number(max(ratios))} in {len(ratios)} rounds"
-    what = f"of the CPU of release 0.2.0 for it: {now:.0f} and {then:.0f} ms; {extremes}"
+    what = f"of the CPU of release 0.2.0 for {SINGLE[name].title}: {now:.0f} and {then:.0f} ms; {extremes}"
     yield Row(f"life_{name}_vs_released", statistics.median(ratios), what)

@@ -1,83 +1,108 @@
-"""Measures the alternative to the bridge: a dataset is copied with Rucio's own client, as sites do
-it without nsync.
+"""Copies a public dataset to another Rucio: with two real nodes, and with Rucio's own client, as
+sites do it without nsync.
 
-There are two real Rucio servers on PostgreSQL, each with one worker. The client lists the dataset
-with its replicas at one of them. It registers the replicas, the dataset and its content at the
-other one, a thousand files in a call. Like nsync, it copies the GUID and the events of each file.
+Both sides speak HTTP on loopback, and get the same files from the same SQL. Each clock runs from
+the start of that transaction until the dataset is PUBLIC at the target. Then all four databases
+must have equal rows.
 
-    python -m benchmarks.life.stock_client SERVER_FROM SERVER_TO DATASET    # only the client
+    python -m benchmarks.life.stock_client FROM_URL TO_URL DATASET [META ...]    # only the client
 """
 
 from __future__ import annotations
 
 import configparser
-import json
 import os
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from benchmarks import instances
-from benchmarks.instances import BATCH, DATASET, SCOPE, count, fill, make_seed
+from benchmarks import instances, live
+from benchmarks.instances import BATCH, SCOPE
 from benchmarks.life import rows
-from benchmarks.life.nodes import SHARED, Federation, exchange
-from benchmarks.life.workloads import Writer
 from benchmarks.memory import in_own_process
-from benchmarks.results import Row, timed
+from benchmarks.real_size.pair import settle
+from benchmarks.results import Row, say, timed
 from benchmarks.testbeds import ratio
 
 NAMES = ("release_vs_client",)
-FILES_MIN, FILES_MAX, CLIENT_SHARE, ROUNDS, START_S_MAX = 1000, 20_000, 20, 3, 120
+MEMBERS, META = ("atlas", "cms"), ("guid", "events")
+FILES_MIN, FILES_MAX, ROUNDS, START_S_MAX = 20, 10_000, 3, 120
+WORKERS = 2
+"""The processes of each Rucio server, and the script's parallel calls: one for each node."""
 
 
 def measure(directory: Path, entries: int) -> Iterator[Row]:
-    """Compares by the clock, because the client waits for its servers. The rivals take turns."""
-    files, writer, ours, theirs = max(FILES_MIN, min(entries // 100, FILES_MAX)), Writer(), [], []
-    warm_up, releases = writer.warm_up(), [writer.dataset(SHARED, files) for _ in range(ROUNDS)]
+    """Lets the rivals take turns. A smaller first round is not counted: in it the processes compile
+    their SQL, and the tables get rows for their statistics."""
+    files, ours, theirs = max(FILES_MIN, min(entries // 100, FILES_MAX)), [], []
     with ExitStack() as stack:
-        nodes = Federation(stack, instances.server(), "present")
-        rows.stage(nodes.atlas.user, writer.used)
-        nodes.atlas.user.execute(";".join(warm_up.transactions))
-        exchange(nodes.atlas, nodes.cms)
-        for turn, release in enumerate(releases):
-            nodes.atlas.user.execute(release)
-            ours.append(timed(lambda: exchange(nodes.atlas, nodes.cms)).wall_s)
-            assert rows.digest(nodes.cms.user) == rows.digest(nodes.atlas.user)
-            theirs.append(_client_s(directory / str(turn), files // CLIENT_SHARE) * CLIENT_SHARE)
-    what = f"times the rate of the stock client, {files:,} and {files // CLIENT_SHARE:,} new files"
-    yield ratio(NAMES[0], ours, theirs, what, files, "files")
+        instances.postgres_template()
+        staged = files * (ROUNDS + 2)
+        members = stack.enter_context(
+            live.federation_of(instances.server(), "rucio", directory / "nodes", MEMBERS, staged)
+        )
+        with_nsync = [member.connection for member in members]
+        urls, without = zip(*(stack.enter_context(_plain_rucio(directory / name)) for name in MEMBERS))
+        rows.stage(without[0], staged)
 
+        def script_s(release: str, name: str, *meta: str) -> float:
+            written_s = timed(partial(without[0].execute, release)).wall_s
+            environment = _client_environment(directory / MEMBERS[1])
+            return written_s + float(in_own_process(__name__, *urls, name, *meta, environment=environment))
 
-def _client_s(directory: Path, files: int) -> float:
-    """Returns the seconds in which the client copies a dataset between two new instances."""
-    with instances.on_postgres("atlas") as atlas, instances.on_postgres("cms") as cms, ExitStack() as stack:
-        make_seed(atlas)
-        cms.add_scope(SCOPE)
-        for instance in (atlas, cms):
-            instances.remove_triggers(instance)
-        fill(atlas, instances.files(files))
-        urls = [stack.enter_context(_server(directory / instance.name, instance)) for instance in (atlas, cms)]
-        found = in_own_process(__name__, *urls, DATASET, environment=_client_environment(directory / "cms"))
-        assert count(cms) == files
-    return float(found["s"])
+        for turn, size in enumerate([files // 5] + [files] * ROUNDS):
+            name = f"release.{turn}"
+            release = rows.dataset(SCOPE, name, live.RSE, range(turn * files, turn * files + size))
+            written_s = timed(partial(with_nsync[0].execute, release)).wall_s
+            ours.append(written_s + live.wait(with_nsync[1], live.IS_PUBLIC, SCOPE, name))
+            arrived = rows.digest(with_nsync[1])
+            settle(with_nsync, [member.pid for member in members])  # so that their checks do not slow the script
+            theirs.append(script_s(release, name, *META))
+            say(f"{size:,} files: nsync {ours[-1]:.1f} s, the script {theirs[-1]:.1f} s")
+            for user in (*with_nsync, *without):
+                assert rows.digest(user) == arrived, f"the rows of {user.info.dbname} differ"
+                user.execute("VACUUM ANALYZE")
+        # Rucio sets metadata file by file, so a site that needs none has a much faster script.
+        no_meta_s = script_s(rows.dataset(SCOPE, "no_meta", live.RSE, range(staged - files, staged)), "no_meta")
+    what = f"times the rate of a script with Rucio's client, both over HTTP with the same {files:,} new files"
+    row = ratio(NAMES[0], ours[1:], theirs[1:], what, files, "files")
+    yield row._replace(figures={**row.figures, "rival_no_meta": files / no_meta_s})
 
 
 @contextmanager
-def _server(home: Path, instance: Any) -> Iterator[str]:
-    """Runs a Rucio server on the database of `instance`, and gives its URL."""
+def _plain_rucio(home: Path) -> Iterator[tuple[str, rows.Connection]]:
+    """Runs a Rucio with memcached, and without nsync's triggers. Yields the URL of its server, and
+    a connection to its database."""
+    from tests.support.programs import memcached
+
+    with instances.on_postgres(home.name) as instance, memcached.serve() as cache:
+        instances.remove_triggers(instance)
+        instance.add_scope(SCOPE)
+        database = instances.server().url(instance.engine.url.database)
+        with _server(home, database, cache) as url, rows.connect(database) as user:
+            yield url, user
+
+
+@contextmanager
+def _server(home: Path, database: str, cache: str) -> Iterator[str]:
     from nsync.testbed import instance as files
     from nsync.testbed import layout, process
     from nsync.testbed.status import answers
 
-    plan = replace(layout.plan(home.parent, 1).instances[0], name=instance.name, home=home)
+    plan = replace(layout.plan(home.parent, 1).instances[0], name=home.name, home=home)
     files.write_files(plan)
     config = configparser.ConfigParser(interpolation=None)
     config.read(plan.server_config)
-    config["database"]["default"] = instances.server().url(instance.engine.url.database)
+    config["database"]["default"] = database
+    config["cache"]["url"] = cache
+    config.remove_section("metadata")  # these two sections would load nsync into the server
+    config.remove_section("api")
     with plan.server_config.open("w", encoding="utf-8") as file:
         config.write(file)
     command = [
@@ -86,9 +111,12 @@ def _server(home: Path, instance: Any) -> Iterator[str]:
         "gunicorn",
         "-c",
         str(files.gunicorn_config(plan)),
+        f"--workers={WORKERS}",
+        "--threads=1",  # so that parallel calls never share a process
+        "--timeout=0",
         "rucio.web.rest.main:application",
     ]
-    child = process.spawn(instance.name, "server", plan.log("server"), command, files.server_environment(plan))
+    child = process.spawn(home.name, "server", plan.log("server"), command, files.server_environment(plan))
     try:
         until = time.monotonic() + START_S_MAX
         while not answers(plan.server_url):
@@ -110,27 +138,28 @@ def _client_environment(home: Path) -> dict[str, str]:
     }
 
 
-def main(here: str, there: str, dataset: str) -> None:
+def main(here: str, there: str, dataset: str, *meta_keys: str) -> None:
+    """Copies a dataset, and prints the seconds, without those for the start and the login. It knows
+    the RSE, which spares it the slow listing of replicas."""
     from rucio.client import Client
 
     source, target = (Client(rucio_host=server, auth_host=server) for server in (here, there))
-    for client in (source, target):
-        client.list_scopes()  # so both servers are ready before the clock starts
+
+    def register(listed: list[dict[str, Any]]) -> None:
+        files = [{field: file[field] for field in ("scope", "name", "bytes", "adler32")} for file in listed]
+        metas = [{field: file[field] for field in meta_keys} for file in listed]
+        target.add_replicas(live.RSE, [{**file, "meta": meta} for file, meta in zip(files, metas)])
+        target.add_files_to_dataset(SCOPE, dataset, files)
+
     began = time.perf_counter()
-    meta = {
-        file["name"]: {"guid": file["guid"], "events": file["events"]} for file in source.list_files(SCOPE, dataset)
-    }
-    listed = [
-        {field: file[field] for field in ("scope", "name", "bytes", "adler32")}
-        for file in source.list_replicas([{"scope": SCOPE, "name": dataset}])
-    ]
+    listed = list(source.list_files(SCOPE, dataset))
     target.add_dataset(SCOPE, dataset)
-    for start in range(0, len(listed), BATCH):
-        some = listed[start : start + BATCH]
-        target.add_replicas("DISK", [{**file, "meta": meta[file["name"]]} for file in some])
-        target.add_files_to_dataset(SCOPE, dataset, some)
+    with ThreadPoolExecutor(WORKERS) as pool:
+        list(pool.map(register, (listed[start : start + BATCH] for start in range(0, len(listed), BATCH))))
     target.close(SCOPE, dataset)
-    print(json.dumps({"files": len(listed), "s": time.perf_counter() - began}))
+    target.add_opendata_did(scope=SCOPE, name=dataset)
+    target.update_opendata_did(scope=SCOPE, name=dataset, state="public")
+    print(time.perf_counter() - began)
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ from __future__ import annotations
 import resource
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
@@ -28,6 +28,17 @@ _WAITING = " OR ".join(
 )
 
 
+def settle(users: Sequence[Connection], node_pids: Sequence[int]) -> None:
+    """Waits until three looks find that all nodes have applied the same, and nothing is due."""
+    until_s, calm = time.monotonic() + SETTLE_S_MAX, 0
+    while calm < 3:
+        assert time.monotonic() < until_s and all(map(process_cpu_s, node_pids)), "the nodes do not settle"
+        time.sleep(LOOK_S)
+        applied = {user.execute("SELECT sum(applied) FROM nsync_branch").fetchone() for user in users}
+        is_due = any(user.execute(f"SELECT WHERE {_WAITING}").fetchall() for user in users)
+        calm = 0 if len(applied) > 1 or is_due else calm + 1
+
+
 class Pair:
     """atlas and cms, each with a user's connection."""
 
@@ -46,14 +57,7 @@ class Pair:
         run([sys.executable, "-m", "nsync", *arguments], server_environment(self.layout.instance(name)))
 
     def settle(self) -> None:
-        """Waits until three looks find that both have applied the same, and that nothing is due."""
-        until_s, calm = time.monotonic() + SETTLE_S_MAX, 0
-        while calm < 3:
-            assert time.monotonic() < until_s and all(map(process_cpu_s, self._nodes)), "the nodes do not settle"
-            time.sleep(LOOK_S)
-            applied = {self.value(name, "SELECT sum(applied) FROM nsync_branch") for name in self.users}
-            is_waiting = len(applied) > 1 or any(self.value(name, f"SELECT {_WAITING}") for name in self.users)
-            calm = 0 if is_waiting else calm + 1
+        settle(list(self.users.values()), self._nodes)
 
     def calm_down(self) -> None:
         """Ends the work that PostgreSQL has left from loading, and measures the idle nodes."""

@@ -1,6 +1,6 @@
 """Lists the lines of the benchmark page, each with nsync's figure beside a rival or a baseline.
 
-A recorded row that no line names only detects regressions.
+A recorded row that no line names only detects regressions, unless it misses its goal.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, Optional
 
+from benchmarks.families import is_missed
 from benchmarks.life import used
 from benchmarks.report.headlines import NOT_MEASURED, Results, by_name, table
 from benchmarks.results import Row, number
@@ -33,7 +34,8 @@ TABLES: Mapping[str, Sequence[Line]] = {
         Line("locks_parked_mib", "the memory for {units} files that are parked for a lock (parking them took {wall_s} s)", "MiB", None),
         Line("steady_vs_core", "one member publishes small changes for {seconds} s without a growing delay (at most {lag} s), with one core for each member", "changes/s", "Rucio's core makes them on one core"),
         Line("eight_members_lag_s", "the longest delay while 8 members on one machine each commit {rate} changes a second", "s", None),
-        Line("release_vs_client", "{units} new files are registered at a peer", "files/s", "copying with `rucio.client`"),
+        Line("release_vs_client", "{units} new files are registered at a peer, over HTTP", "files/s", "a script with `rucio.client`, on the same files"),
+        Line("release_vs_client", "the same", "files/s", "that script, if it leaves out GUIDs and events", ("ours", "rival_no_meta")),
         Line("age_old_cpu_ms", "a new member joins after {units} small changesets, at round trips of 200 ms to its peer and 1 ms to its database", "s", "the same data in one changeset", ("wall_s", "at_once_wall_s")),
     ),
     "host": (
@@ -107,6 +109,10 @@ CRDT_LINES = {
 """The tasks of the table that has two rivals, by their rows."""
 
 
+def our_cell(figure: str, row: Row) -> str:
+    return f"**{figure}** ([goal missed](#which-goals-are-missed))" if is_missed(row) else f"**{figure}**"
+
+
 def crdt(results: Results) -> Iterator[str]:
     """Yields the table of `nsync.crdt`."""
     if "crdt" not in results:
@@ -115,7 +121,7 @@ def crdt(results: Results) -> Iterator[str]:
     rows, cells = by_name(results), []
     for row, task in CRDT_LINES.items():
         figures = {name: number(value) for name, value in rows[row].figures.items()}
-        cells.append((task.format(**figures), f"**{figures['ours']}**", figures["rival"], figures["loro"]))
+        cells.append((task.format(**figures), our_cell(figures["ours"], rows[row]), figures["rival"], figures["loro"]))
     yield from table(("task", "`nsync.crdt`", "pycrdt", "loro"), cells)
 
 
@@ -132,7 +138,7 @@ def compared(lines: Sequence[Line], results: Results) -> Iterator[str]:
 def _cells(line: Line, row: Row) -> tuple[str, str, str, str]:
     figures = {name: number(value) for name, value in {"ours": row.value, **row.figures}.items()}
     our_figure, rival_figure = line.figures
-    task, ours = line.task.format(**figures), f"**{figures[our_figure]} {line.unit}**"
+    task, ours = line.task.format(**figures), our_cell(f"{figures[our_figure]} {line.unit}", row)
     if line.rival is None:
         return task, ours, "", ""
     return task, ours, line.rival, f"{figures[rival_figure]} {line.unit}"

@@ -9,6 +9,7 @@ import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Optional
 
+from benchmarks.families import GOALS, is_missed
 from benchmarks.life.family import times_logical, whole_us
 from benchmarks.life.workloads import ATTACHMENTS, BULK, WORKLOADS
 from benchmarks.report.recorded import Result
@@ -42,21 +43,29 @@ def _about(value: float) -> str:
     return f"{float(f'{value:.2g}'):,.10g}"
 
 
+def goals_missed(results: Results) -> str:
+    rows = [row for row in by_name(results).values() if row.name in GOALS]
+    return f"nsync misses {sum(map(is_missed, rows))} of the {len(rows)} goals that its benchmarks measure."
+
+
 # ---- the README
 
 
 def readme(results: Results) -> Iterator[str]:
-    """Yields what a user compares, each with its case, and the worst workload beside logical
-    replication."""
+    """Yields what a user compares, each with its case, and the workload with the worst ratio to
+    logical replication."""
     rows, lines = by_name(results), []
-    for name, case, rival in (
-        ("release_vs_client", "{units:,.0f} new files are registered at another Rucio", "a script with `rucio.client`"),
-        ("download_vs_rucio_reader", "a reader downloads {units:,.0f} files of 1 MB", "`rucio download`"),
-    ):
-        if name in rows:
-            figures = rows[name].figures
-            ours, theirs = (f"{_about(figures[side])} files/s" for side in ("ours", "rival"))
-            lines.append((case.format(**figures), ours, f"{rival}: {theirs}"))
+    if release := rows.get("release_vs_client"):
+        ours, theirs, no_meta = (_about(release.figures[side]) for side in ("ours", "rival", "rival_no_meta"))
+        case = (
+            f"the same {release.figures['units']:,.0f} new files are registered at another Rucio, both sides over HTTP"
+        )
+        rival = f"a script with `rucio.client`: {theirs} files/s, or {no_meta} if it leaves out GUIDs and events"
+        lines.append((case, f"{ours} files/s", rival))
+    if download := rows.get("download_vs_rucio_reader"):
+        ours, theirs = (f"{_about(download.figures[side])} files/s" for side in ("ours", "rival"))
+        case = f"a reader downloads {download.figures['units']:,.0f} files of 1 MB"
+        lines.append((case, ours, f"`rucio download`: {theirs}"))
     if load := rows.get("real_load_minutes"):
         case = f"{load.figures['units']:,.0f} files, the size of CERN's Open Data portal, reach a second member"
         lines.append((case, f"{_about(load.value)} CPU minutes", ""))
@@ -66,7 +75,8 @@ def readme(results: Results) -> Iterator[str]:
         name, worst = max(workloads.items(), key=lambda item: times_logical(item[1]))
         ours, theirs = (f"{_about(us / 1000)} CPU ms" for us in (whole_us(worst), worst["logical"]))
         rival = "PostgreSQL's logical replication, which signs and merges nothing"
-        lines.append((f"the worst of all measured changes: {WORKLOADS[name].title}", ours, f"{rival}: {theirs}"))
+        case = f"the worst ratio to logical replication among {len(workloads)} workloads: {WORKLOADS[name].title}"
+        lines.append((case, f"{ours}, without HTTP", f"{rival}: {theirs}"))
     yield from table(("case", "nsync", "compared with"), lines) if lines else [f"This is {NOT_MEASURED}."]
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 
-from benchmarks.families import FAMILIES
+from benchmarks.families import FAMILIES, GOALS, is_missed
 from benchmarks.life.family import times_logical, whole_us
 from benchmarks.life.workloads import WORKLOADS
 from benchmarks.report import comparisons, headlines, picture, recorded
@@ -25,7 +25,7 @@ def made(root: Path) -> dict[str, str]:
     results = recorded.read(root)
 
     def replaced(block: re.Match[str]) -> str:
-        return block[1] + "".join(f"{line}\n" for line in _BLOCKS[block[2]](results)) + block[3]
+        return block[1] + "".join(f"{line}\n" for line in _lines(block[2], results)) + block[3]
 
     paths = (PAGE, "README.md", "docs/README.md", "docs/operator/capacity.md")
     texts = {path: _BLOCK.sub(replaced, (root / path).read_text(encoding="utf-8")) for path in paths}
@@ -37,6 +37,26 @@ def made(root: Path) -> dict[str, str]:
 def write(root: Path) -> None:
     for path, text in made(root).items():
         (root / path).write_text(text, encoding="utf-8")
+
+
+def _lines(mark: str, results: Results) -> list[str]:
+    """Returns the lines after a mark, with the commits of their figures."""
+    if mark == "run":
+        return list(_run(results))
+    block = _BLOCKS[mark]
+    lines = list(block(results))
+    # A commit is named if the block would differ without its results, so none can be forgotten.
+    commits = [
+        commit
+        for commit in sorted({result.run.commit for result in results.values()})
+        if list(block({family: result for family, result in results.items() if result.run.commit != commit})) != lines
+    ]
+    if not commits:
+        return lines
+    note = f"Measured on {' and '.join(f'commit {commit}' for commit in commits)}."
+    if mark == "headlines":
+        note += f" {headlines.goals_missed(results)}"
+    return [*lines, "", *fill(note)]
 
 
 def _workload_rows(results: Results) -> dict[str, Row]:
@@ -54,18 +74,31 @@ def _workloads(results: Results) -> Iterator[str]:
         return
     yield from (f"![The CPU of each workload with nsync and with logical replication.]({Path(PICTURE).name})", "")
     heads = ("workload", "size", "nsync, CPU for each", "logical replication", "times as much")
-    yield from table(heads, [_cells(name, row.figures) for name, row in _workload_rows(results).items()])
+    yield from table(heads, [_cells(name, row) for name, row in _workload_rows(results).items()])
 
 
-def _cells(name: str, figures: Mapping[str, float]) -> tuple[str, ...]:
-    workload = WORKLOADS[name]
+def _cells(name: str, row: Row) -> tuple[str, ...]:
+    workload, figures = WORKLOADS[name], row.figures
     size = f"{number(figures['units'])} {workload.unit}s"
-    ours, rival = f"**{number(whole_us(figures))} µs**", f"{number(figures['logical'])} µs"
+    ours, rival = comparisons.our_cell(f"{number(whole_us(figures))} µs", row), f"{number(figures['logical'])} µs"
     return workload.title, size, ours, rival, number(times_logical(figures))
 
 
+def _missed(results: Results) -> Iterator[str]:
+    """Lists each row that misses its goal, with enough digits to show a narrow miss."""
+    yield headlines.goals_missed(results)
+    lines = [
+        (f"`{row.name}`", str(GOALS[row.name]), f"**{row.value:,.5g}** {row.what}")
+        for _, row in sorted(headlines.by_name(results).items())
+        if is_missed(row)
+    ]
+    if lines:
+        yield from ("", *table(("row", "goal", "result"), lines))
+
+
 def _run(results: Results) -> Iterator[str]:
-    """Names each run with its families, the smallest first."""
+    """Names each commit and machine with its families, the fewest first. Recording can be resumed,
+    so equal commits do not mean one run."""
     runs: dict[recorded.Run, list[str]] = {}
     for family in FAMILIES:
         if family in results:
@@ -77,7 +110,7 @@ def _run(results: Results) -> Iterator[str]:
             subject = f"The figures of {', '.join(f'`{family}`' for family in families)}"
         loads = [load for family in families if (load := results[family].load) is not None]
         busy = f" The load was at most {max(loads)} when a family began." if loads else ""
-        yield from fill(f"{subject} are from one run of commit {run.commit}, on {run.machine}.{busy}", "- ")
+        yield from fill(f"{subject} were measured on commit {run.commit}, with {run.machine}.{busy}", "- ")
     if missing := [f"`{family}`" for family in FAMILIES if family not in results]:
         yield from fill(f"These families are {headlines.NOT_MEASURED}: {', '.join(missing)}.", "- ")
 
@@ -86,7 +119,7 @@ _BLOCKS: Mapping[str, Callable[[Results], Iterator[str]]] = {
     "workloads": _workloads,
     **{mark: partial(comparisons.compared, lines) for mark, lines in comparisons.TABLES.items()},
     "crdt": comparisons.crdt,
-    "run": _run,
+    "missed": _missed,
     "headlines": headlines.readme,
     "portal": headlines.portal,
     "disk": headlines.disk,
