@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 from collections.abc import Callable, Collection
@@ -10,13 +11,18 @@ from typing import Optional
 from xml.etree import ElementTree
 
 import pytest
+from benchmarks import families
 from benchmarks.__main__ import main
 from benchmarks.families import FAMILIES, GOALS
 from benchmarks.life.workloads import WORKLOADS
 from benchmarks.report import comparisons, headlines, pages, recorded
 from benchmarks.results import Row
 
+from tests.support.plugins import left_out
+
 ROOT = Path(__file__).parents[2]
+MISSED = "([goal missed](#which-goals-are-missed))"
+WORST = "the worst ratio to logical replication among 12 workloads"
 FOLLOWER_FIGURES = {"files": 1000, "us": 30, "core_us": 20, "small_ms": 4, "large_ms": 5}
 
 
@@ -56,7 +62,7 @@ def test_a_table_shows_the_lines_that_are_recorded() -> None:
 
 
 @pytest.mark.parametrize("workload", [*headlines.CHANGES, "one_file", "one_dataset"])
-def test_the_readme_gives_the_worst_workload(workload: str) -> None:
+def test_the_readme_gives_the_workload_with_the_worst_ratio(workload: str) -> None:
     results = recorded.read(ROOT)
     slow = {"sender": 990_000, "receiver": 0, "checks": 0, "writer": 0, "logical": 1}
     rows = [
@@ -64,7 +70,28 @@ def test_the_readme_gives_the_worst_workload(workload: str) -> None:
         for row in headlines.by_name(results).values()
     ]
     *_, worst = headlines.readme(results_of(*rows))
-    assert worst.startswith(f"| the worst of all measured changes: {WORKLOADS[workload].title} | 990 CPU ms |")
+    assert worst.startswith(f"| {WORST}: {WORKLOADS[workload].title} | 990 CPU ms, without HTTP |")
+
+
+@pytest.mark.parametrize("page", ["README.md", pages.PAGE, "docs/operator/capacity.md"])
+def test_each_table_of_figures_is_followed_by_its_commit(page: str) -> None:
+    """This includes the tables that are written by hand."""
+    text = (ROOT / page).read_text(encoding="utf-8")
+    tables = re.findall(r"((?:^\|.*\n)+)((?:^[^|#\n].*\n|\n)*)", text, re.MULTILINE)
+    of_figures = [(table, after) for table, after in tables if re.search(r" \| \**\d", table)]
+    assert of_figures
+    assert [table for table, after in of_figures if not re.search(r"on\scommit\s[0-9a-f]{8}", after)] == []
+
+
+@pytest.mark.long
+@pytest.mark.postgres
+@pytest.mark.servers
+def test_real_nodes_and_the_script_make_the_same_rows() -> None:
+    """The family fails if one of its four databases differs."""
+    left_out.program("memcached", "memcached")
+    rows = families.measure("stock_client", None, entries=2000)
+    assert rows is not None
+    assert [row.figures["units"] for row in rows] == [20]
 
 
 class Checkout:
@@ -112,6 +139,9 @@ class Checkout:
     def text(self, path: str = pages.PAGE) -> str:
         return " ".join((self.root / path).read_text(encoding="utf-8").split())
 
+    def block(self, mark: str, path: str = pages.PAGE) -> str:
+        return self.text(path).partition(f"<!-- measured: {mark} --> ")[2].partition(" <!--")[0]
+
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Checkout:
@@ -125,11 +155,12 @@ def test_a_run_changes_nothing_unless_it_is_recorded(checkout: Checkout) -> None
 
 def test_a_whole_run_gives_one_commit_all_results_and_the_picture(checkout: Checkout) -> None:
     assert checkout.run("--record") == (0, list(FAMILIES))
-    assert f"from one run of commit {checkout.code}" in checkout.text()
+    assert f"All figures were measured on commit {checkout.code}" in checkout.text()
     assert "| a release of new files | 10 files | **80 µs** | 14 µs | 5.71 |" in checkout.text()
+    assert f"scope not shared | 10 datasets | **80 µs** {MISSED} |" in checkout.text()
     assert "| download 10 files of 1 MB, without an account | **10 files/s** | `rucio download` |" in checkout.text()
     assert "not yet measured" not in checkout.text() + checkout.text("README.md")
-    assert "| the worst of all measured changes: a release of new files |" in checkout.text("README.md")
+    assert f"| {WORST}: a release of new files |" in checkout.text("README.md")
     assert "| publishing ten million new files | 8.3 minutes |" in checkout.text("docs/operator/capacity.md")
     labels = set(ElementTree.parse(checkout.root / pages.PICTURE).getroot().itertext())
     assert {workload.title for workload in WORKLOADS.values()} <= labels
@@ -141,7 +172,8 @@ def test_a_run_goes_on_with_the_family_that_failed_also_after_its_pages_were_com
     assert not (checkout.root / pages.PICTURE).exists()
     checkout.commit()
     assert checkout.run("--record") == (0, ["life"])
-    assert f"from one run of commit {checkout.code}" in checkout.text()
+    assert f"All figures were measured on commit {checkout.code}" in checkout.text()
+    assert "one run" not in checkout.text()
     assert checkout.run("--record", "query") == (0, ["query"])
     assert checkout.run("--record", "--quick") == (0, list(FAMILIES))
 
@@ -151,9 +183,32 @@ def test_families_of_different_commits_each_name_their_own(checkout: Checkout) -
     before = checkout.code
     checkout.change_code()
     checkout.run("--record", "query")
-    assert f"`life`, `life.attachments`, `life.single` are from one run of commit {before}" in checkout.text()
-    assert f"`query` are from one run of commit {checkout.code}" in checkout.text()
+    assert f"`life`, `life.attachments`, `life.single` were measured on commit {before}" in checkout.text()
+    assert f"`query` were measured on commit {checkout.code}" in checkout.text()
     assert "All figures" not in checkout.text()
+    assert checkout.block("workloads").endswith(f"| Measured on commit {before}.")
+    assert checkout.block("searches").endswith(f"| Measured on commit {checkout.code}.")
+    assert checkout.block("follow") == "This is not yet measured."
+    assert checkout.code not in checkout.block("headlines", "README.md")
+    checkout.run("--record", "stock_client")
+    assert set(re.findall(r"commit (\w+)", checkout.block("headlines", "README.md"))) == {before, checkout.code}
+
+
+def test_each_missed_goal_is_shown_also_if_no_table_has_its_row(checkout: Checkout) -> None:
+    rows = [
+        Row("follow_vs_core", 1.501, "times", FOLLOWER_FIGURES),
+        Row("follow_memory", 512, "MiB"),
+        Row("verify_two_workers", 1.6, "times"),
+        Row("commit_to_visible_ms", 9999, "ms, without a goal", {"slowest": 1, "rival": 1}),
+    ]
+    recorded.save(checkout.root, "any", results_of(*rows)["any"])
+    checkout.run("--pages")
+    assert "misses 2 of the 3 goals" in checkout.text("README.md")
+    assert "| `follow_vs_core` | ≤ 1.5 | **1.501** times |" in checkout.block("missed")
+    assert "| `verify_two_workers` | ≥ 1.7 | **1.6** times |" in checkout.block("missed")
+    assert "follow_memory" not in checkout.block("missed")
+    assert f"| **30 CPU µs** {MISSED} |" in checkout.block("follow")
+    assert "| **512 MiB** |" in checkout.block("follow")
 
 
 def test_code_that_no_commit_names_is_not_recorded(checkout: Checkout, capsys: pytest.CaptureFixture[str]) -> None:
