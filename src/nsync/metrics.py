@@ -74,7 +74,7 @@ class FoundByChecks(Collector):
     def collect(self) -> Iterator[GaugeMetricFamily]:
         problems, notes = ({(code,): count for code, count in its.items()} for its in (self.problems, self.notes))
         yield _gauge("nsync_problems", "Problems that 'nsync status' reports", ["code"], problems)
-        yield _gauge("nsync_notes", "Notes of 'nsync status', which need no attention", ["code"], notes)
+        yield _gauge("nsync_notes", "Notes of 'nsync status', which do not change its exit code", ["code"], notes)
         what = "Public collections, by the result of their comparison with what their home holds"
         yield _gauge("nsync_public_collections", what, ["state", "cause"], self.collections)
         what = "Public datasets, by their home and the number of organisations that hold all their files"

@@ -24,7 +24,8 @@ from nsync.federation.signing import Signing
     "--proposal",
     type=param_types.NAME,
     metavar="ID",
-    help="Sign exactly the request with this id. Needed if a name fits several, or if the request changes more.",
+    help="Sign exactly the request with this id. Needed if a name fits several requests, or if the request"
+    " makes further changes.",
 )
 @signs_charter
 def approve(

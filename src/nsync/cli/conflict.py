@@ -17,6 +17,7 @@ from nsync.errors import some_of
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.parked import Batch, ParkedFact
 from nsync.store.parked_codes import LOCK_ADVICE, BatchKind
+from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.curation.conflicts import OpenConflict, Unresolved
@@ -137,7 +138,10 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
     preview, question = library.decisions.preview_accept(batch), _Question(yes)
     if not json_:
         name = Batch(batch, BatchKind.PARTIAL).name
-        click.echo(f"{preview.written} facts of {batch} fit, {len(preview.rest)} stay parked as '{name}':")
+        click.echo(
+            f"{counted(preview.written, 'fact')} of {batch} can be written,"
+            f" {len(preview.rest)} will stay parked as '{name}':"
+        )
         causes = [parked_fact for parked_fact in preview.rest if parked_fact.is_cause]
         _print_parked(sorted(causes, key=lambda parked_fact: parked_fact.reason), all_=False)
         _print_waiting(len(preview.rest) - len(causes))
@@ -176,7 +180,7 @@ def publish(batch: str, yes: bool, json_: bool) -> None:
     if json_:
         as_json({"batch": batch, "published": count})
     else:
-        click.echo(f"the node publishes {count} facts again")
+        click.echo(f"the node publishes {counted(count, 'fact')} again")
 
 
 class _Question(Dialogue):

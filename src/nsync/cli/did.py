@@ -31,8 +31,8 @@ def hide(did: str, json_: bool) -> None:
     """Take DID (SCOPE:NAME) of another organisation out of this Rucio.
 
     It stays hidden, whatever others publish about it, until 'nsync did unhide'. The content of a
-    hidden collection stays visible. Other instances are not affected. If local rules or users need
-    the DID, nothing changes.
+    hidden collection stays visible. Other instances are not affected. The command fails if a local
+    rule or collection needs the DID. For your own data, use 'nsync did withdraw'.
 
     Exit codes: 0 done, 1 failed.
     """

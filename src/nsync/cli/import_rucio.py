@@ -142,9 +142,9 @@ def rucio(print_unit: bool, json_: bool, **given: Any) -> None:
     It is no failure if a DID is skipped, a file has no replica at --rse, or an RSE is left out
     because --scheme excludes it or outsiders cannot read it. Each of these is reported.
 
-    Exit codes: 0 imported, except for these, 1 failed, 2 wrong usage, 3 some could not be read:
-    run it again, 4 something is refused or incomplete, or removals need approval, 5 the source does
-    not answer, 130 interrupted.
+    Exit codes: 0 imported, 1 failed, 2 wrong usage, 3 some could not be read: run it again, 4
+    something is refused or incomplete, or removals need approval, 5 the source does not answer, 130
+    interrupted.
     """
     _check_usage(given, print_unit)
     options = _options(given)

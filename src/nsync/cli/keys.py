@@ -60,7 +60,8 @@ def rotate(
     Until then the old key stays valid, and the same command revokes it later.
 
     If a wrong clock has stamped a change far ahead ('stamp-ahead' in 'nsync status'), the old key
-    is revoked at once from before that change. The new key states it and all later ones again.
+    is revoked at once from before that change. The new key signs that change and all later ones
+    again.
 
     With --stolen, the old key is revoked immediately. The command shows each branch of its log
     first. Without --stolen, --keep and --drop create no new key: they correct a revocation of your

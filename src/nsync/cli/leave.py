@@ -21,8 +21,9 @@ def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> No
     their logs in any case. Nothing changes in this Rucio, except that nothing is captured any more.
     Let the node run until this command has ended.
 
-    With its last instance the organisation leaves. It can never come back with the same name or
-    scope prefixes, and no heir can take over its data: see 'nsync charter roots' first.
+    If this is your last instance, your organisation leaves too. It can never come back with the
+    same name or scope prefixes, and no heir can take over its data: see 'nsync charter roots'
+    first.
 
     The command lists the public data that have no other copy before it asks. At the end it says
     whether you may switch off. If not, run it again after the other members have approved.

@@ -25,6 +25,7 @@ from nsync.cli.options import examples
 from nsync.errors import CharterChanged, NsyncError
 from nsync.rucio_access.host import process, release
 from nsync.rucio_access.host.server_file import use_server_file, why_unreadable
+from nsync.wording import hint, meant
 
 CONNECT_S_MAX = 10
 """Limits how long a command waits for a PostgreSQL server that does not answer, unless the URL
@@ -55,11 +56,11 @@ _client, _server, _testbed, _producer = map(_of, ("client", "rucio", "testbed", 
 
 GROUPS = {
     "For users, with Rucio's client": {
-        "query": _client("query:query", "Find shared DIDs, at your instance or at others."),
+        "query": _client("query:query", "Search open data and other shared DIDs."),
         "download": _client("download:download", "Download files, wherever they are stored."),
         "cite": _client("cite:cite", "Print how to cite open data: text, BibTeX or DataCite."),
         "files": _client("files:files", "Print the URLs of files, for streaming."),
-        "upload": _client("upload:upload", "Add files to a dataset, all of them or none."),
+        "upload": _client("upload:upload", "Add files to a dataset, or publish a folder as a record."),
         "login": _client("login:login", "Work at another instance with the command 'rucio'."),
     },
     "For operators: membership in the federation": {
@@ -81,7 +82,7 @@ GROUPS = {
         "bridge": _server("bridge:bridge", "Install, audit, rebuild or remove nsync in the database."),
     },
     "For curators and operators: data and access": {
-        "did": _server("provenance:did", "List open data; trace, hide or take back a DID."),
+        "did": _server("provenance:did", "List open data; trace, hide or withdraw a DID."),
         "import": _server("importing:import_", "Register records, or the open data of another Rucio."),
         "log": _server("provenance:log", "List the changes of a DID, with their authors."),
         "explain": _server("provenance:explain", "Explain why a DID is shown as it is."),
@@ -104,6 +105,15 @@ GROUPS = {
 
 COMMANDS = {name: row for group in GROUPS.values() for name, row in group.items()}
 
+TASKS = {
+    "search": "nsync query --text WORDS",
+    "publish": "nsync upload --publish --rse RSE SCOPE:NAME FOLDER",
+    "suspend": "rucio opendata did update --state suspended SCOPE:NAME",
+    "withdraw": "nsync did withdraw SCOPE:NAME",
+    "hide": "nsync did hide SCOPE:NAME",
+}
+"""The words that people try as commands, each with the command that does it."""
+
 
 class LazyGroup(click.Group):
     """Groups commands that are loaded when they are called."""
@@ -115,6 +125,13 @@ class LazyGroup(click.Group):
         row = COMMANDS.get(cmd_name)
         return None if row is None else _load(cmd_name, row)
 
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[Optional[str], Optional[click.Command], list[str]]:
+        if not ctx.resilient_parsing:  # the shell completes unfinished words
+            _refuse_unknown_command(ctx, args)
+        return super().resolve_command(ctx, args)
+
     def invoke(self, ctx: click.Context) -> object:
         """Runs the subcommand. It may import packages while it runs, so a missing one is reported
         here too."""
@@ -123,6 +140,10 @@ class LazyGroup(click.Group):
         except ModuleNotFoundError as error:
             name = str(ctx.invoked_subcommand)
             raise _missing_package(name, COMMANDS[name], error) from error
+        except KeyboardInterrupt:
+            if ctx.invoked_subcommand not in (None, "serve", "dashboard", "demo", "testbed"):  # Ctrl-C ends these
+                click.echo("\nThe command has not finished. To finish it, run it again.", nl=False, err=True)
+            raise
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Lists the commands from the table, without loading them."""
@@ -130,6 +151,21 @@ class LazyGroup(click.Group):
         for heading, group in GROUPS.items():
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), row.help) for name, row in group.items()])
+
+
+def _refuse_unknown_command(ctx: click.Context, words: list[str]) -> None:
+    """Raises UsageError with a suggestion if a command or subcommand does not exist."""
+    for word in words:
+        group = ctx.command
+        if not isinstance(group, click.Group) or word.startswith("-"):
+            return
+        if (command := group.get_command(ctx, word)) is None:
+            names = group.list_commands(ctx)
+            nearest = meant(word, [*TASKS, *names])
+            if nearest in TASKS and nearest not in names:
+                ctx.fail(f"No such command {word!r}. To {nearest} data, run: {TASKS[nearest]}")
+            ctx.fail(f"No such command {word!r}{hint(word, names) or '.'}")
+        ctx = click.Context(command, ctx, word)
 
 
 def _load(name: str, row: LazyCommand) -> click.Command:
@@ -216,7 +252,30 @@ def user_text(error: Exception) -> Optional[str]:
         return advice
     if isinstance(error, OSError) and error.filename is not None:
         return f"{error.filename} cannot be used: {error.strerror}; check the path, and its permissions"
-    return text if type_names & {"OSError", "RucioException"} else None
+    if "RucioException" in type_names:
+        return _details_of(cause) or text
+    return text if "OSError" in type_names else None
+
+
+_WITH_WHOLE_DETAILS = {
+    "AccessDenied",
+    "DataIdentifierAlreadyExists",
+    "DataIdentifierNotFound",
+    "InputValidationError",
+    "InsufficientAccountLimit",
+    "InvalidObject",
+    "RSENotFound",
+    "RucioException",
+    "ScopeNotFound",
+    "UnsupportedOperation",
+}
+"""The errors of Rucio whose general first sentence adds nothing to their details."""
+
+
+def _details_of(error: BaseException) -> Optional[str]:
+    """Returns the details of an error of Rucio; None if they are not enough, as a bare name."""
+    details = str(error).rpartition("\nDetails: ")[2]
+    return details if type(error).__name__ in _WITH_WHOLE_DETAILS and " " in details else None
 
 
 def _about_configuration(error: Exception, type_names: set[str], text: str) -> Optional[str]:

@@ -26,8 +26,9 @@ def status(json_: bool) -> None:
     needs attention.
 
     One sentence summarises the state. It is followed by each problem with the command that fixes
-    it, by notes that need no attention, and by the logs that are not complete here or at a peer.
-    The state of a peer is what it last reported to the node.
+    it, by notes, and by the logs that are not complete here or at a peer. Notes do not change the
+    exit code, but read them: some name a risk. The state of a peer is what it last reported to the
+    node.
 
     Exit codes: 0 no problems, 1 failed, 3 something must still be fetched, applied or published, 4
     something needs attention.

@@ -89,10 +89,7 @@ def ago(then_ms: Optional[int], now_ms: int) -> str:
 
 def statement(statement: StatementReport) -> str:
     """Returns one entry of `nsync log`."""
-    return (
-        f"{statement.time} {statement.author} {statement.seq} {statement.about}: {statement.said}\n"
-        f"  {statement.standing}: {statement.why}"
-    )
+    return f"{statement.time} {statement.author} {statement.seq} {statement.words}"
 
 
 def did_title(status: DidStatus) -> str:
@@ -118,7 +115,9 @@ def did_lines(status: DidStatus) -> Iterator[str]:
         if progress.why:
             yield f"{progress.effect} at {name}: {progress.why}"
     yield f"shown: {status.shown or 'nothing'}"
-    if status.opendata == SUSPENDED:
+    if status.withdrawal is not None:
+        yield str(status.withdrawal)
+    elif status.opendata == SUSPENDED:
         listing = "may still show it here, as rows are parked" if status.parked else "leaves it out"
         yield (
             f"open data: SUSPENDED. Rucio's open-data listing {listing}, and it is still shared;"

@@ -85,23 +85,27 @@ class _DryRun(Exception):
 )
 @click.option("--create", is_flag=True, help="Create the dataset if it is missing, together with its files.")
 @click.option(
-    "--skip", is_flag=True, help="Report and skip empty folders, special files, broken links, and a record's secrets."
+    "--skip",
+    is_flag=True,
+    help="Report and skip empty folders, special files, broken links, and files of a record that look like secrets.",
 )
 @click.option(
     "--exclude",
     multiple=True,
     type=param_types.TEXT,
     metavar="PATTERN",
-    help="Leave out what this pattern of .gitignore matches. It may begin with the folder.",
+    help="Leave out matching files. Write PATTERN as in .gitignore, with or without the folder's name.",
 )
 @click.option(
     "--include",
     multiple=True,
     type=param_types.TEXT,
     metavar="PATTERN",
-    help="Let a record have what this matches, though it looks like a secret.",
+    help="Add matching files to a record even if they look like secrets.",
 )
-@click.option("--record", is_flag=True, help="Make the dataset a draft record, whose files keep their true names.")
+@click.option(
+    "--record", is_flag=True, help="Make the dataset a draft record, which remembers the original path of each file."
+)
 @click.option(
     "--document",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -110,7 +114,7 @@ class _DryRun(Exception):
 @click.option("--doi", type=param_types.TEXT, metavar="DOI", help="The record's DOI. Implies --record.")
 @click.option("--publish", is_flag=True, help="Close the record and make it PUBLIC, for ever. Implies --record.")
 @click.option("--replace", is_flag=True, help="Replace and remove files of a draft without asking.")
-@click.option("--take-doi", is_flag=True, help="Take the DOI from the withdrawn record that has it.")
+@click.option("--take-doi", is_flag=True, help="Move the DOI from a withdrawn record to this one.")
 @click.option("--dry-run", is_flag=True, help="Check and show the record with all its files, and change nothing.")
 @yes_option("Publish without asking for confirmation.")
 @json_option()
@@ -122,10 +126,13 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
     Others see all files at once, when the last one is stored. If the command is interrupted, run it
     again to resume. The folder /data/run1 gives names like run1/raw/a.root.
 
-    A record is created if it is missing, and consists of exactly these files. They are named after
-    it, as in muons-v1--raw--a.root, so each version of a folder can be a record, and any file name
-    works. The document, the DOI and your permissions are checked before anything is stored. Without
-    FILES, the record keeps its files.
+    With --record or --publish, DATASET becomes an open-data record with exactly these files. It is
+    created if it is missing. Uploading again updates a draft to match the folder. The DID of each
+    file begins with the record's name, as in muons-v1--raw--a.root, so two versions of a folder do
+    not collide, and any file name works.
+
+    The document, the DOI and your permissions are checked before anything is stored. Without FILES,
+    the record keeps its files.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """

@@ -38,8 +38,16 @@ _STAYS_SHARED = "some of its content stays shared: it is in a shared scope, or i
     type=param_types.TEXT,
     help="One line for the other operators. It stays in the logs of all members for ever.",
 )
-@click.option("--with-content", is_flag=True, help="Also withdraw what only DID contains, even in a shared scope.")
-@click.option("--delete-files", is_flag=True, help="Also let the reaper delete these files. Implies --with-content.")
+@click.option(
+    "--with-content",
+    is_flag=True,
+    help="Also withdraw its content in shared scopes, unless another collection needs it.",
+)
+@click.option(
+    "--delete-files",
+    is_flag=True,
+    help="Also let Rucio's reaper delete the files from your storage. Implies --with-content.",
+)
 @yes_option("Delete the files without asking for confirmation.")
 @json_option()
 def withdraw(
@@ -51,17 +59,22 @@ def withdraw(
     yes: bool,
     json_: bool,
 ) -> None:
-    """Take each DID (SCOPE:NAME or a DOI) of this organisation out of the shared namespace, whoever
-    holds it.
+    """Take each DID (SCOPE:NAME or a DOI) of this organisation out of the shared namespace, even if
+    another member's collection contains it.
 
-    It stays out until --undo, and only --delete-files changes this Rucio. What was shared only
-    through it leaves too. Members that have a copy, or have attached it, keep their rows and are
-    notified. What was signed stays in the logs. 'nsync did withdrawn' shows who still holds the
-    data.
+    The DID stays withdrawn until --undo. Its content is withdrawn too, unless that is in other open
+    data or in a shared scope. Without --delete-files, the users of this Rucio can still read the
+    data. To suspend a record for them, run 'rucio opendata did update --state suspended DID'.
 
-    --delete-files shows its plan, and asks. It spares the content that other collections need.
+    Members that have a copy, or have attached it, keep their rows and are notified. Published
+    names, checksums and metadata stay in the logs of all members. 'nsync did withdrawn' shows who
+    still holds the data.
 
-    Exit codes: 0 done, 1 failed, a DID is still shared, or a rule or an RSE keeps a file to delete.
+    --delete-files lists the files, and asks for confirmation. It does not delete files that other
+    collections need.
+
+    Exit codes: 0 done, 1 failed. It also fails if a DID is still shared, or if a rule or an RSE
+    prevents the deletion of a file.
     """
     if undo and (reason or delete_files):
         raise click.UsageError(f"{'--reason' if reason else '--delete-files'} cannot be used with --undo")
@@ -115,7 +128,7 @@ def _print_content(dids: Iterable[Did], staying: Mapping[Did, str], deleted: Opt
     for why, alike in groupby(sorted(staying, key=staying.__getitem__), staying.get):
         click.echo(f"some of its content stays shared, since it {why}: {some_of(list(map(str, alike)))}")
         if why == library.taking_back.IN_SHARED_SCOPE:
-            click.echo(f"to take that too, run: nsync did withdraw --with-content {join(map(str, dids))}")
+            click.echo(f"to withdraw that content too, run: nsync did withdraw --with-content {join(map(str, dids))}")
     if deleted is not None:
         click.echo(f"marked for Rucio's reaper: {counted(deleted.replicas, 'replica')}, which no undo brings back")
         click.echo("'nsync did withdrawn' names your RSEs until the reaper has deleted them")
@@ -134,9 +147,15 @@ def _print_withdrawn(did: str, result: Withdrawn) -> None:
     click.echo(f"{did} is withdrawn; if it was ever shared, the node notifies the peers. {undo}")
     click.echo("'nsync did withdrawn' shows which members still hold its rows or files")
     if did in map(str, result.open_here):
-        click.echo(f"the users of this Rucio still see it as open data: make {did} SUSPENDED")
+        click.echo(
+            f"the users of this Rucio still see it as open data; to end that, run:"
+            f" rucio opendata did update --state suspended {quote(did)}"
+        )
     if parents := ", ".join(open_did for open_did in map(str, result.open_here) if open_did != did):
-        click.echo(f"the users of this Rucio still see it in the open data {parents}: suspend that, or detach it")
+        click.echo(
+            f"the users of this Rucio still see it in the open data {parents}:"
+            f" suspend that collection, or detach {did} from it"
+        )
 
 
 @click.command(short_help="List the withdrawn DIDs.", epilog=examples("nsync did withdrawn"))

@@ -27,6 +27,7 @@ from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.completeness import CurrentVerdicts
 from nsync.rucio_bridge.drift import UNHEARD, UNPUBLISHED, Comparison, Difference
 from nsync.store import schema, withheld
+from nsync.store.catalogue import withdrawals
 from nsync.store.comparisons import Verdict
 from nsync.store.parked_codes import BatchKind
 from nsync.store.peers import peer_table
@@ -52,6 +53,8 @@ class DidLog(NamedTuple):
     def as_json(self) -> dict[str, Any]:
         """Returns what `nsync log --json` prints."""
         statements = [{**statement._asdict(), "about": str(statement.about)} for statement in self.statements]
+        for statement in statements:
+            del statement["words"]
         return {"did": str(self.did), "statements": statements, "cut": self.cut}
 
 
@@ -95,6 +98,7 @@ class DidStatus(NamedTuple):
     withheld: list[Withheld]
     cut: bool
     """Tells whether there are older changesets."""
+    withdrawal: Optional[withdrawals.StatedWithdrawal] = None
 
     def as_json(self) -> dict[str, Any]:
         """Returns what `nsync did status --json` prints."""
@@ -226,6 +230,7 @@ def _status(tx: RucioTransaction, did: Did, history: DidHistory) -> DidStatus:
         verdict=None if entry is None else CurrentVerdicts(tx)({did: entry}).get(did),
         withheld=[*withheld.of(tx.connection, [did]), *withheld.in_collection(tx.connection, did, WITHHELD_MAX)],
         cut=history.cut,
+        withdrawal=withdrawals.covering(tx.catalogue, [did]).get(did),
     )
 
 

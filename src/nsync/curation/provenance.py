@@ -14,18 +14,22 @@ from typing import Any, NamedTuple, Optional, Union
 
 from sqlalchemy import select
 
-from nsync.core.catalogue.explain import Explanation
+from nsync.core.catalogue.explain import Explanation, StatementLine
+from nsync.core.catalogue.readings import shown
 from nsync.core.charter.charter import Instance, Organisation, Place
+from nsync.core.charter.permissions import EFFECTIVE
 from nsync.core.log.branches import LogPosition, passes, path_to
 from nsync.core.log.heads import Head
 from nsync.core.namespace import fields, large_values
 from nsync.core.namespace.keys import Attribute, Did, Key, ends_of, fact_of, key_of
+from nsync.crdt import Slot
 from nsync.crdt.clock import Stamp
 from nsync.peer_record import PeerRecord
 from nsync.peer_texts import is_changeset
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END
+from nsync.store.catalogue.withdrawals import is_reason
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.progress import believed_heads
 
@@ -43,6 +47,8 @@ class StatementReport(NamedTuple):
     standing: str
     """Tells whether it is effective, waits, void or superseded."""
     why: str
+    words: str
+    """The statement and its effect for people, in two lines."""
 
 
 class DidHistory(NamedTuple):
@@ -96,15 +102,39 @@ def statement_reports(state: Catalogue, history: DidHistory) -> list[StatementRe
     """Returns the statements of these ops, and their effect, in the order of the ops."""
     by_position: dict[LogPosition, list[StatementReport]] = {position: [] for position in history.positions}
     for key in history.keys:
-        positions = [statement.position for statement, _ in state.history(key)]  # in the same order as the lines
-        for position, line in zip(positions, state.explain(key).lines):
-            if position in by_position:
-                report = StatementReport(line.author, line.seq, line.time, key, line.said, line.outcome, line.standing)
-                by_position[position].append(report)
+        for (statement, _), line in zip(state.history(key), state.explain(key).lines):  # both have the same order
+            if statement.position in by_position:
+                words = _in_words(key, statement.slot, line)
+                report = StatementReport(
+                    line.author, line.seq, line.time, key, line.said, line.outcome, line.standing, words
+                )
+                by_position[statement.position].append(report)
     reports = []
     for of_op in by_position.values():
         reports += sorted(of_op, key=lambda report: str(report.about))
     return reports
+
+
+def _in_words(key: Key, slot: Slot, line: StatementLine) -> str:
+    """Describes a statement. Programs get "withdrawn" for any retraction, but for people that word
+    means 'nsync did withdraw'."""
+    effect = f"{line.outcome}: {line.standing}"
+    if isinstance(key, Attribute) and key.field == fields.WITHDRAWN and (words := _withdrawal_in_words(slot)):
+        return f"{key.fact}: {words}\n  {EFFECTIVE if line.outcome == EFFECTIVE else effect}"
+    return f"{key}: {'retracted' if slot.retract else line.said}\n  {effect}"
+
+
+def _withdrawal_in_words(slot: Slot) -> Optional[str]:
+    """Describes what `withdrawals.statement` has written; None for a value of another form."""
+    if slot.retract:
+        return "the withdrawal is undone"
+    if type(slot.value) is not tuple or list(map(type, slot.value[:2])) != [str, bool]:
+        return None
+    reason, is_finished, *within = slot.value
+    words = "withdrawn" if is_finished else "the withdrawal has begun"
+    if within:
+        words += f" with {':'.join(map(shown, within[:2]))}"
+    return f"{words} (reason: {reason if is_reason(reason) else '?'})" if reason else words
 
 
 def explain_did(state: Catalogue, did: Did, field: Optional[str], newest: int) -> list[Explanation]:
@@ -220,7 +250,8 @@ def _effect_at(branches: Branches, peer: PeerRecord, ends: Sequence[LogPosition]
     # A peer names only its newest batches, and a batch can take in the facts of any other one.
     if report.parked or report.unwritten:
         return Effect(
-            UNKNOWN, "it has parked or postponed changes; this command there shows whether these are among them"
+            UNKNOWN,
+            "it has parked or postponed some changes; run this command there to see whether they concern this DID",
         )
     return Effect(IN_EFFECT)
 

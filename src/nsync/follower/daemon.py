@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import socket
 import threading
 import time
@@ -12,7 +13,7 @@ from datetime import datetime, timezone
 from functools import partial
 from typing import Any, NamedTuple, Optional
 
-from rucio.common.config import config_get, config_get_bool, config_get_list, get_config
+from rucio.common.config import config_get, config_get_bool, get_config
 from rucio.common.utils import pid_exists
 from rucio.core.heartbeat import list_heartbeats
 from rucio.core.monitor import MetricManager
@@ -216,7 +217,7 @@ def read_options() -> Options:
     distance = _option("distance") or str(StorageOptions().distance)
     if not (distance.isascii() and distance.isdigit()):
         raise ConfigError(f"[{SECTION}] distance = {distance} is not a whole number")
-    allowed = config_get_list(SECTION, "allow_storage", raise_exception=False, default=[], check_config_table=False)
+    allowed = [url.strip() for url in (_option("allow_storage") or "").split(",") if url.strip()]
     foreign.SiteStorage({}, allowed, ALLOW_STORAGE)  # so that a wrong URL ends the start, and not each round
     derives = _option("derive_istape") or "false"
     if derives.lower() not in ("true", "false"):
@@ -241,5 +242,10 @@ def _vo() -> str:
     return vo
 
 
+_PASSWORD_OR_COMMENT = re.compile(r"(?P<password>^postgres\S*://[^/@]*@)|(^|\s)[#;].*")
+
+
 def _option(name: str) -> Optional[str]:
-    return config_get(SECTION, name, raise_exception=False, default=None, check_config_table=False) or None
+    """Reads an option without its inline comments, which Rucio's parser leaves in the value."""
+    value = config_get(SECTION, name, raise_exception=False, default="", check_config_table=False)
+    return _PASSWORD_OR_COMMENT.sub(r"\g<password>", value).strip() or None

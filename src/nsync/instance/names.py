@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Optional
 
-from sqlalchemy import Connection, select
+from sqlalchemy import ColumnElement, Connection, select
 from sqlalchemy.orm import Session
 
 from nsync.core.charter.charter import Charter, Instance
@@ -65,12 +65,16 @@ def no_scope(connection: Connection, charter: Charter, scope: str) -> Optional[s
     return None if scope in existing else f"there is no scope {scope!r} here{hint(scope, existing)}"
 
 
+def neighbours(connection: Connection, name: ColumnElement[str], among: ColumnElement[bool], typed: str) -> list[str]:
+    """Returns the values of the column `name` that come just before and after `typed`."""
+    some = select(name).where(among).limit(NEIGHBOURS)
+    sides = (some.where(name >= typed).order_by(name), some.where(name < typed).order_by(name.desc()))
+    return [neighbour for side in sides for neighbour in connection.execute(side).scalars()]
+
+
 def no_did(connection: Connection, charter: Charter, did: Did) -> Optional[str]:
     """Says that neither the catalogue nor this Rucio has `did`; None if one of them has."""
-    name = schema.did.c.name
-    in_scope = select(name).where(schema.did.c.scope == did.scope).limit(NEIGHBOURS)
-    sides = (in_scope.where(name >= did.name).order_by(name), in_scope.where(name < did.name).order_by(name.desc()))
-    near = [neighbour for side in sides for neighbour in connection.execute(side).scalars()]
+    near = neighbours(connection, schema.did.c.name, schema.did.c.scope == did.scope, did.name)
     if did.name in near:
         return None
     if (text := no_scope(connection, charter, did.scope)) is not None:
@@ -92,7 +96,7 @@ def with_doi(connection: Connection, pasted: str) -> list[Did]:
 def no_doi(connection: Connection, pasted: str) -> str:
     """Says why `with_doi` has found nothing."""
     if index.is_behind(connection):
-        return "DOIs are found when the node has run once after the update; start it with 'nsync serve'"
+        return "the node has not indexed the DOIs yet; try again later, and start it if 'nsync status' says so"
     return (
         f"no PUBLIC or SUSPENDED DID has the DOI {doi.parse(pasted) or pasted} here; 'nsync status' shows what has not"
         " arrived yet"

@@ -5,6 +5,7 @@ Each function raises a ConfigError that names the option, its value, and what it
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from configparser import ConfigParser
 from contextlib import contextmanager
@@ -12,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Optional
 
-from rucio.common.config import Config, config_get, config_get_list, get_config
+from rucio.common.config import Config, config_get, get_config
 
 from nsync.errors import ConfigError
 from nsync.instance.option_table import OPTIONS
@@ -27,6 +28,12 @@ SECONDS_MAX = 86_400
 switched off."""
 ONLY_OURS = ("private_metadata", "publish_max", "shared_scopes")
 """The names that are ours in any section, as when they were added at the end of the file."""
+_URLS = ("fts", "allow_storage", "egress_proxy", "egress_direct")
+
+
+def without_comment(urls: str) -> str:
+    """Drops the comments after URLs. Rucio's parser takes them for a part of the value."""
+    return re.sub(r"(^|\s)[#;].*", "", urls).strip()
 
 
 def address(name: str, value: str) -> tuple[str, int]:
@@ -102,15 +109,13 @@ def text(name: str, default: Optional[str] = None) -> str:
         default = OPTIONS[name].default
     value = config_get(SECTION, name, raise_exception=False, default=default, check_config_table=False)
     if value is None:
-        raise not_set(f"[nsync] {name}")
-    return str(value)
+        raise not_set(f"[nsync] {name}", "; if this Rucio is no member yet, first run 'nsync init' or 'nsync join'")
+    return without_comment(str(value)) if name in _URLS else str(value)
 
 
 def words(name: str) -> tuple[str, ...]:
     """Reads a list that is separated by commas."""
-    _assert_listed(name)
-    parts = config_get_list(SECTION, name, raise_exception=False, default=[], check_config_table=False)
-    return tuple(part for part in (str(part).strip() for part in parts) if part)
+    return tuple(filter(None, map(str.strip, text(name, "").split(","))))
 
 
 def _assert_listed(name: str) -> None:

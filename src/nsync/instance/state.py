@@ -334,7 +334,7 @@ class InstanceSummary(NamedTuple):
     problems: tuple[Problem, ...] = ()
     """What the checks have found, the most serious things first."""
     notes: tuple[Problem, ...] = ()
-    """What they have found that needs no attention."""
+    """What they have found that does not change the exit code."""
     tally: Tally = Tally()
     """How the public collections here compare with what their homes have."""
     has_left: bool = False

@@ -23,7 +23,7 @@ class CheckResult(NamedTuple):
     problem: Optional[str]
     """The cause, and the command that fixes it; None if all is well."""
     is_note: bool = False
-    """Tells whether the problem needs no attention."""
+    """Tells whether it is only a note, which does not change the exit code."""
     parts: Sequence[tuple[str, str]] = ()
     """The code and the text of each cause in `problem`. The codes are those of `nsync status`."""
     release: Optional[str] = None

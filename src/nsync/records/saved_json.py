@@ -21,8 +21,8 @@ class UnreadableFile(ValueError):
     """Says why a file cannot be read."""
 
 
-def values_in(path: Path) -> list[Any]:
-    """Returns the values in a file. Raises UnreadableFile."""
+def values_in(path: Path, accepted: str = "only JSON") -> list[Any]:
+    """Returns the values in a file. Raises UnreadableFile, which names the `accepted` forms."""
     try:
         with path.open("rb") as file:
             data = file.read(FILE_BYTES_MAX + 1)
@@ -34,9 +34,10 @@ def values_in(path: Path) -> list[Any]:
     except UnicodeDecodeError as error:
         raise UnreadableFile(f"byte {error.start} is not valid {error.encoding}; save it as UTF-8") from error
     except json.JSONDecodeError as error:
-        raise UnreadableFile(
-            f"it is not valid JSON in line {error.lineno}, column {error.colno}: {error.msg}"
-        ) from error
+        problem = f"it is not valid JSON in line {error.lineno}, column {error.colno}: {error.msg}"
+        if not error.doc.lstrip().startswith(("{", "[")):
+            problem = f"it is not JSON; convert YAML, CFF or XML first. nsync reads {accepted}"
+        raise UnreadableFile(problem) from error
     except RecursionError as error:
         raise UnreadableFile("it is nested too deeply") from error
     except ValueError as error:

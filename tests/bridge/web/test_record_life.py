@@ -170,7 +170,7 @@ class RecordLife(RuleBasedStateMachine):
                 break
             if option := re.search(r"(?<=add )--[a-z-]+|--skip", said):
                 options.append(option[0])
-            elif "name its folder too" in said:
+            elif "the record's folder" in said or "--rse and a folder" in said:
                 with_folder = True
             else:
                 assert (self.did in self.public, "another name" in said) == (True, True), said

@@ -170,7 +170,10 @@ class AccountSource:
             with _as_wrong_request():
                 return self._from_rucio(did)
         except DataIdentifierNotFound:
-            raise DataNotFound(f"there is no DID {did} at {self._client.host}, or you may not see it") from None
+            raise DataNotFound(
+                f"there is no DID {did} at {self._client.host}, or you may not see it; it may also"
+                " be withdrawn, or not have arrived yet"
+            ) from None
 
     def _ask(self, route: str, asked: Json) -> Json:
         with _as_wrong_request():

@@ -44,7 +44,8 @@ RULES = {
     "no-files": "have no files, and are empty datasets",
     "index-files": "have index files, and the files that these list are not imported",
     "no-record-id": "have a recid that is not a number, so they got no record id",
-    "no-doi": "have a doi that is not a DOI, so it appears only in their document",
+    "no-doi": "have a doi that Rucio does not accept (it takes 10.NNNN/ and then letters, digits and -._;()/:),"
+    " so it appears only in their document",
     "large-document": "are too large for a document, so it omits their list of files",
     "no-true-names": "have too many renamed files for their document, so these have no true names",
     "new-folder": "got files outside their base folder, so their true names begin further up",

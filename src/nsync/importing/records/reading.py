@@ -38,7 +38,7 @@ def files_in(paths: Sequence[Path], without: Optional[Path] = None) -> list[Path
 def records_in(path: Path) -> list[Any]:
     """Returns what a file has in place of records. Raises UnreadableFile."""
     try:
-        records = list(_unwrapped(values_in(path)))
+        records = list(_unwrapped(values_in(path, "records in the JSON of the CERN Open Data portal")))
     except RecursionError as error:
         raise UnreadableFile("it is nested too deeply") from error
     if not records:

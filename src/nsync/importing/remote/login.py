@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple, Optional
 
 from nsync.errors import ConfigError
+from nsync.instance.options import without_comment
 
 SECRET_BYTES_MAX = 16 << 10
 """Limits a password or token. Web servers take no longer header."""
@@ -116,6 +117,7 @@ def _with_config(given: SourceLogin, url: str, path: Path) -> SourceLogin:
     except (OSError, ValueError, KeyError, configparser.Error) as error:  # its text may quote the password
         cause = getattr(error, "strerror", None) or "it is not a rucio.cfg with a section [client]"
         raise ConfigError(f"{path} cannot be used: {cause}") from None
+    client.update({key: without_comment(client[key]) for key in ("rucio_host", "auth_host") if key in client})
     if client.get("rucio_host", url).rstrip("/") != url:
         raise ConfigError(f"{path} is for {client['rucio_host']}, and not for {url}; give that address")
     configured = SourceLogin(

@@ -49,6 +49,9 @@ def parked_facts(subject: Subject) -> Iterator[Fault]:
             text = f"{count} of the shared facts are parked, the last ones ({cause.changeset}) for a lock"
             yield Fault(f"{text}: {LOCK_ADVICE}", "nsync doctor", count)
             return
+        if cause is not None and cause.code is ReasonCode.HIDDEN:  # its reason is from before 'nsync did unhide'
+            yield Fault(f"{cause.fact} is no longer hidden, and a running node writes it within 30 s", things=count)
+            return
         why = "" if cause is None else f". Last parked: {cause.changeset}: {cause.reason}"
         yield Fault(f"this Rucio cannot store {count} of the shared facts{why}", things=count)
 

@@ -139,14 +139,21 @@ class CopyGuard:
         """Raises ConfigError, which names the missing option, if the loss is not allowed."""
         if self._allowed.last_copies:
             return
+        if loss.last and loss.withdrawn == loss.last:
+            others = f". That also leaves {counted(loss.second, 'other file')} with one copy" if loss.second else ""
+            raise ConfigError(
+                f"{self._refusal}: {risk(loss)}. Their home has withdrawn them, so add --last-copies to delete"
+                f" them{others}"
+            )
         if loss.last:
             option = "--last-copies to accept that they may be lost"
         elif loss.second and not self._allowed.second_copies:
             option = "--second-copies to accept that only one copy remains"
         else:
             return
+        data = "those that are not withdrawn" if loss.withdrawn else "the data"
         raise ConfigError(
-            f"{self._refusal}: {risk(loss)}. Let another organisation mirror the data first, give them a rule of your"
+            f"{self._refusal}: {risk(loss)}. Let another organisation mirror {data} first, give them a rule of your"
             f" own without a lifetime ('rucio rule add'), or add {option}"
         )
 

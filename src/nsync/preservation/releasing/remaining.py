@@ -26,6 +26,7 @@ from nsync.rucio_access.tables import bystanders
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.replica_marks import MarkedReplica, plain_id
 from nsync.rucio_bridge.sums import Sums
+from nsync.store.catalogue import withdrawals
 
 ENOUGH = 2
 """How many other organisations must have a file, so that its release needs no option."""
@@ -45,6 +46,8 @@ class CopyLoss(NamedTuple):
     """Why its other replicas are no copies."""
     replaced: int = 0
     """How many further ones have an intact copy under a lasting rule at another RSE here."""
+    withdrawn: int = 0
+    """How many of the last copies are of files that their home has withdrawn."""
 
 
 @dataclass
@@ -102,6 +105,9 @@ class RemainingCopies:
         if last := [search.did for search in searches if not search.holders and not search.stays_here]:
             with self._database.reading() as tx:
                 self.bystanders |= bystanders.of(tx.session, last)
+                covering = withdrawals.covering(tx.catalogue, last)
+            withdrawn = [did for did in last if did in covering]
+            self.loss = self.loss._replace(withdrawn=self.loss.withdrawn + len(withdrawn))
         self.files_seen += len(page)
 
     def _ask_one_more_each(self, searches: Sequence[_Search]) -> bool:

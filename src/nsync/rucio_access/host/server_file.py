@@ -116,14 +116,14 @@ def why_unreadable() -> Optional[str]:
     return None
 
 
-def not_set(option: str) -> ConfigError:
+def not_set(option: str, advice: str = "") -> ConfigError:
     """Returns the error for an option that is missing. It names the file that was read, and the one
-    that is needed."""
+    that is needed. `advice` follows if the file is the right one."""
     from rucio.common.config import Config
 
     read = Path(Config().configfile)
     if _names_database(read):
-        return ConfigError(f"{option} is not set in {read}")
+        return ConfigError(f"{option} is not set in {read}{advice}")
     found = _of_server()
     folders = ", ".join(str(path.parent) for path in _candidates())
     hint = f"such as {found}" if found else f"there is none that can be read in {folders}"

@@ -35,7 +35,10 @@ FIXES = {
     ),
     codes.PARKED: "'nsync conflict list' says why this Rucio cannot store it",
     codes.HIDDEN: "'nsync did unhide DID' shows it again",
-    codes.REMOVED: "'nsync diff {scope} --repair --keep-local-keys' lists what is missing, and writes it again",
+    codes.REMOVED: (
+        "'nsync diff {scope} --repair --keep-local-keys' restores what was removed here. If it finds nothing, {home}"
+        " lists files that their own home has withdrawn or deleted: ask {home} to detach them"
+    ),
     codes.EDITED: "'nsync diff {scope} --repair --keep-local-keys' lists the differences, and undoes them",
     codes.TAKEN: "give the local DID another record id; the node then writes this one within 30 s",
     codes.NO_JSON: "Rucio stores JSON metadata and open-data documents only on PostgreSQL",

@@ -135,7 +135,7 @@ class Difference(NamedTuple):
 
     def _effect_of_repair(self) -> str:
         if self.what == EXTRA:
-            return "removes the row"
+            return "removes the row, unless it is a DID that a local account made, or local rules need it"
         if self.what == OTHER and self.catalogue is None:
             return f"deletes it, since {self.owner} has no such value"
         return f"writes what {self.owner} has published"

@@ -179,12 +179,14 @@ class Removal:
 
     def made_here(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
         """Returns the reason for each row that stays because it was made here."""
-        covering = withdrawals.covering(self.catalogue, set(map(did_of, facts)))
+        covering = withdrawals.covering(self.catalogue, {did for fact in facts for did in _dids_in(fact)})
         reasons = {}
         for fact in facts:
             text = f"{fact} left the shared namespace and stays here, unshared, since it was made here"
             if withdrawal := covering.get(did_of(fact)):
                 reasons[fact] = Reason(ReasonCode.WITHDRAWN, f"{text}; {withdrawal}", str(withdrawal))
+            elif isinstance(fact, Attachment) and fact.child in covering:
+                reasons[fact] = Reason(ReasonCode.LOCAL, f"{text}; detach it, since {covering[fact.child]}")
             else:
                 reasons[fact] = Reason(ReasonCode.LOCAL, f"{text}; 'nsync conflict publish' shares it again")
         return reasons

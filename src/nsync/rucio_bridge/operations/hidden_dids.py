@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, did_of
-from nsync.errors import ConfigError
+from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import archives, bystanders, metadata
 from nsync.rucio_access.tables.staging import Stage
@@ -46,7 +46,7 @@ def hide(tx: RucioTransaction, did: Did, now_ms: int, warn: Callable[[str], None
     # What nsync wrote goes first, so that whatever still refers to the DID is local.
     _detach(tx, removal, collections, did, links)
     replicas_in_use = removal.replicas([link for link in links if isinstance(link, Replica)])
-    _delete_did(tx, removal, did, has_replicas_in_use=bool(replicas_in_use), is_locked=is_locked)
+    _delete_did(tx, removal, did, has_replicas_in_use=bool(replicas_in_use), is_locked=is_locked, holders=harmed)
     if harmed:
         warn(bystanders.warning(harmed))
     collections.recount()
@@ -63,7 +63,9 @@ def _detach(tx: RucioTransaction, removal: Removal, collections: CollectionWrite
     archives.remove(tx.session, [link for link in links if isinstance(link, Constituent)])
 
 
-def _delete_did(tx: RucioTransaction, removal: Removal, did: Did, has_replicas_in_use: bool, is_locked: bool) -> None:
+def _delete_did(
+    tx: RucioTransaction, removal: Removal, did: Did, has_replicas_in_use: bool, is_locked: bool, holders: set[Did]
+) -> None:
     """Deletes the row of `did` with its shared JSON. Raises ConfigError if it has a local use."""
     uses = {"rules or transfers"} if has_replicas_in_use else removal.local_uses([did]).get(did, set())
     uses.discard("metadata")  # they are judged below, when the shared JSON has gone
@@ -71,7 +73,10 @@ def _delete_did(tx: RucioTransaction, removal: Removal, did: Did, has_replicas_i
         uses = {"rules"}
     if uses or not removal.removable([did]):
         who = " and ".join(sorted(uses)) or "users"
-        raise ConfigError(f"{did} stays in this Rucio, since local {who} hold it: end that, and hide it again")
+        where = f" (it is needed in {some_of(sorted(map(str, holders)))})" if holders else ""
+        raise ConfigError(
+            f"{did} stays in this Rucio, since local {who} hold it{where}: end that use, and hide it again"
+        )
     metadata.delete_json(tx.session, tx.catalogue.about, [did])
     if removal.dids([did]):
         raise ConfigError(f"{did} stays in this Rucio, since users here wrote metadata of it")

@@ -35,6 +35,7 @@ from sqlalchemy.orm import Session
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace import fields
 from nsync.core.namespace.ops import Grant
+from nsync.rucio_access.host import release
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.rucio_access.tables.visibility import is_shared
@@ -43,6 +44,7 @@ from nsync.store.sql.queries import CHUNK
 from nsync.store.transaction import Transaction
 from nsync.web.did_paths import did_in
 from nsync.web.guests.accounts import Guest
+from nsync.web.uploads import rse_errors
 
 _DIDS, _SHARED = models.DataIdentifier, schema.shared.c
 
@@ -210,16 +212,37 @@ class Call:
 
     def need(self, verb: str, dids: Iterable[DidName]) -> None:
         """Raises AccessDenied unless this organisation has granted `verb` for all `dids`."""
-        for did in dids:
-            if not self.rights.may(verb, did):
-                raise self.no_grant(verb, did)
+        for error in self.missing_grants({verb: dids}):
+            raise error
+
+    def missing_grants(self, needs: Mapping[str, Iterable[DidName]]) -> Iterator[AccessDenied]:
+        """Yields an error for each grant that the guest must ask for. `needs` has DIDs by verb."""
+        reported = set()
+        for verb, dids in needs.items():
+            for did in dids:
+                grant = (did.scope, permission_with(verb))
+                if grant not in reported and not self.rights.may(verb, did):
+                    reported.add(grant)
+                    yield self.no_grant(verb, did)
 
     def no_grant(self, verb: str, did: DidName, before: str = "") -> AccessDenied:
         """Returns the error that tells the guest which grant to ask for."""
         home = self.rights.guest.visitor.instance.name
-        wanted = "write" if verb in VERB_SETS["write"] else verb  # an upload needs several of these
-        command = f"nsync grant add {home} {did.scope} {wanted}"
+        command = f"nsync grant add {home} {did.scope} {permission_with(verb)}"
         return AccessDenied(f"{before}{home} has no grant to {verb} in {did.scope}; ask for: {command}")
+
+    def missing_quota(self, rse: object) -> Iterator[AccessDenied]:
+        """Yields an error unless the guest has a quota at the RSE. Raises it for a foreign one."""
+        if rse not in self.rights.rses_with_quota():
+            rse_errors.refuse_foreign(self.rights.session, str(rse))
+            seen = self.rights.rses()  # a private RSE gets the same answer as a mistyped one
+            unknown = "" if rse in seen else f"{rse_errors.unknown(str(rse), seen)} If it is a private one: "
+            yield self.no_quota(str(rse), unknown)
+
+    def no_quota(self, rse: str, before: str = "") -> AccessDenied:
+        """Returns the error that tells the guest how she can get a quota at an RSE."""
+        limit = release.adapt_commands(f"rucio account limit set {self.me} --rse {rse} --bytes N")
+        return AccessDenied(f"{before}{self.me} has no quota at {rse}; ask for: {limit}")
 
     def refused(self, what: str) -> AccessDenied:
         """Returns the error for something that no guest can do."""
@@ -239,6 +262,17 @@ class Call:
         if not names:
             raise InvalidRSEExpression("RSE Expression resulted in an empty set.")
         return "|".join(sorted(names))
+
+
+def permission_with(verb: str) -> str:
+    """Returns what to grant for a verb. An upload needs several verbs of `write`."""
+    return "write" if verb in VERB_SETS["write"] else verb
+
+
+def refuse_if_any(*errors: AccessDenied) -> None:
+    """Raises the errors as one, with a line for each, so that a user asks the operator once."""
+    if errors:
+        raise AccessDenied("\n".join(error.args[0] for error in errors))
 
 
 def not_for_guests(guest: Guest, what: str) -> AccessDenied:

@@ -18,7 +18,7 @@ from nsync.rucio_access.host import release
 from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES
 from nsync.web.guests import content
 from nsync.web.guests.rights import Call, DidName, NotSeen, dids_in, is_on
-from nsync.web.guests.writes import is_stock_upload, no_quota
+from nsync.web.guests.writes import is_stock_upload
 
 
 def list_rses(call: Call) -> None:
@@ -53,7 +53,7 @@ def list_addresses(call: Call) -> None:
     """Answers with the addresses of files that the guest may upload."""
     rse, arguments = seen_rse(call), flask.request.args
     if rse not in call.rights.rses_with_quota():
-        raise no_quota(call, rse)
+        raise call.no_quota(rse)
     _refuse_lan(call, arguments.get("domain"))
     named = arguments.getlist("lfn")
     if not named or not all(":" in name for name in named):

@@ -15,7 +15,6 @@ from sqlalchemy.orm import Session
 from nsync.clocks import wall_ms
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Instance
-from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store import documents, token_key
@@ -23,7 +22,7 @@ from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
-from nsync.web.guests.rights import DidName
+from nsync.web.guests.rights import DidName, permission_with, refuse_if_any
 
 
 class _Member(NamedTuple):
@@ -61,14 +60,15 @@ def require_grants(session: Session, needed: Sequence[tuple[DidName, str]], what
     if (member := _member(session)) is None:
         return
     me, catalogue, now_ms = member.me, member.catalogue, wall_ms()
+    errors: dict[str, AccessDenied] = {}
     for did, verb in needed:
         scope = member.common(did).scope
         home = catalogue.charter.home(scope)
         if home is not None and not (ruling := catalogue.rulings.may(me, scope, did.name, verb, now_ms)).effective:
-            raise AccessDenied(
-                f"{what or did} would not reach other instances: {ruling.reason}; ask {home.name} for: nsync grant add"
-                f" {me.name} {scope} {'write' if verb in VERB_SETS['write'] else verb}"
-            )
+            advice = f"ask {home.name} for: nsync grant add {me.name} {scope} {permission_with(verb)}"
+            text = f"{what or did} would not reach other instances: {ruling.reason}; {advice}"
+            errors.setdefault(advice, AccessDenied(text))
+    refuse_if_any(*errors.values())
 
 
 def attached_by_others(session: Session, dataset: DidName, staying: Collection[str]) -> set[str]:
