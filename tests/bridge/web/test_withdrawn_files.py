@@ -166,7 +166,7 @@ def test_files_that_wait_for_their_deletion_are_neither_published_nor_saved(site
     taking_back.delete_files(confirmed)
     taking_back.undo()
     assert "is being deleted" in str(record.upload().exception)
-    assert "name its folder" in str(run("--publish", "--yes", record.did).exception)
+    assert "the record's folder" in str(run("--publish", "--yes", record.did).exception)
     assert record.secret.name in deleted(site.atlas)
 
     assert record.upload().exit_code == 0

@@ -11,8 +11,10 @@ from typing import Any
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
+from nsync.core.namespace.keys import Did
 from nsync.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
+from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle
 from tests.support.fixed_keys import GRANTS
 from tests.support.nodes import Federation, Site, nsync
@@ -186,3 +188,16 @@ def test_the_status_names_a_missing_segment_that_the_node_has_not_met_yet(sites:
     )
     assert "damaged-segment" in [problem["code"] for problem in said(cms, "status", code=4)["problems"]]
     assert any("damaged-segment" in check["codes"] for check in said(cms, "doctor", code=4))
+
+
+def test_a_withdrawal_is_in_words_for_people_and_unchanged_for_programs(sites: list[Site]) -> None:
+    atlas, _ = sites
+    withdraw(atlas, Did("atlas", "d1"), reason="a slip")
+    assert "atlas has withdrawn atlas:d1 (reason: a slip)" in nsync(atlas, "did", "status", "atlas:d1").stdout
+    withdraw(atlas, Did("atlas", "d1"), undo=True)
+    text = nsync(atlas, "log", "atlas:d1").stdout
+    for words in ("withdrawn (reason: a slip)", "retracted", "the withdrawal is undone"):
+        assert f" atlas:d1: {words}\n" in text
+    log = said(atlas, "log", "atlas:d1")["statements"]
+    assert [row["said"] for row in log if row["about"] == "withdrawn of atlas:d1"] == ["('a slip', True)", "withdrawn"]
+    assert list(log[0]) == ["author", "seq", "time", "about", "said", "standing", "why"]

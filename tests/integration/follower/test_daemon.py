@@ -187,3 +187,12 @@ def test_it_logs_the_collections_of_users_that_lose_something(site, options, cap
     caplog.clear()
     run("--run-once", "--compare")
     assert users.logged_in(caplog) == {"packed", "packed-box"}, "only the link to the archive has gone since"
+
+
+@pytest.mark.parametrize("sidecar", ["postgresql://db/sidecar", "postgresql+psycopg://me:a #b;c@db/sidecar"])
+def test_a_comment_is_no_part_of_a_url(options, sidecar):
+    urls = {"sidecar": sidecar, "fts": "https://fts.example.org:8446", "allow_storage": "root://eos.example.org/open/"}
+    for name, url in urls.items():
+        options[name] = f"{url}  # ours, ask bob@example.org"
+    read = daemon.read_options()
+    assert (read.sidecar, read.storage.fts, *read.storage.allowed) == tuple(urls.values())

@@ -18,7 +18,7 @@ import pytest
 from sqlalchemy.exc import IntegrityError, OperationalError
 
 import nsync
-from nsync.cli.main import COMMANDS, call
+from nsync.cli.main import COMMANDS, call, user_text
 from nsync.errors import ConfigError
 from nsync.signing import verify
 from tests.support import cli
@@ -109,7 +109,49 @@ def test_a_bug_shows_where_it_is(bug: Exception, monkeypatch: pytest.MonkeyPatch
         call(failing(bug), "nsync")
 
 
-def failing(error: Exception) -> click.Command:
+@pytest.mark.parametrize(
+    ("typed", "said"),
+    [
+        ("uplaod --rse A", "Did you mean 'upload'?"),
+        ("charter kegen", "Did you mean 'keygen'?"),
+        ("conflict publsh", "Did you mean 'publish'?"),
+        ("search muons", "run: nsync query --text"),
+        ("publsh", "run: nsync upload --publish"),
+        ("did suspend a:b", "run: rucio opendata did update --state suspended"),
+    ],
+)
+def test_an_unknown_command_leads_to_the_right_one(typed: str, said: str) -> None:
+    refused = cli.run(*typed.split())
+    assert refused.returncode == 2
+    assert said in refused.stderr
+
+
+def test_help_has_the_words_that_newcomers_look_for() -> None:
+    assert re.search(r"query +Search .* upload [^\n]* publish ", cli.run("--help").stdout, re.DOTALL)
+
+
+def test_an_error_of_rucio_loses_its_general_sentence_only_if_the_details_say_all() -> None:
+    errors = pytest.importorskip("rucio.common.exception")
+    closed = errors.UnsupportedOperation("a:b is closed")
+    assert user_text(closed) == user_text(errors.UnsupportedOperation(str(closed))) == "a:b is closed"
+    assert user_text(errors.RSENotFound("DISK")) == "RSE does not exist. Details: DISK"
+    assert user_text(errors.CannotAuthenticate("wrong password")).startswith("Cannot authenticate")
+
+
+def test_an_interrupted_command_says_how_to_finish(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nsync.cli.main._load", lambda *_: failing(KeyboardInterrupt()))
+    ended = cli.run("bridge")
+    assert ended.returncode == 1
+    assert "To finish it, run it again" in ended.stderr
+
+
+def test_a_dry_run_before_init_names_the_next_step(tmp_path: Path) -> None:
+    config = instance(tmp_path, "[database]\ndefault = sqlite+nsync:///{}")
+    config.write_text(config.read_text().partition("[nsync]")[0])
+    assert "first run 'nsync init' or 'nsync join'" in run("serve", "--dry-run", config=config).stderr
+
+
+def failing(error: BaseException) -> click.Command:
     def fail() -> None:
         raise error
 

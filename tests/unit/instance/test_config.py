@@ -12,6 +12,7 @@ import pytest
 pytest.importorskip("rucio")  # its functions read the file
 
 from nsync.errors import ConfigError
+from nsync.importing.remote.login import SourceLogin, completed
 from nsync.instance import config
 from nsync.rucio_bridge.capture.polling import PollingSettings
 from nsync.transport.http import tls
@@ -31,14 +32,10 @@ def options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Options:
     def config_get(section: str, option: str, default: object = None, **_: object) -> object:
         return found.get(option, default) if section == "nsync" else default
 
-    def config_get_list(section: str, option: str, default: object = None, **_: object) -> object:
-        return found[option].split(",") if option in found else default
-
     monkeypatch.setattr(config, "_charters", lambda *_: 2 * (load((tmp_path / "charter.json").read_text()),))
     monkeypatch.setattr(config, "config_get", config_get)
     monkeypatch.setattr(config, "read_config_table", lambda section, option: found.get(f"table {section} {option}"))
     monkeypatch.setattr(config.options, "config_get", config_get)
-    monkeypatch.setattr(config.options, "config_get_list", config_get_list)
     return found
 
 
@@ -191,3 +188,31 @@ def test_what_is_no_certificate_is_named(options: Options, tmp_path: Path) -> No
         (tmp_path / name).write_text("nonsense")
     with pytest.raises(ConfigError, match="not a certificate and its key"):
         config.read()
+
+
+@pytest.mark.parametrize("comment", ["  # ours, see https://wiki.example.org", "\t; ask bob@example.org"])
+def test_a_comment_is_no_part_of_a_url(options: Options, comment: str, tmp_path: Path) -> None:
+    url = "https://host.example.org:8446"
+    urls = {"fts": url, "allow_storage": f"{url}/open/", "egress_proxy": "http://me:a;b@proxy:80", "egress_direct": "a"}
+    options.update(urls)
+    plain = config.read()
+    options.update({name: value + comment for name, value in urls.items()})
+    assert (config.read().storage, config.read().egress) == (plain.storage, plain.egress)
+    assert plain.egress.url == urls["egress_proxy"]
+
+    client = tmp_path / "client.cfg"
+    client.write_text(
+        f"[client]\nrucio_host = {url}{comment}\nauth_host = {url}{comment}\n"
+        "auth_type = userpass\nusername = me\npassword = a #b\n"
+    )
+    login = completed(SourceLogin(), url, client)
+    assert (login.auth_url, login.password) == (url, "a #b")
+
+
+def test_a_reading_command_says_what_a_bad_value_means_for_the_node(
+    options: Options, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(config, "_stored_charters", lambda: (CHARTER, CHARTER))
+    options["bulk"] = "many"
+    with pytest.raises(ConfigError, match=r"bulk = many.*a running node keeps its old settings"):
+        config.read_public()

@@ -97,7 +97,10 @@ def unreached(subject: Subject) -> Iterator[Fault]:
     """Finds the peers that this node reaches, and that cannot reach it."""
     for peer in _peers(subject):
         if peer.failing_s is None and peer.unreached:
-            yield Fault(f"{peer.name} cannot reach this node: {peer.unreached}; check firewalls and host names")
+            yield Fault(
+                f"{peer.name} cannot reach this node: {peer.unreached} (after a start of this node, that ends within"
+                " two minutes; if it lasts, check firewalls and host names)"
+            )
 
 
 def _peers(subject: Subject) -> tuple[PeerSummary, ...]:

@@ -35,6 +35,7 @@ def test_lines_lists_and_answers_of_the_portal_give_the_same_records(tmp_path, v
     ("data", "said"),
     [
         (b"", "it has no record"),
+        (b"recid: 1", "convert YAML, CFF or XML first. nsync reads records in the JSON of the CERN"),
         (b"[]", "it has no record"),
         (b'[{"recid": "1"},\n{"recid": "2"', "not valid JSON in line 2"),
         (b'{"recid": "1"} and more', "not valid JSON in line 1, column 16"),
