@@ -264,7 +264,12 @@ def test_an_upload_that_cannot_end_does_not_begin(mixed: StockClient) -> None:
     shell = Shell(mixed, "belle2")
 
     def advice() -> set[str]:
-        return {refusal(shell, line).partition("ask for: ")[2].split(" --rse")[0] for line in UPLOADS}
+        first, *others = (
+            {part.partition("ask for: ")[2].split(" --rse")[0] for part in refusal(shell, line).splitlines()}
+            for line in UPLOADS
+        )
+        assert all(other == first for other in others), "each way to upload names all that is missing"
+        return first
 
     asking, quota = f"nsync grant add belle2 {SHARED} write", "rucio account limit set guest-belle2"
     assert advice() == {asking, quota}
@@ -298,7 +303,9 @@ def test_an_upload_into_an_existing_dataset_counts_against_the_quota(mixed, requ
 @pytest.mark.parametrize("key", ["author", "version", "rightsList", "metadata"])
 def test_a_guest_without_publish_sets_no_key_of_a_published_citation(mixed, key):
     shell = Shell(mixed, GUEST)
-    assert refusal(shell, f"did metadata set {{s}}:record --key {key} --value x").endswith(f"{SHARED} publish")
+    grant, attribute = refusal(shell, f"did metadata set {{s}}:record --key {key} --value x").splitlines()
+    assert grant.endswith(f"{SHARED} publish")
+    assert "--key nsync_publish" in attribute
     shell.prepare(
         "did metadata set {s}:record --key shape --value x", f"did metadata set {{s}}:inbox --key {key} --value x"
     )

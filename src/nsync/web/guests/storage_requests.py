@@ -17,7 +17,7 @@ from werkzeug.datastructures import ImmutableMultiDict
 from nsync.rucio_access.host import release
 from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES
 from nsync.web.guests import content
-from nsync.web.guests.rights import Call, DidName, NotSeen, dids_in, is_on
+from nsync.web.guests.rights import Call, DidName, NotSeen, dids_in, is_on, refuse_if_any
 from nsync.web.guests.writes import is_stock_upload
 
 
@@ -52,14 +52,12 @@ def list_attributes(call: Call) -> None:
 def list_addresses(call: Call) -> None:
     """Answers with the addresses of files that the guest may upload."""
     rse, arguments = seen_rse(call), flask.request.args
-    if rse not in call.rights.rses_with_quota():
-        raise call.no_quota(rse)
     _refuse_lan(call, arguments.get("domain"))
     named = arguments.getlist("lfn")
     if not named or not all(":" in name for name in named):
         raise InvalidObject("name each file as lfn=SCOPE:NAME")
     dids = [DidName(*name.split(":", 1)) for name in named]
-    call.need("upload", dids)
+    refuse_if_any(*call.missing_grants({"upload": dids}), *call.missing_quota(rse))
     settings = _settings(call, rse)
     _refuse_unless_deterministic(settings)  # Rucio would look up replicas, also private ones
     files = [did._asdict() for did in dids]
