@@ -129,7 +129,7 @@ class RecordFiles:
             causes.append(f"has files that are not in this upload: {some_of(list(map(repr, self.removed)))}")
         if self.replaced:
             causes.append(f"exists with other content in {some_of(list(map(repr, self.replaced)))}")
-        advice = self._stored.why_fixed or "With replace=True, the draft follows these files"
+        advice = self._stored.why_fixed or "With replace=True, the draft is updated to match these files"
         raise UploadRefused(f"{self._stored.did(self._stored.dataset)} {', and '.join(causes)}. {advice}")
 
 

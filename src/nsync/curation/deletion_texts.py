@@ -51,7 +51,7 @@ def plan_warnings(plan: DeletionPlan) -> Iterator[str]:
         advice = "" if reason == deletion_plan.NOT_OWN else "; name it too if it must go"
         yield f"{did} is not deleted, since it {reason}{advice}"
     for did in plan.affected:
-        yield f"{did} loses some of these files; the links and replicas of other members spare nothing"
+        yield f"{did} loses some of these files; they are deleted even if another member uses them"
     if plan.elsewhere:
         yield f"bytes of these files also lie at {', '.join(plan.elsewhere)}; only the operators there can delete them"
     yield from _hindrances(plan.kept_by, plan.undeletable)

@@ -16,6 +16,9 @@ INDICES = "_file_indices"
 """The key under which the portal's API has the index files, with their entries."""
 ADDED = "_nsync"
 """The key of what an import adds to a document (docs/operator/importing_records.md)."""
+UNKNOWN_LENGTH = 100_000
+"""The number of files that an upload states in its first request, before it has chosen them. It is
+the greatest that servers accept, so they list all stored files. Released programs rely on it."""
 
 
 def objects_in(value: Any, key: str) -> list[Mapping[str, Any]]:

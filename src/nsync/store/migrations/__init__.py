@@ -37,8 +37,8 @@ UNRELEASED = "before 0.2.0"
 """Stands for the revision of tables from before the first release, whatever they have stored."""
 
 _NEWER = (
-    "the nsync tables are at revision {}, which this nsync does not know: a newer one made them; install that one"
-    " again, or restore the backup from before the upgrade"
+    "the nsync tables are at revision {}, which this nsync does not know: a newer one made them. If you have just"
+    " upgraded, restart this program. Otherwise install that one again, or restore the backup from before the upgrade"
 )
 _UNRELEASED = "the nsync tables are from before nsync 0.2.0, and cannot be upgraded"
 _ANEW_BESIDE_RUCIO = (
