@@ -112,8 +112,9 @@ def _print_kept(kept_files: Iterable[KeptFile]) -> None:
 @click.command(short_help="Release kept copies.", epilog=examples("nsync did release atlas.open:run1"))
 @click.argument("dids", type=param_types.DID, nargs=-1, required=True)
 @click.option("--last-copies", is_flag=True, help="Also release what may be the last copy in the federation.")
+@click.option("--withdrawn", is_flag=True, help="Release only files that their home has withdrawn, even last copies.")
 @json_option()
-def release(dids: tuple[str, ...], last_copies: bool, json_: bool) -> None:
+def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, json_: bool) -> None:
     """Release kept copies: of the files DIDS, or all that the rules on the collections DIDS keep.
 
     The command first notifies the other holders, and reads another copy of each file from their
@@ -127,7 +128,9 @@ def release(dids: tuple[str, ...], last_copies: bool, json_: bool) -> None:
     """
     database, named = library.mirrors.here().database, list(map(param_types.did_named, dids))
     library.decisions.warn_of_unknown(database.charter, named, Terminal())
-    result = library.releasing.release_kept(database, list(map(str, named)), Terminal(), last_copies)
+    result = library.releasing.release_kept(
+        database, list(map(str, named)), Terminal(), last_copies, only_withdrawn=withdrawn
+    )
     if json_:
         as_json({"released": result.files, "last_copies": result.last})
     else:

@@ -91,6 +91,8 @@ def withdraw(
         for named, result in results.items():
             (_print_undone if undo else _print_withdrawn)(str(named), result)
         _print_content(results, staying, deleted)
+        if not undo and not delete_files:
+            click.echo("no file is deleted from your storage; for secret files, run this again with --delete-files")
     if still_shared:
         raise ConfigError(
             f"{some_of(still_shared)} is still in the shared namespace, although its withdrawal is recorded. To see"
@@ -194,6 +196,11 @@ def _print_withdrawals(reports: Iterable[WithdrawalReport]) -> None:
             click.echo(f"  {holder.instance}  {_holding(holder)}")
         if report.deleting_at:
             click.echo(f"  your reaper has yet to delete files at {', '.join(report.deleting_at)}")
+        if report.stored_at:
+            click.echo(
+                f"  your own storage still has files at {', '.join(report.stored_at)}; if they are secret, run:"
+                f" nsync did withdraw --delete-files {quote(str(report.did))}"
+            )
         if report.holds_shared:
             click.echo(f"  {_STAYS_SHARED}; copies of that are not counted")
 

@@ -53,7 +53,7 @@ def plan_warnings(plan: DeletionPlan) -> Iterator[str]:
     for did in plan.affected:
         yield f"{did} loses some of these files; they are deleted even if another member uses them"
     if plan.elsewhere:
-        yield f"bytes of these files also lie at {', '.join(plan.elsewhere)}; only the operators there can delete them"
+        yield f"copies may also lie at {', '.join(plan.elsewhere)}; only the operators there can delete them"
     yield from _hindrances(plan.kept_by, plan.undeletable)
 
 
@@ -98,7 +98,7 @@ def refusal(tx: RucioTransaction, choice: DeletionChoice, reason: str) -> str:
     """Names the obstacles, the plain withdrawal, and the steps to a deletion."""
     causes = [f"{did} is PUBLIC in this Rucio" for did in choice.public]
     causes += [f"{need.did} {need.reason}" for need in choice.obstacles]
-    lines = [f"nothing is withdrawn or deleted, since {some_of(causes, 10)}."]
+    lines = [f"nothing is withdrawn or deleted by this command, since {some_of(causes, 10)}."]
     command = join(["nsync", "did", "withdraw", *([f"--reason={reason}"] if reason else [])])
     own = [did for did in choice.named if tx.charter.is_home(tx.me, did.scope)]
     if known := [did for did in own if withdrawing.is_known(tx, did)]:

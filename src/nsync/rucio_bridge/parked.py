@@ -159,6 +159,11 @@ def coded_reasons(connection: Connection, wanted: Collection[Fact], *only: Colum
     return found
 
 
+def leftover_reasons(connection: Connection, wanted: Collection[Fact]) -> dict[Fact, Reason]:
+    """Returns the reasons of those of `wanted` that left the namespace and stay in this Rucio."""
+    return coded_reasons(connection, wanted, _IS_LEFTOVER)
+
+
 def hidden(session: Session, wanted: Collection[Did]) -> dict[Fact, Reason]:
     """Returns those of `wanted` that the operator hides, with the reason."""
     if not wanted or not hides_any(session):

@@ -41,6 +41,12 @@ def listing(connection: Connection) -> Iterator[tuple[Did, int]]:
         yield Did(scope, name), since_ms
 
 
+def newest(connection: Connection, most: int) -> list[Did]:
+    """Returns the DIDs that were withdrawn last."""
+    query = select(_ROW.scope, _ROW.name).order_by(_ROW.since_ms.desc()).limit(most)
+    return [Did(*row) for row in connection.execute(query)]
+
+
 def has_unsent_content(connection: Connection) -> bool:
     """Tells whether there is any `unsent_content`."""
     return connection.scalar(select(_ROW.name).where(_ROW.since_ms == WITH_COLLECTION_MS).limit(1)) is not None

@@ -76,7 +76,7 @@ def test_a_withdrawal_is_one_line_its_advice_deletes_all_and_an_undo_copies_agai
     assert "rucio rule" not in text
     assert deleted(cms) == set()
 
-    release(cms, *re.findall(r"'nsync did release --last-copies (\S+)'", text), last_too=True)
+    release(cms, *re.findall(r"'nsync did release --withdrawn (\S+)'", text)[:1], only_withdrawn=True)
     codes, notes, text = lines(cms, pair)
     assert (codes, notes) == ([], ["kept-row"])
     assert "4 rows in all" in text
@@ -161,7 +161,7 @@ def test_the_advice_for_a_withdrawn_file_costs_neither_the_rule_nor_a_lost_file(
     cms.bridge.retry_parked(cms.now_ms)
     text = lines(cms, pair)[2]
     assert "rucio rule update" not in text
-    release(cms, *re.findall(r"'nsync did release --last-copies (\S+)'", text), last_too=True)
+    release(cms, *re.findall(r"'nsync did release --withdrawn (\S+)'", text)[:1], only_withdrawn=True)
     assert deleted(cms) == {F0.name}
     assert set(kept(cms)) == {str(F1)}
     release(cms, str(D), last_too=True)

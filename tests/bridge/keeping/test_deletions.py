@@ -213,15 +213,15 @@ def test_the_manual_finds_what_an_earlier_deletion_has_hit(either):
 
 
 def test_the_list_of_withdrawals_names_an_rse_until_its_reaper_has_deleted(federation):
-    def deleting_at():
+    def at_home():
         with atlas.bridge.database.reading() as tx:
-            return [report.deleting_at for report in withdrawn_data.report(tx, 0)]
+            return [(report.stored_at, report.deleting_at) for report in withdrawn_data.report(tx, 0)]
 
     atlas = world(federation, "f1; f2; d > f1 f2; group:d9 > f2")
     delete(atlas, D)
-    assert deleting_at() == [("DISK",)]
+    assert at_home() == [(("DISK",), ("DISK",))]
     when_idle(atlas)
-    assert deleting_at() == [()]
+    assert at_home() == [(("DISK",), ())], "f2 is spared"
 
 
 def test_the_advice_warns_before_it_unpacks_a_withdrawn_member(federation):

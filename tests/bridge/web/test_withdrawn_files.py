@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from itertools import count
 
 import pytest
@@ -13,7 +14,7 @@ from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation.taking_back import TakingBack
 from nsync.instance.dialogue import Dialogue
-from tests.support.bridge.kept_copies import deleted
+from tests.support.bridge.kept_copies import deleted, found
 from tests.support.plugins.repetitions import sampled
 from tests.support.web.uploaded_records import PRIVATE, RSE, SCOPE, planted, run, site
 
@@ -207,3 +208,22 @@ def test_the_document_with_the_name_of_a_file_that_never_left_is_named(site, tmp
         taking_back.confirm_deletion()
     taking_back.withdraw("", with_content=False)
     assert f"document of {did} still has the name of {file}" in caplog.text
+
+
+def test_the_advice_of_status_takes_a_secret_name_out_of_the_document(site, tmp_path):
+    def documents():
+        atlas.work()
+        return str(atlas.query("SELECT meta FROM dids_opendata_meta WHERE name = :name", name=did.name))
+
+    did, atlas = Did(PRIVATE, f"zz{next(NUMBERS)}"), site.atlas  # `found` has the last record
+    assert run("--publish", "--yes", did, planted(tmp_path, {"README": "a", "a person": did.name})).exit_code == 0
+    (file,) = (Did(PRIVATE, name) for name in atlas.children(*did.names) if "person" in name)
+    atlas.now_ms = wall_ms()
+    atlas.work()
+    atlas.detach(*did.names, [file.names])
+    TakingBack(atlas.bridge, [file], Dialogue()).withdraw("", with_content=False)
+    assert "a person" in documents()
+    arguments = re.search(r"'nsync upload (.*)'", found(atlas, [atlas])["named-in-document"])[1]
+    assert run("--yes", *arguments.split()).exit_code == 0
+    assert "person" not in documents()
+    assert str(did) not in found(atlas, [atlas]).get("named-in-document", "")

@@ -25,10 +25,11 @@ WITHOUT_A_COMMAND = {
     *("unsuitable-database", "clone", "public-differs", "corrected-log", "listed-by-rucio", "misnamed-rse"),
     *("closed-rse", "token-rse", "no-istape", "unlisted-rse", "erased", "anybody-publishes", "rucio-release"),
     *("unshared-metadata", "absent-scope", "pooler", "open-redirect", "peer-stalled", "unknown-state"),
-    "named-in-document",
 }
 WITH_PIP = {"mixed-releases"}
 """Its command installs packages, so tests/integration/library/test_installation.py runs it."""
+WITH_UPLOAD = {"named-in-document"}
+"""Its command needs a server, so tests/bridge/web/test_withdrawn_files.py runs it."""
 
 
 class Beds:
@@ -60,7 +61,7 @@ def beds(postgres_server, rucio_on_postgres, tmp_path_factory):
 
 
 def test_each_problem_with_a_command_has_a_case():
-    assert {code for case in CASES for code in case.codes} == CHECKS.keys() - WITHOUT_A_COMMAND - WITH_PIP
+    assert {code for case in CASES for code in case.codes} == CHECKS.keys() - WITHOUT_A_COMMAND - WITH_PIP - WITH_UPLOAD
     assert not any(CHECKS[code].fix for code in WITHOUT_A_COMMAND)
 
 

@@ -36,5 +36,5 @@ class InProcess(Outside):
         return set(peers) - set(self.unheard)
 
 
-def release(at, *dids, last_too=False, outside=None):
-    return release_kept(at.bridge.database, dids, Dialogue(), last_too, outside or InProcess(at))
+def release(at, *dids, last_too=False, outside=None, only_withdrawn=False):
+    return release_kept(at.bridge.database, dids, Dialogue(), last_too, outside or InProcess(at), only_withdrawn)

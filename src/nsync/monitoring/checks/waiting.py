@@ -8,7 +8,7 @@ from shlex import quote
 
 from nsync.instance.checks import NAMED_MAX, Fault, Needs, Subject
 from nsync.rucio_bridge import parked
-from nsync.rucio_bridge.keeping import COUNT_MAX, KeptGroup, changesets_of_files, rules_of_withdrawn_files
+from nsync.rucio_bridge.keeping import COUNT_MAX, KeptGroup, changesets_of_files, holds_on_withdrawn_files
 from nsync.rucio_bridge.parked import LeftoverRows
 from nsync.store.logs import stamps
 from nsync.store.logs.branches import Branches
@@ -118,15 +118,19 @@ def leftover_rows(subject: Subject) -> Iterator[Fault]:
 
 def last_copies(subject: Subject) -> Iterator[Fault]:
     """Finds the kept files of which no other instance offers a replica."""
+    with_withdrawn = {group.example.rule_did for group in subject.kept if group.example.withdrawn}
 
     def advice(groups: Sequence[KeptGroup]) -> str:
         file = groups[0].example
         protect = f"rucio rule add {quote(file.dataset)} --copies 1 --rses {quote('|'.join(file.rses) or 'RSE')}"
+        first = ""
+        if file.rule_did in with_withdrawn:
+            first = f" delete the withdrawn files beside them with '{_release_withdrawn(file.rule_did)}', then"
         return (
             "No other instance offers a replica, so this may be the last copy. The home has taken the files out,"
             f" perhaps on purpose ('nsync log {quote(file.taken_from)}' shows who and when): ask it. To keep them,"
-            f" run '{protect}', and when that rule is OK, 'nsync did release {quote(file.rule_did)}'. To delete them,"
-            " add --last-copies to the second command, and leave out the first"
+            f"{first} run '{protect}', and when that rule is OK, 'nsync did release {quote(file.rule_did)}'. To delete"
+            " a file instead, release it by its own name, with --last-copies"
         )
 
     return _kept(subject, lambda group: group.last, advice)
@@ -148,30 +152,40 @@ def withdrawn_copies(subject: Subject) -> Iterator[Fault]:
 
     def advice(groups: Sequence[KeptGroup]) -> str:
         first, collection = groups[0], groups[0].example.rule_did
-        text = f"They are withdrawn on purpose: {first.withdrawal}. To delete them, run"
-        if collection in with_others:  # releasing the collection would also cost what the home has lost
-            return (
-                f"{text} 'nsync did release --last-copies {quote(first.example.did)}', and the same for each other one"
-            )
-        text += f" 'nsync did release --last-copies {quote(collection)}'"
+        text = (
+            f"They are withdrawn on purpose: {first.withdrawal}. To delete them, run '{_release_withdrawn(collection)}'"
+        )
         for group in groups:
-            if group.is_whole_withdrawn and not group.is_of_mirror:
+            # Ending a rule that keeps other files too would cost what the home has lost.
+            if group.is_whole_withdrawn and not group.is_of_mirror and collection not in with_others:
                 text += f", then 'rucio rule update {group.example.rule} --lifetime 1'"
         return text
 
     yield from _kept(subject, lambda group: group.files, advice, withdrawn=True)
     if subject.report.counts.parked:
-        yield from _with_own_rules(subject)
+        yield from _with_other_rules(subject)
 
 
-def _with_own_rules(subject: Subject) -> Iterator[Fault]:
+def _release_withdrawn(collection: str) -> str:
+    """Returns a command that stays harmless if the rule keeps further files when it is run."""
+    return f"nsync did release --withdrawn {quote(collection)}"
+
+
+def _with_other_rules(subject: Subject) -> Iterator[Fault]:
     charter, me = subject.settings.charter, subject.settings.me
-    rules = rules_of_withdrawn_files(subject.connection)
-    foreign = [(file, rule) for file, rule in rules if not charter.is_home(me, file.scope)]
-    for file, rule in foreign[:NAMED_MAX]:
-        yield Fault(f"a rule keeps the withdrawn {file}. To delete it, run 'rucio rule update {rule} --lifetime 1'")
+    foreign = [
+        hold for hold in holds_on_withdrawn_files(subject.connection) if not charter.is_home(me, hold.file.scope)
+    ]
+    for hold in foreign[:NAMED_MAX]:
+        command = f"rucio rule update {hold.rule} --lifetime 1"
+        if hold.parent:
+            parent = quote(hold.parent)
+            command = f"rucio did content remove --from-did {parent} {quote(hold.local_name)}"
+            if hold.is_closed:
+                command = f"rucio did update --open {parent} && {command} && rucio did update --close {parent}"
+        yield Fault(f"a rule keeps the withdrawn {hold.file}. To delete it, run '{command}'")
     if rest := len(foreign[NAMED_MAX:]):
-        yield Fault(f"at least {rest} more rules keep withdrawn files", things=rest, is_rest=True)
+        yield Fault(f"at least {rest} more rules or attachments keep withdrawn files", things=rest, is_rest=True)
 
 
 def _kept(

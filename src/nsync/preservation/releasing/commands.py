@@ -89,27 +89,32 @@ def release_kept(
     dialogue: Dialogue,
     last_too: bool = False,
     outside: Optional[Outside] = None,
+    only_withdrawn: bool = False,
 ) -> Released:
     """Releases the kept copies of these files, or all that the rules on these collections keep.
     A mirror's rule ends if nothing remains of its dataset. Raises ConfigError, and then releases
-    nothing."""
-    refusal = "nothing is released"
+    nothing.
+
+    `only_withdrawn` takes only the files that are withdrawn at that moment, which need no other
+    copy (R7.26).
+    """
+    refusal, last_too = "nothing is released", last_too or only_withdrawn
     guard = CopyGuard(database, dialogue, AllowedLoss(second_copies=True, last_copies=last_too), refusal, outside)
 
     @retried
     def release() -> int:
         with database.writing_known_rucio(refusal) as tx:
-            locks = keeping.locks_of(tx.session, dids)
+            locks = keeping.locks_of(tx.session, dids, only_withdrawn)
             unguarded_locks = guard.marks.add_within(tx.connection, locks)  # those that came after `prepare`
             if unguarded_locks and not last_too:
                 raise ConfigError(f"{refusal}: more files were taken out of the collection meanwhile; run this again")
-            files = keeping.release(tx.session, dids)
+            files = keeping.release(tx.session, dids, only_withdrawn)
             rules.end_emptied(tx, {choice.rule_id for choice in locks})
             return files
 
     with database.reading() as tx:
         database.require_known(tx, refusal)
-        choices = keeping.locks_of(tx.session, dids)
+        choices = keeping.locks_of(tx.session, dids, only_withdrawn)
     loss = guard.prepare(lambda: choices)
     try:
         return Released(release(), loss.last)

@@ -22,10 +22,10 @@ from nsync.rucio_bridge.keeping.kept_copies import (
     LockChoice,
     changesets_of_files,
     groups,
+    holds_on_withdrawn_files,
     listing,
     locks_of,
     release,
-    rules_of_withdrawn_files,
 )
 
 __all__ = [
@@ -36,9 +36,9 @@ __all__ = [
     "LockChoice",
     "changesets_of_files",
     "groups",
+    "holds_on_withdrawn_files",
     "keepings",
     "listing",
     "locks_of",
     "release",
-    "rules_of_withdrawn_files",
 ]

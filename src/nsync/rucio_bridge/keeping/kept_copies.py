@@ -64,6 +64,17 @@ class KeptGroup(NamedTuple):
     is_of_mirror: bool = False
 
 
+class LocalHold(NamedTuple):
+    """Names the rule or the collection that keeps a withdrawn file locked."""
+
+    file: Did
+    local_name: str
+    """The DID of the file in this Rucio."""
+    rule: str = ""
+    parent: str = ""
+    is_closed: bool = False
+
+
 class LockChoice(NamedTuple):
     """Selects locks of one rule."""
 
@@ -107,13 +118,17 @@ def _with_withdrawal(connection: Connection, keeping: Keeping, group: KeptGroup)
     )
 
 
-def rules_of_withdrawn_files(connection: Connection) -> list[tuple[Did, str]]:
-    """Returns withdrawn files with the rules on the files themselves, as an upload makes them. Such
-    a rule needs no container to keep its copy. There are at most COUNT_MAX, and none of the files
-    that `groups` counts."""
+def holds_on_withdrawn_files(connection: Connection) -> list[LocalHold]:
+    """Returns how other rules lock withdrawn files: each rule on such a file itself, as an upload
+    makes it, and each local collection around a locked one. There are at most COUNT_MAX of each
+    kind, and none for the files that `groups` counts."""
     collation = ' COLLATE "default"' if connection.dialect.name == "postgresql" else ""
-    query = text(_FILE_RULES.format(collation=collation))
-    return sorted((Did(row.scope, row.name), row.rule) for row in connection.execute(query))
+    holds = []
+    for row in connection.execute(text(_FILE_RULES.format(collation=collation))):
+        holds.append(LocalHold(Did(row.scope, row.name), row.local_name, rule=row.rule))
+    for row in connection.execute(text(_LOCKED_LINKS.format(collation=collation))):
+        holds.append(LocalHold(Did(row.scope, row.name), row.local_name, parent=row.parent, is_closed=not row.is_open))
+    return sorted(holds)
 
 
 def changesets_of_files(connection: Connection) -> set[str]:
@@ -131,7 +146,7 @@ def _stands_for_all(did: str, keeping: Keeping) -> bool:
     return did in (f"{keeping.scope}:{keeping.name}", *(f"{KEPT_SCOPE}:{name}" for name in keeping.names))
 
 
-def locks_of(session: Session, dids: Collection[str]) -> list[LockChoice]:
+def locks_of(session: Session, dids: Collection[str], only_withdrawn: bool = False) -> list[LockChoice]:
     """Returns the locks that `release` would end."""
     choices = []
     for keeping in containers.keepings(session.connection()):
@@ -139,45 +154,50 @@ def locks_of(session: Session, dids: Collection[str]) -> list[LockChoice]:
         for did in dids:
             scope, _, name = did.partition(":")
             where = _IS_KEPT if _stands_for_all(did, keeping) else f"k.scope = :scope AND k.name = :name AND {_IS_KEPT}"
+            if only_withdrawn:
+                where += f" AND {is_withdrawn_sql(session.connection(), 'k.scope', 'k.name')}"
             values = {"dataset": keeping.dataset, "scope": scope, "name": name}
             choices += [LockChoice(rule_id, where, values) for rule_id in rules]
     return choices
 
 
-def release(session: Session, dids: Collection[str]) -> int:
+def release(session: Session, dids: Collection[str], only_withdrawn: bool = False) -> int:
     """Lets Rucio's judge unlock kept files: those among `dids`, and all that the rules of these
     collections keep. Returns how many. Call it only behind the guard of R7.18. Raises ConfigError
     if a DID stands for none; the transaction must then be rolled back."""
     keepings = containers.keepings(session.connection())
     total = 0
     for did in dids:
-        files = sum(_release_from(session, keeping, did) for keeping in keepings)
+        files = sum(_release_from(session, keeping, did, only_withdrawn) for keeping in keepings)
         if not files:
             raise ConfigError(
-                f"nothing is kept for {did}, and nothing is released; 'nsync did kept' lists the kept files"
+                f"{'no withdrawn file' if only_withdrawn else 'nothing'} is kept for {did}, and nothing is released;"
+                " 'nsync did kept' lists the kept files, and 'nsync status' the other rules on withdrawn files"
             )
         total += files
     return total
 
 
-def _release_from(session: Session, keeping: Keeping, did: str) -> int:
+def _release_from(session: Session, keeping: Keeping, did: str, only_withdrawn: bool) -> int:
     """Releases the files that `did` stands for in one container. Returns how many."""
     scope, _, name = did.partition(":")
     is_all = _stands_for_all(did, keeping)
     where = "" if is_all else "AND c.child_scope = :scope AND c.child_name = :name"
+    if only_withdrawn:
+        where += f" AND {_is_withdrawn(session.connection())}"
     values = {"dataset": keeping.dataset, "container": keeping.container, "scope": scope, "name": name}
     count: int = session.execute(text(f"SELECT count(*) {_KEPT} {where}"), values).scalar_one()
     if not count:
         return 0
-    if is_all:
+    if is_all and not only_withdrawn:
         containers.end(session, keeping)
         return count
-    if containers.is_taken_over(session, keeping):
+    if not only_withdrawn and containers.is_taken_over(session, keeping):
         raise ConfigError(
             f"nothing is released: {did} is in {KEPT_SCOPE}:{keeping.dataset}, which has a rule or a parent of"
             f" its own that would lose the file. Release all of {keeping.scope}:{keeping.name}, or end that"
         )
-    session.execute(_DETACH, values)
+    session.execute(text(f"{_DETACH} {where}"), values)
     containers.evaluate(session, KEPT_SCOPE, keeping.dataset)
     containers.end_if_unused(session, keeping)
     return count
@@ -245,13 +265,27 @@ _FILES = f"""
     LEFT JOIN rses s ON s.id = k.rse_id
     ORDER BY f.scope, f.name, u.id, s.rse
     """
-_KEEPS_ITS_FILE = f"c.child_scope = u.scope AND c.child_name = u.name AND c.scope = '{KEPT_SCOPE}'"
-_FILE_RULES = f"""
-    SELECT w.scope, w.name, {plain_id("u.id")} AS rule
+_IS_IN_KEEPING = has_row(
+    "contents",
+    "c",
+    f"c.child_scope = f.scope AND c.child_name = f.name AND c.scope = '{KEPT_SCOPE}'"
+    " AND c.name IN (SELECT container || '.files' FROM nsync_keeping)",
+)
+_WITHDRAWN_FILES = f"""
+    w.scope, w.name, f.scope || ':' || f.name AS local_name
     FROM nsync_parked w LEFT JOIN nsync_scope_name m ON m.scope = w.scope{{collation}}
-    JOIN rules u ON u.scope = coalesce(m.local{{collation}}, w.scope{{collation}}) AND u.name = w.name{{collation}}
-    WHERE w.code = '{ReasonCode.WITHDRAWN.value}' AND CAST(u.did_type AS VARCHAR(1)) = 'F'
-    AND NOT {has_row("contents", "c", _KEEPS_ITS_FILE)} LIMIT {COUNT_MAX}
+    JOIN dids f ON f.scope = coalesce(m.local{{collation}}, w.scope{{collation}}) AND f.name = w.name{{collation}}
+    AND w.code = '{ReasonCode.WITHDRAWN.value}' AND CAST(f.did_type AS VARCHAR(1)) = 'F' AND NOT {_IS_IN_KEEPING}
+    """
+_FILE_RULES = f"""
+    SELECT {plain_id("u.id")} AS rule, {_WITHDRAWN_FILES}
+    JOIN rules u ON u.scope = f.scope AND u.name = f.name LIMIT {COUNT_MAX}
+    """
+_LOCKED_LINKS = f"""
+    SELECT p.scope || ':' || p.name AS parent, p.is_open, {_WITHDRAWN_FILES}
+    JOIN contents l ON l.child_scope = f.scope AND l.child_name = f.name
+    JOIN dids p ON p.scope = l.scope AND p.name = l.name
+    WHERE {has_row("locks", "k", "k.scope = f.scope AND k.name = f.name")} LIMIT {COUNT_MAX}
     """
 _CHANGESETS = text(
     f"""
@@ -260,9 +294,4 @@ _CHANGESETS = text(
     JOIN nsync_kept_file w ON w.scope = c.child_scope AND w.name = c.child_name
     """
 )
-_DETACH = text(
-    f"""
-    DELETE FROM contents
-    WHERE scope = '{KEPT_SCOPE}' AND name = :dataset AND child_scope = :scope AND child_name = :name
-    """
-)
+_DETACH = f"DELETE FROM contents AS c WHERE c.scope = '{KEPT_SCOPE}' AND c.name = :dataset"

@@ -1,7 +1,7 @@
 """Lets each instance of a home learn from the logs what its organisation has withdrawn (R7.10).
 
 This matters to a restored database, to an heir, and to a second instance of the organisation.
-Other instances only follow the end of a withdrawal here.
+Other instances only update the reasons of their leftover rows here.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _UNDONE = Reason(ReasonCode.LOCAL, "its withdrawal is undone, but it is not back
 
 def follow_logs(tx: RucioTransaction) -> None:
     """Updates the local list of withdrawn DIDs, and suspends the open data that are new on it."""
-    _end_undone(tx)  # first, since it reads `changed_withdrawals` too
+    _follow_foreign(tx)  # first, since it reads `changed_withdrawals` too
     changed = {did for did in tx.catalogue.changed_withdrawals if tx.charter.is_home(tx.me, did.scope)}
     tx.catalogue.changed_withdrawals.clear()
     if not changed:
@@ -44,11 +44,18 @@ def follow_logs(tx: RucioTransaction) -> None:
             withdrawn.remove(tx.connection, did)
 
 
-def _end_undone(tx: RucioTransaction) -> None:
-    """Stops calling the leftover rows of other homes withdrawn once that is undone, since operators
-    delete the files of withdrawn rows."""
+def _follow_foreign(tx: RucioTransaction) -> None:
+    """Calls the leftover rows of other homes withdrawn as soon as a withdrawal names them, and no
+    longer once it is undone. Operators delete or rescue files by that word."""
     foreign = {did for did in tx.catalogue.changed_withdrawals if not tx.charter.is_home(tx.me, did.scope)}
-    if not foreign - withdrawals.of(tx.catalogue, foreign).keys():
+    stated = withdrawals.of(tx.catalogue, foreign)
+    for fact, reason in parked.leftover_reasons(tx.connection, stated).items():
+        if reason.code is not ReasonCode.WITHDRAWN:
+            withdrawal = str(stated[did_of(fact)])
+            parked.change_reason(
+                tx.session, [fact], Reason(ReasonCode.WITHDRAWN, f"{fact} stays here, but {withdrawal}", withdrawal)
+            )
+    if not foreign - stated.keys():
         return
     for facts in chunks([row.fact for row in parked.leftovers(tx.session) if row.code is ReasonCode.WITHDRAWN]):
         covered = withdrawals.covering(tx.catalogue, set(map(did_of, facts)))

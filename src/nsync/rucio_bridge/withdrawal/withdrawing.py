@@ -91,7 +91,10 @@ def is_known(tx: RucioTransaction, did: Did) -> bool:
 
 def _require_known(tx: RucioTransaction, did: Did, even_private: bool) -> None:
     if not is_known(tx, did) and not (even_private and tx.rows.read_states([did])):
-        raise ConfigError(f"the shared namespace shows no {did}, so there is nothing to withdraw")
+        raise ConfigError(
+            f"the shared namespace shows no {did}, so there is nothing to withdraw under this name. The DID of a file"
+            " can differ from its path: 'rucio did content list SCOPE:RECORD' shows it"
+        )
 
 
 def _require_withdrawn(tx: RucioTransaction, did: Did) -> None:
