@@ -125,6 +125,8 @@ def test_an_undo_says_how_a_detached_file_returns(pair):
     assert cms.children(*D.names) == {SECRET.name, GOOD.name}
 
 
+@pytest.mark.postgres
+@pytest.mark.parametrize("either", ["postgresql"], indirect=True)  # Rucio stores no documents on SQLite
 @pytest.mark.parametrize(
     "document", [{"files": [{"uri": "https://127.0.0.1/data/d.f0"}]}, {"_nsync": {"paths": {"d.f0": "a person"}}}]
 )
