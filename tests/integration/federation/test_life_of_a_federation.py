@@ -138,9 +138,10 @@ def test_from_the_first_member_to_the_last(members: dict[str, NewMember]) -> Non
     wait_until(lambda: cta.shows("cta.open") == {"c1", "c2"}, cta.said)
     publishes(cta, "c3")
     wait_until(lambda: ska.shows("cta.open") == {"c1", "c2", "c3"}, ska.said)
+    wait_until_idle(cta, ska)  # or the copy would first sign what is still due for c3
     cta.stop()  # or the copy would sign nothing
+    publishes(thief, "junk")  # before its start, since a branch is described by its first ops
     thief.start()
-    publishes(thief, "junk")
     wait_until(lambda: "junk" in ska.shows("cta.open"), thief.said)
     cta.start()
     wait_until(lambda: "junk" in cta.shows("cta.open"), thief.said)
