@@ -161,13 +161,24 @@ def _print_withdrawn(did: str, result: Withdrawn) -> None:
 
 
 @click.command(short_help="List the withdrawn DIDs.", epilog=examples("nsync did withdrawn"))
+@click.option(
+    "--check",
+    type=param_types.DID,
+    metavar="DID",
+    help="Print nothing, and fail unless this foreign DID and all that its rules keep are withdrawn.",
+)
 @json_option()
-def withdrawn(json_: bool) -> None:
+def withdrawn(check: Optional[str], json_: bool) -> None:
     """List the DIDs that 'nsync did withdraw' keeps out of the shared namespace, with what each
     other instance still holds of them. Also list what others have withdrawn and this Rucio holds.
 
     Exit codes: 0 done, 1 failed.
     """
+    if check is not None:
+        if json_:
+            raise click.UsageError("--check answers by its exit code, so leave out --json")
+        library.listings.require_withdrawn(param_types.did_named(check))
+        return
     instance = library.listings.instance_name()
     own, of_others = library.listings.withdrawn_dids()
     if json_:

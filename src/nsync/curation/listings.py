@@ -76,6 +76,12 @@ def withdrawn_dids() -> tuple[list[WithdrawalReport], list[WithdrawalReport]]:
         return withdrawn_data.report(tx, wall_ms()), withdrawn_data.of_others(tx)
 
 
+def require_withdrawn(did: Did) -> None:
+    """Raises ConfigError unless the local rules on the foreign `did` keep only withdrawn data."""
+    with reading(get_engine()) as connection:
+        keeping.require_withdrawn(connection, did)
+
+
 def kept_files(did: Optional[Did], dialogue: Dialogue) -> Iterator[KeptFile]:
     """Yields the copies that replication rules keep although their files left their collections:
     all, or those of the file or collection `did`."""

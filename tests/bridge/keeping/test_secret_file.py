@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from unittest.mock import patch
 
 import pytest
+from rucio.core.rule import update_rule
 
 from nsync.core.namespace.keys import Did
-from nsync.curation import withdrawal_warnings, withdrawn_data
+from nsync.curation import listings, withdrawal_warnings, withdrawn_data
 from nsync.errors import ConfigError
+from tests.support import cli
 from tests.support.bridge import deleting
 from tests.support.bridge.curating import set_open_data, settle_and_compare
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
@@ -34,7 +37,7 @@ def play(pair, acts):
     atlas, cms = pair
     for act in acts.split(", "):
         verb, _, which = act.partition(" ")
-        file = {"secret": SECRET, "good": GOOD}[which]
+        file = {"secret": SECRET, "good": GOOD, "record": D}[which]
         if verb == "detach":
             change(atlas, D, detach=[file])
         elif verb == "rescue":  # the advice for a last copy
@@ -65,6 +68,46 @@ def test_late_advice_deletes_exactly_what_is_withdrawn_by_then(pair, meanwhile, 
         release(cms, named, last_too=option == "--last-copies", only_withdrawn=option == "--withdrawn")
     assert deleted(cms) == going
     assert "withdrawn-copy" not in found(cms, pair)
+
+
+def paste(at, line):
+    """Runs the commands of a line up to the first that fails, as a shell does."""
+    for command in line.split(" && "):
+        words = command.split()
+        if words[0] == "nsync":
+            with patch.object(listings, "get_engine", lambda: at.engine):
+                if cli.run(*words[1:]).returncode:
+                    return
+        elif command.startswith("rucio rule update"):
+            with at.session() as session:
+                update_rule(words[3], {"lifetime": 0}, session=session)
+        else:
+            deleting.follow(at, command)
+
+
+@pytest.mark.parametrize(
+    ("ruled", "before", "meanwhile", "going"),
+    [
+        (SECRET, "withdraw record", "undo record", set()),
+        (THEIRS, "withdraw secret", "withdraw good", {SECRET.name}),
+        (D, "withdraw record", "undo record, detach good, withdraw record", set()),
+        pytest.param(SECRET, "withdraw secret", "withdraw good", {SECRET.name}, marks=pytest.mark.long),
+        pytest.param(THEIRS, "withdraw secret", "undo secret", set(), marks=pytest.mark.long),
+        pytest.param(THEIRS, "detach secret, withdraw secret", "undo secret", set(), marks=pytest.mark.long),
+        pytest.param(D, "withdraw record", "undo record", set(), marks=pytest.mark.long),
+        pytest.param(D, "withdraw record", "withdraw good", {SECRET.name, GOOD.name}, marks=pytest.mark.long),
+    ],
+)
+def test_late_advice_for_other_rules_deletes_nothing_that_is_shared_again(pair, ruled, before, meanwhile, going):
+    _, cms = pair
+    if ruled == THEIRS:
+        publish(cms, THEIRS, [SECRET, GOOD])
+    mirror(cms, ruled, locked=False)
+    play(pair, before)
+    (line,) = (quoted for quoted in found(cms, pair)["withdrawn-copy"].split("'") if "rucio " in quoted)
+    play(pair, meanwhile)
+    paste(cms, line)
+    assert deleted(cms) == going
 
 
 def test_a_secret_that_was_rescued_with_a_lost_file_stays_a_problem(pair):

@@ -158,7 +158,8 @@ def withdrawn_copies(subject: Subject) -> Iterator[Fault]:
         for group in groups:
             # Ending a rule that keeps other files too would cost what the home has lost.
             if group.is_whole_withdrawn and not group.is_of_mirror and collection not in with_others:
-                text += f", then 'rucio rule update {group.example.rule} --lifetime 1'"
+                end_rule = f"rucio rule update {group.example.rule} --lifetime 1"
+                text += f", then '{_if_withdrawn(collection, end_rule)}'"
         return text
 
     yield from _kept(subject, lambda group: group.files, advice, withdrawn=True)
@@ -169,6 +170,11 @@ def withdrawn_copies(subject: Subject) -> Iterator[Fault]:
 def _release_withdrawn(collection: str) -> str:
     """Returns a command that stays harmless if the rule keeps further files when it is run."""
     return f"nsync did release --withdrawn {quote(collection)}"
+
+
+def _if_withdrawn(did: str, command: str) -> str:
+    """Guards a command of Rucio, which would unlock the data also after the home's undo."""
+    return f"nsync did withdrawn --check {quote(did)} && {command}"
 
 
 def _with_other_rules(subject: Subject) -> Iterator[Fault]:
@@ -183,6 +189,7 @@ def _with_other_rules(subject: Subject) -> Iterator[Fault]:
             command = f"rucio did content remove --from-did {parent} {quote(hold.local_name)}"
             if hold.is_closed:
                 command = f"rucio did update --open {parent} && {command} && rucio did update --close {parent}"
+        command = _if_withdrawn(hold.local_name, command)
         yield Fault(f"a rule keeps the withdrawn {hold.file}. To delete it, run '{command}'")
     if rest := len(foreign[NAMED_MAX:]):
         yield Fault(f"at least {rest} more rules or attachments keep withdrawn files", things=rest, is_rest=True)

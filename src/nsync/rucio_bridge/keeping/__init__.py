@@ -26,6 +26,7 @@ from nsync.rucio_bridge.keeping.kept_copies import (
     listing,
     locks_of,
     release,
+    require_withdrawn,
 )
 
 __all__ = [
@@ -41,4 +42,5 @@ __all__ = [
     "listing",
     "locks_of",
     "release",
+    "require_withdrawn",
 ]

@@ -131,6 +131,21 @@ def holds_on_withdrawn_files(connection: Connection) -> list[LocalHold]:
     return sorted(holds)
 
 
+def require_withdrawn(connection: Connection, did: Did) -> None:
+    """Raises ConfigError unless the home has withdrawn this DID of this Rucio, and each file that
+    its rules keep (R7.26)."""
+    is_withdrawn = is_withdrawn_sql(connection, "d.scope", "d.name")
+    query = text(f"SELECT 1 FROM dids d WHERE d.scope = :scope AND d.name = :name AND {is_withdrawn}")
+    advice = "run 'nsync status' for current advice"
+    if connection.execute(query, {"scope": did.scope, "name": did.name}).first() is None:
+        raise ConfigError(f"this Rucio holds no {did} that another organisation has withdrawn; {advice}")
+    for keeping in containers.keepings(connection):
+        if (keeping.scope, keeping.name) != did.names:
+            continue
+        if _count(connection, keeping, f"AND NOT {_is_withdrawn(connection)}"):
+            raise ConfigError(f"a rule on {did} keeps files that are not withdrawn; {advice}")
+
+
 def changesets_of_files(connection: Connection) -> set[str]:
     """Returns the changesets that have taken out the files that rules still keep."""
     return set(connection.execute(_CHANGESETS).scalars())
