@@ -167,7 +167,7 @@ def test_foreign_data_change_only_the_listed_tables_and_send_one_kind_of_message
 
 
 @pytest.mark.postgres
-@pytest.mark.parametrize("is_counted", [False, True])
+@pytest.mark.parametrize("is_counted", [pytest.param(False, marks=pytest.mark.long), True])
 def test_a_removal_leaves_rows_in_just_the_listed_tables_and_changes_no_older_row(
     atlas: Instance, postgres_server: Server, rucio_on_postgres: str, tmp_path: Path, is_counted: bool
 ) -> None:

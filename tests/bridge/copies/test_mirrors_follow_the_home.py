@@ -207,6 +207,7 @@ def test_a_file_in_a_downtime_is_not_called_lost(federation: list[Instance]) -> 
     assert all("(unreadable)" in lines(at, pair)[2] for at in pair)
 
 
+@pytest.mark.long
 def test_what_a_member_that_has_left_took_with_it_is_a_note(either: list[Instance]) -> None:
     atlas, cms = mirrored(either)
     belle2 = either[2]

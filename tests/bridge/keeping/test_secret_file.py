@@ -158,6 +158,7 @@ def test_the_home_learns_of_the_same_bytes_in_another_record_and_of_its_own_copy
     assert "cannot tell" in deleting.withdraw(atlas, secret).stderr
 
 
+@pytest.mark.long
 def test_an_undo_says_how_a_detached_file_returns(pair):
     atlas, cms = pair
     play(pair, "detach good, withdraw good, withdraw secret")

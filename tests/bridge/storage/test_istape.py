@@ -33,8 +33,8 @@ def selected_by(at):
     ("rse_type", "stated", "without", "derived"),
     [
         (RSEType.DISK, None, [], ["disk"]),
-        (RSEType.TAPE, None, [], ["tape"]),
-        (RSEType.TAPE, True, ["tape"], ["tape"]),
+        pytest.param(RSEType.TAPE, None, [], ["tape"], marks=pytest.mark.long),
+        pytest.param(RSEType.TAPE, True, ["tape"], ["tape"], marks=pytest.mark.long),
         (RSEType.DISK, True, ["tape"], ["tape"]),
     ],
 )

@@ -97,6 +97,7 @@ def count_too_slowly(view, *_):
         view.session.connection().exec_driver_sql(statement)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("obstacle", [("COUNTING_S_MAX", 0), ("extent", count_too_slowly)])
 def test_only_records_in_doubt_are_counted_and_a_search_answers_without_that(either, monkeypatch, obstacle):
     atlas, cms, _ = either

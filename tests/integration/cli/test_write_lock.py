@@ -83,6 +83,7 @@ def test_it_runs_while_another_holds_the_write_lock(sites: list[PostgresSite], c
     assert "lock timeout" not in done.stdout + done.stderr, done
 
 
+@pytest.mark.long
 def test_on_sqlite_the_reports_need_no_write_lock_either(template_database, tmp_path) -> None:
     with closing(Federation(template_database, tmp_path)) as federation:
         atlas = federation.site("atlas")

@@ -74,6 +74,7 @@ def atlas(template_database, tmp_path):
         yield site
 
 
+@pytest.mark.long
 def test_the_commands_give_the_right_spelling_and_then_the_preview(atlas):
     tried = nsync(atlas, "serve", "--dry-run")
     assert tried.returncode == 3

@@ -23,7 +23,8 @@ TIERS = ("quick", "system", "long", "installation", "containers")
 """The names of the tiers, and of their markers."""
 QUICK_PATHS = ("conformance/", "property/", "unit/core/", "unit/test_crdt.py")
 PARTS = {
-    "core": ("conformance/", "fuzz/", "property/", "simulation/", "unit/", "integration/store/"),
+    "core": ("conformance/", "fuzz/", "property/", "unit/", "integration/store/"),
+    "simulation": ("simulation/",),
     "sharing": ("bridge/test_short_histories.py",),
     "walks": ("bridge/test_short_histories.py::test_random_walks", "bridge/test_preview.py"),
     "histories": (
