@@ -107,7 +107,7 @@ paths:
         - {name: counts, in: query, schema: {type: string, enum: ['true', 'false'], default: 'false'}, description: Adds `counts` to the answer.}
         - {name: closest, in: query, schema: {type: string, enum: ['true', 'false'], default: 'false'}, description: Adds up to ten close hits to a first page that is not full.}
         - {name: excerpts, in: query, schema: {type: string, enum: ['true', 'false'], default: 'false'}, description: Adds `excerpt` to each hit.}
-        - {name: order, in: query, schema: {type: string, enum: [newest]}, description: Lists the newest records first. Not with words in `text`.}
+        - {name: order, in: query, schema: {type: string, enum: ['', newest]}, description: Lists the newest records first. Not with words in `text`.}
         - {name: filters, in: query, schema: {type: string, maxLength: 4000}, description: 'On shared metadata, and on keys of the document.'}
         - {name: doi, in: query, schema: {type: string}, description: 'In any letter case, also as a link.'}
         - {name: record_id, in: query, schema: {type: string, pattern: '^[0-9]{0,19}$'}}
