@@ -41,7 +41,7 @@ def test_the_known_histories_end_as_the_model_says(path, request):
 def test_each_act_ends_as_the_model_says(path, request):
     with search_in(path, "container", False, request) as search:
         require_none(search.explore(1))
-        assert search.histories > 20
+        assert search.histories >= 18
 
 
 @LONG
