@@ -293,10 +293,7 @@ class RoutesPart(Part):
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
-        # Rucio lists replicas through its own pool, to which only the URL can give time-outs.
-        config = world.cms.server_config.read_text()
-        world.restart("server", config.replace("?sslmode=", f"?{RUCIOS_TIME_OUTS}&sslmode="))
-        world.cms.server_config.write_text(config)
+        self._restart_server()
         name = world.publish(world.cms, "cms.open")
         world.wait_for_state(world.atlas, "cms.open", name)
         self._name, named = name, f"scope=cms.open&name={name}"
@@ -310,6 +307,15 @@ class RoutesPart(Part):
 
     def after(self, accident: Accident) -> None:
         self._wait_for_answers()
+        if accident.happens is DatabaseService.read_only:
+            self._restart_server()  # Rucio's own pool keeps read-only sessions, and the next accident needs its writes
+
+    def _restart_server(self) -> None:
+        world = self.world
+        # Rucio lists replicas through its own pool, to which only the URL can give time-outs.
+        config = world.cms.server_config.read_text()
+        world.restart("server", config.replace("?sslmode=", f"?{RUCIOS_TIME_OUTS}&sslmode="))
+        world.cms.server_config.write_text(config)
 
     def _wait_for_answers(self) -> None:
         wait_until(lambda: self._answers() == {200}, self._answers, RECOVERY_S_MAX, pause_s=1)
