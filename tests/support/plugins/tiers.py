@@ -46,6 +46,7 @@ PARTS = {
         "integration/importing/",
         "integration/sidecar/",
     ),
+    "following": ("integration/sidecar/test_short_histories.py",),
     "bridge": ("bridge/",),
     "commands": ("integration/cli/", "integration/federation/"),
     "nodes": ("integration/library/", "integration/node/", "integration/transport/"),
