@@ -31,12 +31,15 @@ from tests.support.databases.instances import Instance, common_rows, engine_of, 
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.plugins.repetitions import sampled
 from tests.support.programs.postgres import Server
+from tests.support.released import FIRST_AND_LAST, RELEASES
 from tests.support.scenarios import bulk_histories as bulk
 from tests.support.stores.database import differences_to_schema
 
 STORED = Path(__file__).with_name("releases")
 DATABASES = sorted(STORED.iterdir())
 """Two for each release, the oldest first."""
+SAMPLE = [path for path in DATABASES if path.name.startswith(("0.2.0-8686c51.", f"{RELEASES[FIRST_AND_LAST[-1]]}."))]
+"""Those of the first and of the last release. The newest files may be of a release to come."""
 SUFFIXES = {"sqlite": ".db.gz", "postgresql": ".sql.gz"}
 
 
@@ -98,7 +101,7 @@ def upgrade(engine: Engine) -> None:
     engine.dispose()
 
 
-@pytest.fixture(params=sampled([*DATABASES[:2], *DATABASES[-2:]], DATABASES), ids=lambda path: path.name)
+@pytest.fixture(params=sampled(SAMPLE, DATABASES), ids=lambda path: path.name)
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Instance]:
     """Provides cms on an upgraded database of an older release."""
     content = gzip.decompress(request.param.read_bytes())
