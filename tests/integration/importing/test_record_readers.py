@@ -328,13 +328,12 @@ def test_a_reader_gets_the_files_with_a_browser_wget_or_xrdcp(portal, tmp_path):
 
 @pytest.mark.long
 def test_an_import_says_whether_the_client_of_rucio_can_read_from_nginx(portal, tmp_path):
-    def imported(recid, url, *first):
+    def imported(recid, url, *options):
         file = {**portal.store(f"web/{recid}.csv"), "uri": f"{url}/web/{recid}.csv"}
         portal.store("web.json", {"recid": recid, "files": [file]})
         words = ("import", "records", portal.folder / "web.json", "--scope=atlas.portal", "--publish")
-        said = portal.run(
-            server_environment(portal.atlas), *words, *first, f"--storage={url}/web/", f"--rse=WEB{recid}"
-        )
+        options = options or (f"--storage={url}/web/", f"--rse=WEB{recid}")
+        said = portal.run(server_environment(portal.atlas), *words, *options)
         wait_until_idle(portal.atlas, portal.cms)
         return said
 
@@ -362,10 +361,11 @@ def test_an_import_says_whether_the_client_of_rucio_can_read_from_nginx(portal, 
             (home / "files/web/index.html").touch()
             assert f"'rucio download' can use {url}/web/ of the RSE WEB901, if" in imported("901", url)
             assert is_downloaded("901")
-            assert "only at https://" in imported("902", portal.url)
+            (warning,) = (line for line in imported("902", portal.url).splitlines() if "only at https://" in line)
             assert not is_downloaded("902")
             shutil.copy(portal.folder / "web/902.csv", home / "files/web")
-            assert "cannot use" not in imported("902", portal.url, f"--storage={url}/web/")
+            advised = warning.partition("these options: ")[2].replace("https://SERVER/FOLDER/", f"{url}/web/")
+            assert "cannot use" not in imported("902", portal.url, *shlex.split(advised))
             assert is_downloaded("902")
     (described,) = re.findall(r'"DataDownload".*?"name": "(.*?)"', portal.page("record-901"))
     assert described == "901.csv", "machines get the true name"

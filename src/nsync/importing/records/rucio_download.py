@@ -24,16 +24,24 @@ TIMEOUT_S = 4.0
 """The time for each step of the request. The import waits for it, once for each folder."""
 
 
-def report(rse: str, protocols: Sequence[StorageProtocol], dialogue: Dialogue) -> None:
-    """Tells the operator whether Rucio's client can use the web addresses of an RSE, in the order
-    in which it tries them, up to the first that works."""
+def report(rse: str, protocols: Sequence[StorageProtocol], how_to_add_https: str, dialogue: Dialogue) -> None:
+    """Tells the operator whether Rucio's client can use a web address of an RSE. The client tries
+    them all, so the problems are warnings only if none works."""
     at_web = [protocol for protocol in protocols if protocol.impl == SCHEMES["https"].impl and protocol.wan is not None]
+    warnings = []
     for protocol in sorted(at_web, key=lambda protocol: protocol.wan or 0):
         where = f"{pfn_of(protocol, '')} of the RSE {rse}"
+        if protocol.scheme != "https":
+            if not any(other.scheme == "https" for other in at_web):
+                warnings.append(
+                    f"'rucio download' cannot use {where}, since it reads a web server only at https://."
+                    f" 'nsync download' can. If the server has such an address, {how_to_add_https}"
+                )
+            continue
         try:
             problem = _problem(protocol)
         except (ReplicaFailed, ConfigError) as error:
-            dialogue.warn(
+            warnings.append(
                 f"it is not known whether 'rucio download' can use {where}: {error}. That command needs the status 200"
                 " for a HEAD of this folder"
             )
@@ -41,15 +49,14 @@ def report(rse: str, protocols: Sequence[StorageProtocol], dialogue: Dialogue) -
         if problem is None:
             dialogue.note(f"'rucio download' can use {where}, if its user has an X.509 proxy or an OIDC token.")
             return
-        dialogue.warn(f"'rucio download' cannot use {where}: {problem}. 'nsync download' does not need that")
+        warnings.append(f"'rucio download' cannot use {where}: {problem}. 'nsync download' does not need that")
+    for warning in warnings:
+        dialogue.warn(warning)
 
 
 def _problem(protocol: StorageProtocol) -> Optional[str]:
-    """Says what must change at the server; None if nothing. Raises ReplicaFailed or ConfigError."""
-    if protocol.scheme != "https":
-        return (
-            "Rucio's client reads a web server only at https://. Import again with that address as the first --storage"
-        )
+    """Says what must change at an HTTPS server; None if nothing. Raises ReplicaFailed or
+    ConfigError."""
     # No host needs a check: the operator has chosen these records, and nothing is read.
     with closing(Connections(None, check_host=lambda host: None, is_strict=False)) as connections:
         status = connections.head_status(address(pfn_of(protocol, "")), TIMEOUT_S)

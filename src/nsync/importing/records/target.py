@@ -83,24 +83,27 @@ class ImportTarget:
                 self._dialogue.warn(warning)
             if not name.endswith(locations.ON_DEMAND):
                 self._note_missing_https(name)
-                rucio_download.report(name, self.locations.protocols(name), self._dialogue)
+                rucio_download.report(
+                    name, self.locations.protocols(name), self._how_to_add_https(name), self._dialogue
+                )
 
     def _note_missing_https(self, name: str) -> None:
         """Says how to give browsers the files of an RSE on disk, if they cannot get them."""
         protocols = self.locations.protocols(name)
         if any(protocol.scheme in WEB_SCHEMES for protocol in protocols):
             return
-        if name in self._protocols and name not in self._imported:
-            how = f"add it with 'rucio rse protocol add {name}'"
-        else:
-            options = ["--rse", name]
-            for address in (*map(_address, protocols), "https://SERVER/FOLDER/"):
-                options += ["--storage", address]
-            how = f"import its records again with that address as the last of these options: {shlex.join(options)}"
         self._dialogue.note(
             f"The RSE {name} has no HTTPS address, so a browser cannot download its files, and their pages have no"
-            f" links. If a web server has the folder {_addresses(protocols)} too, {how}"
+            f" links. If a web server has the folder {_addresses(protocols)} too, {self._how_to_add_https(name)}"
         )
+
+    def _how_to_add_https(self, name: str) -> str:
+        if name in self._protocols and name not in self._imported:
+            return f"add it with 'rucio rse protocol add {name}'"
+        options = ["--rse", name]
+        for address in (*map(_address, self.locations.protocols(name)), "https://SERVER/FOLDER/"):
+            options += ["--storage", address]
+        return f"import its records again with that address as the last of these options: {shlex.join(options)}"
 
     def _check_scope(self) -> None:
         """Raises ConfigError if the scope cannot be shared, or is new and looks like a typing
