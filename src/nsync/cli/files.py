@@ -171,12 +171,17 @@ def _fileset(reader: Reader, listing: AddressListing, records: Sequence[Json], t
 def _dataset(record: Json, files: Iterable[Json], tree: str) -> Json:
     """Returns one dataset of coffea's fileset. A file with another name than ROOT's stays in it,
     with a warning: only its content could prove that it holds no events."""
-    trees, others = {}, []
+    trees, others, of_macos = {}, [], []
     for file in files:
         if file["address"] is not None:
             trees[file["address"]] = tree
             if not any(map(root_files.is_root, [file["name"], *paths_of(file)])):
                 others.append(file["path"])
+            elif root_files.is_of_macos(file["path"]):
+                of_macos.append(file["path"])
+    if of_macos:
+        named = f"{did_of(record)} has {some_of(of_macos)}"
+        warn(printable(f"{named}, which macOS has made and coffea cannot read; delete such files from the fileset"))
     if others:
         warn(
             printable(

@@ -146,8 +146,10 @@ def _summary(line: _Line, is_terminal: bool) -> _Cells:
 def print_close(hits: Iterable[_Line]) -> None:
     """Prints close hits on stderr, where no program takes them for an answer."""
     for hit in hits:
-        state = [SUSPENDED] if hit["state"] == SUSPENDED else []
-        click.echo(printable("  ".join(["", did_of(hit), *state, _guess_cell(hit), hit["title"] or ""])), err=True)
+        marks = [SUSPENDED] if hit["state"] == SUSPENDED else []
+        if hit.get("is_incomplete"):
+            marks.append("incomplete")
+        click.echo(printable("  ".join(["", did_of(hit), *marks, _guess_cell(hit), hit["title"] or ""])), err=True)
 
 
 def _guess_cell(line: _Line) -> str:

@@ -3,6 +3,7 @@
 import pytest
 from bs4 import BeautifulSoup
 
+from nsync.cli.query_text import print_close
 from nsync.core.namespace.keys import Did
 from nsync.web.public import hits
 from tests.support.bridge.curating import set_open_data, settle_and_compare, status
@@ -59,6 +60,33 @@ def test_people_and_machines_are_told_of_a_file_without_a_copy(either):
         page = client.get(f"/nsync/public/page?scope={SCOPE}&name=lost").text
     assert "This record is incomplete here" in page
     assert '"creativeWorkStatus": "Incomplete"' in page
+
+
+def test_no_page_or_list_passes_off_a_record_without_its_parts_as_whole(either):
+    atlas, cms, _ = either
+    for name, parts in (("record-1", []), ("record-2", ["1"]), ("record-3", ["1", "999"])):
+        atlas.publish_dataset(SCOPE, name, 1)
+        relations = [{"type": "isParentOf", "recid": recid} for recid in parts]
+        set_open_data(atlas, Did(SCOPE, name), meta={"relations": relations})
+    settle_and_compare([atlas, cms])
+    with serving(cms) as client:
+        paths = [f"/nsync/public/page?scope={SCOPE}&name=record-{recid}" for recid in "123"]
+        pages = [client.get(path).text for path in paths]
+        lists = [client.get(f"{path}&list=wget").text for path in paths]
+    assert ["\nparts://" in text for text in lists] == [False, True, True]
+    assert ["lacks 1 of its parts" in page for page in pages] == [False, False, True]
+    assert ['"creativeWorkStatus": "Incomplete"' in page for page in pages] == [False, False, True]
+
+
+def test_a_close_hit_is_marked_too(either, capsys):
+    atlas, cms, _ = either
+    atlas.publish_dataset(SCOPE, "short", 1)
+    document = {"title": "Muons of the run", "distribution": {"number_files": 9, "size": 9000}}
+    set_open_data(atlas, Did(SCOPE, "short"), meta=document)
+    settle_and_compare([atlas, cms])
+    with serving(cms) as client:
+        print_close(client.get("/nsync/public/records?text=muons+zebra&closest=true").json["records"])
+    assert f"{SCOPE}:short  incomplete  (without zebra)" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -40,6 +40,7 @@ from nsync.web.limits import turns
 from nsync.web.limits.shares import READERS, GuestName, ThreadShares
 from nsync.web.public import records
 from nsync.web.public.pages import file_list
+from nsync.web.public.pages import record as record_page
 from tests.support.bridge import held_copies, storage
 from tests.support.databases.instances import Instance, settle
 from tests.support.plugins import left_out
@@ -320,6 +321,16 @@ def test_the_command_for_root_selects_its_files(client):
     shown = BeautifulSoup(client.get(path_of(PLAIN)).text, "html.parser")
     (command,) = (label.find_next("pre").text for label in shown.select("#client p") if "coffea" in label.text)
     assert shlex.split(command)[-2:] == ["--filter-name", root_files.PATTERNS]
+
+
+@pytest.mark.parametrize("odd", ["._a.root", "sub/._a.root", "a.root:b.root", "a::b.root"])
+def test_the_example_for_uproot_names_a_file_that_it_can_open(odd):
+    rows = [
+        {"scope": "cms.open", "name": f"f{number}", "path": path, "replicas": [{}]}
+        for number, path in enumerate([odd, "z.root"])
+    ]
+    *_, example = record_page._commands("https://127.0.0.1", record(), rows).values()
+    assert example.endswith("/z.root')")
 
 
 def test_a_record_shows_its_events_formats_and_software(client, monkeypatch):

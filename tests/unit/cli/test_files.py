@@ -82,6 +82,12 @@ def test_a_fileset_warns_of_other_files_and_its_advice_leaves_them_out(bed: Made
     assert (names, done.stderr) == (["x.root", "y.pool.root.1"], "")
 
 
+def test_a_fileset_names_the_files_of_macos_that_look_like_root_files(bed: MadeUpFederation) -> None:
+    bed.publish("atlas.open:mac", dict.fromkeys(("x.root", "sub/._x.root"), b"a"))
+    done = run("files", "atlas.open:mac", "--fileset", "Events", "--filter-name", "*.root")
+    assert (done.returncode, "has sub/._x.root, which macOS" in done.stderr) == (0, True)
+
+
 @pytest.mark.parametrize("told", [{"state": "SUSPENDED"}, {"suspended": [{"scope": "atlas.open", "name": "part"}]}])
 def test_suspended_data_need_the_flag(
     bed: MadeUpFederation, told: dict[str, object], caplog: pytest.LogCaptureFixture

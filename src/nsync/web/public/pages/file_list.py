@@ -19,6 +19,7 @@ from nsync.records.tree_paths import FileTree
 from nsync.records.true_names import paths_of
 from nsync.web.public import files
 from nsync.web.public.addresses import page_link
+from nsync.web.public.pages.head import has_parts
 from nsync.web.public.view import PublicView
 
 FILES_MAX = 5000
@@ -108,6 +109,8 @@ def written(view: PublicView, server: str, record: Mapping[str, Any], program: s
         lines.append(_line([f"next-list+{_url(server, record, list=program, after=following)}", folder + "UNLISTED"]))
     elif record["incomplete"]:
         lines.append(_line(["incomplete://see-the-page-of-the-record", folder + "UNLISTED"]))
+    if following is None and has_parts(record):
+        lines.append(_line(["parts://see-the-pages-of-the-parts", folder + "UNLISTED"]))
     return "".join(lines)
 
 

@@ -17,7 +17,7 @@ from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text
 from nsync.records.datacite import as_datacite
 from nsync.records.description import RecordKeys
-from nsync.records.relations import HEADINGS
+from nsync.records.relations import HEADINGS, PART
 from nsync.records.tombstones import citation_in
 from nsync.store import comparisons
 from nsync.web.public import access, addresses, files, records
@@ -80,7 +80,7 @@ def show() -> flask.Response:
         content = _content(view, record, args.get("after_dataset", ""))
         keys = RecordKeys(record["document"], record["metadata"])
         texts = texts_of(view, record, keys)
-        lacks = record["incomplete"] or _unreadable(view, record)
+        lacks = record["incomplete"] or _unreadable(view, record) or _missing_parts(record)
     rows = [_row(record, file) for file in page_of_files["files"]]
     address = addresses.canonical(view, record)
     return render(
@@ -89,6 +89,7 @@ def show() -> flask.Response:
         me=view.me,
         record=record,
         lacks=lacks,
+        has_parts=has_parts(record),
         cited=cited,
         texts=texts,
         facts=_facts(keys),
@@ -116,6 +117,12 @@ def _unreadable(view: PublicView, record: Mapping[str, Any]) -> Optional[str]:
     did = Did(view.rename(record["scope"]), record["name"])
     cause = comparisons.last_causes(view.session.connection(), {did}).get(did)
     return "some of its files have no copy that can be read" if cause == comparisons.UNREADABLE else None
+
+
+def _missing_parts(record: Mapping[str, Any]) -> Optional[str]:
+    """Says so if the record names parts that readers cannot get here."""
+    missing = [related for related in record["related"] if related["relation"] == PART and not related["name"]]
+    return f"this member lacks {len(missing)} of its parts" if missing else None
 
 
 def _tombstone_page(view: PublicView, citation: Citation) -> flask.Response:
@@ -176,6 +183,11 @@ def _stream_url(record: Mapping[str, Any], file: Mapping[str, Any], rows: list[d
     return tree_paths.url_of(f"{record['scope']}:{record['name']}", path)
 
 
+def _suits_uproot(row: Mapping[str, Any]) -> bool:
+    """Tells whether a file can be the example. fsspec and uproot split an address at a colon."""
+    return bool(row["replicas"]) and ":" not in row["path"] and not root_files.is_of_macos(row["path"])
+
+
 def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]) -> dict[str, str]:
     """Returns the commands of nsync's client, for a shell or for Python, by what they do."""
     where = ["--from", server, f"{record['scope']}:{record['name']}"]
@@ -190,7 +202,7 @@ def _commands(server: str, record: Mapping[str, Any], rows: list[dict[str, Any]]
     if for_root or has_others:
         label = f"List only the ROOT files{'' if for_root else ', if there are any'}, for ROOT or coffea"
         commands[label] = shlex.join(["nsync", "files", *where, "--filter-name", root_files.PATTERNS])
-    if readable := [row for row in for_root if row["replicas"] and "::" not in row["path"]]:  # fsspec splits there
+    if readable := [row for row in for_root if _suits_uproot(row)]:
         path = _stream_url(record, readable[0], rows)
         lines = ["import os, uproot", f"os.environ['NSYNC_FROM'] = {server!r}", f"uproot.open({path!r})"]
         commands["Read a file in Python, without a download"] = "\n".join(lines)
