@@ -16,7 +16,7 @@ from nsync.cli.output import as_json, fail, stream_json, warn
 from nsync.errors import some_of
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.parked import Batch, ParkedFact
-from nsync.store.parked_codes import LOCK_ADVICE, BatchKind
+from nsync.store.parked_codes import ERROR_ADVICE, LOCK_ADVICE, BatchKind
 from nsync.wording import counted
 
 if TYPE_CHECKING:
@@ -136,6 +136,9 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
             " part that fits"
         )
     preview, question = library.decisions.preview_accept(batch), _Question(yes)
+    error = next((parked_fact for parked_fact in preview.rest if parked_fact.stands_for_batch), None)
+    if error is not None and not preview.written and not dry_run:
+        fail(f"{batch} is not accepted: {error.reason}; {ERROR_ADVICE}")
     if not json_:
         name = Batch(batch, BatchKind.PARTIAL).name
         click.echo(
@@ -263,7 +266,13 @@ def _print_parked(facts: Iterable[ParkedFact], all_: bool) -> None:
     """Prints each reason once, with its facts. `facts` are in the order of their reasons."""
     for reason, alike in groupby(facts, key=lambda parked_fact: parked_fact.reason):
         click.echo(f"parked: {reason}")
-        _print_first((f"{parked_fact.fact}, with changeset {parked_fact.batch}" for parked_fact in alike), all_)
+        _print_first(map(_parked_text, alike), all_)
+
+
+def _parked_text(parked_fact: ParkedFact) -> str:
+    if parked_fact.stands_for_batch:
+        return f"changeset {parked_fact.batch}, with {parked_fact.fact}: {ERROR_ADVICE}"
+    return f"{parked_fact.fact}, with changeset {parked_fact.batch}"
 
 
 def _print_first(texts: Iterator[str], all_: bool) -> None:

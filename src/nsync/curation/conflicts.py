@@ -31,7 +31,7 @@ from nsync.rucio_bridge.parked import ParkedFact, locked_batches
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS
 from nsync.store.logs import progress
-from nsync.store.parked_codes import LOCK_ADVICE, BatchKind
+from nsync.store.parked_codes import ERROR_ADVICE, LOCK_ADVICE, BatchKind
 from nsync.store.sql.long_keys import key_in
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import reading
@@ -293,7 +293,8 @@ class Unresolved:
 
     def _batch_report(self, batch: str) -> BatchReport:
         summary, session = self._all_batches[batch], self._tx.session
-        causes = {parked_fact.fact for parked_fact in parked.listing(session, batch, causes=True)}
+        refused = list(parked.listing(session, batch, causes=True))
+        causes = {parked_fact.fact for parked_fact in refused}
         kinds: Counter[str] = Counter()
         stay = 0
         for parked_fact in parked.listing(session, batch):
@@ -301,6 +302,8 @@ class Unresolved:
             stay += parked_fact.fact in causes or not causes.isdisjoint(ends_of(parked_fact.fact))
         if batch in self.locked:
             would = LOCK_ADVICE
+        elif any(parked_fact.stands_for_batch for parked_fact in refused):
+            would = ERROR_ADVICE
         elif summary.kind is BatchKind.WHOLE:
             would = (
                 f"'nsync conflict accept \"{batch}\" --partial' would write about {summary.facts - stay} and leave"

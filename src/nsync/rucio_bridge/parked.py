@@ -122,6 +122,12 @@ class ParkedFact(NamedTuple):
     """The name of the changeset that its batch belongs to."""
 
     @property
+    def stands_for_batch(self) -> bool:
+        """Tells whether the reason is an error that any fact of the batch may have caused. Only
+        RSEs are written one by one."""
+        return self.is_cause and self.code is ReasonCode.ERROR and not isinstance(self.fact, Rse)
+
+    @property
     def reason_for_peers(self) -> str:
         """Returns the reason as far as other instances may know it."""
         return self.reason if POLICIES[self.code].is_public else f"{self.fact} does not fit into that Rucio"

@@ -72,6 +72,10 @@ POLICIES = {
 
 
 LOCK_ADVICE = "the node writes the rows once they are free; 'nsync doctor' names the process that locks them"
+ERROR_ADVICE = (
+    "any row of this changeset may have caused the error, so no part of it can be accepted; the node's log has the"
+    " details. Mend the cause in your database, or ask the home to remove the refused data"
+)
 
 
 class Reason(NamedTuple):

@@ -73,6 +73,30 @@ def test_an_error_of_a_trigger_of_the_site_parks(prepared_postgresql, tmp_path):
         assert "Rucio refused the rows: not here" in found(atlas, [atlas, cms])["parked-at-peer"]
 
 
+@pytest.mark.postgres
+def test_a_suspension_that_the_site_refuses_holds_back_no_other(prepared_postgresql, tmp_path):
+    with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
+
+        def public():
+            return cms.query("SELECT name FROM dids_opendata WHERE state = 'P'")
+
+        def alter(how):
+            with cms.engine.begin() as connection:
+                connection.exec_driver_sql(f"ALTER TABLE dids_opendata {how}")
+
+        for name in ("a", "bad", "c"):
+            atlas.publish_dataset("atlas", name, 1)
+        settle([atlas, cms])
+        alter("ADD CONSTRAINT veto CHECK (name <> 'bad' OR state = 'P')")
+        atlas.edit("UPDATE dids_opendata SET state = 'S'")
+        settle([atlas, cms])
+        assert public() == [("bad",)]
+        assert "veto" in found(cms, [atlas, cms])["parked"]
+        alter("DROP CONSTRAINT veto")
+        cms.bridge.retry_parked(cms.now_ms)
+        assert (public(), cms.parked()) == ([], {})
+
+
 def test_a_database_that_is_not_available_parks_nothing(either):
     pair = atlas, cms = either[:2]
     atlas.publish_dataset(*GOOD[1:])

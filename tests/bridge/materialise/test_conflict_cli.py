@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.bridge.parking import SHARED, park_a_dataset
 from tests.support.cli_process import run
-from tests.support.databases.instances import Instance, everything
+from tests.support.databases.instances import Instance, everything, settle
 from tests.support.fixed_keys import KEYS, URLS, learn_documents
 
 
@@ -80,3 +80,26 @@ def test_accept_says_what_it_will_do_and_lets_the_node_do_it(cms: Instance, conf
     again = run("conflict", "accept", batch, "--partial", config=config)
     assert again.returncode == 1
     assert f"nothing is parked as '{batch}'" in again.stderr
+
+
+@pytest.mark.long
+def test_an_error_of_the_database_blames_no_record_and_is_not_accepted(instances, cms, request) -> None:
+    atlas = instances[0]
+    with cms.engine.begin() as connection:
+        connection.exec_driver_sql(
+            "CREATE TRIGGER veto BEFORE INSERT ON dids WHEN NEW.name = 'z' BEGIN SELECT RAISE(ABORT, 'not here'); END"
+        )
+    atlas.add_scope("atlas")
+    settle([atlas, cms])
+    for name in ("innocent", "z"):
+        atlas.publish_dataset("atlas", name, 1)
+    settle([atlas, cms])
+    config = request.getfixturevalue("config")  # it changes the charter, so the nodes must work first
+    listed = json.loads(output(run("conflict", "list", "--json", config=config), 4))["parked"]
+    (batch,) = {one["batch"] for one in listed if "not here" in one["reason"]}
+    assert "any row of this changeset" in output(run("conflict", "list", config=config), 4)
+    assert "--partial" not in output(run("conflict", "show", batch, config=config), 4)
+    before = everything(cms)
+    refused = run("conflict", "accept", batch, "--partial", "--yes", config=config)
+    assert (refused.returncode, "not here" in refused.stderr) == (1, True)
+    assert everything(cms) == before

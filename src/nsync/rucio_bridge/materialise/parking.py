@@ -23,9 +23,12 @@ import logging
 from collections.abc import Collection, Mapping
 from typing import Any, Optional
 
+from sqlalchemy.exc import DBAPIError
+
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, did_of, ends_of, key_bytes
+from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.staging import Stage
@@ -461,7 +464,23 @@ class Parking:
             elif _state(target) == fields.SUSPENDED and is_row_of(actual[did], target):
                 to_suspend.append(did)
         to_suspend += self._removal.removable(gone)
-        return opendata.suspend_unlocked(self.session, to_suspend)
+        return self._suspend_unless_refused(to_suspend)
+
+    def _suspend_unless_refused(self, dids: list[Did]) -> list[Did]:
+        """Suspends open data, and returns them. If a constraint or trigger of the site refuses one,
+        that one stays parked, and holds back no other."""
+        if not dids:
+            return []
+        try:
+            with self.session.begin_nested():
+                return opendata.suspend_unlocked(self.session, dids)
+        except DBAPIError as error:
+            if failures.is_passing(error):
+                raise
+        if len(dids) == 1:
+            return []
+        half = len(dids) // 2
+        return self._suspend_unless_refused(dids[:half]) + self._suspend_unless_refused(dids[half:])
 
     def _park(
         self, facts: Collection[Fact], reasons: Mapping[Fact, Reason], batch: Batch, had_row: Collection[Fact] = ()
