@@ -67,7 +67,7 @@ def test_accept_says_what_it_will_do_and_lets_the_node_do_it(cms: Instance, conf
     assert failed.returncode == 1
     assert "--partial' writes the part that fits" in failed.stderr
     dry = output(run("conflict", "accept", batch, "--partial", "--dry-run", config=config), 0)
-    assert f"3 stay parked as '{batch} rest':" in dry
+    assert f"3 will stay parked as '{batch} rest':" in dry
     assert "exists here as file of 7 bytes" in dry
     assert "2 facts wait for these" in dry
     assert run("conflict", "accept", batch, "--partial", config=config).returncode == 1  # nobody answers its question
