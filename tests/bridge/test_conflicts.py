@@ -6,6 +6,7 @@ A conflict or the reason of a parked row says what has happened.
 
 from __future__ import annotations
 
+import pytest
 from rucio.common.types import InternalScope
 from rucio.core import did as core_did
 from rucio.core.rse import add_rse
@@ -214,6 +215,7 @@ def test_a_did_of_the_same_name_parks_the_changeset_until_it_is_renamed(federati
     assert atlas.rows() == cms.rows() == belle2.rows()
 
 
+@pytest.mark.usefixtures("untimed_turns")  # belle2 must apply both changesets in one turn
 def test_a_conflict_of_types_ends_when_the_loser_erases_its_did(federation: list[Instance]) -> None:
     atlas, cms, _ = federation
     atlas.add_did(SHARED, "clash")
