@@ -456,7 +456,7 @@ components:
         bytes: {type: integer, nullable: true}
         facets: {type: object, additionalProperties: {type: array, items: {type: string}}, description: The values of each facet. Only a search has them.}
         lacks: {type: array, items: {type: string}, description: 'Only for a hit that is not exact. The words that it lacks, or none if it spells them differently.'}
-        is_incomplete: {type: boolean, nullable: true, description: 'Only for a hit. Whether its record is incomplete, by the last results of the node and apart from its parts; null if that is not known.'}
+        is_incomplete: {type: boolean, nullable: true, description: 'Only for a hit. Whether its record is incomplete, by the last results of the node, or lacks one of its parts; null if that is not known.'}
         excerpt: {type: string, description: 'The start of the description, as plain text.'}
     counts:
       type: object

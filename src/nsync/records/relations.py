@@ -35,6 +35,8 @@ _KINDS = {
     "isparentof": PART,
     "ischildof": PARENT,
 }
+TYPES_OF_PARTS = tuple(written for written, kind in _KINDS.items() if kind == PART)
+"""The types with which a document can name a part, in lower case."""
 _BY_DESCRIPTION = {
     "^the corresponding": OTHER,
     "(is|was) (derived|processed) from": SOURCE,

@@ -35,6 +35,10 @@ def publish(atlas, cms):
     settle_and_compare([atlas, cms])
 
 
+def marks(client):
+    return {hit["name"]: hit["is_incomplete"] for hit in answer_to(client, "records")["records"]}
+
+
 def test_a_hit_agrees_with_its_record(either, monkeypatch):
     atlas, cms, _ = either
     publish(atlas, cms)
@@ -62,7 +66,7 @@ def test_people_and_machines_are_told_of_a_file_without_a_copy(either):
     assert '"creativeWorkStatus": "Incomplete"' in page
 
 
-def test_no_page_or_list_passes_off_a_record_without_its_parts_as_whole(either):
+def test_no_page_list_or_hit_passes_off_a_record_without_its_parts_as_whole(either, monkeypatch):
     atlas, cms, _ = either
     for name, parts in (("record-1", []), ("record-2", ["1"]), ("record-3", ["1", "999"])):
         atlas.publish_dataset(SCOPE, name, 1)
@@ -73,9 +77,28 @@ def test_no_page_or_list_passes_off_a_record_without_its_parts_as_whole(either):
         paths = [f"/nsync/public/page?scope={SCOPE}&name=record-{recid}" for recid in "123"]
         pages = [client.get(path).text for path in paths]
         lists = [client.get(f"{path}&list=wget").text for path in paths]
+        monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)
+        assert marks(client) == {"record-1": False, "record-2": False, "record-3": True}
+        monkeypatch.setattr(hits, "COUNTING_S_MAX", 0)
+        assert marks(client) == {"record-1": False, "record-2": None, "record-3": None}
     assert ["\nparts://" in text for text in lists] == [False, True, True]
     assert ["lacks 1 of its parts" in page for page in pages] == [False, False, True]
     assert ['"creativeWorkStatus": "Incomplete"' in page for page in pages] == [False, False, True]
+
+
+def test_a_hit_is_marked_once_its_part_is_suspended(either, monkeypatch):
+    atlas, cms, _ = either
+    monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)
+    atlas.publish_dataset(SCOPE, "part", 1, doi="10.5072/atlas.part")
+    atlas.publish_dataset(SCOPE, "whole", 1)
+    relation = {"relationType": "HasPart", "relatedIdentifier": "10.5072/atlas.part"}
+    set_open_data(atlas, Did(SCOPE, "whole"), meta={"relatedIdentifiers": [relation]})
+    for expected in ({"part": False, "whole": False}, {"whole": True}):
+        settle_and_compare([atlas, cms])
+        with serving(cms) as client:
+            assert marks(client) == expected
+        if "part" in expected:
+            suspend(atlas, Did(SCOPE, "part"))
 
 
 def test_a_close_hit_is_marked_too(either, capsys):

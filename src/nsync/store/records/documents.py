@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import Connection, Row, select, union_all
+from sqlalchemy import Connection, Row, Text, cast, func, or_, select, union_all
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Charter
@@ -13,10 +13,11 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi
 from nsync.records.file_lists import shortfall, whole_number
-from nsync.records.relations import IMPORTED, Relation
+from nsync.records.relations import IMPORTED, TYPES_OF_PARTS, Relation
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records.rows import document_of
+from nsync.store.sql.bound_rows import among_dids
 from nsync.store.sql.queries import chunks
 
 DOCUMENTS_AT_ONCE = 50
@@ -53,6 +54,15 @@ def shortfalls(
     for did, document in published_documents(catalogue, unsure):
         if lacking := shortfall(document, *amounts[did]):
             yield did, lacking
+
+
+def may_name_parts(connection: Connection, dids: Collection[Did]) -> set[Did]:
+    """Returns those of these records whose documents must be read to tell whether they have
+    parts."""
+    values = func.lower(cast(_ROW.document_keys, Text))
+    query = select(_ROW.scope, _ROW.name).where(or_(*map(values.contains, TYPES_OF_PARTS)))
+    conditions = among_dids(connection, schema.record, dids)
+    return {Did(*names) for is_named in conditions for names in connection.execute(query.where(is_named))}
 
 
 def related_records(

@@ -24,7 +24,7 @@ from nsync.rucio_bridge.sums import SPANS, Span, SummedRange, links_sql
 from nsync.store.records.documents import published_documents
 from nsync.store.sql.queries import using_indexes
 from nsync.web.public import storage
-from nsync.web.public.hits import hides_parts
+from nsync.web.public.hidden_parts import hides_parts
 from nsync.web.public.view import PublicView
 
 PAGE_MAX = 1000

@@ -17,7 +17,7 @@ from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text
 from nsync.records.datacite import as_datacite
 from nsync.records.description import RecordKeys
-from nsync.records.relations import HEADINGS, PART
+from nsync.records.relations import HEADINGS
 from nsync.records.tombstones import citation_in
 from nsync.store import comparisons
 from nsync.web.public import access, addresses, files, records
@@ -121,8 +121,8 @@ def _unreadable(view: PublicView, record: Mapping[str, Any]) -> Optional[str]:
 
 def _missing_parts(record: Mapping[str, Any]) -> Optional[str]:
     """Says so if the record names parts that readers cannot get here."""
-    missing = [related for related in record["related"] if related["relation"] == PART and not related["name"]]
-    return f"this member lacks {len(missing)} of its parts" if missing else None
+    missing = records.count_missing_parts(record["related"])
+    return f"this member lacks {missing} of its parts" if missing else None
 
 
 def _tombstone_page(view: PublicView, citation: Citation) -> flask.Response:
