@@ -14,8 +14,10 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.keys import Attachment, Did, Replica, Rse
+from tests.support.bridge.foreign_links import collection, container, files, make_public, public_files
 from tests.support.databases.instances import ROOT, Instance, settle
 from tests.support.merge_rules import DOI_RULE
+from tests.support.web.guest_server import serving
 
 SHARED = "atlas.shared"
 
@@ -231,6 +233,27 @@ def test_a_conflict_of_types_ends_when_the_loser_erases_its_did(federation: list
         assert instance.query("SELECT did_type FROM dids WHERE name = 'clash'") == [("D",)]
         assert not instance.conflicts()
         assert not instance.parked()
+
+
+def test_a_third_member_that_wrote_the_loser_first_shows_neither_until_it_erases_the_row(federation):
+    atlas, cms, belle2 = federation
+    clash = Did(SHARED, "clash")
+    make_public(atlas, collection(atlas, clash, files(atlas, "atlas", "won")))
+    atlas.work()
+    cms.publish_dataset("cms", "lost", 1)
+    container(cms, clash, [Did("cms", "lost")])
+    settle([cms, belle2])
+    settle(federation)
+    assert belle2.query("SELECT did_type FROM dids WHERE name = 'clash'") == [("C",)]
+    assert "erase the local one" in belle2.parked()[clash]
+    with serving(belle2) as client:
+        assert client.get(f"/nsync/public/record?scope={SHARED}&name=clash").status_code == 503
+    belle2.delete_did(SHARED, "clash")
+    belle2.work()
+    belle2.bridge.retry_parked(belle2.now_ms)
+    settle(federation)
+    assert not belle2.parked()
+    assert public_files(belle2, clash) == public_files(atlas, clash) == {Did("atlas", "won")}
 
 
 # ---- what local users depend on
