@@ -60,6 +60,7 @@ def test_any_history_on_sqlite_keeps_the_promises(prepared_sqlite: Prepared, see
     assert_busy(run_seed(prepared_sqlite, seed))
 
 
+@pytest.mark.long
 @pytest.mark.postgres
 @pytest.mark.parametrize("seed", seeds(1, 25, first=1000))
 def test_any_history_on_both_kinds_keeps_the_promises(prepared_mixed: Prepared, seed: int, sheets: None) -> None:

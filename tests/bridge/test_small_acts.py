@@ -253,6 +253,7 @@ def bulk_costs(atlas, cms, record, count, is_used=False):
     return cells
 
 
+@pytest.mark.long
 def test_used_members_stay_on_the_fast_paths(federation):
     atlas, cms, _ = federation
     bulk_costs(atlas, cms, "compiles", 40)

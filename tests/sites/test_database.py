@@ -82,6 +82,7 @@ def test_a_pooler_is_told_from_a_direct_connection(new_site):
         engine.dispose()
 
 
+@pytest.mark.long
 def test_a_statement_may_take_longer_than_the_role_allows(new_site):
     site = new_site("ska")
     configure(site.config, database={"default": url(site.server, site.database, ROLE)})  # no session is older

@@ -26,6 +26,7 @@ from tests.support.fixed_keys import CHARTER, KEYS, charter_document, known, man
 BOTH = [("atlas", "cms"), ("belle2", "cms")]
 
 
+@pytest.mark.long
 def test_each_scope_with_public_data_is_granted_and_no_other(either: list[Instance]) -> None:
     atlas, cms, _ = either
     atlas.publish_dataset("atlas", "first")

@@ -245,6 +245,7 @@ def test_nothing_can_be_written(hostile: tuple[Site, int]) -> None:
     assert {get(hostile[1], "/state", method)[0] for method in ("POST", "PUT", "DELETE", "PATCH")} == {405}
 
 
+@pytest.mark.long
 def test_names_are_only_text_and_a_phone_and_a_keyboard_are_enough(hostile: tuple[Site, int], page: Page) -> None:
     page.set_viewport_size({"width": 360, "height": 740})
     page.goto(f"http://{LOOPBACK}:{hostile[1]}")

@@ -35,6 +35,7 @@ def answer(site: Site, code: int, command: str, *words: str) -> Any:
     return json.loads(done.stdout)
 
 
+@pytest.mark.long
 def test_the_node_finishes_a_killed_command_and_takes_later_data(atlas: Site) -> None:
     add = ("mirror", "add", "--scope", "atlas", "--rse", "DISK", "--budget", "30B")
     unasked = nsync(atlas, *add)

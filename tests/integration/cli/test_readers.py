@@ -86,6 +86,7 @@ def answer(url: str) -> str:
         return ""
 
 
+@pytest.mark.long
 @pytest.mark.postgres
 def test_readers_need_no_key_and_write_nothing(bed: Federation, atlas: PostgresSite, postgres_server: Server) -> None:
     cms = bed.site("cms", ["cms"])

@@ -120,6 +120,7 @@ def follow_until_checked(site, follower, children_read):
         assert follower.round().has_more
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("accident", sampled(["restart"], [None, "restart", "retries"]))
 def test_the_check_of_a_large_collection_takes_several_rounds(site, children_read, accident):
     site.publish(public("a", 70), nsync.container("atlas.open:0"), nsync.attach("atlas.open:0", "atlas.open:a"))

@@ -242,6 +242,7 @@ def test_her_files_are_there_together_whenever_she_is_interrupted(alice: Guest, 
     ]
 
 
+@pytest.mark.long
 def test_at_home_she_adds_to_a_dataset_of_another_instance(alice: Guest) -> None:
     """The file is stored at her own instance. The other instance must have granted the scope, and
     her account needs the attribute `nsync`."""
