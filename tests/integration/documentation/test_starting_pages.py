@@ -296,11 +296,12 @@ def test_an_operator_founds_a_federation_and_another_joins_it(members: dict[str,
     (invitation,) = re.findall(r"nsync join ('.*?')", says(page.block("nsync invite")))
     newcomer, arguments = parsed(re.sub("'.*?'", lambda _: invitation, page.block("nsync join")))
     joining = newcomer.start(*arguments, "--yes")
-    who_waits, approve, dune_serves = page.block("nsync approve").splitlines()
+    who_waits, approve, dune_previews, dune_serves = page.block("nsync approve").splitlines()
     request = "dune wants to join"
     wait_until(lambda: request in says(who_waits), joining.said, pause_s=COMMAND_PAUSE_S)
     says(approve, "--yes")
     assert joining.ended() == 0, joining.said()
+    assert "ska.open" not in says(dune_previews), "it publishes nothing of another member"
     serve(dune_serves)
 
     wait_until(lambda: dune.shows("ska.open") == {"survey"}, dune.said)
