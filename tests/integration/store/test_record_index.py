@@ -14,8 +14,10 @@ from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
 from nsync.records import search_text, synonyms
+from nsync.records.relations import PART, relations_in
 from nsync.store import schema
 from nsync.store.records import counts, index, ranking
+from nsync.store.records.documents import may_name_parts
 from nsync.store.records.rows import document_keys, index_key
 from nsync.store.sql.stand_alone import create_tables
 from nsync.store.transaction import Transaction
@@ -66,6 +68,21 @@ def test_a_record_is_found_by_its_words_and_their_parts_in_any_letter_case(conne
     index.update(catalogue(connection), {DID: entry(DOCUMENT)}, {})
     assert [text for text in FOUND.split(", ") if not search(connection, text)] == []
     assert [text for text in ("doub", "201", "hidden", "amp", "double electron") if search(connection, text)] == []
+
+
+def test_only_documents_that_may_name_parts_are_read_for_them(connection):
+    of_invenio = {"related_identifiers": [{"relation_type": {"id": "haspart"}, "identifier": "10.5072/b"}]}
+    with_parts = {
+        "portal": {"type": "Dataset", "relations": [{"type": "isParentOf", "recid": "2"}]},
+        "datacite": {"data": {"attributes": {"relatedIdentifiers": [{"relationType": "HasPart", "doi": "10.5072/b"}]}}},
+        "invenio": {"id": 1, "metadata": of_invenio},
+        "long path": {"id": 1, "data": {"attributes": of_invenio}},
+    }
+    without = {"child": {"relations": [{"type": "isChildOf", "recid": "2"}]}, "text": {"title": "HasPart"}, "empty": {}}
+    entries = {Did("cms.open", name): entry(document) for name, document in {**with_parts, **without}.items()}
+    index.update(catalogue(connection), entries, {})
+    assert all(relations_in(document)[0].kind == PART for document in with_parts.values())
+    assert {did.name for did in may_name_parts(connection, entries)} == with_parts.keys()
 
 
 SAMPLES = {

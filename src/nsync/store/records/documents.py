@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import Connection, Row, Text, cast, func, or_, select, union_all
+from sqlalchemy import Connection, Row, Text, cast, exists, func, or_, select, union_all
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Charter
@@ -59,8 +59,11 @@ def shortfalls(
 def may_name_parts(connection: Connection, dids: Collection[Did]) -> set[Did]:
     """Returns those of these records whose documents must be read to tell whether they have
     parts."""
-    values = func.lower(cast(_ROW.document_keys, Text))
-    query = select(_ROW.scope, _ROW.name).where(or_(*map(values.contains, TYPES_OF_PARTS)))
+    each = func.jsonb_each if connection.dialect.name == "postgresql" else func.json_each
+    paths = each(_ROW.document_keys).table_valued("key", "value")
+    may_be_a_relation = paths.c.key.like("%relat%") | paths.c.key.like("#%")  # a long path is a digest
+    has_the_type = or_(*map(func.lower(cast(paths.c.value, Text)).contains, TYPES_OF_PARTS))
+    query = select(_ROW.scope, _ROW.name).where(exists().select_from(paths).where(may_be_a_relation, has_the_type))
     conditions = among_dids(connection, schema.record, dids)
     return {Did(*names) for is_named in conditions for names in connection.execute(query.where(is_named))}
 
