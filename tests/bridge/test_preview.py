@@ -13,6 +13,7 @@ from nsync.core.namespace.keys import Attribute, Did, Replica
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.rucio_bridge import dry_run as dry_runs
 from nsync.rucio_bridge import stale
+from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.dry_run import dry_run
 from nsync.store.sql import giving_way, transactions
 from tests.reference.bridge import below, names, records
@@ -232,6 +233,8 @@ def test_in_random_histories_it_equals_what_the_next_run_signs(world, is_bulk, r
         if WORLDS[world].is_polled:
             ask_for_audit(at)
         found, before = tried(at), set(at.frames())
+        with transactions.writing(at.engine) as connection:  # a dry run includes an audit that still pauses
+            audit.end_pauses(connection)
         done = work(at)
         ops = [op for frame in at.frames() if frame not in before for op in decode_frame(frame).ops]
         stated = [part for op in ops for part in decode_op(op)]

@@ -19,6 +19,7 @@ from nsync.core.log.segment import decode_frame
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_op
+from nsync.rucio_bridge.capture.audit import OWN_BRANCH_PAUSE_MS
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.store import withdrawn, withheld
 from nsync.store.sql import lock_waits
@@ -400,6 +401,9 @@ class Player:
         if self._old_node is not None:
             self._old_node(self.home, "run")
         elif self.now.is_restored:
+            settle(list(self.instances.values()))
+            for instance in self.instances.values():  # the audit after a second branch of the own log pauses
+                instance.now_ms += OWN_BRANCH_PAUSE_MS
             settle(list(self.instances.values()))
         elif len(self._actors) > 1:
             settle(self._actors)
