@@ -217,6 +217,7 @@ def status_report_of(
     log = Transaction(connection, charter)
     is_busy = progress.has_work(connection, log.branches) or bool(audit.pending(connection))
     examples = comparisons.incomplete(connection, EXAMPLES_MAX) if tally.faulty else ()
+    shared = log.catalogue.entries([did for did, _ in examples])  # the name of a withheld record stays here
     causes = _newest_parked(connection, charter)
     applied = backlog.applied_seqs(log.branches)
     authors = [key.author for instance in charter.instances for key in instance.keys if key.ends is None]
@@ -225,7 +226,7 @@ def status_report_of(
         pending=max(tally.due, 1) if is_busy else tally.due,
         uncompared=tally.unstated + tally.hidden,
         incomplete=tally.faulty,
-        examples=tuple((str(did), verdict.cause) for did, verdict in examples),
+        examples=tuple((str(did), verdict.cause) for did, verdict in examples if did in shared),
         parked=tuple((cause.changeset, cause.reason_for_peers[:REASON_CHARS_MAX]) for cause in causes),
         parked_codes=tuple((cause.changeset, cause.code.value) for cause in causes if POLICIES[cause.code].is_public),
         reached=tuple((author.hex(), applied.get(author, 0)) for author in authors),

@@ -220,3 +220,16 @@ def test_doctor_says_so_if_it_may_not_lock_rows(pair):
     engine = cms.engine.execution_options(postgresql_readonly=True)
     (text,) = held_locks(cms, engine)
     assert "read-only" in text
+
+
+@pytest.mark.parametrize("scope", ["homeless", "cms.without-grant"])
+def test_peers_are_not_told_the_name_of_a_record_that_is_withheld(pair, scope):
+    atlas, cms = pair
+    atlas.add_scope(scope)
+    atlas.publish_dataset(scope, "embargoed")
+    set_meta(atlas, D, {"k" * 300: "its key is too long"})
+    settle_and_compare(pair)
+    assert cms.query("SELECT name FROM dids WHERE name LIKE 'embargoed%%'") == []
+    report = hello(cms, atlas).compared
+    assert "embargoed" not in headers.encode_status_report(report)
+    assert (report.incomplete, report.examples) == (2, (("atlas:d", "withheld"),))
