@@ -15,7 +15,9 @@ from nsync.testbed.layout import RucioInstance
 from tests.support.databases.instances import Instance
 from tests.support.waiting import wait_until
 
-_UNPUBLISHED_OR_UNAPPLIED = "SELECT 1 FROM nsync_outbox UNION SELECT 1 FROM nsync_branch WHERE applied < last"
+_UNPUBLISHED_OR_UNAPPLIED = (
+    "SELECT 1 FROM nsync_outbox UNION SELECT 1 FROM nsync_branch WHERE applied < last AND refused IS NULL"
+)
 
 
 def wait_until_idle(*sites: Instance | RucioInstance) -> None:

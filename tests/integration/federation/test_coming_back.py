@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.store import documents
 from tests.support import nodes, released
@@ -155,12 +156,16 @@ def test_all_files_have_addresses_after_each_way_back(sites: list[NewMember], is
     remove(dune)
     publish(dune)
     join(dune, ska, "neu")
+    require_addresses(ska, dune)
+    assert "withheld: dune.open:d1" in dune.says("status", code=4)  # its scope still belongs to dune
+    dune.set_open_data("dune.open", "d1", OpenDataDIDState.SUSPENDED)
     require_sound(ska, dune)
 
     # in a new federation, where the scopes of neu belong to a member called dune
     ska.says("leave", "--yes")
     remove(ska)
     remove(dune)
+    dune.set_open_data("dune.open", "d1", OpenDataDIDState.PUBLIC)
     found(ska, dune, "--scope", "dune.")
     assert federation_of(ska) != pilot
 
@@ -220,6 +225,7 @@ def test_a_second_instance_is_a_note_at_the_first_and_no_problem(sites: list[New
     ska.says("init", *ska.described)
     serve(ska)
     two.name = "ska"
+    two.set_open_data("dune.open", "d1", OpenDataDIDState.SUSPENDED)  # no member has that scope
     two.says("join", ska.invitation(), *two.described, "--name", "ska-two", "--root", str(ska.home / "nsync/root.key"))
     serve(two)
     ska.says("key", "rotate", "--yes")
