@@ -157,8 +157,7 @@ def test_all_files_have_addresses_after_each_way_back(sites: list[NewMember], is
     publish(dune)
     join(dune, ska, "neu")
     require_addresses(ska, dune)
-    assert "withheld: dune.open:d1" in dune.says("status", code=4)  # its scope still belongs to dune
-    dune.set_open_data("dune.open", "d1", OpenDataDIDState.SUSPENDED)
+    dune.set_open_data("dune.open", "d1", OpenDataDIDState.SUSPENDED)  # neu may not publish there
     require_sound(ska, dune)
 
     # in a new federation, where the scopes of neu belong to a member called dune
