@@ -391,6 +391,31 @@ def test_a_changeset_whose_rows_stay_in_use_is_parked_and_others_go_on(members, 
 
 
 @with_triggers
+@pytest.mark.parametrize("is_published", [True, False])
+def test_a_user_changes_what_waits_for_a_lock_and_both_changes_arrive(members, monkeypatch, is_published):
+    """If the round itself publishes the change, it parks the rest under a new name, which only
+    the next round lists."""
+    atlas, cms, _ = members
+    monkeypatch.setattr(lock_waits, "LONG_WAIT_S", 0)
+    atlas.edit("UPDATE dids SET project = 'theirs' WHERE did_type = 'F'")
+    send(atlas, cms)
+    with cms.engine.connect() as user:
+        user.execute(text("SELECT 1 FROM dids WHERE name = 'd.f0' FOR UPDATE"))
+        cms.work()
+        assert materialise.IN_USE.text in cms.parked().values()
+    set_meta(cms, FILES[0], {"project": "ours"})
+    if is_published:
+        cms.work()
+    else:
+        cms.bridge.retry_parked(cms.now_ms)
+    cms.bridge.retry_parked(cms.now_ms)
+    assert cms.parked() == {}
+    settle([cms, atlas])
+    for member in (atlas, cms):
+        assert [value(member, file, "project") for file in FILES] == ["ours"] + ["theirs"] * 7
+
+
+@with_triggers
 def test_a_conflict_does_not_undo_the_changesets_before_it(members, monkeypatch):
     atlas, cms, _ = members
     monkeypatch.setattr("nsync.rucio_bridge.worker.HOLD_MS_MAX", 60_000)
@@ -501,6 +526,7 @@ def test_any_history_arrives_while_users_and_daemons_go_on(members, seed):
             else:
                 pytest.fail(f"changeset {number} has not arrived")
         wait_until(lambda: len(users.done) == 3, "each user and daemon has finished a step")
+    cms.work()  # a node also publishes before each round
     cms.bridge.retry_parked(cms.now_ms)
     atlas.now_ms = cms.now_ms
     settle([cms, atlas])
