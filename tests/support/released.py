@@ -46,6 +46,8 @@ RELEASE_0_5 = "c8210b59"
 """The commit of release 0.5.0."""
 RELEASE_0_6 = "ce0bd486"
 """The commit of release 0.6.0."""
+RELEASE_0_7 = "14af8c22"
+"""The commit of release 0.7.0."""
 RELEASES = {
     RELEASED: "0.2.0",
     "f882d60": "0.3.0",
@@ -53,6 +55,7 @@ RELEASES = {
     RELEASE_0_4: "0.4.0",
     RELEASE_0_5: "0.5.0",
     RELEASE_0_6: "0.6.0",
+    RELEASE_0_7: "0.7.0",
 }
 """All released commits with their versions, the oldest first."""
 FIRST_AND_LAST = (RELEASED, list(RELEASES)[-1])
