@@ -1,6 +1,6 @@
-"""Decides which token a storage gets (docs/reference/client.md).
+"""Decides which token a storage gets (R9.6, docs/reference/client.md).
 
-    the user's token at Rucio is        storage of her organisation     any other storage
+    the user's token at Rucio is        storage vouched for             any other storage
     one of Rucio's own                  none                            none
     one for another instance            none                            none
     one of an identity provider         this token                      none
@@ -28,6 +28,8 @@ from rucio.rse import rsemanager
 from nsync.client.storage.facts import user_proxy
 
 _TOKEN_FILE = ("client", "auth_token_file_path")
+_WITHOUT_DISCOVERY = {f"rucio.rse.protocols.{name}" for name in ("webdav", "xrootd", "posix")}
+"""The protocols that send only the token which they are given."""
 
 
 def looks_like_jwt(token: str) -> bool:
@@ -47,6 +49,11 @@ def is_for_storage(token: str) -> bool:
     return isinstance(header, dict) and header.get("typ") != "nsync"
 
 
+def would_discover_token(protocol: object) -> bool:
+    """Tells whether one of Rucio's protocols may now find a token by itself, and send it."""
+    return type(protocol).__module__ not in _WITHOUT_DISCOVERY and wlcg_token_discovery() is not None
+
+
 def no_discovery(directory: Path) -> dict[str, Optional[str]]:
     """Returns the environment in which the WLCG bearer token discovery finds nothing; None unsets
     a variable.
@@ -59,12 +66,12 @@ def no_discovery(directory: Path) -> dict[str, Optional[str]]:
 
 @contextmanager
 def token_hidden(client: Any) -> Iterator[None]:
-    """Hides the token of a client that logs in by OIDC from this process and its children.
+    """Hides the token that libraries would discover from this process and its children.
 
     gfal2 and the libraries below it look for a token by themselves, and send it to any storage.
-    Rucio makes more clients while it downloads. These read the token from a private file.
+    Rucio makes more clients meanwhile. These read the token of `client` from a private file.
     """
-    if client.auth_type != "oidc" or wlcg_token_discovery() is None:
+    if wlcg_token_discovery() is None:
         yield
         return
     with TemporaryDirectory(prefix="nsync-") as directory:

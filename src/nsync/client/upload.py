@@ -12,7 +12,7 @@ import os
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from copy import deepcopy
 from functools import partial
 from itertools import groupby
@@ -55,8 +55,8 @@ class UploadTarget(NamedTuple):
     rse: str
     scope: str
     vo: str
-    find_token: Callable[[], Optional[str]]
-    """Returns the token for the storage. Without one, Rucio's protocols use the X.509 proxy."""
+    token: Callable[[], AbstractContextManager[Optional[str]]]
+    """Provides the token for the storage. Without one, Rucio's protocols use the X.509 proxy."""
     server: UploadRequests
 
 
@@ -78,7 +78,7 @@ def run(target: UploadTarget, local_files: Sequence[FileToUpload], report: OnSto
     # A name is reserved for its checksums, and before anything is written under it.
     missing = target.server.reserve(files, step("reserving"))
     failpoint("upload-reserved")
-    on_sent, token = step("sending"), target.find_token()
+    on_sent = step("sending")
     unsent = {index for index, file in enumerate(files) if _did(file) in missing}
 
     def count_stored(count: int) -> None:
@@ -97,8 +97,9 @@ def run(target: UploadTarget, local_files: Sequence[FileToUpload], report: OnSto
 
     count_stored(len(files) - len(unsent))
     small = [index for index in sorted(unsent) if local_files[index].bytes <= SMALL_BYTES]
-    _try_many_at_once(partial(send, log_level=logging.DEBUG), small)
-    _in_parts(send, sorted(unsent))  # the large files, and the small ones that have failed
+    with target.token() as token:
+        _try_many_at_once(partial(send, log_level=logging.DEBUG), small)
+        _in_parts(send, sorted(unsent))  # the large files, and the small ones that have failed
     failpoint("upload-stored")
     on_registered = step("registering")
     target.server.register()

@@ -66,7 +66,7 @@ def refresh(connection: Connection, dids: Iterable[Did]) -> None:
 
 
 def _unless_stamped(what: str, stamp: str, forget: Callable[[], None]) -> None:
-    key = f"nsync_{_sha256(what)}"
+    key = f"nsync_2_{_sha256(what)}"  # a listing with the first kind of stamp may have foreign tokens
     if _stamps().get(key) != stamp:
         forget()
         _stamps().set(key, stamp)

@@ -19,7 +19,7 @@ from nsync.rucio_bridge.completeness import grantee_removals
 from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.storage import read_only, released_rows
+from nsync.rucio_bridge.storage import imported_marks, read_only, released_rows
 from nsync.rucio_bridge.sums import table as sums
 from nsync.store.catalogue import rules_version
 from nsync.store.records import index as record_index
@@ -86,6 +86,12 @@ UPGRADES = (
         UpgradeMoment.AFTER_PUBLISHING,
         is_needed=read_only.is_any_wrong,
         list_changes=_mark_foreign_rses,
+    ),
+    Upgrade(
+        "marks of imported RSEs",
+        UpgradeMoment.AFTER_PUBLISHING,
+        is_needed=lambda connection: bool(imported_marks.missing(connection)),
+        list_changes=lambda tx, _: imported_marks.add(tx),
     ),
     Upgrade(
         "sums",

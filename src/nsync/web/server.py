@@ -38,15 +38,19 @@ def blueprint() -> Blueprint:
     return made
 
 
+def _needs_nsync() -> bool:
+    return request.blueprint == "opendata_public" or request.args.get("download_urls") == "1"
+
+
 def _unavailable() -> Blueprint:
     """Returns a blueprint that answers nsync's paths with 503. After 404, a client would say that
-    the data do not exist, or that nsync is not configured. Rucio's public route answers so too,
-    since nothing filters it."""
+    the data do not exist, or that nsync is not configured. Rucio's public route and its
+    `download_urls` answer so too, since nothing filters them."""
 
     def answer(rest: str) -> tuple[Response, int, dict[str, str]]:
         return jsonify(_NOT_LOADED), 503, {**_NOT_LOADED, "Cache-Control": "no-store"}
 
     made = Blueprint("nsync", __name__, url_prefix="/nsync")
     made.add_url_rule("/<path:rest>", methods=["GET", "POST", "PUT"], view_func=answer)
-    made.before_app_request(lambda: answer("") if request.blueprint == "opendata_public" else None)
+    made.before_app_request(lambda: answer("") if _needs_nsync() else None)
     return made

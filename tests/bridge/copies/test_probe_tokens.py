@@ -36,6 +36,10 @@ def test_only_an_rse_with_oidc_support_gets_a_token_for_reading(
         tokens()
     path.write_text("a.b.c\n")
     assert tokens() == ["a.b.c", None]
+    storage.set_attribute(atlas, "nsync_source", "import records", "TOKENS")
+    assert tokens() == [None, None]
+    storage.set_attribute(atlas, "nsync_vouched", True, "TOKENS")
+    assert tokens() == ["a.b.c", None]
     path.write_text("a.b.c\nd.e.f\n")
     with pytest.raises(ConfigError, match="one token"):
         tokens()

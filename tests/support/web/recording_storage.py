@@ -56,7 +56,8 @@ class WebDav(NamedTuple):
 
 @contextmanager
 def webdav(directory: Path) -> Iterator[WebDav]:
-    """Serves the files in `directory` until the context ends."""
+    """Serves the files in `directory` until the context ends. A file with the ending `.location`
+    has the address to which the file of that name is redirected."""
     (owner,) = layout.plan(directory, 1).instances
     federation.files(owner).directory.mkdir(parents=True, exist_ok=True)
     federation.make_certificates(owner)
@@ -69,6 +70,8 @@ def webdav(directory: Path) -> Iterator[WebDav]:
     async def note(request: web.Request, handler: Any) -> Any:
         transports.add(request.transport)
         requests.append((request.method, request.path, request.headers.get("Authorization", "")))
+        if (moved := directory / f"{request.path[1:]}.location").is_file():
+            raise web.HTTPTemporaryRedirect(moved.read_text())
         is_making = request.method in ("PUT", "MKCOL") and request.path.startswith(f"/{STRICT}/")
         if is_making and not (directory / request.path[1:]).parent.is_dir():
             await request.read()

@@ -5,8 +5,9 @@
     a signed URL, or `[download] preferred_impl`    Rucio's protocol    `StorageClient`
     any other                                       Rucio's protocol    `StorageClient`, for root://
 
-With NSYNC_STORAGE_CA, only `StorageClient` reads HTTP and WebDAV, since Rucio's protocols verify no
-certificate. Both get the same credentials (client.credentials).
+With NSYNC_STORAGE_CA or a token, only `StorageClient` reads HTTP and WebDAV. Rucio's protocols
+verify no certificate, and nsync cannot see where gfal2 follows a redirect. Both get the same
+credentials (client.credentials).
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from rucio.version import version_string
 
 from nsync import net
 from nsync.client.client import NsyncClient, lines_of
-from nsync.client.credentials import allow_anonymous, token_hidden
+from nsync.client.credentials import allow_anonymous, token_hidden, would_discover_token
 from nsync.client.download import disk
 from nsync.client.download.results import FileResult
 from nsync.client.download.sources import ReplicaSources, ReplicaWay
@@ -77,7 +78,9 @@ class AccountSources(ReplicaSources):
         names = config_get("download", "preferred_impl", raise_exception=False, default="").replace(",", " ").split()
         self._preferred = [f"rucio.rse.protocols.{name}{'' if '.' in name else '.Default'}" for name in names]
         self._open = ExitStack()
-        self._open.enter_context(token_hidden(self._client))
+        self._is_vouched_for = cache(self._client._is_vouched_for)
+        if self._client.auth_type == "oidc":  # any other user may need her token at her own storage
+            self._open.enter_context(token_hidden(self._client))
 
     def replicas(self, file: Json) -> Sequence[Json]:
         """Returns the replicas of a file, or else those of the archives that contain it."""
@@ -105,8 +108,8 @@ class AccountSources(ReplicaSources):
         pfn, impl = replica["pfn"], self._preferred_impl(replica)
         own = list(super().ways(replica, size)) if can_read(pfn) else []
         is_web = scheme_of(pfn) in https.SCHEMES
-        if is_web and os.environ.get(net.STORAGE_CA):
-            return own  # Rucio's protocols verify no certificate
+        if is_web and (os.environ.get(net.STORAGE_CA) or self._token_for(replica["rse"])):
+            return own
         by_rucio: list[ReplicaWay] = [partial(self._by_rucio, replica, impl)]
         may_be_signed = "?" in pfn
         if is_web and not may_be_signed and not impl:
@@ -146,7 +149,12 @@ class AccountSources(ReplicaSources):
             if (token := self._token_for(rse)) is None:
                 allow_anonymous([rse], self._client.vo)
             settings = rsemanager.get_rse_info(rse, vo=self._client.vo)
-            return rsemanager.create_protocol(settings, "read", scheme, auth_token=token, logger=_debug, impl=impl)
+            protocol = rsemanager.create_protocol(settings, "read", scheme, auth_token=token, logger=_debug, impl=impl)
+            if would_discover_token(protocol) and not self._is_vouched_for(rse):
+                raise ReplicaFailed(
+                    "it would send your bearer token; run 'BEARER_TOKEN= BEARER_TOKEN_FILE=/ nsync ...'"
+                )
+            return protocol
 
     def _why_no_protocol(self, rse: str, scheme: str) -> Optional[str]:
         try:

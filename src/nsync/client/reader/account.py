@@ -25,7 +25,7 @@ from rucio.common.exception import (
     UnsupportedOperation,
 )
 
-from nsync.client.client import ORIGIN, NoSuchPath, NsyncClient, lines_of
+from nsync.client.client import NoSuchPath, NsyncClient, lines_of
 from nsync.client.reader import pages, searching, shapes
 from nsync.client.reader.backlog import Backlog, accept_if_closed, lacks, partial_list
 from nsync.client.reader.errors import DataNotFound, MembersBehind, WrongRequest
@@ -36,6 +36,7 @@ from nsync.client.reader.wanted import WantedData, WantedKind
 from nsync.errors import ProtocolError
 from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio
 from nsync.rucio_access.host import release
+from nsync.rucio_access.host.vouching import ORIGIN
 
 _SITE_VARIABLES = ("SITE_NAME", "ATLAS_SITE_NAME", "OSG_SITE_NAME")
 """Where Rucio's client looks for its site, whose storage it reads through the LAN."""

@@ -7,8 +7,8 @@
 | token       | BEARER_TOKEN; BEARER_TOKEN_FILE; Rucio's client of the issuer, | own RSEs with  |
 |             | as the reaper, but for `storage.read` alone                    | `oidc_support` |
 
-A token is sent only over TLS, and never after a redirect to another host. A certificate cannot be
-used by the storage that sees it.
+A token is sent only over TLS, to storage that the site vouches for (R9.6), and never after a
+redirect to another host. A certificate cannot be used by the storage that sees it.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from typing import Callable, Optional
 
 from nsync.client.storage.facts import X509Files, user_proxy
 from nsync.errors import ConfigError
+from nsync.rucio_access.host.vouching import VOUCHED
 
 TOKEN_S = 60
 """Limits how long a token is used before it is looked up again. Tokens live for some minutes."""
@@ -79,10 +80,14 @@ def _rucios_token(rse: str) -> Optional[str]:
     from sqlalchemy.orm import Session
 
     from nsync.rucio_access.host.engine import any_engine
+    from nsync.rucio_access.tables import own_instance
 
     with Session(any_engine()) as session:
         rse_id = rses.get_rse_id(rse, session=session)
         if rses.get_rse_attribute(rse_id, "oidc_support", session=session) is not True:
+            return None
+        if not own_instance.vouches_for(session, rse_id):
+            _log.warning(f"{rse} gets no token despite oidc_support; if you trust it, set its attribute {VOUCHED}")
             return None
     token: Optional[str] = _given_token() or oidc.request_token(
         rses.determine_audience_for_rse(rse_id), rses.determine_scope_for_rse(rse_id, ["storage.read"])

@@ -18,6 +18,7 @@ This module imports only Rucio's version, so it also answers where Rucio is too 
 
 from __future__ import annotations
 
+import inspect
 import re
 import sys
 from collections.abc import Mapping, Sequence
@@ -256,6 +257,17 @@ def filters_listing() -> bool:
     """Tells whether listings of open data show only the RSEs of `[opendata] rse_expression`, and
     fail without it."""
     return _line(installed()) >= 39
+
+
+EOS_PROXY = "/opt/proxy/x509up"
+"""The default of `[opendata] eos_proxy_path`."""
+
+
+def makes_eos_tokens() -> bool:
+    """Tells whether Rucio's listing of open data has `download_urls`, as from 41 on."""
+    from rucio.core import opendata
+
+    return "include_download_urls" in inspect.signature(opendata.get_opendata_did).parameters
 
 
 def listing_region() -> Any:

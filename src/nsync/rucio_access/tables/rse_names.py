@@ -10,17 +10,13 @@ from __future__ import annotations
 from typing import Any
 
 from nsync.core.namespace.keys import Rse
+from nsync.rucio_access.host.vouching import FOREIGN as FOREIGN
+from nsync.rucio_access.host.vouching import ORIGIN as ORIGIN
+from nsync.rucio_access.host.vouching import SOURCE as SOURCE
 
-ORIGIN = "nsync_origin"
-"""The attribute of a foreign RSE that names its instance."""
 SHARED_NAME = "nsync_rse"
 """The attribute with the shared name of a foreign RSE, if the operator chose its name
 here."""
-SOURCE = "nsync_source"
-"""The attribute of an imported RSE that names the source which has made it."""
-FOREIGN = "nsync_foreign"
-"""The attribute that is True for each foreign or imported RSE. An expression cannot ask whether
-ORIGIN is set. It is never shared."""
 FORMER = "former:"
 """Comes before a name that no RSE of this instance has any more, in place of an id in the
 outbox."""

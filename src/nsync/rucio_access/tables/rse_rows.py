@@ -15,15 +15,16 @@ from nsync.core.namespace import storage
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import Attributes, StorageProtocol
 from nsync.rucio_access.host import release
+from nsync.rucio_access.host.vouching import IMPORTED, SOURCE
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.watch import BY_KEY
 
 SHARED_ATTRIBUTES = (
     *("OpenData", "istape", "staging_required", "restricted_read"),
-    *("verify_checksum", "supported_checksums", "simulate_multirange", "use_ipv4"),
+    *("verify_checksum", "supported_checksums", "simulate_multirange", "use_ipv4", IMPORTED),
 )
-"""The attributes that Rucio reads of a source. The others control the local Rucio, or its
-credentials: they are neither published nor accepted from peers."""
+"""The attributes that Rucio reads of a source, and one that only withholds credentials. The others
+control the local Rucio, or its credentials: they are neither published nor accepted from peers."""
 SHARED_COLUMNS = (storage.TAPE, storage.DOWN, ("volatile", "True"), ("staging_area", "True"))
 """The columns of `rses` that are shared, each with the value that is not its default."""
 
@@ -117,6 +118,8 @@ def _extended(text: Optional[str]) -> Mapping[str, str]:
 
 def own_entry(rse: LocalRse, protocols: Sequence[Row[Any]]) -> RseEntry:
     """Returns what this instance publishes about an RSE that it shares."""
+    if SOURCE in rse.attributes:  # the organisation's other instances would take it for their own storage
+        rse = rse._replace(attributes={**rse.attributes, IMPORTED: True})
     return RseEntry(storage.from_outside(map(protocol_of, protocols)), _attributes(rse, rse.columns))
 
 

@@ -20,18 +20,18 @@ from rucio.common.utils import render_json
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask, response_headers
-from sqlalchemy import Text, func, inspect, literal_column, select
+from sqlalchemy import Text, func, literal_column, select
 from sqlalchemy.exc import SQLAlchemyError
 
 from nsync.core.namespace.fields import SUSPENDED
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import scope_names
+from nsync.rucio_access.tables import own_instance, scope_names
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.gate import CannotTell, Gate
-from nsync.store import comparisons, documents, schema, token_key, withdrawn
+from nsync.store import comparisons, withdrawn
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.bound_rows import is_among
 from nsync.web import did_paths
@@ -69,16 +69,12 @@ def _answer_by(decide: Callable[[RucioTransaction], Optional[flask.Response]]) -
     try:
         with accounts.reading() as session:
             connection = session.connection()
-            if not inspect(connection).has_table(schema.named_value.name):
-                return None
-            charter, key = documents.in_effect(connection), token_key.load(connection)
-            me = charter.by_author(key.author) if charter is not None and key is not None else None
-            if charter is None or me is None:
+            if (own := own_instance.read(connection)) is None:
                 return None
             if connection.dialect.name == "postgresql":
                 connection.exec_driver_sql(f"SET LOCAL statement_timeout = '{QUERY_S_MAX}s'")
             with scope_names.in_effect(connection):
-                return decide(RucioTransaction(session, charter, me))
+                return decide(RucioTransaction(session, own.charter, own.me))
     except CannotTell as error:
         return refusal(503, ServiceUnavailable(error.args[0]))
     except SQLAlchemyError as error:

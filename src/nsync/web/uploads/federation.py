@@ -16,8 +16,8 @@ from nsync.clocks import wall_ms
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Instance
 from nsync.core.namespace.keys import Attachment, Did
+from nsync.rucio_access.tables import own_instance
 from nsync.rucio_access.tables.scope_names import stored_swaps
-from nsync.store import documents, token_key
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.queries import chunks
@@ -40,11 +40,9 @@ class _Member(NamedTuple):
 def _member(session: Session) -> Optional[_Member]:
     """Returns None if this Rucio is in no federation yet."""
     connection = session.connection()
-    charter, key = documents.in_effect(connection), token_key.load(connection)
-    me = charter.by_author(key.author) if charter is not None and key is not None else None
-    if charter is None or me is None:
+    if (own := own_instance.read(connection)) is None:
         return None
-    return _Member(me, Transaction(connection, charter).catalogue, stored_swaps(connection))
+    return _Member(own.me, Transaction(connection, own.charter).catalogue, stored_swaps(connection))
 
 
 def check_grants(session: Session, dataset: DidName, new_files: Sequence[DidName], is_new: bool) -> None:

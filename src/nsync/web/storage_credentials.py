@@ -1,0 +1,63 @@
+"""Lets Rucio's server make EOS tokens and signed URLs only for storage that the site vouches for
+(R9.6).
+
+With `download_urls=1`, Rucio 41 uses the site's certificate to get a token for each address that it
+lists, and gives it to anybody. Another member could so publish whatever that certificate may read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import flask
+from rucio.core import credential, opendata
+
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.vouching import VOUCHED
+from nsync.rucio_access.tables import own_instance
+from nsync.web import rucio_calls
+from nsync.web.guests.accounts import reading
+
+MAKES_TOKENS = release.makes_eos_tokens()
+_NEEDED = (credential.get_signed_url, *([opendata._generate_download_urls] if MAKES_TOKENS else []))
+"""With a Rucio that lacks one of these, nsync is not loaded."""
+
+
+def guard() -> None:
+    """Puts the checks before Rucio's functions."""
+    rucio_calls.wrap(credential, "get_signed_url", _signed_url)
+    if MAKES_TOKENS:
+        rucio_calls.wrap(opendata, "list_replicas", _noting_rses, everywhere=False)
+        rucio_calls.wrap(opendata, "_generate_download_urls", _download_urls)
+
+
+def _signed_url(sign: Callable[..., str], arguments: dict[str, Any]) -> str:
+    """Returns a signed URL. A list of replicas gets the plain one in its place."""
+    if _is_vouched_for(arguments["rse_id"]):
+        return sign(**arguments)
+    if flask.request.blueprint == "credentials":
+        raise rucio_calls.refusal(f"no URL of a foreign or imported RSE is signed without its attribute {VOUCHED}")
+    return str(arguments["url"])
+
+
+def _noting_rses(list_replicas: Callable[..., Any], arguments: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yields the replicas of a listing, and notes the RSE of each address. Rucio has forgotten it
+    when it makes the tokens."""
+    rse_ids = flask.g.setdefault("nsync_rse_of_address", {})
+    for replica in list_replicas(**arguments):
+        rse_ids.update({address: details["rse_id"] for address, details in replica["pfns"].items()})
+        yield replica
+
+
+def _download_urls(with_tokens: Callable[..., list[str]], arguments: dict[str, Any]) -> list[str]:
+    rse_ids = flask.g.get("nsync_rse_of_address", {})
+    return with_tokens([uri for uri in arguments["uris"] if uri in rse_ids and _is_vouched_for(rse_ids[uri])])
+
+
+def _is_vouched_for(rse_id: str) -> bool:
+    known: dict[str, bool] = flask.g.setdefault("nsync_vouched", {})
+    if rse_id not in known:
+        with reading() as session:
+            known[rse_id] = own_instance.vouches_for(session, rse_id)
+    return known[rse_id]
