@@ -118,7 +118,9 @@ app = flask.Flask("rucio")
 app.register_blueprint(server.blueprint())
 after = contents()
 hooks = app.before_request_funcs[None] + app.after_request_funcs[None] + app.teardown_request_funcs[None]
-print(len(hooks), *(module for module, key in before if after[module, key] is not before[module, key]))
+changed = {place for place in before if after[place] is not before[place]}
+wrapped = {place for place in changed if hasattr(after[place], "_nsync_wrapper")}  # also where they are imported
+print(len(hooks), *{module for module, _ in changed - wrapped}, *{after[place].__module__ for place in wrapped})
 """
 """Prints the number of hooks on each request, and the modules in which nsync replaces a value."""
 
@@ -130,7 +132,7 @@ def test_the_server_gets_the_hooks_and_replacements_of_the_page(template_databas
     hooks, *changed_modules = done.stdout.split()
     changes = " ".join(change for change, _, _ in rows_of("nsync"))
     assert f"adds {hooks} hooks" in changes
-    assert sorted(changed_modules) == sorted(name for name in names_in(changes) if name.startswith("rucio."))
+    assert set(changed_modules) == {name for name in names_in(changes) if name.startswith("rucio.")}
 
 
 # ---- what it writes

@@ -11,7 +11,7 @@ from rucio.common.exception import DatabaseException
 from rucio.web.rest.flaskapi.v1.common import response_headers
 from sqlalchemy.exc import SQLAlchemyError
 
-from nsync.web import did_paths, listing_cache, malformed
+from nsync.web import did_paths, granted_scopes, listing_cache, malformed, rucio_calls, storage_credentials
 from nsync.web.guests import login, permission, request_filter
 from nsync.web.limits import turns
 from nsync.web.public import routes as public
@@ -41,6 +41,8 @@ def hook_into_rucio() -> None:
     release, so an error leaves none of them behind."""
     permission.guard(DEFAULT_VO)
     did_paths.tell_rucio()
+    granted_scopes.guard()
+    storage_credentials.guard()
     malformed.watch_databases()
 
 
@@ -57,6 +59,7 @@ def blueprint() -> Blueprint:
     made.before_app_request(rucio_listing.ask_gate)
     made.before_app_request(listing_cache.refresh)
     made.after_app_request(request_filter.leave)
+    made.after_app_request(rucio_calls.with_status)
     made.after_app_request(rucio_listing.filter_answer)
     made.teardown_app_request(turns.end)
     made.after_request(_rucio_headers)

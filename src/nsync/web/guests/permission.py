@@ -37,8 +37,7 @@ from nsync.web.guests import request_filter
 LOG = logging.getLogger(__name__)
 
 ATTRIBUTE = "nsync"
-"""Marks own accounts that can use the grants of other organisations. Any value of this attribute
-has this effect."""
+"""Marks own accounts that can use the grants of other organisations, if it is True."""
 
 VERBS = {
     "add_did": "create",
@@ -105,7 +104,7 @@ def _is_granted_here(session: Session, issuer: InternalAccount, action: str, kwa
     the verb to this instance.
     """
     try:
-        if not _uses_grants(session, issuer) or _acts_for_others(issuer, kwargs) or _is_recursive():
+        if not uses_grants(session, issuer) or _acts_for_others(issuer, kwargs) or _is_recursive():
             return False
         with searching_schema(session.connection()), scope_names.in_effect(session.connection()):
             charter, me, _ = guests.host(session.connection())
@@ -125,7 +124,8 @@ def _is_granted_here(session: Session, issuer: InternalAccount, action: str, kwa
         return False
 
 
-def _uses_grants(session: Session, issuer: InternalAccount) -> bool:
+def uses_grants(session: Session, issuer: InternalAccount) -> bool:
+    """Tells whether an own account has ATTRIBUTE."""
     attribute = models.AccountAttrAssociation
     value = session.execute(
         select(attribute.value).where(attribute.account == issuer, attribute.key == ATTRIBUTE)

@@ -1,0 +1,203 @@
+"""Keeps the own users who may not use this instance's grants from changing a granted scope (R9.7).
+
+The node signs whatever the rows of such a scope say, whoever has written them. So a request is
+judged by all that it will change, whatever the site's policy has answered about what it names:
+
+    Rucio's function        changes, beyond what its permission check names
+    set_metadata(_bulk)     the columns of the children, with `recursive`
+    delete_metadata         any DID: Rucio asks for no permission
+    *_opendata_did          any DID: Rucio 39 and 40 ask for none
+    add_replicas            the files that it creates, also for `attach_dids` and `add_did`
+    attach_dids_to_dids     the members that it creates in an archive, and DIRAC's parents
+    add_dids                DIRAC's parents
+    delete_replicas         the files that lose their last replica
+    resurrect               any DID
+
+Attaching foreign DIDs to own collections, rules, and more replicas of a file change no foreign DID.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Mapping
+from functools import cached_property, partial
+from typing import Any, Optional
+from weakref import WeakKeyDictionary
+
+import flask
+from rucio.common.types import InternalAccount
+from rucio.common.utils import is_archive
+from rucio.core import did, did_meta_plugins, opendata, replica
+from rucio.core.account import has_account_attribute
+from rucio.db.sqla import models
+from sqlalchemy import Connection, select
+from sqlalchemy.orm import Session
+
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.engine import searching_schema
+from nsync.rucio_access.tables import own_instance
+from nsync.rucio_access.tables.accounts import account_of, owner_of_scope
+from nsync.rucio_access.tables.scope_names import stored_swaps
+from nsync.rucio_access.tables.visibility import is_parked
+from nsync.store import schema
+from nsync.store.transaction import Transaction
+from nsync.web import rucio_calls
+from nsync.web.guests.permission import ATTRIBUTE, uses_grants
+from nsync.web.guests.rights import DidName, conditions_for
+
+OWN_SCOPE_S = 60
+"""How long a process remembers that a scope is the site's own. Meanwhile a request there
+costs no query."""
+
+_DID, _CONTENT, _REPLICA = models.DataIdentifier, models.DataIdentifierAssociation, models.RSEFileAssociation
+_RECURSIVE = set(_DID.__table__.c.keys()) - {"bytes", "adler32", "guid", "events", "eol_at"}
+"""The keys that `recursive` passes on to the children (did_column_meta.py)."""
+_OWN_UNTIL_S: WeakKeyDictionary[object, dict[str, float]] = WeakKeyDictionary()
+"""The site's own scopes, for each engine."""
+
+Arguments = Mapping[str, Any]
+
+
+class Writer:
+    """Judges what one account changes within one transaction."""
+
+    def __init__(self, session: Session, account: InternalAccount) -> None:
+        self.session, self.account = session, account
+        self._is_granted: dict[str, bool] = {}
+
+    def check(self, scopes: Iterable[str], what: str = "a DID") -> None:
+        """Raises AccessDenied if the account may not change DIDs in one of these scopes."""
+        for scope in sorted(set(scopes)):
+            if self.is_barred(scope):
+                command = f"rucio account attribute set {self.account.external} --key {ATTRIBUTE} --value True"
+                raise rucio_calls.refusal(
+                    f"this would change {what} in {scope}, which belongs to another member. To use this instance's"
+                    f" grant there, ask for: {release.adapt_commands(command)}"
+                )
+
+    def is_barred(self, scope: str) -> bool:
+        """Tells whether this instance has a grant for the scope that the account may not use."""
+        if self.account.external == "root":
+            return False
+        if scope not in self._is_granted:
+            self._is_granted[scope] = _is_granted(self.session, scope)
+        return self._is_granted[scope] and not self._uses_grants
+
+    @cached_property
+    def _uses_grants(self) -> bool:
+        is_admin = has_account_attribute(self.account, "admin", session=self.session)
+        return bool(is_admin) or uses_grants(self.session, self.account)
+
+
+def _is_granted(session: Session, scope: str) -> bool:
+    """Tells whether the node would state a change in this scope by another organisation's grant."""
+    own_until_s = _OWN_UNTIL_S.setdefault(session.get_bind(), {})
+    if time.monotonic() < own_until_s.get(scope, 0):
+        return False
+    if (owner := owner_of_scope(session, scope)) is None:
+        return False  # Rucio refuses the request
+    with searching_schema(connection := session.connection()):
+        if (own := own_instance.read(connection)) is not None:
+            common = stored_swaps(connection).get(scope, scope)
+            home = own.charter.home(common)
+            is_foreign = home is not None and home.name != own.me.organisation
+            if is_foreign and (owner.external.startswith(account_of("")) or not _is_private(connection, common)):
+                return bool(Transaction(connection, own.charter).catalogue.rulings.granted_scopes(own.me, common))
+    own_until_s[scope] = time.monotonic() + OWN_SCOPE_S
+    return False
+
+
+def _is_private(connection: Connection, scope: str) -> bool:
+    """Tells whether a scope of a local account has only the name of the foreign one: it is not
+    shared, and no foreign DID was written there before the account got it."""
+    shared, shown = schema.shared_scope.c, schema.did.c
+    is_written = (shown.scope == scope) & shown.type.is_not(None) & ~is_parked(shown.scope, shown.name)
+    queries = (select(shared.scope).where(shared.scope == scope), select(shown.name).where(is_written).limit(1))
+    return not any(connection.scalar(query) for query in queries)
+
+
+# ---- what each function changes
+
+
+def _named(writer: Writer, arguments: Arguments) -> None:
+    writer.check([arguments["scope"].external])
+
+
+def _listed(writer: Writer, arguments: Arguments) -> None:
+    writer.check(item["scope"].external for item in arguments["dids"])
+
+
+def _metadata(writer: Writer, arguments: Arguments) -> None:
+    _named(writer, arguments)
+    if not arguments.get("recursive") or writer.account.external == "root":
+        return
+    if _RECURSIVE.isdisjoint([arguments["key"]] if "key" in arguments else dict(arguments["meta"])):
+        return
+    parent = {"scope": arguments["scope"], "name": arguments["name"]}
+    # With this lock, nothing is attached between the check and Rucio's update.
+    writer.session.execute(select(_DID.name).filter_by(**parent).with_for_update())
+    scopes = writer.session.scalars(select(_CONTENT.child_scope).filter_by(**parent).distinct()).all()
+    writer.check((scope.external for scope in scopes), f"content of {parent['scope'].external}:{parent['name']}")
+
+
+def _attachments(writer: Writer, arguments: Arguments) -> None:
+    for attachment in arguments["attachments"]:
+        _named(writer, attachment)
+        if is_archive(attachment["name"]):
+            _check_existing(writer, attachment["dids"], _DID, "a new file")
+
+
+def _added_replicas(writer: Writer, arguments: Arguments) -> None:
+    _check_existing(writer, arguments["files"], _DID, "a new file")
+
+
+def _deleted_replicas(writer: Writer, arguments: Arguments) -> None:
+    is_elsewhere = _REPLICA.rse_id != arguments["rse_id"]
+    _check_existing(writer, arguments["files"], _REPLICA, "a file, by its last replica,", is_elsewhere)
+
+
+def _check_existing(writer: Writer, files: Iterable[Arguments], table: Any, what: str, *conditions: Any) -> None:
+    """Counts each file as changed that has no such row in `table`."""
+    named = {DidName(file["scope"].external, file["name"]) for file in files}
+    barred = {file for file in named if writer.is_barred(file.scope)}
+    for scope, part in conditions_for(barred.copy(), table.scope, table.name):
+        names = writer.session.scalars(select(table.name).where(part, *conditions))
+        barred -= {DidName(scope, name) for name in names}
+    writer.check((file.scope for file in barred), what)
+
+
+_CHECKS: dict[tuple[Any, str], Callable[[Writer, Arguments], None]] = {
+    (did, "add_dids"): _listed,
+    (did, "resurrect"): _listed,
+    (did, "attach_dids_to_dids"): _attachments,
+    (did, "detach_dids"): _named,
+    (did, "set_status"): _named,
+    (did_meta_plugins, "set_metadata"): _metadata,
+    (did_meta_plugins, "set_metadata_bulk"): _metadata,
+    (did_meta_plugins, "delete_metadata"): _named,
+    (opendata, "add_opendata_did"): _named,
+    (opendata, "update_opendata_did"): _named,
+    (opendata, "delete_opendata_did"): _named,
+    (replica, "add_replicas"): _added_replicas,
+    (replica, "delete_replicas"): _deleted_replicas,
+}
+_NEEDED = [getattr(module, name) for module, name in _CHECKS]
+"""With a Rucio that lacks one of these, nsync is not loaded."""
+
+
+def guard() -> None:
+    """Puts the checks before Rucio's functions."""
+    for (module, name), check in _CHECKS.items():
+        rucio_calls.wrap(module, name, partial(_checked, check))
+
+
+def _checked(check: Callable[[Writer, Arguments], None], function: Callable[..., Any], arguments: Arguments) -> Any:
+    # Rucio's views name the account. Those of nsync do not, and ask a `Writer` themselves.
+    environ, session = flask.request.environ, arguments.get("session")
+    if environ.get("issuer") is not None:
+        assert session is not None, "Rucio's gateway begins each transaction"
+        writer: Optional[Writer] = flask.g.get("nsync_writer")
+        if writer is None or writer.session is not session:
+            writer = flask.g.nsync_writer = Writer(session, InternalAccount(environ["issuer"], vo=environ["vo"]))
+        check(writer, arguments)
+    return function(**arguments)
