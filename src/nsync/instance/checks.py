@@ -92,6 +92,8 @@ class Subject:
         """What 'nsync doctor --segments' has just corrected in the stored logs."""
         self.reads_config = False
         """Whether the rucio.cfg of this process is examined, as by 'nsync status' and 'doctor'."""
+        self.is_thorough = False
+        """Whether a check may read all that is shared, as in 'nsync doctor'."""
         self._settings = settings
         self._cached: dict[object, Any] = {}
 

@@ -1,1 +1,2 @@
-"""Keeps public data safe: counts their copies, mirrors them, and verifies the files."""
+"""Keeps public data safe: counts their copies, mirrors them, verifies the files, and warns of
+lifetimes."""

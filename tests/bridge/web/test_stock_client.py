@@ -295,7 +295,10 @@ def test_an_upload_into_an_existing_dataset_counts_against_the_quota(mixed, requ
     first.prepare(line)
     assert "9 more bytes exceed the quota of guest-cms at LENT" in second.run(line).refusals[0]
     assert second.left()["replicas"] == []
-    first.prepare("rule add {s}:{n}.txt --copies 1 --rses LENT --lifetime 600")
+    temporary = "rule add {s}:{n}.txt --copies 1 --rses LENT --lifetime 600"
+    assert "others rely on" in refusal(first, temporary)
+    Shell(mixed, LOCAL).prepare(f"did content remove --from-did {{s}}:inbox {{s}}:{first.new}.txt")
+    first.prepare(temporary)
     assert mixed.atlas.query(f"SELECT expires_at IS NOT NULL FROM rules WHERE name = '{first.new}.txt'") == [(True,)]
     assert mixed.atlas.query("SELECT sum(bytes) FROM updated_account_counters") == [(9,)]
 

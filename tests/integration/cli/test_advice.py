@@ -25,6 +25,7 @@ WITHOUT_A_COMMAND = {
     *("unsuitable-database", "clone", "public-differs", "corrected-log", "listed-by-rucio", "misnamed-rse"),
     *("closed-rse", "token-rse", "no-istape", "unlisted-rse", "erased", "anybody-publishes", "rucio-release"),
     *("unshared-metadata", "absent-scope", "pooler", "open-redirect", "peer-stalled", "unknown-state"),
+    "unguarded-server",
 }
 WITH_PIP = {"mixed-releases"}
 """Its command installs packages, so tests/integration/library/test_installation.py runs it."""

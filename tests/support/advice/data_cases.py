@@ -364,3 +364,14 @@ def imported_rucio(bed):
     bed.wait_for_end(atlas, "source-fails")
     following.kill()
     bed.advice(atlas, "source-stale").paste("nsync import source forget")
+
+
+@cures("expiring", is_slow=True)
+def lifetimes_of_a_record(bed):
+    data = bed.published()
+    rule_id = bed.atlas.add_rule(data.scope, data.name)
+    with bed.atlas.session() as session:
+        core_rule.update_rule(rule_id, {"lifetime": 86400}, session=session)
+    bed.advice(bed.atlas, "expiring", rule_id).paste("rucio rule update")
+    bed.atlas.edit("UPDATE dids SET expired_at = '2100-01-01' WHERE name = :name", name=data.name)
+    bed.advice(bed.atlas, "expiring", "2100-01-01").paste("rucio did metadata")

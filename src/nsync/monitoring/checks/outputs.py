@@ -109,7 +109,7 @@ def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgr
     corrected = () if read_segments is None else _verify_segments(engine, now_ms, read_segments)
     with engine.connect() as connection:
         subject = Subject(connection, now_ms)
-        subject.corrected, subject.reads_config = corrected, True
+        subject.corrected, subject.reads_config, subject.is_thorough = corrected, True, True
         by_check = _for_installed_rucio(_run_all_checks(subject))
     by_name: dict[str, dict[HealthCheck, list[Problem]]] = {}
     for check, problems in by_check.items():

@@ -63,6 +63,14 @@ def locked_only_through(session: Session, parent: Did, dids: Collection[Did]) ->
     return {file for file, _ in locks} - {file for file, rule in locks if rule not in rules}
 
 
+def files_below(session: Session, dids: Collection[Did]) -> set[Did]:
+    """Returns the files among and below `dids`."""
+    types = _rows(
+        session, (*_DID, "CAST(c.did_type AS VARCHAR(1))"), "dids c", _DID, _reached(session, dids, _DID, _CHILD)
+    )
+    return {did for did, did_type in types if did_type == "F"}
+
+
 def warning(collections: Collection[Did]) -> str:
     """Names bystanders in a sentence."""
     return f"these local collections may lose files: {some_of(sorted(map(str, collections)), NAMED_MAX)}"
