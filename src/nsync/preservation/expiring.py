@@ -108,7 +108,7 @@ def _of_rule(rule: Row[Any], records_of: dict[Did, set[Did]]) -> tuple[str, Faul
     fixes += [_keep(did)] if rule.did_ends is not None else []
     text = (
         f"the rule {rule_id} of {rule.account} for {did} ends on {date}. It is the last rule of {_named(records_of)},"
-        f" so the reaper can then delete data of {_named(set().union(*records_of.values()))}"
+        f" so the reaper can then delete that, and with its last file erase {_named(set().union(*records_of.values()))}"
     )
     return date, Fault(text, " && ".join(fixes), len(records_of))
 

@@ -19,6 +19,7 @@ from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.clocks import wall_ms
+from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.instance.checks import Subject
 from nsync.monitoring.checks.table import CHECKS
 from nsync.preservation import expiring
@@ -170,6 +171,16 @@ def test_a_lifetime_is_admitted_beside_a_lasting_rule_and_temporary_uploads_expi
     with atlas.session() as session:
         core_rule.update_rule(owners_rule, {"lifetime": DAY}, session=session)
     assert site.remove_rule("record.f0") == 403
+
+
+def test_the_grant_remove_ends_no_last_copy_of_another_record(site):
+    site.atlas.bridge.publish_ops([encode_grant(Grant("cms", SCOPE, "", ("remove",), None))], site.atlas.now_ms)
+    assert site.store("a") == site.store("b") == site.add("work", "a", "b", rules=[rule()]) == 201
+    assert site.add("result", "a") == 201
+    site.publish("result")
+    assert (site.detach("work", "a"), site.detach("work", "b")) == (403, 200)
+    site.end_lifetimes()
+    assert site.records()["result"] == {"a"}
 
 
 @pytest.mark.parametrize("search", ["by date", "by catalogue", "in shared scopes"])
