@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, Optional
+from typing import Any, NamedTuple, Optional
 
 from nsync.records.relations import PART, relations_in
 from nsync.wording import counted, size
@@ -19,6 +19,15 @@ ADDED = "_nsync"
 UNKNOWN_LENGTH = 100_000
 """The number of files that an upload states in its first request, before it has chosen them. It is
 the greatest that servers accept, so they list all stored files. Released programs rely on it."""
+OTHER_KINDS = re.compile("(sha|blake|crc|xxh)[a-z0-9_-]*")
+"""Matches the checksums that exist, and that Rucio cannot store."""
+
+
+class OtherChecksum(NamedTuple):
+    """Holds a checksum that Rucio cannot store."""
+
+    kind: str
+    digits: str
 
 
 def objects_in(value: Any, key: str) -> list[Mapping[str, Any]]:
@@ -65,6 +74,17 @@ def stated_name(entry: Mapping[str, Any]) -> Optional[str]:
     """Returns the name that the entry of a file states beside its address. The portal's API has
     both keys in its indexes, and there `key` is only a number after the name of the index."""
     return next((name for name in (entry.get("filename"), entry.get("key")) if isinstance(name, str) and name), None)
+
+
+def other_checksum(entry: Mapping[str, Any]) -> Optional[OtherChecksum]:
+    """Returns the checksum of a file if Rucio cannot store it, in a form that can be compared."""
+    kind, _, digits = (part.strip().lower() for part in str(entry.get("checksum")).partition(":"))
+    return OtherChecksum(re.sub("[_-]", "", kind), digits) if digits and OTHER_KINDS.fullmatch(kind) else None
+
+
+def contradict(one: Optional[OtherChecksum], other: Optional[OtherChecksum]) -> bool:
+    """Tells whether two checksums show that their files differ."""
+    return one is not None and other is not None and one.kind == other.kind and one != other
 
 
 def is_on_demand(entry: Mapping[str, Any]) -> bool:

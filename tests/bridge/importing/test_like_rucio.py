@@ -147,7 +147,7 @@ def test_an_import_warns_of_the_subscriptions_that_its_rse_breaks(site: ImportSi
             subscribe(session, {"copies": "*", "rse_expression": "*"})
             subscribe(session, {"copies": "*", "rse_expression": "(*)\\nsync_foreign"}, name="corrected")
         for importer in (site.importer(dry_run=True), site.importer()):
-            importer.storage([ImportedRse("WARNED", (HTTPS,))])
+            importer.storage([ImportedRse("WARNED", (HTTPS._replace(prefix="/warned/"),))])
             (warning,) = importer.rse_warnings(["WARNED", "DISK"])
             assert "subscription custodial of root selects the read-only WARNED, so" in warning
             assert "run: rucio subscription update custodial" in warning

@@ -226,6 +226,20 @@ def test_a_known_history(history: list[list[Step]], federation: list[Instance]) 
     play(history, federation)
 
 
+def test_a_root_address_that_would_lose_a_slash_is_withheld_until_its_prefix_has_it(federation: list[Instance]) -> None:
+    atlas, cms = federation[:2]
+    play([new(protocol("root"), folder="/kept", deterministic=False)], federation)
+    for prefix, pfns in (("/", []), ("//", ["root://se.atlas.invalid:443//kept/d.f0"])):
+        CHANGES["change protocol"](atlas, "SE", 0, {"prefix": prefix})
+        atlas.work()
+        cms.fetch(atlas)
+        cms.work()
+        check_same(atlas, cms)
+        _, listed = storage.addresses(cms, {"ATLAS_SE": "SE"}).get("d.f0", ({}, []))
+        assert [pfn for pfn, *_ in listed] == pfns
+        assert ("root:// needs the prefix '//'" in unshared(atlas).get("SE", "")) == (not pfns)
+
+
 @pytest.mark.long
 @pytest.mark.postgres
 @pytest.mark.parametrize("is_polled", [False, True])

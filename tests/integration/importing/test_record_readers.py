@@ -56,6 +56,8 @@ Client().add_replication_rule([{"scope": "atlas.portal", "name": "record-1"}], 1
 class Portal:
     def __init__(self, bed, folder, url):
         (self.atlas, self.cms), self.folder, self.url = bed.instances, folder, url
+        self.other_url = url.replace(LOOPBACK, "localhost")
+        """The same server by another name, at which an RSE does not overlap the portal's."""
         self.reader, self.operator = reader_environment(self.cms, folder), server_environment(self.cms)
 
     def store(self, path, content=None, **more):
@@ -310,7 +312,7 @@ def test_a_reader_gets_the_files_with_a_browser_wget_or_xrdcp(portal, tmp_path):
         assert 'id="wget"' not in page
         assert pasted(portal, "record-31", "xrdcp", tmp_path / "xrdcp") == (0, SCHOOL_FILES)
 
-        options = shlex.split(advice.replace("https://SERVER/FOLDER/", f"{portal.url}/door/"))
+        options = shlex.split(advice.replace("https://SERVER/FOLDER/", f"{portal.other_url}/door/"))
         assert "browser" not in imported(*options)
         assert pasted(portal, "record-31", "wget", tmp_path / "wget") == (0, SCHOOL_FILES)
         with sync_playwright() as playwright, closing(playwright.chromium.launch(executable_path=chromium)) as browser:
@@ -361,11 +363,11 @@ def test_an_import_says_whether_the_client_of_rucio_can_read_from_nginx(portal, 
             (home / "files/web/index.html").touch()
             assert f"'rucio download' can use {url}/web/ of the RSE WEB901, if" in imported("901", url)
             assert is_downloaded("901")
-            (warning,) = (line for line in imported("902", portal.url).splitlines() if "only at https://" in line)
+            (warning,) = (line for line in imported("902", portal.other_url).splitlines() if "only at https://" in line)
             assert not is_downloaded("902")
             shutil.copy(portal.folder / "web/902.csv", home / "files/web")
             advised = warning.partition("these options: ")[2].replace("https://SERVER/FOLDER/", f"{url}/web/")
-            assert "cannot use" not in imported("902", portal.url, *shlex.split(advised))
+            assert "cannot use" not in imported("902", portal.other_url, *shlex.split(advised))
             assert is_downloaded("902")
     (described,) = re.findall(r'"DataDownload".*?"name": "(.*?)"', portal.page("record-901"))
     assert described == "901.csv", "machines get the true name"

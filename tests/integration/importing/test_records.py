@@ -6,29 +6,44 @@ No address here is https: an import would ask that server about its folder.
 from __future__ import annotations
 
 import json
+import os
+import shlex
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from random import Random
 
 import pytest
-from rucio.core import opendata, replica
+from rucio.core import opendata, replica, rse
 from rucio.db.sqla import session as rucio_session
 
 from nsync.core.namespace.keys import Did
+from nsync.monitoring.checks.storage import overlapping_rses
 from tests.compatibility.observed import json_lines
 from tests.support import json_page
 from tests.support.bridge import storage
 from tests.support.bridge.curating import causes, key, record_of
 from tests.support.databases.instances import everything, settle
+from tests.support.importing import record_sources
+from tests.support.importing.record_sources import listed, rse_of
 from tests.support.network.postgres_nodes import PostgresSite, places
 from tests.support.nodes import Federation, nsync
+from tests.support.plugins.repetitions import seeds
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.postgres
 
 EOS = "root://eos.example.org//eos/open/"
 LONG = "mc/" + "very_long_name_of_a_sample/" * 10 + "events.root"
+PEER_SERVERS = ("root://peer.{}:1094/", "http://peer.{}:80")
 
 
 def file(path, checksum="adler32:0a1b2c3d", size=7):
     return {"uri": EOS + path, "size": size, "checksum": checksum}
+
+
+def located(uri, checksum="adler32:0a1b2c3d", **more):
+    return {"uri": uri, "size": 7, "checksum": checksum, **more}
 
 
 def record(recid, *files, **more):
@@ -154,14 +169,15 @@ def test_a_doi_in_other_letters_and_a_late_checksum_are_not_dropped_silently(sit
 
 def test_a_folder_can_have_several_addresses_and_loses_none_by_accident(sites):
     atlas, cms = sites
-    folders = ("--storage", "http://www.example.org/data/", "--storage", EOS + "more")
-    imported(atlas, [record(30, file("more/d.root"))], "--publish", "--rse", "MORE", *folders)
+    eos = "root://more.example.org//eos/more/"
+    folders = ("--storage", "http://www.example.org/data/", "--storage", eos)
+    imported(atlas, [record(30, located(eos + "d.root"))], "--publish", "--rse", "MORE", *folders)
     settle(sites)
-    both = ["http://www.example.org:80/data/d.root", "root://eos.example.org:1094//eos/open/more/d.root"]
+    both = ["http://www.example.org:80/data/d.root", "root://more.example.org:1094//eos/more/d.root"]
     assert replicas(cms, Did("atlas.open", "record-30")) == [(7, "0a1b2c3d", both)]
 
     assert "would lose that address" in imported(
-        atlas, [record(31, file("more/e"))], "--rse", "MORE", *folders[2:], code=1
+        atlas, [record(31, located(eos + "e"))], "--rse", "MORE", *folders[2:], code=1
     )
     assert "is not stored at the RSE MORE" in imported(atlas, [record(31, file("e"))], "--rse", "MORE", code=4)
 
@@ -244,3 +260,148 @@ def test_an_import_advises_istape_for_its_tape_until_it_is_set(sites):
     assert atlas.query("SELECT value FROM rse_attr_map WHERE key = 'istape'") == []
     storage.set_attribute(atlas, "istape", True, tape)
     assert "istape" not in imported(atlas, records)
+
+
+# ---- beside other RSEs, other imports and the operator
+
+
+def add_disk(site, name, host, folder):
+    """Adds a shared RSE of the site. Returns the addresses of a file there."""
+    root = storage.protocol("root", hostname=host, port=1094, prefix=f"//{folder}")
+    storage.add_rse(site, root, storage.protocol("http", 2, hostname=host, port=80, prefix=f"/{folder}"), name=name)
+    return [f"root://{host}:1094//{folder}f", f"http://{host}:80/{folder}f"]
+
+
+@contextmanager
+def overtaken(site, pipe, text, *options):
+    """Starts an import that has read the RSEs, and gets its records only after the block. Yields
+    the future of its process."""
+    os.mkfifo(pipe)
+    with ThreadPoolExecutor(1) as pool:
+        done = pool.submit(nsync, site, "import", "records", pipe, *options)
+        opened = []
+
+        def is_reading():
+            try:
+                opened.append(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK))
+            except OSError:
+                assert not done.done(), done.result().stderr
+            return bool(opened)
+
+        wait_until(is_reading, lambda: "the import does not read its records")
+        os.set_blocking(opened[0], True)
+        with os.fdopen(opened[0], "w") as writer:
+            yield done
+            writer.write(text)
+
+
+@pytest.mark.parametrize("seed", seeds(1, 25))
+def test_generated_sources_arrive_as_they_are_or_are_named_and_no_address_changes(sites, seed, tmp_path):
+    atlas, cms = sites
+    rng, domain, scope = Random(seed), f"g{seed}.invalid", f"atlas.g{seed}"
+    own = add_disk(atlas, f"OWN{seed}", f"disk.{domain}", record_sources.SITE_FOLDER)
+    folders = [f"{server.format(domain)}/{record_sources.SITE_FOLDER}" for server in PEER_SERVERS]
+    foreign, addresses = [f"{folder}{seed}" for folder in folders], [f"--storage={folder}" for folder in folders]
+    imported(cms, record(500 + seed, located(foreign[0])), "--publish", f"--rse=FAR{seed}", *addresses)
+    settle(sites)
+    first, second = (record_sources.generated(rng, domain, 1000 * (seed + 1) + start, 12) for start in (0, 100))
+    saved = record_sources.save_pages(rng, tmp_path / "pages", first)
+
+    options = ("--scope", scope, "--new-scope", "--publish", "--json")
+    with overtaken(atlas, tmp_path / "slow.json", json.dumps(second), *options) as slow:
+        fast = nsync(atlas, "import", "records", tmp_path / "pages", *options)
+    settle(sites)
+    assert ("is a page of an answer with 12 records" in fast.stderr) == (saved != first)
+    for done, records in ((fast, saved), (slow.result(), second)):
+        assert done.returncode in (0, 4), done.stderr
+        outcomes = {outcome["recid"]: outcome for outcome in json.loads(done.stdout)["records"]}
+        for in_source in records:
+            record_sources.check(sites, scope, in_source, outcomes[in_source["recid"]])
+    assert [rse_of(atlas, pfn) for pfn in own + foreign] == [[f"OWN{seed}"]] * 2 + [[f"CMS_FAR{seed}"]] * 2
+    assert [rse_of(cms, pfn) for pfn in foreign] == [[f"FAR{seed}"]] * 2
+
+    before = everything(atlas)
+    (tmp_path / "pages/second.json").write_text(json.dumps(second))
+    again = json.loads(nsync(atlas, "import", "records", tmp_path / "pages", *options).stdout)
+    assert {outcome["result"] for outcome in again["records"]} <= {"unchanged", "refused"}
+    assert everything(atlas) == before
+
+
+def test_of_two_imports_at_once_the_second_moves_no_file_of_the_first(sites, tmp_path):
+    atlas, _ = sites
+    one, other = (f"root://race.example.org:1094//eos/run{number}/" for number in (1, 2))
+    late = json.dumps(record(101, located(other + "b")))
+    with overtaken(atlas, tmp_path / "slow.json", late, "--scope", "atlas.open", "--storage", other) as slow:
+        imported(atlas, record(100, located(one + "a")), "--storage", one)
+    assert slow.result().returncode == 1
+    assert "choose another name with --rse" in slow.result().stderr
+    assert listed(atlas, "atlas.open", "record-100") == [[one + "a"]]
+
+
+def test_a_storage_that_contains_another_rse_is_refused_with_options_that_work(sites, monkeypatch):
+    atlas, _ = sites
+    own, _ = add_disk(atlas, "INNER", "inner.example.org", "eos/site/")
+    server = "root://inner.example.org:1094//"
+    records = record(110, located(server + "eos/open/2012/a"))
+    said = imported(atlas, records, "--storage", server + "eos/", code=1)
+    imported(atlas, records, *shlex.split(said.partition("Name a deeper folder: ")[2]))
+    assert rse_of(atlas, own) == ["INNER"]
+    assert rse_of(atlas, server + "eos/open/2013/b") == ["ROOT_INNER-EXAMPLE-ORG"]
+
+    within = record(111, located(server + "eos/site/open/c"))
+    assert "allow_storage" in imported(atlas, within, code=4)
+    monkeypatch.setitem(atlas.options, "allow_storage", "root://inner.example.org/eos/site/open/")
+    assert "overlaps root://inner.example.org:1094//eos/site/ of INNER" in imported(atlas, within)
+    assert rse_of(atlas, own) == ["INNER"]
+
+
+def test_doctor_notes_an_overlap_until_the_imported_rse_is_narrowed(sites):
+    def notes():
+        with storage.subject_of(atlas) as subject:
+            return [fault for fault in overlapping_rses(subject) if "of LATER" in str(fault)]
+
+    atlas, cms = sites
+    pfn = "root://wide.example.org:1094//open/w"
+    imported(atlas, record(120, located(pfn)), "--publish")
+    own, _ = add_disk(atlas, "LATER", "wide.example.org", "site/")
+    assert len(notes()) == 1
+
+    with storage.changing(atlas, "ROOT_WIDE-EXAMPLE-ORG") as its:
+        rse.del_protocols(scheme="root", **its)
+    imported(atlas, record(120, located(pfn)), "--allow-removals")
+    settle(sites)
+    assert notes() == []
+    assert rse_of(atlas, own) == ["LATER"]
+    assert listed(cms, "atlas.open", "record-120") == [[pfn]]
+
+
+def test_files_of_two_servers_are_one_only_with_an_equal_checksum(sites):
+    def table(recid, host, checksum):
+        return record(recid, located(f"root://{host}.example.org:1094//same/t.csv", checksum))
+
+    atlas, _ = sites
+    imported(atlas, table(130, "one", "sha256:aa"))
+    others = [table(131, "two", "sha256:bb"), table(132, "two", None), table(133, "two", "sha1:aa")]
+    others += [table(134, "two", "adler32:1"), table(135, "three", "SHA-256:AA"), table(136, "one", None)]
+    said = imported(atlas, others, code=4)
+    assert "2 created, 4 refused" in said
+    assert said.count("import this record into another --scope") == 4
+    assert listed(atlas, "atlas.open", "record-130") == [
+        [f"root://{host}.example.org:1094//same/t.csv" for host in ("one", "three")]
+    ]
+    assert "1 created" in imported(atlas, others[0], "--scope", "atlas.second")
+
+
+def test_a_repeated_import_leaves_and_reports_what_the_operator_has_done_to_its_protocols(sites):
+    atlas, _ = sites
+    folder = "root://hand.example.org:1094//eos/"
+    nightly = (atlas, record(140, located(folder + "h")), "--rse", "HAND", "--storage", folder)
+    imported(*nightly)
+    with storage.changing(atlas, "HAND") as its:
+        changed = {"impl": "rucio.rse.protocols.gfal.Default", "domains": {"lan": {"read": 1}}}
+        rse.update_protocols(scheme="root", hostname="hand.example.org", port=1094, data=changed, **its)
+        rse.add_protocol(parameter=storage.protocol("davs", 2, hostname="hand.example.org"), **its)
+    before = everything(atlas)
+    said = imported(*nightly)
+    assert f"davs://hand.example.org:443/data/ is added; {folder} has another impl and read_lan" in said
+    assert everything(atlas) == before

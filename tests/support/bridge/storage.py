@@ -167,7 +167,10 @@ def addresses(at: Instance, names: dict[str, str], **asked: Any) -> dict[str, An
 
 
 def _one_slash(pfn: str) -> str:
-    """Some protocols keep the slash with which a stored path begins. It names the same file."""
+    """Some protocols keep the slash with which a stored path begins. It names the same file, unless
+    it follows the host of an XRootD server: there a path without it is relative."""
+    if after_host := re.fullmatch(r"(root://[^/]*//)/*(kept/.*)", pfn):
+        return after_host[1] + after_host[2]
     return re.sub(r"//+(?=kept/)", "/", pfn)
 
 

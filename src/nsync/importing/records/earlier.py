@@ -10,9 +10,9 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
-from nsync.importing.records.locations import ON_DEMAND
 from nsync.importing.writer.items import ImportedDid, ImportedFile
 from nsync.importing.writer.parts import AT_ROW
+from nsync.importing.writer.prefixes import ON_DEMAND
 from nsync.importing.writer.refusals import is_same, shared_identities
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of

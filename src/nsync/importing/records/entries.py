@@ -3,20 +3,28 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import fields
 from nsync.importing.records.locations import Locations
 from nsync.importing.writer.items import ImportedReplica
 from nsync.records import addresses
-from nsync.records.file_lists import is_index, is_on_demand, stated_name, whole_number
+from nsync.records.addresses import FileAddress, pfn_of
+from nsync.records.file_lists import (
+    OTHER_KINDS,
+    OtherChecksum,
+    is_index,
+    is_on_demand,
+    other_checksum,
+    stated_name,
+    whole_number,
+)
+from nsync.records.pfn import WEB_SCHEMES, is_signed, scheme_of
 from nsync.wording import meant
 
 _DIGITS = {"adler32": 8, "md5": 32}
 _MISSPELT = {"alder32": "adler32"}
-_OTHER_KINDS = re.compile("(sha|blake|crc|xxh)[a-z0-9_-]*")
-"""Matches the checksums that exist, and that Rucio cannot store."""
 _SLIP = 0.85
 """From which likeness (difflib) a key is taken for a mistyped one."""
 _SECRETS = re.compile(r"(?<=://)[^/]*(?=@)|(?<=\?).*", re.DOTALL)
@@ -39,10 +47,14 @@ class FileEntry(NamedTuple):
     """The rules that were applied (`mapping.RULES`)."""
     name: Optional[str] = None
     """The name that its entry states."""
+    other_checksum: Optional[OtherChecksum] = None
+    was_imported: bool = False
+    """Tells whether the last import of its record had this address."""
 
 
-def read_entry(entry: Any, locations: Locations) -> FileEntry:
-    """Reads an object with `uri`, `size` and `checksum`. Raises BadRecord."""
+def read_entry(entry: Any, locations: Locations, imported: Collection[str] = ()) -> FileEntry:
+    """Reads an object with `uri`, `size` and `checksum`. `imported` has the addresses of the last
+    import of its record. Raises BadRecord."""
     if not isinstance(entry, dict) or not isinstance(uri := entry.get("uri"), str):
         raise BadRecord(f"its file {fields.show(entry)} has no 'uri'")
     try:
@@ -53,16 +65,47 @@ def read_entry(entry: Any, locations: Locations) -> FileEntry:
             raise ValueError(f"has the size {fields.show(entry.get('size'))}; write its bytes as a whole number")
         check_keys("", entry, "checksum")
         checksums, rule = _checksums(entry.get("checksum"))
-        replica = locations.replica(address)
+        replica, protocol = locations.located(address)
+        _check_characters(uri, address, replica, locations)
+        respelt = _respelt(uri, address, pfn_of(protocol, replica.path.lstrip("/")))
+        # XRootD wants two slashes. And an older release has listed what it could not rebuild.
+        if respelt is not None and not (respelt.startswith("//") and address.scheme == "root") and uri not in imported:
+            raise ValueError(
+                f"would be listed with the path {fields.show(respelt)} at the RSE {replica.rse}; write it so, if its"
+                " server takes that for the same file"
+            )
     except ValueError as error:
         raise BadRecord(f"its file {fields.show(_SECRETS.sub('…', uri))} {error}") from error
     rules = [rule] if rule else []
+    if respelt is not None:
+        rules.append("respelt")
     if is_on_demand(entry):
         replica = locations.on_tape(replica)
         rules.append("on-demand")
     # An index is recognised by its address (`TrueNames.is_index`), so it keeps that name.
     name = None if is_index(entry) else stated_name(entry)
-    return FileEntry(address.path, size, checksums.get("adler32"), checksums.get("md5"), replica, rules, name)
+    adler32, md5, other = checksums.get("adler32"), checksums.get("md5"), None if checksums else other_checksum(entry)
+    return FileEntry(address.path, size, adler32, md5, replica, rules, name, other, uri in imported)
+
+
+def _check_characters(uri: str, address: FileAddress, replica: ImportedReplica, locations: Locations) -> None:
+    """Raises ValueError if a character would change its meaning. Rucio stores a path decoded."""
+    if address.scheme in WEB_SCHEMES and "%2f" in uri.lower():
+        raise ValueError("has %2F, which Rucio would list as a slash; write one, if its server takes that for the same")
+    if "?" in replica.path and any(
+        is_signed(pfn) or scheme_of(pfn) not in WEB_SCHEMES for pfn in locations.pfns(replica)
+    ):
+        raise ValueError(f"has a '?', with which a query would begin in an address of the RSE {replica.rse}; rename it")
+
+
+def _respelt(uri: str, address: FileAddress, pfn: str) -> Optional[str]:
+    """Returns the path by which readers would ask for a file, if a server may tell it from the
+    path in `uri`: it has other slashes, or no ';' with which a parameter begins."""
+    written, listed = (url.split("/", 3)[3] for url in (uri, pfn))
+    slashes = written[: len(written) - len(written.lstrip("/"))]
+    if address.scheme in WEB_SCHEMES and ";" in written:
+        return "/" + listed.replace(";", "%3B")
+    return None if listed == slashes + address.path else f"/{listed}"
 
 
 def check_keys(subject: str, values: Mapping[str, Any], *keys: str) -> None:
@@ -79,7 +122,7 @@ def _checksums(stated: Any) -> tuple[dict[str, str], str]:
     stated_kind, colon, digits = (part.strip().lower() for part in str(stated).partition(":"))
     if not colon or not isinstance(stated, str):
         raise ValueError(f"has the checksum {fields.show(stated)}; write its kind before it, as adler32:0a1b2c3d")
-    if _OTHER_KINDS.fullmatch(stated_kind):
+    if OTHER_KINDS.fullmatch(stated_kind):
         return {}, "no-checksum"
     if (kind := _MISSPELT.get(stated_kind, stated_kind)) not in _DIGITS:
         raise ValueError(

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Optional
+from hashlib import sha256
+from typing import NamedTuple, Optional
 
+from nsync.core.namespace import fields
 from nsync.core.namespace.storage import TAPE, StorageProtocol
 from nsync.importing.writer.items import ImportedReplica, ImportedRse
+from nsync.importing.writer.prefixes import ALLOW_STORAGE, ON_DEMAND, Overlap, RsePrefixes, address_of, is_twin
 from nsync.records.addresses import SCHEMES, FileAddress, as_folder, pfn_of, protocols_at
 from nsync.records.pfn import WEB_SCHEMES
 
-ON_DEMAND = "_ON-DEMAND"
-"""Ends the name of the tape RSE that stands beside another, for its files on demand."""
+FOLDERS_MAX = 50
+"""With how many RSEs at a server the import makes no more by itself: all members get each."""
+HOST_CHARS_MAX = 200
+"""How much of a host goes into a name. That leaves room for its endings, and for a peer's name."""
 
 _ATTRIBUTES = (("verify_checksum", "False"),)
 """A record does not say whether its server gives checksums, and FTS fails a transfer if it asks one
@@ -27,29 +32,71 @@ def rse_at(folders: Sequence[FileAddress], name: Optional[str] = None) -> Import
     return ImportedRse(name or _name(folders[0]), protocols_at(folders), _ATTRIBUTES)
 
 
-class Locations:
-    """Knows the RSEs at which files may lie. With `may_add`, a server that has none gets one."""
+class _Folder(NamedTuple):
+    """Names the folder that an RSE has at one server."""
 
-    def __init__(self, rses: Mapping[str, Sequence[StorageProtocol]], may_add: bool) -> None:
-        self._folders: dict[tuple[str, str, int], list[tuple[str, str]]] = {}
+    path: str
+    """As in a `FileAddress`."""
+    rse: str
+    protocol: StorageProtocol
+
+
+class Locations:
+    """Knows the RSEs at which files may lie. With `may_add`, a file that lies at none gets one,
+    which overlaps none of the `others`."""
+
+    def __init__(
+        self, rses: Mapping[str, Sequence[StorageProtocol]], may_add: bool, others: Optional[RsePrefixes] = None
+    ) -> None:
+        self._folders: dict[tuple[str, str, int], list[_Folder]] = {}
         self._names, self._may_add = sorted(rses), may_add
+        self._others = others or RsePrefixes(rses, {})
         self._protocols: dict[str, Sequence[StorageProtocol]] = {}
         self._tapes: set[str] = set()
         self.added: list[ImportedRse] = []
         for name, protocols in rses.items():
-            if not name.endswith(ON_DEMAND):
+            disk = name.removesuffix(ON_DEMAND)
+            if name == disk:
                 self._learn(name, protocols)
+            elif may_add and disk not in rses:  # so far, all its files were on demand
+                self._add(ImportedRse(disk, tuple(protocols), _ATTRIBUTES))
 
     def replica(self, address: FileAddress) -> ImportedReplica:
         """Returns the replica at the RSE with the longest prefix. Raises ValueError."""
-        for prefix, name in self._folders.get((address.scheme, address.host, address.port), ()):
-            if address.path.startswith(prefix):
-                return ImportedReplica(name, address.path[len(prefix) :])
+        return self.located(address)[0]
+
+    def located(self, address: FileAddress) -> tuple[ImportedReplica, StorageProtocol]:
+        """Returns that replica, and the protocol that has its address. Raises ValueError."""
+        folders = self._folders.get((address.scheme, address.host, address.port), ())
+        for folder in folders:
+            if address.path.startswith(folder.path):
+                return ImportedReplica(folder.rse, address.path[len(folder.path) :]), folder.protocol
         if not self._may_add:
             raise ValueError(f"is not stored at the RSE {', '.join(self._names)}; check --storage and --rse")
-        self.added.append(rse := rse_at([address._replace(path="")]))
+        if len(folders) >= FOLDERS_MAX:
+            raise ValueError(f"needs an RSE, and {address.server} has {len(folders)}; add one with --storage and --rse")
+        self._add(self._new_rse(address))
+        return self.located(address)
+
+    def _new_rse(self, address: FileAddress) -> ImportedRse:
+        """Describes an RSE for the widest folder of a file that no other RSE has. Raises
+        ValueError."""
+        whole = rse_at([address._replace(path="")])
+        protocols, overlap = narrowed(whole.protocols, address.path, self._others)
+        if overlap is not None:
+            raise ValueError(
+                f"has no folder for an RSE of its own, or else {overlap.text}. Move the file, or allow its folder with"
+                f" '{ALLOW_STORAGE}' and restart the node"
+            )
+        name = whole.name
+        while any(is_twin(name, other) for other in self._others.protocols):
+            name = _marked(whole.name, name + address_of(protocols[0]))
+        return whole._replace(name=name, protocols=protocols)
+
+    def _add(self, rse: ImportedRse) -> None:
+        self.added.append(rse)
+        self._others.add(rse.name, rse.protocols)
         self._learn(rse.name, rse.protocols)
-        return ImportedReplica(rse.name, address.path)
 
     def on_tape(self, replica: ImportedReplica) -> ImportedReplica:
         """Returns the replica of a file that is at this address only after a recall."""
@@ -74,11 +121,40 @@ class Locations:
             scheme = WEB_SCHEMES.get(protocol.scheme, protocol.scheme)
             server = (scheme, "", 0) if scheme == "file" else (scheme, protocol.hostname.lower(), protocol.port)
             folders = self._folders.setdefault(server, [])
-            folders.append((as_folder(protocol.prefix), name))
-            folders.sort(key=lambda pair: (-len(pair[0]), pair[1]))
+            folders.append(_Folder(as_folder(protocol.prefix), name, protocol))
+            folders.sort(key=lambda folder: (-len(folder.path), folder.rse))
+
+
+def narrowed(
+    protocols: Sequence[StorageProtocol], path: str, others: RsePrefixes
+) -> tuple[tuple[StorageProtocol, ...], Optional[Overlap]]:
+    """Returns the protocols of the widest folder on the way to `path` that overlaps none of the
+    `others`, or else of the widest that is allowed to. If there is none, it returns the overlap of
+    the deepest too."""
+    room = fields.NAME_CHARS_MAX - max(len(protocol.prefix) for protocol in protocols)
+    # The path of a replica cannot begin with a slash, nor a prefix end with two.
+    ends = [slash.end() for slash in re.finditer("(?<!/)/(?!/)", path) if slash.end() <= room]
+    allowed, refusal = None, None
+    for end in (0, *ends):
+        candidate = tuple(protocol._replace(prefix=protocol.prefix + path[:end]) for protocol in protocols)
+        overlaps = others.overlaps({"for it": candidate})
+        if not overlaps:
+            return candidate, None
+        refusal = next((overlap for overlap in overlaps if not overlap.is_allowed), None)
+        if refusal is None and allowed is None:
+            allowed = candidate
+    return (candidate, refusal) if allowed is None else (allowed, None)
 
 
 def _name(address: FileAddress) -> str:
     """Names an RSE after its server, as ROOT_EOS-EXAMPLE-ORG."""
     port = "" if address.port == SCHEMES[address.scheme].port else f"_{address.port}"
-    return f"{address.scheme}_{'-'.join(re.findall('[a-z0-9]+', address.host))}{port}".upper()
+    host = "-".join(re.findall("[a-z0-9]+", address.host[:HOST_CHARS_MAX])) or "host"
+    name = f"{address.scheme}_{host}{port}".upper()
+    return _marked(name, address.server) if name.endswith(ON_DEMAND) else name
+
+
+def _marked(name: str, address: str) -> str:
+    """Returns a name for an RSE whose usual one is taken: by another folder of its server, or by a
+    host that is spelt alike."""
+    return f"{name}_{sha256(address.encode(errors='surrogatepass')).hexdigest()[:8].upper()}"

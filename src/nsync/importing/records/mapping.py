@@ -19,8 +19,9 @@ from nsync.importing.records.entries import BadRecord, FileEntry, check_keys, re
 from nsync.importing.records.locations import Locations
 from nsync.importing.writer.desired_state import shared_document
 from nsync.importing.writer.items import ImportedDid, ImportedFile, OpenDataValues
+from nsync.importing.writer.prefixes import is_twin
 from nsync.records import doi
-from nsync.records.file_lists import ADDED, INDICES, has_indexes, index_files, objects_in, whole_number
+from nsync.records.file_lists import ADDED, INDICES, contradict, has_indexes, index_files, objects_in, whole_number
 from nsync.records.relations import IMPORTED
 from nsync.records.true_names import (
     MARK_CHARS,
@@ -41,6 +42,7 @@ RULES = {
     "on-demand": "are on demand, so their replicas are on tape, and readers cannot fetch them",
     "corrected": "were shared with another size or checksum, and have a new name at the same address",
     "unusable-name": "state a name that is no path, or is that of another file, so their URL names them",
+    "respelt": "have an address that is listed with other slashes, or with %3B for ';'",
     "no-files": "have no files, and are empty datasets",
     "index-files": "have index files, and the files that these list are not imported",
     "no-record-id": "have a recid that is not a number, so they got no record id",
@@ -52,7 +54,7 @@ RULES = {
     "suspended": "stay SUSPENDED; --republish makes them PUBLIC again",
 }
 """What each rule does."""
-OF_FILES = ("renamed", "short-checksum", "no-checksum", "on-demand", "corrected", "unusable-name")
+OF_FILES = ("renamed", "short-checksum", "no-checksum", "on-demand", "corrected", "unusable-name", "respelt")
 """The rules that are about files. The others are about records."""
 
 RECORD_ID_MAX = (1 << 31) - 1
@@ -106,7 +108,8 @@ def mapped(
     record = _with_earlier_indexes(record, earlier)
     applied: dict[str, list[str]] = {}
 
-    entries = [read_entry(entry, locations) for entry in record.get("files") or ()]
+    imported = {str(entry.get("uri")) for entry in objects_in(earlier, "files")}
+    entries = [read_entry(entry, locations, imported) for entry in record.get("files") or ()]
     entries += [_in_index(read_entry(entry, locations)) for entry in indexed or ()]
     files = _files(entries, scope, applied)
     if not files:
@@ -173,7 +176,9 @@ def _in_index(entry: FileEntry) -> FileEntry:
 def _files(entries: Iterable[FileEntry], scope: str, applied: dict[str, list[str]]) -> dict[str, ImportedFile]:
     """Returns the files by their paths. One that lies at several servers has several replicas."""
     files: dict[str, ImportedFile] = {}
+    first_entries: dict[str, FileEntry] = {}
     for entry in entries:
+        first = first_entries.setdefault(entry.path, entry)
         content = (entry.bytes, entry.adler32, entry.md5)
         if (same := files.get(entry.path)) is None:
             name = file_name(entry.path)
@@ -182,13 +187,28 @@ def _files(entries: Iterable[FileEntry], scope: str, applied: dict[str, list[str
             files[entry.path] = ImportedFile(scope, name, *content, (entry.replica,))
             if name != entry.path.replace("/", SLASH):
                 applied.setdefault("renamed", []).append(f"{entry.path} as {name}")
-        elif (same.bytes, same.adler32, same.md5) != content:
+        elif (same.bytes, same.adler32, same.md5) != content or contradict(first.other_checksum, entry.other_checksum):
             raise BadRecord(f"it lists {same.name} twice, with different sizes or checksums")
         elif entry.replica not in same.replicas:
+            if not _is_same_file(first, entry):
+                raise BadRecord(
+                    f"it lists {same.name} at two servers, and no checksum shows that they have the same file; give"
+                    " both one, or name both folders with --storage"
+                )
             files[entry.path] = same._replace(replicas=(*same.replicas, entry.replica))
         for code in entry.rules:
             applied.setdefault(code, []).append(entry.path)
     return files
+
+
+def _is_same_file(one: FileEntry, other: FileEntry) -> bool:
+    """Tells whether two entries that agree in path, size and checksums may be one file. Those that
+    an older release has joined stay so."""
+    if one.adler32 or one.md5 or is_twin(one.replica.rse, other.replica.rse):
+        return True
+    if one.other_checksum is not None and one.other_checksum == other.other_checksum:
+        return True
+    return one.was_imported and other.was_imported
 
 
 def _true_names(entries: Sequence[FileEntry], folder: str, applied: dict[str, list[str]]) -> dict[str, str]:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NoReturn, Optional
 
 from nsync.errors import ConfigError
+from nsync.importing.records.pages import Pages
 from nsync.records.saved_json import UnreadableFile as UnreadableFile
 from nsync.records.saved_json import values_in
 
@@ -35,10 +36,15 @@ def files_in(paths: Sequence[Path], without: Optional[Path] = None) -> list[Path
     return list(by_real_path.values())
 
 
-def records_in(path: Path) -> list[Any]:
-    """Returns what a file has in place of records. Raises UnreadableFile."""
+def records_in(path: Path, pages: Optional[Pages] = None) -> list[Any]:
+    """Returns what a file has in place of records, and notes its answers of a search in `pages`.
+    Raises UnreadableFile."""
+    records, pages = [], pages or Pages()
     try:
-        records = list(_unwrapped(values_in(path, "records in the JSON of the CERN Open Data portal")))
+        for value in _flattened(values_in(path, "records in the JSON of the CERN Open Data portal")):
+            in_value = list(_unwrapped(value))
+            pages.note(path, value if _is_answer(value) else None, in_value)
+            records += in_value
     except RecursionError as error:
         raise UnreadableFile("it is nested too deeply") from error
     if not records:
@@ -65,10 +71,22 @@ def _unlisted(error: OSError) -> NoReturn:
     raise ConfigError(f"{error.filename} cannot be listed: {error.strerror}")
 
 
+def _flattened(value: Any) -> Iterator[Any]:
+    if isinstance(value, list):
+        for item in value:
+            yield from _flattened(item)
+    else:
+        yield value
+
+
+def _is_answer(value: Any) -> bool:
+    return isinstance(value, dict) and "recid" not in value and isinstance(value.get("hits"), (dict, list))
+
+
 def _unwrapped(value: Any) -> Iterator[Any]:
     if isinstance(value, list):
         yield from (record for item in value for record in _unwrapped(item))
-    elif isinstance(value, dict) and "recid" not in value and isinstance(value.get("hits"), (dict, list)):
+    elif _is_answer(value):
         yield from _unwrapped(value["hits"])
     elif isinstance(value, dict) and "recid" not in value and isinstance(value.get("metadata"), dict):
         yield value["metadata"]

@@ -20,9 +20,12 @@ from nsync.importing.records.earlier import EarlierImport
 from nsync.importing.records.entries import BadRecord, read_entry
 from nsync.importing.records.indexes import IndexReader, UnreadableIndex
 from nsync.importing.records.mapping import MappedRecord
+from nsync.importing.records.pages import Pages
 from nsync.importing.records.target import ImportTarget, RecordOptions
 from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import REFUSED, ImportedDid, ImportedFile, ImportOutcome
+from nsync.importing.writer.rses import RECORDS, PrefixTaken, RseTaken
+from nsync.importing.writer.same_paths import OTHER_SCOPE
 from nsync.instance import config
 from nsync.instance.dialogue import Dialogue
 from nsync.records.file_lists import has_indexes, is_expanded, shortfall
@@ -32,8 +35,6 @@ from nsync.rucio_bridge.own_rows import still_in_use
 from nsync.store.sql.queries import chunks
 from nsync.wording import counted, size
 
-SOURCE = "records"
-"""Names the source of all records, whatever files they were in."""
 BATCH_RECORDS, BATCH_FILES = 200, 10_000
 """Say with how many records or files a transaction is full."""
 
@@ -64,8 +65,7 @@ class _Input(NamedTuple):
 class _Prepared(NamedTuple):
     """Holds a record that waits for its transaction."""
 
-    path: Path
-    recid: str
+    read: _Input
     item: ImportedDid
     applied: dict[str, list[str]]
     notes: tuple[tuple[str, str], ...]
@@ -97,8 +97,9 @@ class RecordImport:
         self._database = RucioDatabase(get_engine(), settings.charter, settings.me)
         self._options, self._dialogue = options, dialogue
         self._target = ImportTarget(self._database, options, dialogue)
-        self._importer = Importer(self._database, SOURCE, options.account, options.dry_run)
+        self._importer = Importer(self._database, RECORDS, options.account, options.dry_run)
         self._indexes = IndexReader(self._target.locations, options.index_folder)
+        self._pages = Pages()
         self._replaced: set[Did] = set()
         self._has_files = self._has_republished = False
         self._agreed = self._agree_to_expansions() if options.expands_published else set()
@@ -132,7 +133,7 @@ class RecordImport:
         self.files_read = 0
         for path in self.files:
             try:
-                records = reading.records_in(path)
+                records = reading.records_in(path, self._pages)
             except reading.UnreadableFile as error:
                 records = []
                 yield _Refusal(path, None, str(error))
@@ -220,9 +221,9 @@ class RecordImport:
             self._has_files = True
         lacking = shortfall(item.opendata and item.opendata.document, len(sizes), sum(sizes))
         if lacking is None or self._options.state == fields.SUSPENDED:
-            return _Prepared(read.path, read.recid, item, applied, ())
+            return _Prepared(read, item, applied, ())
         text = "; ".join(filter(None, [f"it is incomplete, with {lacking}", why_unexpanded]))
-        return _Prepared(read.path, read.recid, item, applied, (("short", text),))
+        return _Prepared(read, item, applied, (("short", text),))
 
     def _stays_suspended(self, read: _Input) -> bool:
         """Tells whether a SUSPENDED record stays so although the import publishes. It becomes
@@ -262,17 +263,24 @@ class RecordImport:
         """Writes a batch in one transaction, without the records that would lose published data.
         Yields the outcome of each record."""
         items = [prepared.item._replace(how_to_rename=_CORRECT) for prepared in batch]
-        outcomes = {} if self._options.allows_removals else self._refuse_losses(items)
-        rest = [item for item in items if item.did not in outcomes]
-        outcomes.update((outcome.did, outcome) for outcome in self._importer.write(rest, self._target.rses_for(rest)))
+        try:
+            outcomes = {} if self._options.allows_removals else self._refuse_losses(items)
+            rest = [item for item in items if item.did not in outcomes]
+            outcomes |= {outcome.did: outcome for outcome in self._importer.write(rest, self._target.rses_for(rest))}
+        except (RseTaken, PrefixTaken) as error:
+            self._target.choose_again(error, items)
+            again = [self._prepared(prepared.read) for prepared in batch]
+            yield from (self._refused(refusal) for refusal in again if isinstance(refusal, _Refusal))
+            yield from self._write([prepared for prepared in again if isinstance(prepared, _Prepared)])
+            return
         self._target.note_written([item for item in items if outcomes[item.did].result != REFUSED], self._importer)
-        for path, recid, item, applied, notes in batch:
+        for read, item, applied, notes in batch:
             outcome = outcomes[item.did]
             advised = tuple((code, _with_advice(code, text)) for code, text in outcome.notes)
             if outcome.result != REFUSED:
                 self._replaced.update(item.replaced)
                 advised += notes
-            yield RecordOutcome(path, recid, outcome._replace(notes=advised), applied)
+            yield RecordOutcome(read.path, read.recid, outcome._replace(notes=advised), applied)
 
     def _refuse_losses(self, items: Sequence[ImportedDid]) -> dict[Did, ImportOutcome]:
         """Returns a refusal for each record that would take files, addresses or a DOI from
@@ -284,7 +292,7 @@ class RecordImport:
         with self._database.quick_read() as tx:
             suspects = earlier.shrinking(tx.session, items)
         is_dry = self._options.dry_run
-        trial = self._importer if is_dry else Importer(self._database, SOURCE, self._options.account, dry_run=True)
+        trial = self._importer if is_dry else Importer(self._database, RECORDS, self._options.account, dry_run=True)
         outcomes = {}
         for outcome in trial.write(suspects, self._target.rses_for(suspects)):
             if outcome.losses:
@@ -307,6 +315,7 @@ class RecordImport:
         return ImportOutcome(did, REFUSED, changes=changes, notes=((code, why),))
 
     def _last_warnings(self) -> Iterator[str]:
+        yield from self._pages.warnings()
         yield from self._unused_options()
         if self._replaced and not self._options.dry_run:
             with self._database.quick_read() as tx:
@@ -338,6 +347,8 @@ def _needs_consent(read: _Input) -> bool:
 
 def _with_advice(code: str, text: str) -> str:
     """Adds advice to a note of the writer, since the file names of records cannot be chosen."""
+    if code == "content":
+        return f"{text.removesuffix('; give it another name')}; {OTHER_SCOPE}"
     return f"{text}; {_CORRECT}" if code == "checksum" else text
 
 

@@ -16,14 +16,16 @@ from nsync.importing.records import locations, rucio_download
 from nsync.importing.records.locations import Locations
 from nsync.importing.writer.importer import Importer, used_by
 from nsync.importing.writer.items import ImportedDid, ImportedRse
+from nsync.importing.writer.prefixes import ALLOW_STORAGE, ON_DEMAND, RsePrefixes, address_of
+from nsync.importing.writer.rses import RECORDS, PrefixTaken, source_mark
 from nsync.instance import names
 from nsync.instance.dialogue import Dialogue
 from nsync.records import addresses
 from nsync.records.pfn import WEB_SCHEMES
+from nsync.records.true_names import common_folder
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 from nsync.rucio_access.tables.rse_names import SOURCE
-from nsync.rucio_access.tables.rse_rows import protocol_of, protocol_rows
 from nsync.wording import choices, hint, slip_of
 
 
@@ -58,16 +60,32 @@ class ImportTarget:
         self._check_account()
 
     def rses_for(self, items: Sequence[ImportedDid]) -> list[ImportedRse]:
-        """Returns the RSEs that must be made or changed with these items. Raises ConfigError."""
-        needed = used_by(items, self.locations.added)
-        for rse in needed:
-            before = self._protocols.get(rse.name, [])
-            if not set(map(_address, before)) <= set(map(_address, rse.protocols)):
-                raise ConfigError(
-                    f"the RSE {rse.name} has {_addresses(before)}, and its files would lose that address; give it with"
-                    " --storage too, or choose another name with --rse"
-                )
-        return needed
+        """Returns the RSEs that must be made or changed with these items."""
+        return used_by(items, self.locations.added)
+
+    def choose_again(self, error: ConfigError, items: Sequence[ImportedDid]) -> None:
+        """Reads the RSEs again after the writer has refused one for these items. Another import may
+        have made one meanwhile, and then they must be mapped again. Otherwise it raises ConfigError
+        with what to do."""
+        before, rses = self._all_protocols, self.rses_for(items)
+        self._read_local_rses()
+        if self._options.storage and isinstance(error, PrefixTaken):
+            raise ConfigError(f"{error}. {self._how_to_narrow(rses[0], items)}") from error
+        if self._options.storage or self._all_protocols == before:
+            raise error
+        self.locations = self._chosen_locations()
+
+    def _how_to_narrow(self, rse: ImportedRse, items: Sequence[ImportedDid]) -> str:
+        """Says which options work for these items, in place of a --storage that is refused."""
+        paths = [replica.path for item in items for file in item.files for replica in file.replicas]
+        protocols, overlap = locations.narrowed(rse.protocols, common_folder(paths), self._prefixes)
+        if overlap is None:
+            options = [word for protocol in protocols for word in ("--storage", address_of(protocol))]
+            return f"Name a deeper folder: {shlex.join(options)}"
+        return (
+            "Leave out --storage and --rse, so that each file goes to the RSE that has its address, or to a new one"
+            f" beside the others. Or allow the folder with '{ALLOW_STORAGE}', and restart the node"
+        )
 
     def note_written(self, items: Sequence[ImportedDid], importer: Importer) -> None:
         """Tells the operator of the RSEs of these items, once for each."""
@@ -81,7 +99,7 @@ class ImportTarget:
             self._advised.add(name)
             for warning in importer.rse_warnings([name]):
                 self._dialogue.warn(warning)
-            if not name.endswith(locations.ON_DEMAND):
+            if not name.endswith(ON_DEMAND):
                 self._note_missing_https(name)
                 rucio_download.report(
                     name, self.locations.protocols(name), self._how_to_add_https(name), self._dialogue
@@ -101,7 +119,7 @@ class ImportTarget:
         if name in self._protocols and name not in self._imported:
             return f"add it with 'rucio rse protocol add {name}'"
         options = ["--rse", name]
-        for address in (*map(_address, self.locations.protocols(name)), "https://SERVER/FOLDER/"):
+        for address in (*map(address_of, self.locations.protocols(name)), "https://SERVER/FOLDER/"):
             options += ["--storage", address]
         return f"import its records again with that address as the last of these options: {shlex.join(options)}"
 
@@ -135,10 +153,11 @@ class ImportTarget:
         with self._database.quick_read() as tx:
             own = [rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name and not rse.deleted]
             usable = [rse for rse in own if not rse.deterministic]  # only these store the path of a file
-            rows = protocol_rows(tx.session, [rse.id for rse in usable])
+            self._prefixes = RsePrefixes.read(tx.rows)
+        self._all_protocols = {name: set(protocols) for name, protocols in self._prefixes.protocols.items()}
         self._deterministic = [rse.name for rse in own if rse.deterministic]
-        self._imported = {rse.name for rse in usable if rse.attributes.get(SOURCE) == "import records"}
-        self._protocols = {rse.name: list(map(protocol_of, rows[rse.id])) for rse in usable}
+        self._imported = {rse.name for rse in usable if rse.attributes.get(SOURCE) == source_mark(RECORDS)}
+        self._protocols = {rse.name: self._prefixes.protocols.get(rse.name, ()) for rse in usable}
 
     def _chosen_locations(self) -> Locations:
         """Returns the RSEs at which files may lie: the one that --storage describes, the one that
@@ -160,12 +179,8 @@ class ImportTarget:
             raise ConfigError(
                 f"there is no RSE {name!r}; to make it, add --storage. There are: {choices(name, usable)}"
             )
-        return Locations(usable if name is None else {name: usable[name]}, may_add=name is None)
+        return Locations(usable if name is None else {name: usable[name]}, name is None, self._prefixes)
 
 
 def _addresses(protocols: Sequence[StorageProtocol]) -> str:
-    return " and ".join(map(_address, protocols))
-
-
-def _address(protocol: StorageProtocol) -> str:
-    return f"{protocol.scheme}://{protocol.hostname}:{protocol.port}{protocol.prefix}"
+    return " and ".join(map(address_of, protocols))

@@ -18,6 +18,7 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace import fields, storage
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
+from nsync.importing.writer.prefixes import RsePrefixes
 from nsync.instance import config, options
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.monitoring.checks import anonymous_read
@@ -27,7 +28,7 @@ from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables import istape, opendata, rse_rows, scope_names, subscriptions
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rows import REPLICAS, RSE_ID, RSES, Rows
-from nsync.rucio_access.tables.rse_names import only_own
+from nsync.rucio_access.tables.rse_names import SOURCE, only_own
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.completeness import current_sums
@@ -54,6 +55,18 @@ def mistyped_attributes(subject: Subject) -> Iterator[Fault]:
     """Finds RSEs that were meant to be shared, but whose attribute misses the expression."""
     for attribute in shared_rses.mistyped(Session(bind=subject.connection), subject.settings.rse_expression):
         yield Fault(str(attribute), attribute.fix)
+
+
+def overlapping_rses(subject: Subject) -> Iterator[Fault]:
+    """Finds the imported RSEs that overlap another RSE (R7.4)."""
+    rows = _rows(subject)
+    if not (imported := [rse.name for rse in _local(rows) if SOURCE in rse.attributes]):
+        return
+    prefixes = RsePrefixes.read(rows)
+    overlaps = prefixes.overlaps({name: prefixes.protocols.get(name, ()) for name in imported})
+    yield from (Fault(overlap.text) for overlap in overlaps[:NAMED_MAX])
+    if (rest := len(overlaps) - NAMED_MAX) > 0:
+        yield Fault(f"further overlaps of imported RSEs: {rest}", "", things=rest, is_rest=True)
 
 
 def broken_subscriptions(subject: Subject) -> Iterator[Fault]:

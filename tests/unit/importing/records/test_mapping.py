@@ -17,6 +17,7 @@ from nsync.core.namespace.ops import Assert
 from nsync.importing.records import locations, mapping
 from nsync.importing.records.entries import BadRecord
 from nsync.importing.records.locations import Locations
+from nsync.importing.writer.prefixes import RsePrefixes
 from nsync.records import addresses
 from nsync.records.true_names import TrueNames, may_have_true_name
 from nsync.rucio_bridge.drain import withholding
@@ -60,6 +61,10 @@ def test_a_checksum_is_written_as_rucio_has_it(checksum, adler32, md5, rules):
         ({"uri": "https://eos.example.org/a?token=1"}, r"a\?…' has a query"),
         ({"uri": "https://eos.example.org/a/%2e%2e/b"}, r"has '\.', '\.\.'"),
         ({"uri": "https://eos.example.org/a/"}, "is a folder"),
+        ({"uri": "https://eos.example.org/doi%3A10.5072%2fF1"}, "has %2F"),
+        ({"uri": "https://eos.example.org//a"}, "would be listed with the path '/a'"),
+        ({"uri": "https://eos.example.org/a;v=2"}, "would be listed with the path '/a%3Bv=2'"),
+        ({"uri": "https://eos.example.org/a%3FSignature=1"}, "a query would begin"),
         ({"uri": "ftp://eos.example.org/a"}, "no RSE is made for ftp:"),
     ],
 )
@@ -121,6 +126,86 @@ def test_a_file_at_two_servers_has_two_replicas_and_one_content():
     assert [one.rse for one in file.replicas] == ["ROOT_EOS-EXAMPLE-ORG", "HTTPS_WWW-EXAMPLE-ORG"]
     with pytest.raises(BadRecord, match="twice, with different sizes"):
         mapped(files=[FILE, {**other, "size": 8}])
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "said"),
+    [
+        ("sha256:aa", "SHA-256:AA", None),
+        ("sha256:aa", "sha256:bb", "twice, with different sizes or checksums"),
+        ("sha256:aa", "sha1:aa", "no checksum shows"),
+        (None, None, "no checksum shows"),
+    ],
+)
+def test_a_path_at_two_servers_is_one_file_only_with_an_equal_checksum(one, other, said):
+    with pytest.raises(BadRecord, match=said) if said else nullcontext():
+        assert len(mapped(files=[{**FILE, "checksum": one}, at_web("open/a.root", checksum=other)]).item.files) == 1
+
+
+def test_what_an_older_release_has_taken_stays_and_is_noted():
+    record = {"recid": "1", "files": [{**FILE, "checksum": None}, at_web("/open/a.root", checksum=None)]}
+    item, applied = mapping.mapped(record, "ska", Locations({}, may_add=True), None, earlier=record)
+    assert [replica.path for replica in item.files[0].replicas] == ["open/a.root"] * 2
+    assert applied["respelt"] == ["open/a.root"]
+
+
+def test_a_root_address_may_gain_its_second_slash_but_not_lose_it():
+    assert list(mapped({"uri": "root://eos.example.org/open/a.root"}).applied) == ["respelt"]
+    (protocol,) = locations.rse_at([addresses.parse("root://eos.example.org//")]).protocols
+    with pytest.raises(BadRecord, match=r"would be listed with the path '/open/a\.root'"):
+        mapped(where=Locations({"EOS": [protocol._replace(prefix="/")]}, may_add=False))
+
+
+def test_each_server_gets_an_rse_of_its_own_with_a_name_that_rucio_takes():
+    where = Locations({}, may_add=True)
+    hosts = ("a-b.org", "a.b.org", "a_b.org", "on-demand", "[::]", "x" * 250, "x" * 251)
+    names = {where.replica(addresses.parse(f"root://{host}//f")).rse for host in hosts}
+    assert len(names) == len(hosts)
+    for name in names:
+        validate_schema("rse", f"ATLAS_{name}_ON-DEMAND")
+        assert not name.endswith("_ON-DEMAND")
+
+
+def folder_at(url):
+    return locations.rse_at([addresses.parse(url)]).protocols
+
+
+@pytest.mark.parametrize(
+    ("own", "foreign", "allowed", "prefix"),
+    [
+        ("root://eos.org//eos/site/", None, [], "//eos/open/"),
+        ("root://eos.org//eos/opener/", None, [], "//eos/open/"),
+        ("root://eos.org:1095//eos/site/", None, [], "//"),
+        ("https://eos.org/eos/site/", None, [], "//"),
+        (None, "https://eos.org/eos/open/cms/", [], "//eos/open/ska/"),  # the node would park it
+        (None, "root://eos.org//eos/open/cms/", ["root://eos.org/eos/open/"], "//eos/open/ska/"),
+        (None, "root://eos.org//eos/open/", ["root://eos.org/eos/open/"], "//"),
+        ("root://eos.org//eos/", None, ["root://eos.org/eos/open/"], "//eos/open/"),
+        ("root://eos.org//eos/", None, [], None),
+        (None, "root://eos.org//eos/", ["root://eos.org/eos/open/"], None),
+    ],
+)
+def test_a_new_rse_gets_the_widest_folder_that_disturbs_no_other(own, foreign, allowed, prefix):
+    others = RsePrefixes(
+        {"OWN": folder_at(own)} if own else {}, {"FAR": folder_at(foreign)} if foreign else {}, allowed
+    )
+    where = Locations({}, True, others)
+    with nullcontext() if prefix else pytest.raises(BadRecord, match="has no folder for an RSE of its own"):
+        mapped({"uri": "root://eos.org//eos/open/ska/a"}, where)
+    assert [rse.protocols[0].prefix for rse in where.added] == ([prefix] if prefix else [])
+
+
+def test_a_server_gets_a_limited_number_of_rses():
+    where = Locations({}, True, RsePrefixes({"OWN": folder_at("root://eos.org//site/")}, {}))
+    for number in range(locations.FOLDERS_MAX):
+        mapped({"uri": f"root://eos.org//{number}/a"}, where)
+    with pytest.raises(BadRecord, match="add one with --storage and --rse"):
+        mapped({"uri": "root://eos.org//more/a"}, where)
+
+
+def test_a_file_that_leaves_the_tape_gets_the_folder_of_that_tape():
+    where = Locations({"RUN_ON-DEMAND": folder_at("root://eos.example.org//open/")}, may_add=True)
+    assert mapped(where=where).item.files[0].replicas[0][:2] == ("RUN", "a.root")
 
 
 def test_a_file_lies_at_the_rse_with_the_longest_prefix_however_its_address_is_spelt():

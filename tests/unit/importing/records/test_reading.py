@@ -7,6 +7,7 @@ import json
 import pytest
 
 from nsync.errors import ConfigError
+from nsync.importing.records.pages import Pages
 from nsync.importing.records.reading import UnreadableFile, files_in, records_in
 
 ONE, TWO = {"recid": "1", "title": "Zwei Myonen, μ⁺μ⁻"}, {"recid": "2", "hits": [], "metadata": {}}
@@ -49,6 +50,30 @@ def test_lines_lists_and_answers_of_the_portal_give_the_same_records(tmp_path, v
 def test_a_file_that_cannot_be_read_whole_gives_no_record_and_its_cause(tmp_path, data, said):
     with pytest.raises(UnreadableFile, match=said):
         records_in(saved(tmp_path, data))
+
+
+def page(recids, total=None, query="", has_next=False):
+    links = {"self": f"https://portal.invalid/api?{query}&page={recids[0]}", "next": "?page=9" if has_next else None}
+    return {"hits": {"hits": [{"metadata": {"recid": recid}} for recid in recids], "total": total}, "links": links}
+
+
+@pytest.mark.parametrize(
+    ("values", "said"),
+    [
+        ([page("12", 4), page("34", 4)], []),
+        ([page("12", 3), {"recid": "3"}], []),
+        ([page("12", 4), page("12", 4)], ["4 records, and this run has 2"]),
+        ([[page("12", {"value": 57})]], ["57 records, and this run has 2"]),
+        ([page("12", 4, "q=cms"), page("3456", 4, "q=atlas")], ["4 records, and this run has 2"]),
+        ([{"hits": [ONE], "total": 2}], ["2 records, and this run has 1"]),
+        ([page("12", has_next=True)], ["whose last page this run lacks"]),
+        ([page("12", has_next=True), page("3")], []),
+    ],
+)
+def test_a_run_with_fewer_records_than_its_pages_announce_gets_a_warning(tmp_path, values, said):
+    records_in(saved(tmp_path, json.dumps(values).encode()), pages := Pages())
+    for warning, part in zip(pages.warnings(), said, strict=True):
+        assert part in warning
 
 
 def test_a_folder_is_read_at_any_depth_and_each_file_once(tmp_path):
