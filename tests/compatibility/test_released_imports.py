@@ -49,12 +49,14 @@ def test_repeating_an_import_of_the_last_release_changes_and_signs_nothing(
     more = [record(20, "root://eos.example.org//eos/more/m")]
     wrongly_joined = [record(n, f"root://s{n}.example.org//wrong", checksum=f"sha256:{n}") for n in (30, 31)]
     with mixed(postgres_server, rucio_on_postgres, tmp_path, [RELEASE_0_7]) as (site,):
+        site.serve()
         storage.add_rse(site, storage.protocol("root", hostname="disk.example.org", port=1094, prefix="//site/"))
         assert {*imported(RECORDS + wrongly_joined), *imported(more, *FOLDERS)} == {"created"}
         with storage.changing(site, "MORE") as its:
             rse.add_protocol(parameter=storage.protocol("davs", 3), **its)
             data = {"impl": "rucio.rse.protocols.gfal.Default"}
             rse.update_protocols(scheme="root", hostname="eos.example.org", port=1094, data=data, **its)
+        wait_until_idle(site)
         site.upgrade()
         site.serve()
         before = rows()

@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 WEB_SCHEMES = {"http": "http", "https": "https", "dav": "http", "davs": "https"}
 """Gives the scheme of the URL for that of a PFN."""
+XROOTD_SCHEMES = ("root", "roots", "xroot", "xroots")
 _PFN = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/]*)(.*)", re.DOTALL)
 _SIGNED = re.compile(r"https?://.*\?(.*&)?(X-Amz-Signature|Signature|temp_url_sig)=")
 """Matches a URL that Rucio has signed for S3, Google or Swift."""

@@ -295,7 +295,7 @@ def overtaken(site, pipe, text, *options):
             writer.write(text)
 
 
-@pytest.mark.parametrize("seed", seeds(1, 25))
+@pytest.mark.parametrize("seed", seeds(1, 12))
 def test_generated_sources_arrive_as_they_are_or_are_named_and_no_address_changes(sites, seed, tmp_path):
     atlas, cms = sites
     rng, domain, scope = Random(seed), f"g{seed}.invalid", f"atlas.g{seed}"

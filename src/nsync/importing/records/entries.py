@@ -7,10 +7,11 @@ from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import fields
+from nsync.core.namespace.storage import StorageProtocol
 from nsync.importing.records.locations import Locations
 from nsync.importing.writer.items import ImportedReplica
 from nsync.records import addresses
-from nsync.records.addresses import FileAddress, pfn_of
+from nsync.records.addresses import FileAddress
 from nsync.records.file_lists import (
     OTHER_KINDS,
     OtherChecksum,
@@ -20,7 +21,7 @@ from nsync.records.file_lists import (
     stated_name,
     whole_number,
 )
-from nsync.records.pfn import WEB_SCHEMES, is_signed, scheme_of
+from nsync.records.pfn import WEB_SCHEMES, XROOTD_SCHEMES, is_signed, scheme_of
 from nsync.wording import meant
 
 _DIGITS = {"adler32": 8, "md5": 32}
@@ -67,9 +68,9 @@ def read_entry(entry: Any, locations: Locations, imported: Collection[str] = ())
         checksums, rule = _checksums(entry.get("checksum"))
         replica, protocol = locations.located(address)
         _check_characters(uri, address, replica, locations)
-        respelt = _respelt(uri, address, pfn_of(protocol, replica.path.lstrip("/")))
-        # XRootD wants two slashes. And an older release has listed what it could not rebuild.
-        if respelt is not None and not (respelt.startswith("//") and address.scheme == "root") and uri not in imported:
+        respelt = _respelt(uri, address, protocol, replica)
+        # An older release has taken such addresses. Those that were right must not be refused.
+        if respelt is not None and _may_differ(address.scheme, respelt) and uri not in imported:
             raise ValueError(
                 f"would be listed with the path {fields.show(respelt)} at the RSE {replica.rse}; write it so, if its"
                 " server takes that for the same file"
@@ -98,14 +99,22 @@ def _check_characters(uri: str, address: FileAddress, replica: ImportedReplica, 
         raise ValueError(f"has a '?', with which a query would begin in an address of the RSE {replica.rse}; rename it")
 
 
-def _respelt(uri: str, address: FileAddress, pfn: str) -> Optional[str]:
-    """Returns the path by which readers would ask for a file, if a server may tell it from the
-    path in `uri`: it has other slashes, or no ';' with which a parameter begins."""
-    written, listed = (url.split("/", 3)[3] for url in (uri, pfn))
-    slashes = written[: len(written) - len(written.lstrip("/"))]
+def _respelt(uri: str, address: FileAddress, protocol: StorageProtocol, replica: ImportedReplica) -> Optional[str]:
+    """Returns the path by which readers would ask for a file, unless it is that in `uri`: it has
+    other slashes, or no ';' with which a parameter begins."""
+    written = uri.split("/", 3)[3]
+    folder = protocol.prefix.removeprefix("/")
+    listed = f"{folder.removesuffix('/')}/{replica.path.lstrip('/')}" if folder else replica.path.lstrip("/")
     if address.scheme in WEB_SCHEMES and ";" in written:
         return "/" + listed.replace(";", "%3B")
+    slashes = written[: len(written) - len(written.lstrip("/"))]
     return None if listed == slashes + address.path else f"/{listed}"
+
+
+def _may_differ(scheme: str, listed: str) -> bool:
+    """Tells whether a server may take a respelt path for another file. To XRootD, a path is
+    relative unless it has two slashes, and other slashes do not matter."""
+    return scheme in WEB_SCHEMES or (scheme in XROOTD_SCHEMES and not listed.startswith("//"))
 
 
 def check_keys(subject: str, values: Mapping[str, Any], *keys: str) -> None:
