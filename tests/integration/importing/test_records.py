@@ -390,6 +390,8 @@ def test_files_of_two_servers_are_one_only_with_an_equal_checksum(sites):
         [f"root://{host}.example.org:1094//same/t.csv" for host in ("one", "three")]
     ]
     assert "1 created" in imported(atlas, others[0], "--scope", "atlas.second")
+    imported(atlas, record(135))
+    assert listed(atlas, "atlas.open", "record-130") == [["root://one.example.org:1094//same/t.csv"]]
 
 
 def test_a_repeated_import_leaves_and_reports_what_the_operator_has_done_to_its_protocols(sites):
