@@ -26,6 +26,7 @@ WITHOUT_A_COMMAND = {
     *("closed-rse", "token-rse", "no-istape", "unlisted-rse", "erased", "anybody-publishes", "rucio-release"),
     *("unshared-metadata", "absent-scope", "pooler", "open-redirect", "peer-stalled", "unknown-state"),
     "unguarded-server",
+    "overlapping-rse",
 }
 WITH_PIP = {"mixed-releases"}
 """Its command installs packages, so tests/integration/library/test_installation.py runs it."""

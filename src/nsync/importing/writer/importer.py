@@ -40,7 +40,8 @@ from nsync.importing.writer.ownership import HasScope
 from nsync.importing.writer.parts import AT_ROW, ImportCase
 from nsync.importing.writer.refusals import Refusals, shared_identities
 from nsync.importing.writer.reports import ItemRefused, ItemReport
-from nsync.importing.writer.rses import RseWriter, sharing_warnings, subscription_warnings, tape_warnings
+from nsync.importing.writer.rses import RECORDS, RseWriter, sharing_warnings, subscription_warnings, tape_warnings
+from nsync.importing.writer.same_paths import refuse_namesakes
 from nsync.importing.writer.writing import ImportWriter
 from nsync.instance import config
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
@@ -263,7 +264,8 @@ class _Import:
 
     def rse_warnings(self, rses: Sequence[str], expression: str) -> list[str]:
         tx = self._tx
-        return [*sharing_warnings(tx, rses, expression), *subscription_warnings(tx, rses), *tape_warnings(tx, rses)]
+        warnings = [*sharing_warnings(tx, rses, expression), *subscription_warnings(tx, rses), *tape_warnings(tx, rses)]
+        return [*warnings, *self.rses.protocol_warnings(rses)]
 
     def write_at(self, rses: Sequence[ImportedRse], items: Sequence[ImportedDid]) -> list[ImportOutcome]:
         """Writes RSEs, and then items. Raises _StorageUnused if no accepted item uses one of the
@@ -288,6 +290,8 @@ class _Import:
         reports = list(self._reports([item.did for item in items]).values())
         for item, report in zip(items, reports):
             report.replaced = item.replaced
+        if self._source == RECORDS:
+            refuse_namesakes(self._tx, items, reports)
         writer.parts.stage(self._desired_states(items, reports))
         # All checks precede the first write, so that nothing of a refused item is written.
         refusals = self._check(writer, items, reports)

@@ -99,7 +99,8 @@ def _path_reason(rule: PathRule, misfit: Optional[list[str]]) -> Optional[str]:
     if misfit is not None:
         return (
             f"{':'.join(misfit)} has no path there that is the same below the prefix of each protocol; put what differs"
-            " into the prefixes, or let only one protocol be read from outside"
+            " into the prefixes (for paths that begin with a slash, root:// needs the prefix '//'), or let only one"
+            " protocol be read from outside"
         )
     return None
 
