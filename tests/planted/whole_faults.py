@@ -37,7 +37,16 @@ def _rounded(digits):
     return int(digits) if abs(int(digits)) < 1 << 63 else float(digits)
 
 
+PRIVATE_VALUE_FAULTS = [
+    Fault(
+        "a grantee's edit is written over private values",
+        method(ChangedFields, "_with_private_values", lambda self, targets, rows: targets),
+        "bridge.whole.test_private_values::test_private_values_stay_whole_and_at_home_in_random_histories[first]",
+    )
+]
+
 WHOLE_FAULTS = [
+    *PRIVATE_VALUE_FAULTS,
     Fault("the catalogue is written over the row at the origin", _overwrites(True), f"{KNOWN}[odd values]"),
     Fault("all fields are written at a peer", _overwrites(False), f"{KNOWN}[a note]"),
     Fault(

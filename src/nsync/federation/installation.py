@@ -15,13 +15,14 @@ from nsync.instance import config, misread, names
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
-from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host.engine import any_engine, get_engine
 from nsync.rucio_access.host.schema_version import unknown_schema
+from nsync.rucio_access.tables.private_values import describe_unlisted, unlisted
 from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.dry_run import DryRun, dry_run
-from nsync.rucio_bridge.operations import BroughtData, Removed, still_public
+from nsync.rucio_bridge.operations import BroughtData, Leaving, Removed, still_public
 from nsync.store import charter_upgrade, migrations
 from nsync.store.migrations import rights
 from nsync.store.peers import running_nodes
@@ -114,6 +115,42 @@ def allow(what: str) -> tuple[bool, list[Withheld]]:
         return operations.allow(tx, Did(scope, name) if colon else Scope(scope)), []
 
 
+def allow_metadata(pattern: str, dialogue: Dialogue) -> Leaving:
+    """Releases a pattern that has left `[nsync] private_metadata`. It first shows what that
+    publishes, and asks. Raises ConfigError."""
+    settings = config.read_public()
+    database = RucioDatabase(get_engine(), settings.charter, settings.me)
+    with database.reading() as tx:
+        _require_releasable(database, tx, pattern)
+        leaving = operations.leaving_with(tx, pattern)
+    for key in leaving.keys:  # users' values must not control the terminal
+        line = f"{key.key} ({key.kind}, {counted(key.dids, 'DID')}): {key.sample} in {key.sample_did}"
+        dialogue.note("  " + "".join(char if char.isprintable() else ascii(char)[1:-1] for char in line))
+    if not leaving.is_all:
+        dialogue.warn("the node has not published all changes yet, so further DIDs with such values may be shared")
+    values = counted(sum(key.dids for key in leaving.keys), "value")
+    dialogue.confirm(
+        f"Publish {values} of {pattern} now, and all later ones? Guests can read them, and they stay in the logs of"
+        " all members for ever."
+    )
+    _release_pattern(database, pattern)
+    return leaving
+
+
+@retried
+def _release_pattern(database: RucioDatabase, pattern: str) -> None:
+    with database.writing_known_rucio("nothing is released", snapshot=False) as tx:
+        _require_releasable(database, tx, pattern)
+        operations.release_pattern(tx, pattern)
+
+
+def _require_releasable(database: RucioDatabase, tx: RucioTransaction, pattern: str) -> None:
+    migrations.require_current(tx.connection)
+    database.require_known(tx, "nothing is released")
+    if reason := config.why_not_released(tx.connection, pattern, wall_ms()):
+        raise ConfigError(f"nothing is released: {reason}")
+
+
 def rebuild() -> int:
     """Derives the catalogue again from the logs. Returns how many entries have changed."""
     bridge = bridge_of(config.read())
@@ -126,6 +163,8 @@ def rehearse(settings: Settings, tell_progress: Callable[[str], None]) -> DryRun
     """Returns what a node would publish and apply now. It changes nothing, and contacts nobody."""
     result = dry_run(bridge_of(settings), settings.shared_scopes, settings.scope_map, wall_ms(), tell_progress)
     result.warnings += [*misread.problems(), *result.preview.unprotected(result.private_keys)]
+    if "private_metadata" not in settings.misread:
+        result.warnings += map(describe_unlisted, sorted(set(result.private_keys) - set(settings.private_metadata)))
     with get_engine().connect() as connection:
         if problem := config.unloaded_private_keys(connection, wall_ms()):
             result.incomplete = problem
@@ -149,6 +188,8 @@ def remove(dialogue: Dialogue, tables: bool = False, data: bool = False) -> Unin
     elif tables:
         _require_no_working_node(engine)
         _warn_of_public_data(engine, dialogue)
+    if tables:
+        _warn_of_unlisted_patterns(engine, dialogue)
     dialogue.confirm(question)
     dropped = triggers.remove_live(engine)  # first, so that the deletions below are not captured
     removed = None
@@ -172,6 +213,16 @@ def _warn_of_public_data(engine: Engine, dialogue: Dialogue) -> None:
         dialogue.warn(
             f"this Rucio goes on showing {counted(count, 'PUBLIC DID')} of other organisations, such as {example}. No"
             f" later correction, suspension or withdrawal reaches it. To stop showing one: '{command}'"
+        )
+
+
+def _warn_of_unlisted_patterns(engine: Engine, dialogue: Dialogue) -> None:
+    with engine.connect() as connection:
+        patterns = unlisted(connection) if migrations.outdated(connection) is None else ()
+    if patterns:
+        dialogue.warn(
+            f"only the nsync tables say that these keys are private: {', '.join(patterns)}. Put them back into [nsync]"
+            " private_metadata, or a later installation publishes their values"
         )
 
 

@@ -187,6 +187,21 @@ class RucioTransaction(Transaction):
             self._private = private_values.stored(self.connection)
         return self._private
 
+    def private_in(self, scope: str) -> PrivateKeys:
+        """Returns the keys that no changeset writes in a scope: the private ones, unless another
+        organisation is its home (R7.5)."""
+        home = self.charter.home(scope) if self.private.patterns else None
+        return self.private if home is None or home.name == self.me.organisation else PrivateKeys()
+
+    def may_lack_shared_values(self, scope: str) -> bool:
+        """Tells whether other instances may have stated values in a scope that its rows lack, since
+        their keys are private here."""
+        home = self.charter.home(scope)
+        if home is None or not self.private_in(scope).patterns:
+            return False
+        others = (instance for instance in self.charter.instances if instance.name != self.me.name)
+        return any(other.organisation == home.name for other in others) or bool(self.branches.grants_of(home, scope))
+
     def forget(self) -> None:
         super().forget()
         self.rows, self._private = Rows(self.session, self.me.name, self.shared_records), None

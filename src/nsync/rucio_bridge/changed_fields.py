@@ -1,7 +1,7 @@
 """Decides which fields of an existing row are written: those whose shared value has changed (R7.5).
 
 All other fields stay as local users have left them. At the origin of a change, only what another
-instance has stated is written.
+instance has stated is written. Private keys are never written in an own DID (R7.5).
 
 The catalogue goes on while a row waits. So the changed fields of a parked DID are stored in
 `nsync_unwritten`, and so is a record id that a local DID has. Each has a hash of its old value. By
@@ -11,6 +11,7 @@ that a drain tells an outdated value from one that users have set since (`withou
 from __future__ import annotations
 
 import hashlib
+import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Optional
 
@@ -22,9 +23,11 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import normal_json
 from nsync.core.namespace.keys import Attribute, Did, Fact, did_of
 from nsync.crdt import Slot, maximal
+from nsync.errors import some_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import istape
 from nsync.rucio_access.tables.metadata import is_json, was_stated
+from nsync.rucio_access.tables.private_values import PrivateKeys, with_keys
 from nsync.rucio_access.tables.rows import matches
 from nsync.rucio_bridge import cited_values, parked, waiting_states
 from nsync.store import schema
@@ -34,6 +37,8 @@ from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.long_keys import key_column, key_columns, key_in
 from nsync.store.sql.queries import chunks
+
+LOG = logging.getLogger(__name__)
 
 RowTargets = Mapping[Fact, Optional[Entry]]
 """Facts, each with the entry that its row is to have; None if the row is to go."""
@@ -71,7 +76,9 @@ class ChangedFields:
             targets = {fact: self._repairs(entry, rows.get(fact)) for fact, entry in part.items()}
         else:
             targets = self._with_only_changed_fields(part, rows)
-        written = istape.as_written(self._tx.rows, targets)
+        kept = self._with_private_values(targets, rows)
+        self._log_private(part, targets, kept)
+        written = istape.as_written(self._tx.rows, kept)
         return {fact: target for fact, target in written.items() if not matches(target, rows.get(fact))}
 
     def _with_only_changed_fields(
@@ -94,8 +101,54 @@ class ChangedFields:
     def later(self, part: RowTargets, rows: Mapping[Fact, Entry]) -> RowTargets:
         """Returns what the rows of DIDs are to be when they are closed and their open data are
         written."""
-        existed = (did for did in part if did in self._later and did in rows and part[did] is not None)
-        return {**part, **{did: _target(part[did], rows[did], self._later[did]) for did in existed}}
+        if self._repairs is not None:
+            targets = {fact: self._repairs(entry, rows.get(fact)) for fact, entry in part.items()}
+        else:
+            existed = (did for did in part if did in self._later and did in rows and part[did] is not None)
+            targets = {**part, **{did: _target(part[did], rows[did], self._later[did]) for did in existed}}
+        return self._with_private_values(targets, rows)
+
+    def _with_private_values(self, targets: RowTargets, rows: Mapping[Fact, Entry]) -> RowTargets:
+        """Returns `targets` with the private values that their rows have now."""
+        if not self._tx.private.patterns:
+            return targets
+        kept = dict(targets)
+        for did, target in targets.items():
+            row = rows.get(did)
+            if not isinstance(did, Did) or not isinstance(target, DidEntry):
+                continue
+            if (private := self._tx.private_in(did.scope)).patterns:
+                kept[did] = private.with_values_of(target, row if isinstance(row, DidEntry) else None)
+            elif isinstance(row, DidEntry) and row.opendata_meta != target.opendata_meta:
+                document = with_keys(target.opendata_meta, self._added_here(did, row))
+                kept[did] = target._replace(opendata_meta=document)
+        return kept
+
+    def _added_here(self, did: Did, row: DidEntry) -> dict[str, Any]:
+        """Returns the private keys that users have added to the document of a foreign DID. A value
+        that came from a log is not among them, so that its home can remove it."""
+        private = self._tx.private.in_document(row.opendata_meta)
+        if not private:
+            return {}
+        stated = stated_private_keys(self._tx, did)
+        return {key: value for key, value in private.items() if (key, value) not in stated}
+
+    def _log_private(self, part: ChangedEntries, targets: RowTargets, kept: RowTargets) -> None:
+        """Logs that other instances have set private keys, which the rows do not get."""
+        if kept is targets or self.is_captured or self._tx.is_applying_own_log:
+            return
+        dids = [
+            did
+            for did, entry in part.items()
+            if isinstance(entry, DidEntry)
+            and targets.get(did) != kept.get(did)
+            and self._tx.private_in(did_of(did).scope).values_in(entry)
+        ]
+        if dids:
+            LOG.warning(
+                "values that others have stated for %s are not written here, since their keys are private",
+                some_of(list(map(str, dids))),
+            )
 
     def _to_write(self, part: ChangedEntries, rows: Mapping[Fact, Entry]) -> dict[Fact, set[str]]:
         """Returns the fields to write for each DID that is shown and has a row: those that have
@@ -239,7 +292,7 @@ class ChangedFields:
         changed = [did for did, names in unwritten.items() if names != stored.get(did, {}).keys()]
         rows = []
         for did in changed:
-            old_values = {**_hashes(before.get(did), unwritten[did]), **stored.get(did, {})}
+            old_values = {**_hashes(before.get(did), unwritten[did], self._tx.private), **stored.get(did, {})}
             rows += [(*key_columns(did), field, old_values[field]) for field in sorted(unwritten[did])]
         forget(connection, changed)
         bulk_insert(connection, schema.unwritten.name, ("key", "whole", "field", "old_value"), rows)
@@ -268,17 +321,31 @@ def without_outdated(
     current: dict[Fact, Entry] = {}
     for did, old_values in fields_of(tx.connection, rows.keys() & waiting, _UNWRITTEN.old_value).items():
         if isinstance(row := rows[did], DidEntry) and isinstance(entry := shown.get(did), DidEntry):
-            hashes, stated = _hashes(row, old_values), entry.stated()
+            hashes, stated = _hashes(row, old_values, tx.private), entry.stated()
             outdated = [field for field, old_value in old_values.items() if old_value in (None, hashes[field])]
             current[did] = row.with_values({field: stated.get(field) for field in outdated})
     return current
 
 
-def _hashes(entry: Optional[Entry], names: Collection[str]) -> dict[str, bytes]:
-    """Returns a hash of each of these fields, which is the same for an entry and its row."""
+def stated_private_keys(tx: RucioTransaction, did: Did, by: Optional[str] = None) -> list[tuple[str, Any]]:
+    """Returns each private key that a document of `did` has ever had in the logs, with its value.
+    `by` names the only instance that counts."""
+    stated: list[tuple[str, Any]] = []
+    for slot in cited_values.all_statements(tx, Attribute(did, fields.OPENDATA_META)):
+        if not slot.retract and by in (None, tx.charter.name_of(slot.dot.author)):
+            stated += tx.private.in_document(slot.value).items()
+    return stated
+
+
+def _hashes(entry: Optional[Entry], names: Collection[str], private: PrivateKeys) -> dict[str, bytes]:
+    """Returns a hash of each of these fields, which is the same for an entry and its row. So the
+    private keys of a document do not count."""
     stated, hashes = entry.stated() if isinstance(entry, DidEntry) else {}, {}
     for field in names:
         value = stated.get(field)
+        if field == fields.OPENDATA_META and private.patterns:
+            public = private.public_document(value)
+            value = None if public == "{}" else public
         if value is not None and is_json(field):
             value = normal_json(value)
         hashes[field] = hashlib.blake2b(ascii(value).encode(), digest_size=16).digest()

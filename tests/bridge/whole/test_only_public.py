@@ -15,6 +15,7 @@ from tests.support.bridge.curating import (
     keep_private,
     keys_of,
     record_of,
+    release_pattern,
     set_meta,
     set_open_data,
     settle_and_compare,
@@ -99,6 +100,8 @@ def test_private_keys_never_leave_and_are_no_fault(pair):
 
     before = keys_of(atlas, D), record_of(atlas, D)
     keep_private(atlas, "energy", "title")
+    for pattern in ("internal_*", "phys_group"):
+        release_pattern(atlas, pattern)
     assert causes(pair, D) == ["", ""]
     assert keys_of(cms, D) == {"internal_note": "SECRET"}
     assert record_of(cms, D)["meta"] == {"internal_mail": "SECRET"}

@@ -26,6 +26,7 @@ from nsync.monitoring.headline import sentence
 from nsync.node import follow_up
 from nsync.node.comparing import status_report_of
 from nsync.peer_record import PeerRecord
+from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.signing import verify
 from nsync.store import comparisons, documents, withheld
@@ -174,3 +175,9 @@ def keep_private(at, *keys, misread=None):
         at.engine, CHARTER, at.bridge.me, KEYS[at.name].sign, verify, EXPRESSION, private_metadata=keys, misread=misread
     )
     at.bridge.share(["atlas.shared", at.name])
+
+
+def release_pattern(at, pattern):
+    """Does what `nsync bridge allow --metadata` does after its question."""
+    with at.bridge.database.writing_rucio(snapshot=False) as tx:
+        operations.release_pattern(tx, pattern)

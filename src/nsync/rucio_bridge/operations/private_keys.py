@@ -1,0 +1,126 @@
+"""Lists the values that a pattern of `[nsync] private_metadata` keeps here, and releases it (R7.2).
+
+Both read only the rows of shared scopes and of DIDs that the catalogue shows.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, NamedTuple
+
+from sqlalchemy import text
+
+from nsync.core.catalogue.entries import DidEntry, Entry
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did, Fact
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import metadata, opendata, private_values
+from nsync.rucio_access.tables.private_values import PrivateKeys
+from nsync.rucio_access.tables.scope_rows import all_scopes
+from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.drain.drain import outbox_is_empty
+from nsync.rucio_bridge.drain.statements import StatementMaker
+from nsync.rucio_bridge.materialise import row_locks
+from nsync.store.sql.queries import using_indexes
+
+PART_DIDS = 2000
+"""How many DIDs are in memory together, with their documents."""
+SAMPLE_CHARS_MAX = 100
+
+
+class LeavingKey(NamedTuple):
+    """Describes a key whose values would be published, with one of them."""
+
+    kind: str
+    """`column`, `json` or `document`."""
+    key: str
+    dids: int
+    sample: str
+    sample_did: str
+
+
+class Leaving(NamedTuple):
+    """Says what the release of a pattern would publish."""
+
+    keys: list[LeavingKey]
+    is_all: bool
+    """False while the node has changes to publish, by which further DIDs may be shared."""
+
+
+def leaving_with(tx: RucioTransaction, pattern: str) -> Leaving:
+    """Returns the values that only `pattern` keeps from being published."""
+    released, staying = PrivateKeys((pattern,)), _others(tx, pattern)
+    keys: dict[tuple[str, str], LeavingKey] = {}
+    for rows in _rows(tx, tx.may_write_in):
+        with_values = {did: row for did, row in rows.items() if released.values_in(row)}
+        entries = tx.catalogue.entries(with_values)
+        for did, row in with_values.items():
+            entry = entries.get(did)
+            shared = _by_key(released, entry) if isinstance(entry, DidEntry) else {}
+            for (kind, key), value in _by_key(released, row).items():
+                is_of_draft = kind == "document" and row.opendata is None
+                if not staying.has(key) and not is_of_draft and shared.get((kind, key)) != value:
+                    first = keys.get((kind, key)) or LeavingKey(kind, key, 0, value[:SAMPLE_CHARS_MAX], str(did))
+                    keys[kind, key] = first._replace(dids=first.dids + 1)
+    return Leaving(sorted(keys.values()), outbox_is_empty(tx.session) and not audit.pending(tx.connection))
+
+
+def release_pattern(tx: RucioTransaction, pattern: str) -> None:
+    """Ends the effect of `pattern`, and lets an audit publish its values. Raises RowsInUse."""
+    # Else the audit would take the values that the rows lack for removed, and retract them.
+    for rows in _rows(tx, tx.may_lack_shared_values):
+        if lacking := _with_values_of_others(tx, rows, pattern):
+            row_locks.lock_facts(tx, lacking)
+            actual: dict[Fact, Entry] = tx.rows.read(lacking)
+            desired = _with_values_of_others(tx, tx.rows.read_dids([did for did in rows if did in lacking]), pattern)
+            metadata.write(tx.session, desired, actual)
+            opendata.write(tx.session, desired, actual)
+    private_values.release(tx.connection, pattern)
+    audit.request(tx.connection, "a pattern of [nsync] private_metadata was released")
+
+
+def _with_values_of_others(tx: RucioTransaction, rows: Mapping[Did, DidEntry], pattern: str) -> dict[Fact, Entry]:
+    """Returns the rows that lack values which other instances have stated under `pattern`, each
+    with these values."""
+    released, staying = PrivateKeys((pattern,)), _others(tx, pattern)
+    all_rows: dict[Fact, Entry] = dict(rows.items())
+    as_shared = StatementMaker(tx, ()).without_private(all_rows, tx.catalogue.entries(rows))
+    filled: dict[Fact, Entry] = {}
+    for did, row in rows.items():
+        if isinstance(shared := as_shared.get(did), DidEntry):
+            target = released.with_local_values(row, staying.with_values_of(shared, None))
+            if target != row and metadata.metadata_problem(target) is None:
+                filled[did] = target
+    namesakes = parked.among(tx.session, filled, had_row=(False,))  # their rows are other DIDs
+    return {did: row for did, row in filled.items() if did not in namesakes}
+
+
+def _others(tx: RucioTransaction, pattern: str) -> PrivateKeys:
+    return PrivateKeys(tuple(other for other in tx.private.patterns if other != pattern))
+
+
+def _rows(tx: RucioTransaction, is_wanted: Callable[[str], bool]) -> Iterator[dict[Did, DidEntry]]:
+    """Yields the rows of the shared DIDs in the wanted scopes, in parts."""
+    for scope in all_scopes(tx.catalogue, tx.me):
+        if not is_wanted(scope.scope):
+            continue
+        query = text(f"SELECT d.name FROM {scope.source('dids', 'd')}").execution_options(stream_results=True)
+        with using_indexes(tx.connection), tx.connection.execute(query, scope.values) as names:
+            for part in names.scalars().partitions(PART_DIDS):
+                yield tx.rows.read_dids([Did(scope.scope, name) for name in part])
+
+
+def _by_key(private: PrivateKeys, entry: DidEntry) -> dict[tuple[str, str], str]:
+    """Returns the private values of an entry as JSON texts, by their kind and key."""
+    values = {("document", key): _text(value) for key, value in private.in_document(entry.opendata_meta).items()}
+    for field, value in entry.meta:
+        if private.has_field(field):
+            key = field.removeprefix(fields.JSON_PREFIX)
+            values.update({("column", key): _text(value)} if key == field else {("json", key): value})
+    return values
+
+
+def _text(value: Any) -> str:
+    return json.dumps(value.hex() if isinstance(value, bytes) else value, ensure_ascii=False)
