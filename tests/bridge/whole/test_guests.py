@@ -17,6 +17,7 @@ D = Did("atlas", "d")
 def test_guests_neither_read_nor_probe_private_keys_and_drafts(pair, misread):
     atlas, _ = pair
     atlas.add_did("atlas", "d")
+    atlas.add_did("atlas.shared", "d")
     atlas.work()
     keep_private(atlas, "internal_*", "phys_group", misread=misread)
     atlas.add_open_data("atlas", "d")
@@ -34,3 +35,7 @@ def test_guests_neither_read_nor_probe_private_keys_and_drafts(pair, misread):
         for path in ("/dids/atlas/dids/search?phys_group=S*", "/nsync/dids?filters=phys_group%3DS*"):
             assert "does not share phys_group" in ask(client, token, "GET", path).text
         assert ask(client, token, "GET", "/nsync/dids?doi=10.5072/ATLAS.1").text == ""
+        for path, body in (("meta/phys_group", {"value": "x"}), ("meta", {"meta": {"internal_note": "x"}})):
+            assert (
+                "only its own accounts can set" in ask(client, token, "POST", f"/dids/atlas.shared/d/{path}", body).text
+            )
