@@ -123,6 +123,11 @@ def allow_metadata(pattern: str, dialogue: Dialogue) -> Leaving:
     with database.reading() as tx:
         _require_releasable(database, tx, pattern)
         leaving = operations.leaving_with(tx, pattern)
+    dialogue.note(
+        "These keys would be published, each shown with one value:"
+        if leaving.keys
+        else f"No shared DID has a value that only {pattern} keeps private."
+    )
     for key in leaving.keys:  # users' values must not control the terminal
         line = f"{key.key} ({key.kind}, {counted(key.dids, 'DID')}): {key.sample} in {key.sample_did}"
         dialogue.note("  " + "".join(char if char.isprintable() else ascii(char)[1:-1] for char in line))
