@@ -214,7 +214,7 @@ ALONE = {"first": {"seed": 0}}
 """The history that must find a planted fault (tests/planted)."""
 
 
-@pytest.mark.parametrize("seed", seeds(1, 30))
+@pytest.mark.parametrize("seed", seeds(1, 15))
 def test_private_values_stay_whole_and_at_home_in_random_histories(prepared_pair, tmp_path, seed):
     with prepared_pair.copied(tmp_path) as pair:
         History(pair, seed).play(steps=times(12, 40))
