@@ -25,7 +25,7 @@ from tests.planted.public_faults import PUBLIC_FAULTS
 from tests.planted.sharing_faults import GRANTEE_FAULTS, SHARING_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
 from tests.planted.verify_faults import VERIFY_FAULTS
-from tests.planted.whole_faults import WHOLE_FAULTS
+from tests.planted.whole_faults import PRIVATE_VALUE_FAULTS, WHOLE_FAULTS
 from tests.support.plugins.repetitions import sampled
 from tests.support.waiting import TimedOut, wait_until
 
@@ -90,7 +90,7 @@ def is_caught(test: Callable[[], None]) -> bool:
 
 @pytest.mark.parametrize(
     "fault",
-    sampled([*DELETION_FAULTS[:3], *GRANTEE_FAULTS], ALL),
+    sampled([*DELETION_FAULTS[:3], *GRANTEE_FAULTS, *PRIVATE_VALUE_FAULTS], ALL),
     ids=lambda fault: f"{fault.name} -> {fault.caught_by}",
 )
 def test_a_planted_fault_is_caught(

@@ -70,6 +70,11 @@ def is_replaced(tx: RucioTransaction, key: Attribute, row: DidEntry) -> bool:
     return _History(tx, key).was_set_by_grantee(row.stated().get(key.field))
 
 
+def all_statements(tx: RucioTransaction, key: Attribute) -> Sequence[Slot]:
+    """Returns all valid statements that were ever made about a field of a DID."""
+    return _History(tx, key).statements
+
+
 def _has_grantees(tx: RucioTransaction, did: Did) -> bool:
     """Tells whether a DID is in an own scope in which there has ever been a grant."""
     home = tx.charter.home(did.scope)
@@ -117,8 +122,9 @@ class _History:
         """The statements that stand for acts of users, the oldest first."""
         self._removals: list[Slot] = []
         """The retractions with which the DID has left, unless it is back."""
+        self.statements = self._with_large_values()
         erasure = self._last_erasure()
-        for slot in self._with_large_values():
+        for slot in self.statements:
             if erasure is None or slot.order > erasure.order:
                 self._add(slot)
 

@@ -182,6 +182,14 @@ def refused_settings(bed):
     bed.atlas.node.send(signal.SIGHUP)
 
 
+@cures("still-private")
+def pattern_that_has_left_the_option(bed):
+    bed.atlas.restart(private_metadata="review_*")
+    bed.published()
+    bed.atlas.restart(private_metadata=None)
+    bed.advice(bed.atlas, "still-private").paste("nsync bridge allow --metadata")
+
+
 @cures("wrong-option", "key-file", is_slow=True)
 def renewed_certificate_with_a_new_key(bed):
     folder = bed.atlas.key_file.parent

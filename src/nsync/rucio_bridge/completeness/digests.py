@@ -7,7 +7,7 @@ something else, than what is shared.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, NamedTuple, Optional, Union
 
 from sqlalchemy import Table
@@ -54,6 +54,7 @@ class RowDigester:
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
         self._is_home: dict[str, bool] = {}
+        self._may_lack_values = cache(tx.may_lack_shared_values)
 
     @cached_property
     def _tables_of_troubles(self) -> list[Table]:
@@ -116,7 +117,9 @@ class RowDigester:
         if way == THOROUGH or is_collection:
             return True
         if way == AS_AUTHOR:
-            return not self.is_own(member.did) or bool(self._tx.private.public_values(member.row))
+            if not self.is_own(member.did) or self._may_lack_values(member.did.scope):
+                return True
+            return bool(self._tx.private.public_values(member.row))
         return False
 
     def _as_shared(self, way: str, members: Sequence[Member], causes: Causes) -> dict[Did, _SharedPart]:
@@ -142,6 +145,7 @@ class RowDigester:
     def _shared_values(self, way: str, did: Did, row: DidEntry, entry: DidEntry) -> _SharedPart:
         """Returns what is compared of a row: at the home all that is not private, and elsewhere the
         fields that are shared."""
+        row = self._tx.private_in(did.scope).with_values_of(row, entry)  # other instances may have stated some
         in_row, in_catalogue = compared_values(row), compared_values(entry)
         if way != AS_AUTHOR or not self.is_own(did):
             return _in_both(row, entry, in_row, in_catalogue)

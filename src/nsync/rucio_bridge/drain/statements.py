@@ -136,7 +136,7 @@ class StatementMaker:
         """
         replacements: dict[Fact, dict[str, Any]] = {}
         for did, row in rows.items():
-            if isinstance(row, DidEntry) and (public_values := self.tx.private.public_values(row)):
+            if isinstance(row, DidEntry) and (public_values := self._public_values(did, row, _did_entry(shown, did))):
                 replacements[did] = public_values
         self._preserve_values_of_others(replacements, rows, shown)
         for did, values in replacements.items():
@@ -147,6 +147,19 @@ class StatementMaker:
             for did, values in replacements.items()
             if isinstance(row := rows[did], DidEntry)
         }
+
+    def _public_values(self, did: Fact, row: DidEntry, entry: Optional[DidEntry]) -> dict[str, Any]:
+        """Returns what may leave of the fields that have something private. In an own DID that may
+        also be only in the entry, since the row gets no private value of others (R7.5)."""
+        public = self.tx.private.public_values(row)
+        if entry is None:
+            return public
+        private = self.tx.private_in(did_of(did).scope)
+        for field in private.values_in(entry):
+            public.setdefault(field, row.opendata_meta if field == fields.OPENDATA_META else None)
+        if entry.opendata_meta is None and public.get(fields.OPENDATA_META) == "{}":
+            public[fields.OPENDATA_META] = None  # the document was removed, and its private keys have stayed
+        return public
 
     def _preserve_values_of_others(
         self, replacements: Mapping[Fact, dict[str, Any]], rows: Entries, shown: Entries
@@ -161,10 +174,22 @@ class StatementMaker:
         slots = self.catalogue.values(shown_keys)
         for key in shown_keys:
             values, shown_value = replacements[key.fact], shown_values[key.fact][key.field]
-            row_agrees = metadata.agree(key.field, shown_value, stated_values(rows[key.fact])[key.field])
-            is_wholly_private = values[key.field] is None  # of a document, only some keys may be
-            if (row_agrees or is_wholly_private) and not reader.own_statement(self.me.name, slots.get(key, ())):
+            if reader.own_statement(self.me.name, slots.get(key, ())):
+                continue
+            # Of a document, only some keys may be private.
+            if values[key.field] is None or self._is_document_of_others(
+                did_of(key.fact), values[key.field], shown_value
+            ):
                 values[key.field] = shown_value
+
+    def _is_document_of_others(self, did: Did, public: str, shown_document: str) -> bool:
+        """Tells whether the row's document differs from the shown one only in private keys, and
+        these are not the home's own, which a grantee's edit has only repeated."""
+        if not metadata.agree(fields.OPENDATA_META, public, self.tx.private.public_document(shown_document)):
+            return False
+        private = self.tx.private_in(did.scope).in_document(shown_document)
+        own = changed_fields.stated_private_keys(self.tx, did, by=self.me.name) if private else []
+        return not any(pair in own for pair in private.items())
 
     def _retyped(self, rows: Entries, shown: Entries) -> set[Did]:
         """Returns the collections whose names this instance has shared with another type (R3.6).

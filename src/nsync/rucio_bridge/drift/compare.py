@@ -188,7 +188,9 @@ class Comparison:
             yield from map(self.catalogue.packed.entries_of, chunks(suspect, PART_FACTS))
 
     def target(self, entry: Optional[Entry], row: Optional[Entry]) -> Optional[Entry]:
-        """Returns what a repair makes of a row."""
+        """Returns what a repair makes of a row. The private values that only the row has stay."""
+        if self.tx.private.patterns and isinstance(entry, DidEntry) and isinstance(row, DidEntry):
+            entry = self.tx.private.with_local_values(entry, row)
         return metadata.with_local_keys(entry, row) if self._keeps_local_keys else entry
 
     def differences_of(self, facts: Collection[Fact]) -> Iterator[Difference]:
@@ -332,6 +334,8 @@ class Comparison:
 
     def _is_local_key(self, field: Field, entry: Optional[Entry], row: Optional[Entry]) -> bool:
         """Tells whether `field` is metadata that users here have added, and that a repair keeps."""
+        if field.name == fields.OPENDATA_META:
+            return bool(getattr(self.target(entry, row), "opendata_meta", None) == field.row)
         target = self.target(entry, row) if field.catalogue is None else None
         return isinstance(target, DidEntry) and field.name in dict(target.meta)
 

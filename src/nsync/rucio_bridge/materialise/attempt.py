@@ -165,8 +165,9 @@ class Attempt:
             leaving = self.removal.removable(dids) - records.keys()
             if self.is_captured:  # the home retains the rows of what it retracts (R7.10)
                 leaving -= self.removal.retracted(dids)
+            private = self.removal.with_private_values(leaving)
             # The shared JSON goes first, since a row of metadata counts as a use of its DID.
-            metadata.delete_json(self.session, self.catalogue.about, leaving)
+            metadata.delete_json(self.session, self.catalogue.about, leaving - private)
             made_here: dict[Fact, Reason] = {}
             if not self.is_captured:
                 made_here = self.removal.made_here(self._read(set(dids) - leaving))
@@ -174,7 +175,7 @@ class Attempt:
             if self.parking.was_locked:  # then `own_withdrawals` may have left them PUBLIC
                 states = self.rows.read_states(withdrawn.among(self.tx.connection, _of(Did, made_here)))
                 opendata.suspend(self.session, [did for did, row in states.items() if row.opendata is not None])
-            still_used = self.removal.dids(leaving)
+            still_used = self.removal.dids(leaving, private)
             self.parking.note_leftovers({**still_used, **made_here, **records}, dids)
 
     def _write_sheets(self) -> None:

@@ -268,11 +268,12 @@ class Removal:
         rows = look_up(self.session, "d.scope, d.name, d.account", f"{DIDS.name} d", ("d.scope", "d.name"), names)
         return {Did(external(scope), name): account for scope, name, account in rows}
 
-    def dids(self, dids: Collection[Did]) -> dict[Did, Reason]:
-        """Deletes those of the `removable` DIDs on which nothing local depends. Suspends the
-        others, and returns them with their reasons."""
+    def dids(self, dids: Collection[Did], private: Collection[Did] = ()) -> dict[Did, Reason]:
+        """Deletes those of the `removable` DIDs on which nothing local depends, and that have no
+        `private` values. Suspends the others, and returns them with their reasons."""
         connection = self.session.connection()
         first_use = {did: uses[0] for did, uses in self._ordered_uses(dids).items()}
+        first_use.update(dict.fromkeys(private, "private metadata"))
         suspended = _SUSPEND.rows(connection, list(map(names_of, first_use)))
         self.suspended.update(Did(external(scope), name) for scope, name in suspended)
 
@@ -281,7 +282,7 @@ class Removal:
         self.removed["dids"] += _DELETE_DIDS.run(connection, unused)
 
         withdrawn = withdrawals.covering(self.catalogue, first_use)
-        opendata.delete_documents(self.session, withdrawn)
+        opendata.delete_documents(self.session, withdrawn.keys() - set(private))
         # An undo states the values in the home's rows again, so those stay.
         if foreign := [did for did in withdrawn if not self.is_own(did)]:
             metadata.clear_shared(self.session, self.catalogue.about(foreign), self.rows.read(foreign))
@@ -293,6 +294,13 @@ class Removal:
             else:
                 reasons[did] = Reason(ReasonCode.LOCAL, text)
         return reasons
+
+    def with_private_values(self, dids: Collection[Did]) -> set[Did]:
+        """Returns the own DIDs whose rows have values of private keys. No log has them, so the rows
+        stay, even if a grantee has made them (R7.5)."""
+        own = [did for did in dids if self._tx.private_in(did.scope).patterns]
+        rows = self.rows.read_dids(own) if own else {}
+        return {did for did, row in rows.items() if self._tx.private.values_in(row)}
 
     def foreign_replicas(self, dids: Collection[Did]) -> set[Replica]:
         """Returns the replicas of `dids` at the RSEs of other instances."""

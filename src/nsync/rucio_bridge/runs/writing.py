@@ -70,6 +70,8 @@ def _fits(
     """Tells whether a run can be written as it is, as far as that is known without its rows."""
     if run.origin == tx.me.name:
         return False  # own values come back to a restored database, and not all are written
+    if run.topic.column is not None and tx.private_in(run.topic.scope).has_field(run.topic.column):
+        return False
     # If the extreme values fit Rucio's column, all others do.
     stated = [value for value in values if value is not None] if run.topic.column is not None else []
     meta = tuple((str(run.topic.column), value) for value in extremes(stated)) if stated else ()

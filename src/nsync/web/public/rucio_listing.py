@@ -26,7 +26,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from nsync.core.namespace.fields import SUSPENDED
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import own_instance, scope_names
+from nsync.rucio_access.tables import own_instance, private_values, scope_names
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
@@ -59,7 +59,7 @@ def filter_answer(response: flask.Response) -> flask.Response:
         return response
     instead = flask.g.get("nsync_answer")
     if instead is None and request.view_args:
-        instead = _answer_by(lambda tx: _instead_of_rucio(tx) or _with_public_files(tx, response))
+        instead = _answer_by(lambda tx: _instead_of_rucio(tx) or _with_public_files(tx, _hide_keys(tx, response)))
     return response if instead is None else response_headers(instead)
 
 
@@ -114,6 +114,16 @@ def _list_without(tx: RucioTransaction, refused: set[Did]) -> flask.Response:
     dids = [listed._asdict() for listed in rows]
     total = tx.session.scalar(select(func.count()).where(is_listed))
     return flask.Response(render_json(total=total, offset=offset, dids=dids), mimetype="application/json")
+
+
+def _hide_keys(tx: RucioTransaction, response: flask.Response) -> flask.Response:
+    """Takes the private keys out of the document in `response`, and returns that (R7.2)."""
+    private = private_values.hidden_from_guests(tx.connection)
+    answer = json.loads(response.get_data()) if private.patterns and response.status_code == 200 else {}
+    if isinstance(answer.get("meta"), dict) and any(map(private.has, answer["meta"])):
+        answer["meta"] = {key: value for key, value in answer["meta"].items() if not private.has(key)}
+        response.set_data(json.dumps(answer))
+    return response
 
 
 def _with_public_files(tx: RucioTransaction, response: flask.Response) -> Optional[flask.Response]:
