@@ -182,7 +182,7 @@ def refused_settings(bed):
     bed.atlas.node.send(signal.SIGHUP)
 
 
-@cures("still-private")
+@cures("still-private", is_slow=True)
 def pattern_that_has_left_the_option(bed):
     bed.atlas.restart(private_metadata="review_*")
     bed.published()
