@@ -16,7 +16,7 @@ import click
 from click.core import ParameterSource
 
 from nsync import exit_codes
-from nsync.cli import library, param_types
+from nsync.cli import library, param_types, preview
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import Terminal, as_json, warn
 from nsync.client.reader.shapes import printable
@@ -130,7 +130,7 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     show_default=True,
     help="Require approval if more than this percentage of the collections, files or replicas is removed in a day.",
 )
-@click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")
+@click.option("--dry-run", is_flag=True, help="Show what would happen and be published, and change nothing.")
 @click.option("--print-unit", is_flag=True, help="With --follow: only print a systemd unit for this command.")
 @json_option("Print JSON; with --follow one line for each round.")
 def rucio(print_unit: bool, json_: bool, **given: Any) -> None:
@@ -282,6 +282,8 @@ class _RoundPrinter:
             as_json(self._as_json(report))
         elif self._is_json:
             click.echo(json.dumps(self._as_json(report)))
+        else:
+            self._print_lists(report)
         for text in report.warnings:
             self._once(f"Warning: {text}", err=True)
         for did, cause in report.hidden.items():
@@ -289,6 +291,13 @@ class _RoundPrinter:
             self._once(f"Warning: {did} {verb} SUSPENDED here until it can follow the source, since {cause}", err=True)
         for line in self._summary(report):
             click.echo(printable(line), err=True)
+
+    def _print_lists(self, report: RoundReport) -> None:
+        for did, changes in report.corrected.items():
+            result = "would be corrected" if self._options.dry_run else "corrected"
+            click.echo(printable(f"{did}  {result}  {'; '.join(changes)}"))
+        if report.preview is not None and report.error is None:
+            preview.print_import(report.preview)
 
     def _tell(self, outcome: ImportOutcome) -> None:
         """Prints the outcome of one DID, or collects it for the JSON at the end of the round."""
@@ -349,6 +358,8 @@ class _RoundPrinter:
             "needs_consent": report.waiting._asdict() if any(report.waiting) else None,
             "error": report.error or (report.problem if report.is_empty else None),
             "hidden": [{"did": str(did), "cause": cause} for did, cause in report.hidden.items()],
+            "corrected": [{"did": str(did), "changes": changes} for did, changes in report.corrected.items()],
+            "preview": report.preview.as_json() if report.preview and report.error is None else None,
             "warnings": report.warnings,
             "dids": self._outcomes,
         }

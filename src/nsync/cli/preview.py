@@ -1,10 +1,10 @@
-"""Prints the answer of `nsync serve --dry-run`."""
+"""Prints the answer of `nsync serve --dry-run`, and the same lists for the dry run of an import."""
 
 from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -17,9 +17,10 @@ from nsync.cli.output import stream_lists, warn
 from nsync.wording import counted, size
 
 if TYPE_CHECKING:
+    from nsync.importing.writer.previews import ImportPreview
     from nsync.instance.config import Settings
     from nsync.rucio_bridge.dry_run import DryRun
-    from nsync.rucio_bridge.preview import KeySummary, RecordSummary, RseSummary, ScopeSummary
+    from nsync.rucio_bridge.preview import KeySummary, Preview, RecordSummary, RseSummary, ScopeSummary
 
 LINES_MAX, KEY_LINES_MAX = 20, 100
 """How many entries of a list the text has, so that it fits a few screens."""
@@ -78,12 +79,28 @@ def _print_text(result: DryRun) -> None:
     _print_list("Records that are new or change", map(_record, preview.records()))
     _print_list("Scopes that are shared as a whole, also outside records", result.shared_scopes)
     _print_list("New DIDs, by scope", map(_scope, preview.scopes()))
+    _print_rses_and_keys(preview)
+    _print_list("Grants", (f"{', '.join(grant.verbs)} to {grant.to} in {grant.scope}" for grant in preview.grants))
+    _print_list("Withheld, so others do not get it", (text for text, _ in preview.withheld()))
+    _print_private_keys(result.private_keys)
+
+
+def print_import(preview: ImportPreview) -> None:
+    """Prints what the node would publish after an import."""
+    has_any = preview.lists.rses() or next(preview.lists.metadata(), None)
+    click.echo(f"\nThe node would then publish{':' if has_any else ' no new RSE, replica or metadata value.'}")
+    _print_rses_and_keys(preview.lists)
+    _print_private_keys(preview.private_keys)
+
+
+def _print_rses_and_keys(preview: Preview) -> None:
     _print_list("RSEs", map(_rse, preview.rses()))
     title = "Metadata keys, the rarest first, each with one value (! marks one that looks personal)"
     _print_list(title, map(_key, preview.metadata()), KEY_LINES_MAX)
-    _print_list("Grants", (f"{', '.join(grant.verbs)} to {grant.to} in {grant.scope}" for grant in preview.grants))
-    _print_list("Withheld, so others do not get it", (text for text, _ in preview.withheld()))
-    click.echo(f"\nKeys that stay private ([nsync] private_metadata): {', '.join(result.private_keys) or 'none'}")
+
+
+def _print_private_keys(keys: Sequence[str]) -> None:
+    click.echo(f"\nKeys that stay private ([nsync] private_metadata): {', '.join(keys) or 'none'}")
 
 
 def _counts(counts: Mapping[str, int], is_all: bool) -> str:

@@ -9,17 +9,29 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter, deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from itertools import repeat
 from typing import Any, NamedTuple, Optional
 
-from nsync.core.catalogue.entries import DidEntry, RseEntry
+from nsync.core.catalogue.entries import DidEntry, Entry, RseEntry
 from nsync.core.namespace import fields, large_values
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Replica, Rse, did_of, fact_of, key_of
+from nsync.core.namespace.keys import (
+    Attachment,
+    Attribute,
+    Constituent,
+    Did,
+    Fact,
+    Replica,
+    Rse,
+    did_of,
+    fact_of,
+    key_of,
+)
 from nsync.core.namespace.ops import Assert, Grant, OpContent, Retract, Statement, decode_op, is_sheet, stored_op
 from nsync.core.namespace.sheets import SIZE, Sheet, hashed_paths, read_sheet
 from nsync.core.namespace.storage import StorageProtocol
+from nsync.rucio_bridge.drain.differences import differences
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.fact_set import FactSet, temporary_database
 from nsync.store.withheld import Withheld
@@ -181,6 +193,20 @@ class Preview:
         self._add_records_above(changed - new_files, catalogue)
         self._add_addresses(catalogue)
 
+    def add_rows(self, rows: Mapping[Fact, Entry], catalogue: Catalogue) -> None:
+        """Takes what a drain would state of own rows, for `rses` and `metadata`. They must have no
+        private values, and each replica comes with its RSE."""
+        shown = catalogue.entries(rows)
+        for fact, row in rows.items():
+            if not isinstance(fact, Rse):
+                for statement in differences(fact, row, shown.get(fact), ""):
+                    self._add_statement(statement)
+        for fact, row in rows.items():
+            # An RSE is first stated with its first replica.
+            if isinstance(fact, Rse) and (fact in self._rses or row != shown.get(fact, row)):
+                self._add_replicas(fact, 0, [])
+                self._describe(fact, row)
+
     def _add_sheet(self, sheet: Sheet) -> None:
         dids = [f"{sheet.scope}:{name}" for name in sheet.names]
         self._add_dids(sheet.scope, dids, sheet.columns.get(SIZE) or [sheet.same[SIZE]] * len(dids))
@@ -238,9 +264,12 @@ class Preview:
 
     def _add_addresses(self, catalogue: Catalogue) -> None:
         for rse, entry in catalogue.entries(self._rses).items():
-            assert isinstance(rse, Rse) and isinstance(entry, RseEntry)
-            addresses, attributes = list(map(_address, entry.protocols)), list(map("=".join, entry.attributes))
-            self._rses[rse] = self._rses[rse]._replace(addresses=addresses, attributes=attributes)
+            self._describe(rse, entry)
+
+    def _describe(self, rse: Fact, entry: Entry) -> None:
+        assert isinstance(rse, Rse) and isinstance(entry, RseEntry)
+        addresses, attributes = list(map(_address, entry.protocols)), list(map("=".join, entry.attributes))
+        self._rses[rse] = self._rses[rse]._replace(addresses=addresses, attributes=attributes)
 
     def _add_replicas(self, rse: Rse, count: int, paths: Sequence[str]) -> None:
         before = self._rses.get(rse) or RseSummary(rse.rse)

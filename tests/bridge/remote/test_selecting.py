@@ -12,7 +12,7 @@ from rucio.db.sqla.constants import DIDType
 from werkzeug.wrappers import Request, Response
 
 from nsync.core.namespace.keys import Did
-from nsync.importing.remote import reading
+from nsync.importing.remote import calls, reading
 from nsync.instance import config
 from tests.support import cli
 from tests.support.bridge.curating import set_open_data
@@ -244,6 +244,19 @@ def test_storage_that_others_cannot_read_is_named_and_left_out(site: RemoteSite)
         site.add_replicas(["d.f0"], rse)
     found = site.run("--rse", f"{site.rse}|{signed}|{inside}")
     assert (found["replicas"], [text.split()[2] for text in found["warnings"]]) == (1, [inside, signed])
+
+
+def test_the_rses_of_other_members_count_against_no_limit(site: RemoteSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(calls, "RSES_MAX", 2)
+    mark = {"group": site.rse, "nsync_foreign": True}
+    for number, origin in enumerate(["dune", "dune", "dune", "ska-low", "1"]):
+        site.add_rse(f"A{number}_{site.rse}", nsync_origin=origin, **mark)
+    imported = f"{site.rse}_IMPORTED"
+    site.add_rse(imported, protocol("root", "xrootd", f"//{imported}/", 1), **mark)
+    site.dataset("d", 1)
+    site.add_replicas(["d.f0"], imported)
+    assert site.run("--rse", f"{site.rse}|group={site.rse}")["replicas"] == 2
+    assert "selects more than 2 RSEs" in site.run("--rse", f"{site.rse}|group={site.rse}|DISK", code=1)["error"]
 
 
 def test_public_storage_that_nsync_cannot_use_makes_the_import_incomplete(site: RemoteSite) -> None:

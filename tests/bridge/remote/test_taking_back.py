@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 
 import pytest
-from werkzeug.wrappers import Response
 
 from nsync.cli.output import Terminal
 from nsync.importing.remote import suspensions
@@ -31,10 +30,6 @@ def suspend_file(site, name):
     site.source.add_open_data(site.scope, name)
     for state in ("PUBLIC", "SUSPENDED"):
         site.set_state(name, state)
-
-
-def failing(path):
-    return lambda request, _: Response("", 503) if request.path.endswith(path) else None
 
 
 @pytest.fixture
@@ -75,7 +70,9 @@ def test_a_record_is_never_public_again_with_the_file_that_was_taken_out(site, e
     ever_readable.clear()
     detach(site, "d", "d.f0")
     site.set_state("c", "PUBLIC")
-    site.server.fault = {"no replicas": failing("/replicas/list"), "no files": failing("/bulkfiles")}.get(obstacle)
+    site.server.fault = {"no replicas": site.failing("/replicas/list"), "no files": site.failing("/bulkfiles")}.get(
+        obstacle
+    )
     if obstacle == "refusal":
         site.add_replicas(["bad name"])
         attach(site, "d", "bad name")
@@ -99,7 +96,7 @@ def test_a_record_is_hidden_before_the_operator_is_asked_and_until_the_cause_end
     cause = f"the source has taken {site.scope}:d.f0 out of {site.scope}:d"
     assert site.run(code=4)["hidden"] == [{"did": f"{site.scope}:c", "cause": cause}]
     assert (at_the_question, site.at_peer()) == ([set()], RECORD)
-    site.server.fault = failing("/bulkfiles")
+    site.server.fault = site.failing("/bulkfiles")
     site.run(code=4)
     assert site.readable() == set(), "silence lifts nothing"
     site.server.fault = None
@@ -119,7 +116,7 @@ def test_a_hidden_record_that_the_source_suspends_stays_so(site):
 def test_a_round_that_cannot_plan_still_hides(site):
     record(site)
     detach(site, "c", "d")
-    site.server.fault = failing("/rses/")
+    site.server.fault = site.failing("/rses/")
     site.run(code=1)
     assert site.readable() == set()
 
@@ -276,7 +273,7 @@ def test_a_source_without_states_shows_a_record_again_when_its_file_is_back(site
 def test_a_suspension_that_the_source_does_not_confirm_is_reported_and_tried_again(site):
     record(site)
     site.set_state("c", "SUSPENDED")
-    site.server.fault = failing(f"/opendata/dids/{site.scope}/c")
+    site.server.fault = site.failing(f"/opendata/dids/{site.scope}/c")
     assert site.results(code=3)["c"] == "failed"
     site.server.fault = None
     site.run()

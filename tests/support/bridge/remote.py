@@ -147,6 +147,11 @@ class RemoteSite(NamedTuple):
     def set_state(self, name: str, state: str, scope: str = "") -> None:
         self.source.set_open_data(scope or self.scope, name, OpenDataDIDState[state])
 
+    @staticmethod
+    def failing(path: str) -> Fault:
+        """Returns the fault that answers 503 to each path with this end."""
+        return lambda request, _: Response("", 503) if request.path.endswith(path) else None
+
     def arguments(self, *more: str) -> list[str]:
         login = ["--user", "reader", "--password-file", str(self.password)]
         has_login = any(one in more for one in ("--cert", "--token-file", "--client-config"))

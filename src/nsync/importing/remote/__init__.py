@@ -9,8 +9,10 @@
     reading.py     reads them whole, several at a time, into temporary files
     removals.py    counts what a change would take away, and tells lost files from detached ones
     suspensions.py follows suspensions, also during a round
+    corrections.py lets values follow the source while content waits
     taken_back.py  suspends open data that hold what the source has taken back
     rounds.py      plans, reads and writes, once
+    advice.py      words the warnings about what a round leaves as it is
     report.py      collects what a round has done
     remotes.py     runs the rounds; lists, approves and forgets sources
     tables.py      stores the sources, and when each DID was read

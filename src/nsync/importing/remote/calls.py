@@ -36,17 +36,20 @@ from nsync.importing.remote.connection import (
 )
 from nsync.importing.writer.items import OpenDataValues
 from nsync.rucio_access.host import later_columns, open_states, release
+from nsync.rucio_access.tables.rse_names import ORIGIN
 
 DIDS_MAX = 1000
 """Limits the DIDs in one request, as Rucio's schemas do."""
 RSES_MAX = 100
-"""Limits the RSEs of a source. Their names must fit into one URL."""
+"""Limits the own RSEs of a source. Their names must fit into one URL."""
 LISTINGS_MAX = 5
 """Limits how often a list is asked for. A busy scope grows all the time."""
 
 _ROW = "did_type is_open length bytes created_at updated_at closed_at"
 _FILE = "parent_scope parent_name scope name bytes guid events"
 _FLAGS = (fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)
+_TERM = re.compile(r"\w+=[\w-]+", re.ASCII)
+"""Matches an attribute with a value that an RSE expression can name."""
 _NO_DECODE = "its Apache needs 'AllowEncodedSlashes NoDecode', and its Rucio RUCIO_HTTPD_ENCODED_SLASHES_NO_DECODE=true"
 _CMS_NAMES = {
     "FILE": re.compile(r"/store/.+"),
@@ -329,21 +332,33 @@ class RucioCalls:
                     raise
         return scopes
 
-    def rses(self, expression: str) -> list[str]:
-        """Returns the RSEs of an expression. Raises ConfigError if it is wrong, or has none.
+    def rses(self, expression: str) -> dict[str, Any]:
+        """Returns the RSEs of an expression with their attributes, except those that stand for the
+        storage of other members. Raises ConfigError if it is wrong, or selects nothing.
 
         It asks again for the expression without the RSEs that it has, until Rucio says that this is
         the empty set. That error proves the list whole.
         """
-        names: list[str] = []
+        own: dict[str, Any] = {}
+        foreign: list[str] = []
+
+        def take(names: set[str]) -> None:
+            for name in sorted(names)[: RSES_MAX + 1 - len(own)]:
+                attributes = self.connection.document(f"/rses/{quote(name, safe='')}/attr/")
+                if ORIGIN in attributes:
+                    # One term leaves out all RSEs of a member, so that any number fits the URL.
+                    term = f"{ORIGIN}={attributes[ORIGIN]}"
+                    foreign.append(term if _TERM.fullmatch(term) and term not in foreign else name)
+                    return
+                own[name] = attributes
 
         def ask() -> None:
-            while len(names) <= RSES_MAX:
-                rest = "\\".join([f"({expression})", *names])
+            while len(own) <= RSES_MAX:
+                rest = "\\".join([f"({expression})", *foreign, *own])
                 new = {line["rse"] for line in self.connection.lines("/rses/", {"expression": rest}, keys="rse")}
-                if not new or not new.isdisjoint(names):
+                if not new or not new.isdisjoint([*foreign, *own]):
                     raise UnsureAnswer("the answer to /rses/ is empty, or names other RSEs than were asked for")
-                names.extend(sorted(new))
+                take(new)
             raise ConfigError(f"--rse {expression} selects more than {RSES_MAX} RSEs; choose those that are open")
 
         try:
@@ -351,15 +366,15 @@ class RucioCalls:
         except SourceRefusal as error:
             if error.kind != "InvalidRSEExpression":
                 raise
-            if not names or "empty set" not in error.message:
+            if not (own or foreign) or "empty set" not in error.message:
                 cause = error.message.rpartition("Details: ")[2]
                 raise ConfigError(
                     f"the source finds no RSE for --rse {expression} ({cause}); name the RSEs that anybody may read"
                 ) from error
-        return sorted(names)
+        return dict(sorted(own.items()))
 
-    def rse(self, name: str) -> tuple[Any, Any, Any]:
-        """Returns the columns, the attributes and the protocols of an RSE."""
+    def rse(self, name: str) -> tuple[Any, Any]:
+        """Returns the columns and the protocols of an RSE."""
         path = f"/rses/{quote(name, safe='')}"
         try:
             protocols = self.connection.document(f"{path}/protocols")
@@ -367,7 +382,7 @@ class RucioCalls:
             if error.kind != "RSEProtocolNotSupported":
                 raise
             protocols = []
-        return self.connection.document(path, keys="rse_type"), self.connection.document(f"{path}/attr/"), protocols
+        return self.connection.document(path, keys="rse_type"), protocols
 
 
 def did_of(line: Any) -> Did:

@@ -334,7 +334,7 @@ class SourceReader:
         is_open = planned.row.is_open
         keeps_suspension = state == SUSPENDED and (planned.is_content or planned.was_imported)
         if state is None and planned.is_marked:
-            entry, is_open = OpenDataValues(PUBLIC if self._choice.publish else None), False
+            entry, is_open = OpenDataValues(planned.default_state), False
         elif state != PUBLIC and not keeps_suspension:
             if not planned.is_content:  # it is not selected after all
                 return ReadDid(planned, None, files, state)

@@ -120,10 +120,14 @@ class RemoteImport:
         pass_ms = self._start_of_pass(record, now_ms)
         self._change(pass_ms=pass_ms)  # before the round, so that a stopped one is resumed
         may_remove = partial(self._may_remove, report)
-        terms = RoundTerms(options.choice, now_ms, pass_ms, self._reading_s_max(record), record.is_rechosen, may_remove)
+        reading_s_max, is_followed = self._reading_s_max(record), options.every_s is not None
+        terms = RoundTerms(options.choice, now_ms, pass_ms, reading_s_max, is_followed, record.is_rechosen, may_remove)
         importer = Importer(own_database(), self._name, options.owner, options.dry_run)
+        report.preview = importer.start_preview()
         import_round = ImportRound(self.calls, importer, terms, report)
         import_round.run()
+        if report.preview is not None:
+            report.warnings += report.preview.warnings()
         self._store_result(record, import_round, report)
 
     def _start_of_pass(self, record: SourceRecord, now_ms: int) -> int:

@@ -9,6 +9,7 @@ from typing import Optional
 from nsync.core.namespace.keys import Did
 from nsync.importing.remote.tables import Amount
 from nsync.importing.writer.items import REFUSED, ImportOutcome
+from nsync.importing.writer.previews import ImportPreview
 
 FAILED, SKIPPED, WAITING = "failed", "skipped", "waiting"
 """The results that a DID can have here, beside those of the importer."""
@@ -31,6 +32,9 @@ class RoundReport:
         self.waiting = Amount()
         self.hidden: dict[Did, str] = {}
         """The open data that the import keeps SUSPENDED, each with the cause."""
+        self.corrected: dict[Did, list[str]] = {}
+        """The changes of the DIDs of which only values were written."""
+        self.preview: Optional[ImportPreview] = None
         self._troubled: set[Did] = set()
         self.is_cut = False
         """Tells whether its time was over before the pass."""
@@ -46,6 +50,14 @@ class RoundReport:
         elif outcome.result not in (SKIPPED, WAITING) and outcome.notes:
             self.lacking += 1
         self._tell(outcome)
+
+    def add_correction(self, outcome: ImportOutcome) -> None:
+        """Notes the corrected values of a DID. Its result is that of its content."""
+        if outcome.changes:
+            self.corrected.setdefault(outcome.did, []).extend(outcome.changes)
+        for _, text in outcome.notes:
+            self.lacking += 1
+            self.warn(f"{outcome.did}: {text}")
 
     def fail(self, did: Did, reason: str) -> None:
         """Reports a DID as failed, unless it needs attention already."""

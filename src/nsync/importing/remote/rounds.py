@@ -3,33 +3,35 @@
 A round follows suspensions first. Then it reads what is new or has changed, and then what was read
 longest ago: no listing tells of a lost replica, a new DOI or a changed document. A *pass* is over
 when all was read once. All that takes something away is postponed until the end of the round, and
-is read a second time before it is written. Last, `taken_back` looks at all that still differs.
+is read a second time before it is written. Last, `corrections` and `taken_back` look at all that
+still differs.
 """
 
 from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace.fields import CONTAINER, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
-from nsync.importing.remote import removals, tables
+from nsync.importing.remote import advice, removals, tables
 from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import COLLECTIONS, OPEN_DATA, LocalScopes, SourceChoice, UnfitData
 from nsync.importing.remote.connection import SourceError
+from nsync.importing.remote.corrections import Corrections
 from nsync.importing.remote.plan import MISCOUNTED, ListedStates, PlannedDid, Planner, has_states, listed_open_data
 from nsync.importing.remote.reading import ReadDid, Reading, SourceReader, Spool, batches
 from nsync.importing.remote.report import FAILED, SKIPPED, WAITING, RoundReport
 from nsync.importing.remote.storage import SourceStorage
 from nsync.importing.remote.suspensions import Suspensions
 from nsync.importing.remote.tables import Amount, SourceDid, total
-from nsync.importing.remote.taken_back import Hiding
+from nsync.importing.remote.taken_back import Cause, Hiding
 from nsync.importing.writer.importer import Importer
 from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, UNCHANGED, ImportedDid, ImportOutcome
 from nsync.store.inheritance import reached_from
@@ -54,6 +56,7 @@ class RoundTerms(NamedTuple):
     now_ms: int
     pass_ms: int
     reading_s_max: float
+    is_followed: bool
     is_rechosen: bool
     may_remove: Callable[[Amount, Amount, bool, Callable[[], None]], bool]
     """Decides from what is here, what would go, and whether only an empty list says so. It calls
@@ -82,7 +85,10 @@ class ImportRound:
         self._children: dict[Did, set[Did]] = {}
         self._equal: set[Did] = set()
         """Those that this round has made equal to the source."""
+        self._lowered: set[Did] = set()
+        """Those that lie in SUSPENDED data, and have a state only here."""
         self._suspensions = Suspensions(calls, importer, self._scopes, self._rows.values(), report)
+        self._corrections = Corrections(calls, importer, terms.choice, self._scopes, report)
         self._hiding = Hiding(calls, importer, terms.choice, self._scopes, terms.is_rechosen)
 
     @property
@@ -121,7 +127,10 @@ class ImportRound:
                 self._hide()
                 raise
             self._hide()
-        self._warn_of_unclaimed()
+            if not self._terms.is_followed and self._report.read_before:
+                self._correct_read_before()
+        if not (self._importer.dry_run or self._report.is_cut):
+            self._report.warnings += advice.on_unclaimed(self._importer, self._scopes)
         unread = [self._rows[did] for did in self._suspensions.written & self._here]
         self._store([row._replace(state=SUSPENDED, stamp="") for row in unread if row.state != SUSPENDED])
 
@@ -131,6 +140,9 @@ class ImportRound:
         amount_before = self.amount_here  # removals are compared with this, not with what the round adds
         planner, selected = self._plan(listed, storage)
         self._selected, self._children = selected, {did: set(planned.children) for did, planned in selected.items()}
+        if report.preview is not None:  # a dry run attaches no new collection to its container
+            public = [did for did, planned in selected.items() if PUBLIC in (planned.state, planned.default_state)]
+            report.preview.in_public = set(map(self._local, reached_from(public, self._children)))
         self._reader = SourceReader(self._calls, self._asking, storage, self._terms.choice, self._scopes)
         report.selected, report.files_read = len(selected), lambda: self._reader.files_read
         for scope in sorted(set(self._terms.choice.scopes) - {did.scope for did in (*selected, *planner.failed)}):
@@ -143,8 +155,12 @@ class ImportRound:
         self._import(due, allowed={})
         if self._reader.given_up is not None:
             raise self._reader.given_up
-        self._warn_of_file_metadata()
+        if self._reader.sample is not None and self._terms.choice.metadata == COLLECTIONS:
+            report.warnings += advice.on_file_metadata(self._calls, self._reader.sample)
         self._warn_of_unused_names(storage)
+        suspended = [did for did in selected if planner.kept.get(did) == SUSPENDED]
+        staying = [self._local(did) for did in suspended if selected[did].default_state != PUBLIC]
+        report.warnings += advice.on_suspended(self._importer, staying)
 
         whole_dids = [Amount(1, self._rows[did].files, self._rows[did].replicas) for did in self._going]
         losses = [loss for _, loss in self._postponed.values()]
@@ -179,22 +195,6 @@ class ImportRound:
         if has_waited:
             self._suspensions.follow(self._calls, listed)
 
-    def _warn_of_unclaimed(self) -> None:
-        if self._importer.dry_run or self._report.is_cut:
-            return
-        dids = self._importer.unclaimed(self._scopes.is_selected_here)
-        with self._database.reading() as tx:
-            public = sorted(
-                str(did)
-                for did, entry in tx.catalogue.entries(dids).items()
-                if getattr(entry, "opendata", None) == PUBLIC
-            )
-        if public:
-            self._report.warn(
-                f"no import has followed these PUBLIC data since a restore: {some_of(public)}; run their own import"
-                " again, or take them back with 'nsync did withdraw'"
-            )
-
     def _claim(self) -> None:
         """Takes up the DIDs that no round has read: suspended files, and what a restored sidecar
         has got back. The source may have erased these since, and would then never name them."""
@@ -216,7 +216,10 @@ class ImportRound:
     def _plan(self, listed: ListedStates, storage: SourceStorage) -> tuple[Planner, dict[Did, PlannedDid]]:
         """Finds what is selected and what is gone."""
         imported = self._imported_by_source_name()
-        new_planner = partial(Planner, self._calls, self._asking, self._terms.choice, self._scopes, imported)
+        states_here = self._importer.given_states
+        new_planner = partial(
+            Planner, self._calls, self._asking, self._terms.choice, self._scopes, imported, states_here
+        )
         planner, attached_files = new_planner(self._terms.pass_ms, listed), self._attached_files(imported.values())
         selected = planner.selected(storage.names, attached_files)
         for _ in range(PLANS_MAX - 1):
@@ -224,7 +227,10 @@ class ImportRound:
                 # With the present as the start of the pass, no stored list of children is trusted.
                 planner = new_planner(self._terms.now_ms, listed_open_data(self._calls, self._terms.choice))
                 selected = planner.selected(storage.names, attached_files)
+        self._lowered = {imported[did].did for did in planner.lowered}
+        self._suspensions.follow_parents(self._lowered)
         unchanged, now_ms = planner.unchanged(selected), self._terms.now_ms
+        self._corrections.selected, self._corrections.unchanged = selected, unchanged
         skipped = planner.skipped | {did: f"{planner.skipped[did]}; it stays here as it was" for did in unchanged}
         # These were looked at, so the source is not stale. With a problem, each round asks again.
         self._store([self._rows[imported[did].did]._replace(read_ms=now_ms, problem=skipped[did]) for did in unchanged])
@@ -330,9 +336,11 @@ class ImportRound:
         """Writes the DIDs of a batch that are ready, in one transaction, and stores their rows."""
         self._report.done += len(batch)
         ready = self._ready(batch, readings, allowed)
-        # A row is stored before its DID is written, so that a later round knows of the DID even if
-        # this process ends in between.
-        self._store([self._row(read.planned) for read in ready if self._local(read.planned.did) not in self._rows])
+        # A row is stored before its DID is written, so that a later round knows of the DID and its
+        # state even if this process ends in between.
+        rows = [(self._row(read.planned), read.state) for read in ready]
+        new = [(row, state) for row, state in rows if row.did not in self._rows or (state and not row.state)]
+        self._store([row._replace(state=state, stamp="") for row, state in new])
         with self._suspensions.lock:
             ready, suspended = self._with_suspended_parts(ready)
             outcomes = self._write_items([read.item for read in ready if read.item is not None], suspended)
@@ -477,15 +485,6 @@ class ImportRound:
         ):
             report.warnings += self._scopes.unused_options(storage.names)
 
-    def _warn_of_file_metadata(self) -> None:
-        did = self._reader.sample
-        if did is not None and self._terms.choice.metadata == COLLECTIONS:
-            with suppress(SourceError, UnfitData, KeyError):
-                keys = {*self._calls.rows([did])[did].columns, *self._calls.json_keys(did)} - {"guid", "events"}
-                if keys:
-                    text = f"files have metadata that are not imported, such as {min(keys)} of {did}"
-                    self._report.warnings.append(f"{text}; --metadata all imports them")
-
     # ---- removing
 
     def _remove(self) -> None:
@@ -531,9 +530,25 @@ class ImportRound:
                 doubtful.append(row)
         # Nothing is shown again unless all in it is known to be as the source has it.
         hidden = [rows[did].at_source for did in self._importer.hidden() & self._here]
-        causes = self._hiding.causes(self._asking, {*doubtful, *self._unproven_below(hidden)})
+        causes = self._causes({*doubtful, *self._unproven_below(hidden)})
         with self._suspensions.lock:
-            self._hiding.write(causes, rows, self._report)
+            self._hiding.write(causes, {did: rows[did] for did in self._here - self._lowered}, self._report)
+
+    def _causes(self, rows: Collection[SourceDid]) -> dict[Did, Cause]:
+        """Corrects the values of these DIDs. Returns why some must still not be shown."""
+        causes = self._hiding.causes(self._asking, rows)
+        for did, cause in self._corrections.write(self._asking, rows).items():
+            if did not in causes or (cause.is_certain and not causes[did].is_certain):
+                causes[did] = cause
+        return causes
+
+    def _correct_read_before(self) -> None:
+        """Rereads the values of what an interrupted run has read. No later round would do that."""
+        planned_rows = (self._rows[did] for did in map(self._local, self._selected) if did in self._here)
+        rows = [row for row in planned_rows if row.did not in self._equal and not row.problem]
+        if causes := self._corrections.write(self._asking, rows, do_files_wait=False):
+            self._store([self._rows[did]._replace(problem=cause.text) for did, cause in causes.items()])
+            self._hide()
 
     def _would_show(self, container: PlannedDid, item: ImportedDid) -> Optional[str]:
         """Says why a container must not get its state or its new children yet: readers would get
@@ -546,7 +561,7 @@ class ImportRound:
         shown = set(container.children)
         if is_public or item.opendata is None or item.opendata.state != PUBLIC:
             shown -= set(self._row(container).children)
-        causes = self._hiding.causes(self._asking, self._unproven_below(shown))
+        causes = self._causes(self._unproven_below(shown))
         return min((cause.text for cause in causes.values() if cause.hides_parents), default=None)
 
     def _unproven_below(self, start: Iterable[Did]) -> list[SourceDid]:

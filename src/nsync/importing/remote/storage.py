@@ -20,7 +20,6 @@ from nsync.importing.writer.items import ImportedReplica, ImportedRse
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid
 from nsync.rucio_access.tables import rse_rows
-from nsync.rucio_access.tables.rse_names import ORIGIN
 
 _MULTIRANGE = re.compile(r"&#multirange=false&nconnections=\d+$")
 """Matches what Rucio adds to an address for the attribute `simulate_multirange`."""
@@ -32,7 +31,8 @@ class SourceStorage:
 
     def __init__(self, calls: RucioCalls, choice: SourceChoice) -> None:
         """Raises ConfigError if none of them can be read from outside."""
-        self.names = calls.rses(choice.rse)
+        self._attributes = calls.rses(choice.rse)
+        self.names = list(self._attributes)
         self.left_out: list[str] = []
         """Which RSEs and protocols are not taken, and why."""
         self.unsupported: list[str] = []
@@ -56,11 +56,9 @@ class SourceStorage:
 
     def _usable_rses(self, calls: RucioCalls, choice: SourceChoice) -> dict[str, ImportedRse]:
         renames, usable = dict(choice.renames), {}
-        for name in list(self.names):
-            columns, attributes, protocols = calls.rse(name)
-            if ORIGIN in attributes:  # it stands for the storage of another member
-                self.names.remove(name)
-            elif rse := self._described(name, columns, attributes, protocols, calls.release, choice.schemes):
+        for name, attributes in self._attributes.items():
+            columns, protocols = calls.rse(name)
+            if rse := self._described(name, columns, attributes, protocols, calls.release, choice.schemes):
                 usable[name] = rse._replace(name=renames.get(name, name))
         return usable
 

@@ -58,6 +58,13 @@ class Suspensions:
             if confirmed := self._confirmed(calls, [did for did, row in rows.items() if row.opendata != SUSPENDED]):
                 self._write(confirmed)
 
+    def follow_parents(self, dids: Collection[Did]) -> None:
+        """Suspends the PUBLIC ones among these items, which lie in SUSPENDED data."""
+        with self.lock:
+            for outcome in self._importer.suspend(sorted(dids)):
+                if outcome.result == CHANGED:
+                    self._report.add(outcome)
+
     def among(self, item: ImportedDid) -> list[Did]:
         """Returns the parts of an item that must be written as SUSPENDED. Raises SourceError and
         UnfitData."""

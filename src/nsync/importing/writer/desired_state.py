@@ -62,9 +62,9 @@ class DesiredStates:
         """Yields the desired state of the item's own DID, and then of each DID in it. Raises
         ItemRefused, possibly after it has yielded some."""
         self._check_name(item.did)
-        own_values = _metadata(item.did, item.did_type, item.metadata, report)
+        own_values = metadata_values(item.did, item.did_type, item.metadata, report)
         if item.opendata is not None:
-            own_values.update(_open_data(item.opendata, report))
+            own_values.update(open_data_values(item.opendata, report))
 
         if item.did_type == fields.FILE:
             files = [self._file(file, report) for file in item.files]
@@ -91,7 +91,7 @@ class DesiredStates:
             raise ItemRefused("size", f"{did} has the size {file.bytes!r}; correct it at the source")
         adler32 = _checksum(did, file.adler32, fields.ADLER32_BYTES)
         identity = Identity(fields.FILE, file.bytes, adler32, _checksum(did, file.md5, fields.MD5_BYTES))
-        values = _metadata(did, fields.FILE, file.metadata, report) if file.metadata else {}
+        values = metadata_values(did, fields.FILE, file.metadata, report) if file.metadata else {}
         for replica in file.replicas:
             key, value = self._replica(did, replica)
             if values.setdefault(key, value) != value:
@@ -157,7 +157,7 @@ def _checksum(did: Did, text: Optional[str], length: int) -> Optional[bytes]:
     return checksum
 
 
-def _metadata(did: Did, did_type: str, given: Mapping[str, Any], report: ItemReport) -> Values:
+def metadata_values(did: Did, did_type: str, given: Mapping[str, Any], report: ItemReport) -> Values:
     """Returns columns and JSON keys as the catalogue has them. The events of a collection follow
     from its files."""
     values: Values = {}
@@ -213,7 +213,7 @@ def shared_document(document: Mapping[str, Any]) -> str:
     return text
 
 
-def _open_data(given: OpenDataValues, report: ItemReport) -> Values:
+def open_data_values(given: OpenDataValues, report: ItemReport) -> Values:
     """Returns the state, document, DOI and record id. A bad DOI or record id is left out with a
     note, and a bad document raises ItemRefused."""
     assert given.state in (None, DRAFT, fields.PUBLIC, fields.SUSPENDED)

@@ -24,20 +24,23 @@ from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.failpoints import failpoint
-from nsync.importing.writer import prune, states
+from nsync.importing.writer import corrections, prune, states
 from nsync.importing.writer.desired_state import DesiredState, DesiredStates, can_be_stored
 from nsync.importing.writer.dry_runs import DryRunMemory
 from nsync.importing.writer.items import (
     CHANGED,
     CREATED,
+    DRAFT,
     REFUSED,
     REMOVED,
     ImportedDid,
     ImportedRse,
+    ImportedValues,
     ImportOutcome,
 )
 from nsync.importing.writer.ownership import HasScope
 from nsync.importing.writer.parts import AT_ROW, ImportCase
+from nsync.importing.writer.previews import ImportPreview
 from nsync.importing.writer.refusals import Refusals, shared_identities
 from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.importing.writer.rses import RseWriter, sharing_warnings, subscription_warnings, tape_warnings
@@ -76,11 +79,23 @@ class Importer:
             raise ConfigError(f"the name of a source needs 1 to {fields.TEXT_CHARS_MAX} plain characters")
         self.database, self.source, self.account, self.dry_run = database, source, account, dry_run
         self._dry_run_memory = DryRunMemory() if dry_run else None
+        self.preview: Optional[ImportPreview] = None
+        """Lists what a dry run would publish, after `start_preview`."""
+
+    def start_preview(self) -> Optional[ImportPreview]:
+        """Lets a dry run list what it would publish from now on. Returns that list."""
+        self.preview = ImportPreview() if self.dry_run else None
+        return self.preview
 
     def storage(self, rses: Sequence[ImportedRse]) -> None:
         """Makes or changes these RSEs as read-only and non-deterministic, with `OpenData=True`.
         Raises ConfigError if a name is somebody else's."""
-        self._run(lambda steps: steps.storage(rses))
+
+        def write_rses(steps: _Import) -> None:
+            steps.storage(rses)
+            steps.add_to(self.preview, [], rses)
+
+        self._run(write_rses)
         if self._dry_run_memory is not None:
             self._dry_run_memory.rses.update((rse.name, rse) for rse in rses)
 
@@ -106,6 +121,7 @@ class Importer:
             if suspended:
                 writer = steps.writer()
                 states.follow_suspensions(writer, writer.ownership.trusted(suspended, lambda _: False))
+            steps.add_to(self.preview, outcomes, rses)
             return outcomes
 
         try:
@@ -130,6 +146,17 @@ class Importer:
         rewritten = iter(self.write(accepted, used_by(accepted, rses)))
         return [outcome if outcome.result == REFUSED else next(rewritten) for outcome in rolled_back]
 
+    def correct(self, values: Sequence[ImportedValues]) -> list[ImportOutcome]:
+        """Writes only these values, into DIDs that their items have written before. Returns an
+        outcome for each item of this source."""
+
+        def write_values(steps: _Import) -> list[ImportOutcome]:
+            outcomes = steps.correct(values)
+            steps.add_to(self.preview, outcomes, [])
+            return outcomes
+
+        return self._run(write_values) if values else []
+
     def remove(self, dids: Sequence[Did]) -> list[ImportOutcome]:
         """Removes items that the source has no more. Returns their outcomes, in their order."""
         return self._run(lambda steps: steps.remove(dids)) if dids else []
@@ -146,6 +173,10 @@ class Importer:
     def follow_suspensions(self, dids: Collection[Did]) -> list[Did]:
         """Suspends `trusted` DIDs, whether or not they are items. Returns the changed ones."""
         return self._run(lambda steps: states.follow_suspensions(steps.writer(), dids))
+
+    def given_states(self, dids: Collection[Did]) -> dict[Did, str]:
+        """Returns the states of some items (`states.given`)."""
+        return self._run(lambda steps: states.given(steps.writer(), dids))
 
     def hidden(self) -> set[Did]:
         """Returns the items that `hide` has suspended."""
@@ -265,6 +296,20 @@ class _Import:
         tx = self._tx
         return [*sharing_warnings(tx, rses, expression), *subscription_warnings(tx, rses), *tape_warnings(tx, rses)]
 
+    def add_to(
+        self, preview: Optional[ImportPreview], outcomes: Sequence[ImportOutcome], rses: Sequence[ImportedRse]
+    ) -> None:
+        """Adds what this transaction has written to the preview, if there is one."""
+        changed = [outcome.did for outcome in outcomes if outcome.result in (CREATED, CHANGED)]
+        if preview is not None and (changed or rses):
+            preview.add(self._tx, self.writer().parts, changed, [rse.name for rse in rses])
+
+    def correct(self, values: Sequence[ImportedValues]) -> list[ImportOutcome]:
+        reports = self._reports(list(dict.fromkeys(given.item for given in values)))
+        imported = {did: report for did, report in reports.items() if report.id}
+        corrections.write(self.writer(), [given for given in values if given.item in imported], imported)
+        return [report.outcome() for report in imported.values()]
+
     def write_at(self, rses: Sequence[ImportedRse], items: Sequence[ImportedDid]) -> list[ImportOutcome]:
         """Writes RSEs, and then items. Raises _StorageUnused if no accepted item uses one of the
         RSEs."""
@@ -310,6 +355,8 @@ class _Import:
         prune.suspend(
             writer, [report for item, report in zip(items, reports) if report.is_refused and _is_suspended(item)]
         )
+        without_state = [item.did for item, _ in accepted if item.opendata is None or item.opendata.state == DRAFT]
+        states.keep_suspended(writer, without_state)
         self._follow_corrections([item for item, _ in accepted])
         self._note_paused(items, reports)
         return reports

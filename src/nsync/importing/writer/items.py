@@ -78,6 +78,22 @@ class ImportedDid(NamedTuple):
     """The advice if one of its files was shared with other content."""
 
 
+class ImportedValues(NamedTuple):
+    """The present values of an item, or of a file in it, while its content waits."""
+
+    item: Did
+    did: Did
+    metadata: Mapping[str, Any] = _NOTHING
+    opendata: Optional[OpenDataValues] = None
+    """None leaves the document, DOI and record id as they are. The state always stays."""
+    only_removes: bool = False
+    """Tells whether outdated values go without a replacement, since new ones may be private."""
+    do_files_wait: bool = True
+    """Tells whether the document may name files that are not imported yet."""
+    keeps_references: bool = False
+    """Tells whether the DOI, the record id and the document's entries for files must stay."""
+
+
 class ImportOutcome(NamedTuple):
     """Says what has happened to one DID."""
 

@@ -18,6 +18,7 @@ from nsync.core.namespace.keys import Did
 from nsync.importing.writer.parts import ImportCase
 from nsync.rucio_access.tables import opendata
 from nsync.store.sql import named_values
+from nsync.store.sql.queries import chunks
 
 if TYPE_CHECKING:  # `nsync status` asks for the hidden items, and must not load Rucio's rules for that
     from nsync.importing.writer.writing import ImportWriter
@@ -53,6 +54,17 @@ def hidden(connection: Connection, source: str) -> set[Did]:
     return {Did(*names) for names in json.loads(named_values.read(connection, _name(source)) or b"[]")}
 
 
+def given(writer: ImportWriter, dids: Collection[Did]) -> dict[Did, str]:
+    """Returns the states of the PUBLIC and SUSPENDED items to which this source has given one."""
+    with_state = [did for did, row in writer.tx.rows.read_states(dids).items() if row.opendata is not None]
+    return {
+        case.did: case.values[OPENDATA]
+        for dids in chunks(with_state)
+        for case in _read(writer, dids)
+        if any(part.source == writer.source and OPENDATA in part.values for part in case.parts.values())
+    }
+
+
 def hide(writer: ImportWriter, hiding: Collection[Did], showing: Collection[Did]) -> dict[Did, str]:
     """Hides the PUBLIC items among `hiding`, and shows the hidden ones among `showing` again.
     Returns the state of each item that is hidden now, or is shown again."""
@@ -63,9 +75,20 @@ def hide(writer: ImportWriter, hiding: Collection[Did], showing: Collection[Did]
     write(writer, newly_hidden, SUSPENDED)
     write(writer, shown, PUBLIC)
     states = {case.did: SUSPENDED for case in still_hidden + newly_hidden} | {case.did: PUBLIC for case in shown}
-    names = sorted(did.names for did, state in states.items() if state == SUSPENDED)
-    named_values.write(writer.tx.connection, _name(writer.source), json.dumps(names).encode())
+    _store_hidden(writer, [did for did, state in states.items() if state == SUSPENDED])
     return states
+
+
+def keep_suspended(writer: ImportWriter, dids: Collection[Did]) -> None:
+    """Forgets that these items are hidden, so that `hide` does not show them again."""
+    before = hidden(writer.tx.connection, writer.source) if dids else set()
+    if not before.isdisjoint(dids):
+        _store_hidden(writer, before.difference(dids))
+
+
+def _store_hidden(writer: ImportWriter, dids: Collection[Did]) -> None:
+    names = sorted(did.names for did in dids)
+    named_values.write(writer.tx.connection, _name(writer.source), json.dumps(names).encode())
 
 
 def _read(writer: ImportWriter, dids: Collection[Did]) -> list[ImportCase]:

@@ -95,7 +95,7 @@ class ImportWriter:
         by which the cases name it."""
         desired = [self._desired_values(case, batch) for case in cases]
         # Before the merge, so that no item remembers a DOI that it has not written.
-        self._leave_out_taken(cases, desired)
+        self.leave_out_taken(cases, desired)
         results = [self.merge(case, by_item) for case, by_item in zip(cases, desired)]
         # An attachment needs the rows of both its ends.
         self.write_values(cases, results)
@@ -163,7 +163,7 @@ class ImportWriter:
                 by_item[report.id] = state.values
         return by_item
 
-    def _leave_out_taken(self, cases: Sequence[ImportCase], desired: Sequence[dict[int, Values]]) -> None:
+    def leave_out_taken(self, cases: Sequence[ImportCase], desired: Sequence[dict[int, Values]]) -> None:
         """Removes from `desired` the DOIs and record ids that other DIDs have, each with a note."""
         for column in opendata.UNIQUE_COLUMNS:
             key = column.field
