@@ -193,19 +193,21 @@ class Preview:
         self._add_records_above(changed - new_files, catalogue)
         self._add_addresses(catalogue)
 
-    def add_rows(self, rows: Mapping[Fact, Entry], catalogue: Catalogue) -> None:
+    def add_rows(self, rows: Mapping[Fact, Entry], catalogue: Catalogue) -> set[Did]:
         """Takes what a drain would state of own rows, for `rses` and `metadata`. They must have no
-        private values, and each replica comes with its RSE."""
-        shown = catalogue.entries(rows)
+        private values, and each replica comes with its RSE. Returns the DIDs that differ."""
+        shown, differing = catalogue.entries(rows), set()
         for fact, row in rows.items():
-            if not isinstance(fact, Rse):
+            if isinstance(fact, (Did, Replica)):
                 for statement in differences(fact, row, shown.get(fact), ""):
                     self._add_statement(statement)
+                    differing.add(did_of(fact))
         for fact, row in rows.items():
             # An RSE is first stated with its first replica.
             if isinstance(fact, Rse) and (fact in self._rses or row != shown.get(fact, row)):
                 self._add_replicas(fact, 0, [])
                 self._describe(fact, row)
+        return differing
 
     def _add_sheet(self, sheet: Sheet) -> None:
         dids = [f"{sheet.scope}:{name}" for name in sheet.names]

@@ -52,6 +52,16 @@ def test_other_options_leave_the_state_of_a_dataset_in_a_container(site, later):
 
 
 @long
+def test_a_suspended_release_takes_no_dataset_out_of_the_next_one(site):
+    publish_and_collect(site, *BY_SCOPE)
+    site.container("next", "old")
+    site.run(*BY_SCOPE, "--publish")
+    site.set_state("c", "SUSPENDED")
+    site.run(*BY_SCOPE, "--publish")
+    assert site.readable() == {"next", "old", "old.f0"}
+
+
+@long
 def test_a_container_that_is_not_selected_takes_no_dataset_with_it(site):
     options = ("--select", "rse", "--publish", *FREELY)
     publish_and_collect(site, "--select", "rse")

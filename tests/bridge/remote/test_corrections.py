@@ -168,3 +168,16 @@ def test_the_files_of_a_waiting_dataset_lose_their_outdated_values(site):
     assert contacts(site, "d.f1") == [None, None, "kept"]
     site.run("--metadata", "all", "--max-removals", "100")
     assert contacts(site, "d.f1") == [None, "the team", "kept"]
+
+
+@long
+def test_a_first_document_waits_with_the_first_state(site):
+    site.dataset("d", 2, None)
+    site.container("c", "d")
+    site.run()
+    lose_replica(site)
+    site.source.add_open_data(site.scope, "d")
+    site.set_state("d", "PUBLIC")
+    describe(site, "the team")
+    site.run(code=4)
+    assert contacts(site) == [None, "the team", "the team"]

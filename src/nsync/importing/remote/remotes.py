@@ -25,7 +25,7 @@ from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import SourceChoice
 from nsync.importing.remote.connection import RequestLimits, SourceConnection, SourceUnreachable
 from nsync.importing.remote.login import SourceLogin, completed
-from nsync.importing.remote.report import FAILED, RoundReport
+from nsync.importing.remote.report import FAILED, WAITING, RoundReport
 from nsync.importing.remote.rounds import REMOVED_MAX, ImportRound, RoundTerms
 from nsync.importing.remote.tables import Amount, SourceRecord, total
 from nsync.importing.writer.importer import Importer
@@ -128,6 +128,8 @@ class RemoteImport:
         import_round.run()
         if report.preview is not None:
             report.warnings += report.preview.warnings()
+            if report.results[FAILED] or report.results[WAITING]:
+                report.warn("the preview lacks the new content of the DIDs that have failed or wait for approval")
         self._store_result(record, import_round, report)
 
     def _start_of_pass(self, record: SourceRecord, now_ms: int) -> int:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Optional
+from typing import TYPE_CHECKING, Optional
 
 from nsync.core.namespace.keys import Did
 from nsync.importing.remote.tables import Amount
 from nsync.importing.writer.items import REFUSED, ImportOutcome
-from nsync.importing.writer.previews import ImportPreview
+
+if TYPE_CHECKING:
+    from nsync.importing.writer.previews import ImportPreview
 
 FAILED, SKIPPED, WAITING = "failed", "skipped", "waiting"
 """The results that a DID can have here, beside those of the importer."""

@@ -115,7 +115,9 @@ class ImportRound:
         began_s, listed = time.monotonic(), listed_open_data(self._calls, self._terms.choice)
         # Suspensions come first, so that no later failure of the round delays them.
         self._suspensions.follow(self._calls, listed)
-        if unknown := [f"{did} ({state})" for did, state in sorted(self._calls.unknown_states.items())]:
+        states = self._calls.unknown_states
+        chosen_first = sorted(states, key=lambda did: (not self._terms.choice.has_scope(did.scope), did))
+        if unknown := [f"{did} ({states[did]})" for did in chosen_first]:
             self._report.warn(f"states that nsync does not know count as SUSPENDED: {some_of(unknown)}")
         with self._suspensions.watched() if has_states(self._calls, self._terms.choice) else nullcontext():
             try:

@@ -60,7 +60,7 @@ def _asked(given: ImportedValues, case: ImportCase, written: Values, report: Ite
     assert case.row is not None, "it has a part"
     asked = metadata_values(case.did, case.row.identity.type, given.metadata, report)
     left = {MADE, fields.CLOSED, fields.OPENDATA, *(_NAMES if given.keeps_references else ())}
-    if given.opendata is None:
+    if given.opendata is None or fields.OPENDATA not in case.values:  # these come with the first state
         left.update((fields.OPENDATA_META, *_NAMES))
     else:
         earlier, document = json.loads(written.get(fields.OPENDATA_META, "{}")), given.opendata.document

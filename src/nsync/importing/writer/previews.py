@@ -73,8 +73,8 @@ class ImportPreview:
                         path = path or tx.rows.path_rule(rse).path(case.did.scope, case.did.name, None)
                         rows[Replica(case.did, rse.fact)] = ReplicaEntry(path, state)
                         used.add(rse.id)
-            self.lists.add_rows({**rows, **_entries_of(tx, [shared[rse_id] for rse_id in used])}, tx.catalogue)
-            self._listed.update(case.did for case in cases)
+            rows |= _entries_of(tx, [shared[rse_id] for rse_id in used])
+            self._listed.update(self.lists.add_rows(rows, tx.catalogue))
 
     def _shared_cases(
         self, tx: RucioTransaction, parts: PartStore, items: Collection[Did]
