@@ -12,7 +12,8 @@ from typing import Any, Optional
 from rucio.common.types import InternalScope
 from rucio.core import did, opendata, replica
 from rucio.core.rse import get_rse_id
-from rucio.db.sqla.constants import DIDType, OpenDataDIDState, ReplicaState
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import DIDType, LockState, OpenDataDIDState, ReplicaState, RuleGrouping, RuleState
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
@@ -24,6 +25,7 @@ COLLECTIONS_MAX = 7
 """Limits the collections at the source, so that changes meet, and a round stays short."""
 
 _INNER = InternalScope(SCOPE)
+_END_RULE = text("DELETE FROM rules WHERE name = :name")
 
 
 class _NothingFits(Exception):
@@ -31,10 +33,13 @@ class _NothingFits(Exception):
 
 
 class SourceCurator:
-    """Does what the people and daemons of a source do. A Rucio 35 has no states."""
+    """Does what the people and daemons of a source do, which marks its data for `select`. A
+    Rucio 35 has no states."""
 
-    def __init__(self, source: Instance, rng: Random, has_states: bool, tell: Callable[[str, Seen], None]) -> None:
-        self._source, self._rng, self._has_states, self._tell = source, rng, has_states, tell
+    def __init__(self, source: Instance, rng: Random, select: str, tell: Callable[[str, Seen], None]) -> None:
+        self._source, self._rng, self._tell = source, rng, tell
+        self._has_states, self._has_rules = select != "no-states", select == "rse"
+        self._states = ["PUBLIC", "PUBLIC", "DRAFT", None, *(["PUBLIC"] if select == "open-data" else [None] * 2)]
         self._numbers, self._seen = count(1), Seen()
         self.lost_files: set[str] = set()
 
@@ -43,6 +48,7 @@ class SourceCurator:
         steps = [self.publish, self.collect, self.grow, self.grow, self.detach, self.detach, self.describe]
         steps += [self.describe, self.remove, self.lose_replicas, self.add_replicas, self.lose_file, self.disable]
         steps += [self.record, self.record, self.turn, self.turn] * self._has_states
+        steps += [self.turn_rule, self.turn_rule] * self._has_rules
         while True:
             with suppress(_NothingFits, *REFUSALS):
                 return self._rng.choice(steps)()
@@ -117,6 +123,13 @@ class SourceCurator:
         else:
             self._update(name, state=OpenDataDIDState["SUSPENDED" if state == "PUBLIC" else "PUBLIC"])
 
+    def turn_rule(self) -> None:
+        """Ends the rule on a collection, or gives it one."""
+        kind = DIDType.DATASET if self._seen[name := self._pick()].is_dataset else DIDType.CONTAINER
+        with self._transaction(f"the rule on {name} begins or ends") as session:
+            if not session.execute(_END_RULE, {"name": name}).rowcount:
+                _add_rule(name, kind, session)
+
     def remove(self) -> None:
         """Erases a collection as the undertaker does. Rucio has no function that ends open data, so
         an administrator deletes their rows first."""
@@ -124,7 +137,7 @@ class SourceCurator:
             raise _NothingFits
         kind = DIDType.DATASET if self._seen[name := self._pick()].is_dataset else DIDType.CONTAINER
         with self._transaction(f"erase {name}") as session:
-            for table in ("dids_opendata_doi", "dids_opendata_meta", "dids_opendata_record", "dids_opendata"):
+            for table in ("dids_opendata_doi", "dids_opendata_meta", "dids_opendata_record", "dids_opendata", "rules"):
                 session.execute(text(f"DELETE FROM {table} WHERE name = :name"), {"name": name})
             gone = {"scope": _INNER, "name": name, "did_type": kind, "purge_replicas": True}
             did.delete_dids([gone], ROOT, session=session)
@@ -169,7 +182,9 @@ class SourceCurator:
     @contextmanager
     def _transaction(self, what: str) -> Iterator[Session]:
         with self._source.session() as session:
+            session.execute(text("DELETE FROM dataset_locks"))
             yield session
+            _judge(session)
         self._seen = seen_at(self._source, SCOPE, "|".join(OPEN_RSES))
         self._tell(what, self._seen)
 
@@ -180,7 +195,9 @@ class SourceCurator:
             did.add_did(_INNER, name, kind, ROOT, session=session)
             did.attach_dids(_INNER, name, _named(children), ROOT, session=session)
             did.set_status(_INNER, name, open=False, session=session)
-        state = self._rng.choice(["PUBLIC", "PUBLIC", "PUBLIC", "DRAFT", None]) if state == "" else state
+            if self._has_rules and (state != "" or self._rng.random() < 0.8):
+                _add_rule(name, kind, session)
+        state = self._rng.choice(self._states) if state == "" else state
         if state is not None and self._has_states:
             self._add_state(name, state)
 
@@ -218,6 +235,22 @@ class SourceCurator:
         if not things:
             raise _NothingFits
         return self._rng.sample(things, self._rng.randint(1, min(count_max, len(things))))
+
+
+def _add_rule(name: str, kind: DIDType, session: Session) -> None:
+    """Adds a rule that locks no file, so that replicas can be lost under it."""
+    how = {"rse_expression": OPEN_RSES[0], "copies": 1, "grouping": RuleGrouping.DATASET, "state": RuleState.OK}
+    models.ReplicationRule(account=ROOT, scope=_INNER, name=name, did_type=kind, **how).save(session=session)
+
+
+def _judge(session: Session) -> None:
+    """Gives each rule the locks of its datasets, as the judge would."""
+    rse_id = get_rse_id(OPEN_RSES[0], session=session)
+    for rule in session.query(models.ReplicationRule).all():
+        inside = did.list_child_datasets(_INNER, rule.name, session=session)
+        for name in [rule.name] if rule.did_type == DIDType.DATASET else {child["name"] for child in inside}:
+            held = {"rule_id": rule.id, "rse_id": rse_id, "account": ROOT, "state": LockState.OK}
+            models.DatasetLock(scope=_INNER, name=name, **held).save(session=session)
 
 
 def _named(names: Sequence[str]) -> list[dict[str, Any]]:

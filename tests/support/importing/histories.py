@@ -1,5 +1,5 @@
 """Plays histories: a source changes, `nsync import rucio` reads it through a flaky proxy and is
-killed now and then, and a peer is judged after each step of its node.
+stopped now and then, and a peer is judged after each step of its node.
 
 A seed fixes what happens between the rounds. Which request meets which mishap also depends on the
 threads of the import, so a history that fails prints all its events.
@@ -8,14 +8,15 @@ threads of the import, so a history that fails prints all its events.
 from __future__ import annotations
 
 import json
+import signal
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from random import Random
-from typing import NamedTuple, Optional
+from typing import IO, NamedTuple, Optional
 
 from rucio.common.types import InternalAccount
 from rucio.core import rse
@@ -24,23 +25,33 @@ from rucio.core.identity import add_account_identity
 from rucio.db.sqla.constants import AccountType, IdentityType
 
 from nsync.testbed.fork_server import WarmProcess
+from tests.support import released
 from tests.support.bridge.remote import SourceServer, protocol
-from tests.support.databases.instances import Instance
+from tests.support.databases.instances import Instance, settle
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.importing.curator import OPEN_RSES, SCOPE, SourceCurator
 from tests.support.importing.flaky_proxy import MISHAPS, FlakyProxy, Mishap
 from tests.support.importing.oracle import PeerOracle, Seen, has_files, seen_at
 from tests.support.network.postgres_nodes import PostgresSite, places
-from tests.support.nodes import Federation
+from tests.support.nodes import Federation, nsync
 from tests.support.programs.postgres import Server
 from tests.support.waiting import wait_until
 
 STREAMS = ("/bulkmeta", "/bulkfiles", "/replicas/list", "/dids", "/search", "/history", "/rses/")
 DOCUMENTS = ("/status", "/meta", "/protocols", "/attr/", "/userpass")
 FAILPOINTS = ("import-dids", "import-attached", "import-detached", "import-written", "import-written:2")
-KILLED, ROUND_S_MAX = -9, 240
+KILLED, INTERRUPTED, ROUND_S_MAX = -9, 130, 240
+
+_SELECTIONS = {
+    "open-data": [],
+    "scope": ["--select", "scope", "--scope", SCOPE, "--publish"],
+    "rse": ["--select", "rse", "--publish"],
+    "no-states": ["--select", "scope", "--scope", SCOPE, "--publish", "--no-states"],
+}
 
 _PROGRAM = """
+import signal
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job would ignore it
 from nsync.importing.remote import calls, connection, plan, reading
 from nsync.cli.main import main
 connection.PAUSES_S = (0, 0, 0)
@@ -62,6 +73,11 @@ class Weather(NamedTuple):
     changed_at: int = 0
     killed_at: int = 0
     failpoint: str = ""
+    interrupted_at: int = 0
+    is_strict: bool = False
+    """Tells whether each removal waits for an approval."""
+    has_second: bool = False
+    """Tells whether a second import runs at the same time."""
 
 
 def random_weather(rng: Random, requests: int) -> Weather:
@@ -74,19 +90,43 @@ def random_weather(rng: Random, requests: int) -> Weather:
     loud = Mishap(rng.choice([one for one in MISHAPS if one != "silent"]), rng.random())
     spell = rng.choice([None, (rng.choice(STREAMS), quiet), (rng.choice(STREAMS + DOCUMENTS), loud)])
     failpoint = rng.choice(FAILPOINTS) if sometimes(0.15) else ""
-    return Weather(rng.choice([0, 0.05, 0.15]), spell, sometimes(0.15), sometimes(0.5), sometimes(0.2), failpoint)
+    operated = Weather(is_strict=rng.random() < 0.4, has_second=rng.random() < 0.3)
+    if rng.random() < 0.4:  # only a round without mishaps can be judged strictly
+        return operated._replace(interrupted_at=2 * sometimes(0.3))
+    mishaps = (rng.choice([0, 0.05, 0.15]), spell, sometimes(0.15), sometimes(0.5), sometimes(0.2), failpoint)
+    return Weather(*mishaps, is_strict=operated.is_strict, has_second=operated.has_second)
+
+
+class _Import(NamedTuple):
+    """Holds one command that imports the source, and the oracle of the scope that it fills."""
+
+    name: str
+    scope: str
+    select: str
+    oracle: PeerOracle
+
+    def options(self) -> list[str]:
+        chosen = ["--name", self.name, "--rse", "|".join(OPEN_RSES), *_SELECTIONS[self.select]]
+        if self.scope == SCOPE:
+            return chosen
+        return [*chosen, f"--rename={SCOPE}={self.scope}", *(f"--rename={rse}={rse}2" for rse in OPEN_RSES)]
 
 
 class ImportHistory:
-    """Holds a source, the instance that imports it, and a peer."""
+    """Holds a source, the instance that imports it, and a peer. A second import gives the same data
+    another scope. It asks for no states, so that the two do not compete for DOIs."""
 
     def __init__(
         self, source: Instance, home: PostgresSite, peer: Instance, proxy: FlakyProxy, select: str, seed: int
     ) -> None:
-        self._home, self._peer, self._proxy, self._select = home, peer, proxy, select
+        self._home, self._peer, self._proxy = home, peer, proxy
         self.rng, self._luck = Random(seed), Random(seed)
         self.oracle = PeerOracle(select)
-        self.curator = SourceCurator(source, self.rng, select == "open-data", self._changed)
+        self._imports = [
+            _Import("first", SCOPE, select, self.oracle),
+            _Import("second", "atlas.second", "no-states", PeerOracle("no-states")),
+        ]
+        self.curator = SourceCurator(source, self.rng, select, self._changed)
         self.planted = ""
         """Holds Python that runs before the command."""
         self.events: list[str] = []
@@ -95,74 +135,107 @@ class ImportHistory:
 
     def play(self, rounds: int) -> None:
         """Plays rounds in random weather. Then the weather is fair, and the peer must be equal."""
-        for state in ("PUBLIC", None, "PUBLIC"):
+        for state in ("PUBLIC", None, "PUBLIC" if self._imports[0].select == "open-data" else None):
             self.curator.publish(state)
-        self.curator.collect("PUBLIC")
         self.round(Weather(share=0.1))
+        self.curator.collect("PUBLIC")
         for _ in range(rounds):
             for _ in range(self.rng.randint(2, 5)):
                 self.curator.step()
             self.round(random_weather(self.rng, 35))
         self.curator.close_all()
-        # One round ends a pass that was stopped. A DOI that has changed hands can take another one.
-        assert any(self.round(Weather()) for _ in range(3)), "the import does not come to an end"
+        # One round ends a pass that was stopped, and one waits for an approval. A DOI that has
+        # changed hands can take another one.
+        assert any(self.round(Weather(has_second=True)) for _ in range(4)), "the import does not come to an end"
         if self.curator.lift_suspensions():
-            assert self.round(Weather())
+            assert any(self.round(Weather()) for _ in range(2))
 
     def round(self, weather: Weather) -> bool:
-        """Runs the command once. Tells whether the peer was found equal to the source."""
+        """Runs the command once, or both at once. Tells whether the peer was found equal to the
+        source."""
         self.events.append(f"round in {weather}")
-        self.oracle.round_begins()
+        imports = self._imports if weather.has_second else self._imports[:1]
+        for each in imports:
+            each.oracle.round_begins()
         before, self._requests = self.oracle.source, 0
-        code, report = self._run(weather)
-        self.events.append(f"  code {code}: {report}")
-        self.counts[f"code {code}"] += 1
+        endings = self._run(imports, weather)
+        for each, (code, report) in zip(imports, endings):
+            self.events.append(f"  {each.name}, code {code}: {report}")
+            self.counts[f"code {code}"] += 1
         with self._proxy.turn:
             self._look()
-        is_still = before is self.oracle.source and not any(one.is_open for one in before.values())
-        # Nothing proves that the list of a scope is whole, or that a container has no empty child.
-        is_proven = self._select == "open-data" and all(has_files(before, name) for name in before)
-        is_done = code == 0 or (code == 4 and _tells_only_of_lost_files(json.loads(report)))
-        if is_done and is_still and (is_proven or weather == Weather()) and not json.loads(report)["read_before"]:
-            self.oracle.require_equal()
-            return True
-        return False
+        is_still = before is self.oracle.source
+        verdicts = [is_still and self._judge(each, weather, *ending) for each, ending in zip(imports, endings)]
+        return all(verdicts)
 
-    def _run(self, weather: Weather) -> tuple[int, str]:
-        chosen = ["--select", "scope", "--scope", SCOPE, "--publish"] * (self._select == "scope")
-        options = ["--user", "reader", "--rse", "|".join(OPEN_RSES), "--max-removals", "100", "--json", *chosen]
+    def round_of(self, commit: str) -> None:
+        """Runs the command of a release, which is not judged. The peer takes the result."""
+        arguments = ["import", "rucio", self._proxy.url, "--user", "reader", *self._imports[0].options()]
+        environment = {**self._home.environment(), "NSYNC_PASSWORD": "secret"}
+        released.python(commit, _PROGRAM.format(planted=""), *arguments, environment=environment)
+        settle([self._home, self._peer])
+        self.oracle.peer = seen_at(self._peer, SCOPE)
+
+    def ops(self) -> int:
+        """Counts the ops that the importing instance has."""
+        return int(self._home.query("SELECT count(*) FROM nsync_op")[0][0])
+
+    def _judge(self, ended: _Import, weather: Weather, code: int, printed: str) -> bool:
+        """Judges a round in which the source has not changed. Tells whether the peer is equal."""
+        if code not in (0, 4):
+            return False
+        report, source = json.loads(printed), ended.oracle.source
+        if not report["failed"]:
+            ended.oracle.require_corrected()
+            self.counts["corrected"] += len(report["corrected"])
+        if report["needs_consent"] and not weather.is_strict:
+            assert nsync(self._home, "import", "source", "approve", ended.name, "--yes").returncode == 0
+        # Nothing proves that the list of a scope is whole, or that a container has no empty child.
+        is_proven = ended.select == "open-data" and all(has_files(source, name) for name in source)
+        is_fair = weather == Weather(has_second=weather.has_second)
+        is_done = (code == 0 or _tells_only_of_lost_files(report)) and not report["read_before"]
+        if not (is_done and (is_proven or is_fair)) or any(one.is_open for one in source.values()):
+            return False
+        ended.oracle.require_equal(
+            [one["did"].partition(":")[2] for one in report["dids"] if one["result"] == "skipped"]
+        )
+        return True
+
+    def _run(self, imports: Sequence[_Import], weather: Weather) -> list[tuple[int, str]]:
+        """Returns the exit code and the output of each import. Only the first one is stopped."""
+        options = ["--user", "reader", "--max-removals", "0" if weather.is_strict else "100", "--json"]
         options += ["--timeout", "1"] * bool(weather.silent_at)
-        program = [sys.executable, "-c", _PROGRAM.format(planted=self.planted)]
-        environment = {**self._home.environment(weather.failpoint), "NSYNC_PASSWORD": "secret"}
+        program = [sys.executable, "-c", _PROGRAM.format(planted=self.planted), "import", "rucio", self._proxy.url]
         errors: list[Exception] = []
+        processes, outputs = [], []
 
         def decide(path: str) -> Optional[Mishap]:
             try:
-                return self._decide(weather, process, path)
+                return self._decide(weather, processes[0], path)
             except Exception as error:  # this is a thread of the proxy
                 errors.append(error)
                 return None
 
-        with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
+        with ExitStack() as stack:
             with self._proxy.turn:
-                process = WarmProcess([*program, "import", "rucio", self._proxy.url, *options], environment, out, err)
+                for each, failpoint in zip(imports, (weather.failpoint, "")):
+                    environment = {**self._home.environment(failpoint), "NSYNC_PASSWORD": "secret"}
+                    outputs.append([stack.enter_context(tempfile.TemporaryFile("w+")) for _ in range(2)])
+                    processes.append(WarmProcess([*program, *options, *each.options()], environment, *outputs[-1]))
+                    stack.callback(processes[-1].kill)
                 self._proxy.decide = decide
-            try:  # `wait` would keep the proxy from killing it
-                wait_until(lambda: process.poll() is not None, lambda: "the end of the import", ROUND_S_MAX)
-            finally:
-                process.kill()
-            code = process.wait()
+            # `wait` would keep the proxy from killing one.
+            wait_until(lambda: None not in [one.poll() for one in processes], lambda: "the import's end", ROUND_S_MAX)
             with self._proxy.turn:
                 self._proxy.decide = lambda _: None
-            out.seek(0)
-            err.seek(0)
-            printed, said = " ".join(out.read().split()), err.read()
+            endings = [(process.wait(), *map(_text, files)) for process, files in zip(processes, outputs)]
         if errors:
             raise errors[0]
-        may_be_killed = bool(weather.killed_at or weather.failpoint)
-        assert "Traceback" not in said, f"code {code}: {said}"
-        assert code in (0, 1, 3, 4, 5, *[KILLED] * may_be_killed), f"code {code}: {said}"
-        return code, printed or said
+        stopped = [KILLED] * bool(weather.killed_at or weather.failpoint) + [INTERRUPTED] * bool(weather.interrupted_at)
+        for code, _, said in endings:
+            assert "Traceback" not in said, f"code {code}: {said}"
+            assert code in (0, 1, 3, 4, 5, *stopped), f"code {code}: {said}"
+        return [(code, " ".join(printed.split()) or said) for code, printed, said in endings]
 
     def _decide(self, weather: Weather, process: WarmProcess, path: str) -> Optional[Mishap]:
         self._requests += 1
@@ -170,6 +243,8 @@ class ImportHistory:
             self.curator.step()
         if self._requests == weather.killed_at:
             process.kill()
+        if self._requests == weather.interrupted_at:
+            process.send_signal(signal.SIGINT)
         if self._requests % 15 == 0:
             self._look()
         if self._requests == weather.silent_at:
@@ -187,7 +262,8 @@ class ImportHistory:
     def _changed(self, what: str, seen: Seen) -> None:
         self.events.append(f"source: {what}")
         self.counts["changes"] += 1
-        self.oracle.source_is(seen, self.curator.lost_files)
+        for each in self._imports:
+            each.oracle.source_is(seen, self.curator.lost_files)
 
     def _look(self) -> None:
         """Lets the peer take what was imported, and judges it after each step of its node."""
@@ -198,7 +274,13 @@ class ImportHistory:
             if self._peer.bridge.work(self._peer.now_ms).idle:
                 return
             self.counts["looks"] += 1
-            self.oracle.peer_is(seen_at(self._peer, SCOPE))
+            for each in self._imports:
+                each.oracle.peer_is(seen_at(self._peer, each.scope))
+
+
+def _text(file: IO[str]) -> str:
+    file.seek(0)
+    return file.read()
 
 
 def _tells_only_of_lost_files(report):

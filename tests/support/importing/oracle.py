@@ -4,6 +4,8 @@
 2. *Kept.* The peer loses only what the source has lacked at some moment of the present round.
 3. *True.* The peer has only what the source has offered: no draft, and no private replica.
 4. *Equal.* After a round that claims success, the peer has what the source offers.
+5. *Corrected.* After a round without a failure, the peer shows no document, key or column that the
+   source has changed, also if the round was resumed or content waits.
 
 Open data are SUSPENDED at the peer while they hold something that the source has taken out.
 
@@ -26,7 +28,7 @@ from typing import Any, NamedTuple, Optional
 
 from rucio.common.exception import DataIdentifierNotFound, OpenDataDataIdentifierNotFound
 from rucio.common.types import InternalScope
-from rucio.core import did, opendata, replica
+from rucio.core import did, lock, opendata, replica, rule
 from rucio.db.sqla import session as rucio_session
 
 from tests.support.databases.instances import Instance
@@ -49,6 +51,8 @@ class SeenCollection(NamedTuple):
     state: Optional[str]
     record: Mapping[str, Any]
     """Holds its DOI, record id and document."""
+    has_rule: bool = False
+    """Tells whether a rule is on this container, or keeps this dataset."""
 
     @property
     def children(self) -> list[str]:
@@ -84,6 +88,8 @@ def seen_at(at: Instance, scope: str, rses: Optional[str] = None) -> Seen:
                 {**keys, **{key: row[key] for key in COLUMNS if row[key] is not None}},
                 entry["state"].name if entry else None,
                 {key: entry[key] for key in ("doi", "record_id", "meta") if entry.get(key)},
+                bool(list(lock.get_dataset_locks(inner, name, session=session)))
+                or bool(list(rule.list_rules({"scope": inner, "name": name}, session=session))),
             )
     return found
 
@@ -99,18 +105,69 @@ def _as_default(at: Instance) -> Iterator[None]:
         rucio_session._ENGINE, rucio_session._MAKER = before
 
 
-def offered(source: Seen, select: str, known: Collection[str]) -> Seen:
-    """Returns what a peer should have, as docs/operator/importing_rucio.md says. `known` names what
-    it has got before."""
-    if select == "scope":
-        return {name: one._replace(state="PUBLIC") for name, one in source.items()}
-    states = {name: ("PUBLIC", "SUSPENDED") if name in known else ("PUBLIC",) for name in source}
-    waiting, found = [name for name, one in source.items() if one.state in states[name]], Seen()
-    while waiting:
-        one = source[name := waiting.pop()]
-        found[name] = one._replace(state=None, record={}) if one.state == "DRAFT" else one
-        waiting += [] if one.is_dataset else one.children
+def offered(source: Seen, select: str, known: Seen) -> Seen:
+    """Returns what a peer should have, as docs/operator/importing_rucio.md says. `known` is what it
+    has got before. A scope or a rule selects with --publish."""
+    if select == "no-states":
+        return {name: one._replace(state="PUBLIC", record={}) for name, one in source.items()}
+    marked = _marked(source, select, known) - blocked(source, select, known, by_rules_only=True)
+    public, suspended, drafts = (_with_state(source, state) for state in ("PUBLIC", "SUSPENDED", "DRAFT"))
+    records = public | suspended.intersection(known)
+    if select != "open-data":
+        records &= marked
+    stateless = marked - public - suspended - drafts - (below(source, drafts) - known.keys())
+    # What has a state at the peer keeps it in a container, unless that is SUSPENDED.
+    keeping = {name for name in known if known[name].state}
+    lowered = below(source, suspended) - below(source, public, without=suspended)
+    published = stateless - lowered - (below(source, public) - keeping)
+    roots = records | (published - blocked(source, select, known))
+    found = Seen()
+    for name in below(source, roots):
+        one = source[name]
+        if one.state == "DRAFT":
+            one = one._replace(state="SUSPENDED" if name in keeping else None, record={})
+        elif one.state is None and (name in roots or name in keeping):
+            one = one._replace(
+                state="SUSPENDED" if name in lowered else "PUBLIC" if name in roots else known[name].state
+            )
+        found[name] = one
     return found
+
+
+def blocked(source: Seen, select: str, known: Seen, by_rules_only: bool = False) -> set[str]:
+    """Returns the containers that an import skips for something in them."""
+    hidden = _with_state(source, "DRAFT") | (_with_state(source, "SUSPENDED") - known.keys())
+    unruled = {name for name, one in source.items() if select == "rse" and one.is_dataset and not one.has_rule}
+    return {
+        name
+        for name in _marked(source, select, known)
+        if below(source, [name]) & (unruled if by_rules_only or source[name].state else unruled | hidden)
+    }
+
+
+def _marked(source: Seen, select: str, known: Seen) -> set[str]:
+    if select != "rse":
+        return set(source) if select == "scope" else set()
+    ruled = {name for name, one in source.items() if one.has_rule}
+    # A rule is found by the datasets that it keeps. A container that was imported needs none.
+    found = {name for name in ruled if any(source[part].is_dataset for part in below(source, [name]))}
+    return found | {name for name in known if name in source and not source[name].is_dataset}
+
+
+def _with_state(seen: Seen, state: str) -> set[str]:
+    return {name for name, one in seen.items() if one.state == state}
+
+
+def below(seen: Seen, names: Collection[str], without: Collection[str] = ()) -> set[str]:
+    """Returns these collections, and those in them. It does not enter those in `without`."""
+    found = set(names).difference(without)
+    for name in list(found):
+        found |= set() if seen[name].is_dataset else below(seen, seen[name].children, without)
+    return found
+
+
+def _values(one: SeenCollection) -> dict[str, Any]:
+    return {**one.metadata, **({"meta": one.record["meta"]} if "meta" in one.record else {})}
 
 
 def claims(seen: Seen) -> set[Claim]:
@@ -166,6 +223,8 @@ class PeerOracle:
     def source_is(self, seen: Seen, lost_files: Collection[str]) -> None:
         """Notes the source after a transaction, and all files that it has lost so far."""
         self._lost_files = set(lost_files)
+        if self._select == "no-states":
+            seen = offered(seen, self._select, {})
         self._reopened.update(name for name in self.peer if name in seen and seen[name].is_open)
         self._versions = [_without(version, lost_files) for version in (*self._versions, seen)]
         self.peer = _without(self.peer, lost_files)
@@ -178,7 +237,7 @@ class PeerOracle:
         """Checks the first three promises."""
         hidden = {name for name in self.peer if name in seen and self._holds_what_has_left(name, seen)}
         seen = _without(seen, self._lost_files)
-        public = offered(seen, "open-data", ())
+        public = offered(seen, "open-data", {})
         for name, one in seen.items():
             is_whole = any(_is_whole(name, one, version, name in public) for version in self._versions)
             assert is_whole, f"not whole: {name} holds {one.children}"
@@ -209,10 +268,23 @@ class PeerOracle:
         children = [] if collection.is_dataset else collection.children
         return any(self._holds_what_has_left(child, seen) for child in children)
 
-    def require_equal(self) -> None:
-        """Checks the last promise."""
-        wanted, there = claims(offered(self.source, self._select, self.peer)), claims(self.peer)
-        public = offered(self.source, self._select, ())
+    def require_corrected(self) -> None:
+        """Checks the fifth promise."""
+        selected = offered(self.source, self._select, self.peer)
+        for name in offered(self.peer, "open-data", {}).keys() & self.source.keys():
+            there, now = _values(self.peer[name]), _values(self.source[name])
+            if self.peer[name].state != "SUSPENDED":
+                assert there.items() <= now.items(), f"not corrected: {name} has {there}, and not {now}"
+            if name in selected and self.source[name].state != "DRAFT":
+                assert there == now, f"not corrected: {name} has {there}, and not {now}"
+
+    def require_equal(self, skipped: Collection[str]) -> None:
+        """Checks the fourth promise. A blocked container may differ if the import has named it."""
+        selected = offered(self.source, self._select, self.peer)
+        named = blocked(self.source, self._select, self.peer).intersection(skipped)
+        excused = below(self.source, named) - selected.keys()
+        wanted, there = claims(selected), {claim for claim in claims(self.peer) if claim[0] not in excused}
+        public = offered(selected, "open-data", {})
         wanted -= {
             one
             for one in wanted - there
