@@ -279,8 +279,11 @@ class PeerOracle:
                 assert there == now, f"not corrected: {name} has {there}, and not {now}"
 
     def require_equal(self, skipped: Collection[str]) -> None:
-        """Checks the fourth promise. A blocked container may differ if the import has named it."""
+        """Checks the fourth promise. Some collections may differ if the import has named them."""
         selected = offered(self.source, self._select, self.peer)
+        for name in set(skipped).intersection(selected).difference(self.peer):
+            if selected[name].is_dataset and not selected[name].replicas:
+                del selected[name]  # it may be private, since it is at no open RSE
         named = blocked(self.source, self._select, self.peer).intersection(skipped)
         excused = below(self.source, named) - selected.keys()
         wanted, there = claims(selected), {claim for claim in claims(self.peer) if claim[0] not in excused}
