@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Optional
 import click
 
 from nsync import exit_codes
-from nsync.cli import library, param_types
+from nsync.cli import library, param_types, preview
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import AskingOnStderr, stream_json
 from nsync.client.reader.shapes import printable
@@ -57,7 +57,7 @@ _RESULTS = ("created", "changed", "unchanged", "refused")
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="Read the index files from this folder, at any depth. Default: from their storage.",
 )
-@click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")
+@click.option("--dry-run", is_flag=True, help="Show what would happen and be published, and change nothing.")
 @click.option("--rse", type=param_types.NAME, help="The RSE of the files. Default: the one that has their address.")
 @click.option(
     "--storage",
@@ -119,6 +119,8 @@ def records(
             for record in report.outcomes():
                 for line in _lines(record, dry_run):
                     click.echo(printable(line))
+            if job.preview is not None:
+                preview.print_import(job.preview)
     finally:  # the records before an error stay imported, so they are summed up too
         click.echo("\n".join(report.summary()), err=True)
     if not (state or dry_run) and report.totals["created"]:
@@ -152,6 +154,7 @@ class _RecordReport:
             if time.monotonic() - told_s > PROGRESS_S:
                 told_s, job = time.monotonic(), self._job
                 click.echo(f"{self._records} so far, from {job.files_read} of {len(job.files)} JSON files", err=True)
+        self.totals["preview"] = self._job.preview and self._job.preview.as_json()
 
     def summary(self) -> Iterator[str]:
         totals, rules = self.totals, library.mapping

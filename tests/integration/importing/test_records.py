@@ -407,3 +407,17 @@ def test_a_repeated_import_leaves_and_reports_what_the_operator_has_done_to_its_
     said = imported(*nightly)
     assert f"davs://hand.example.org:443/data/ is added; {folder} has another impl and read_lan" in said
     assert everything(atlas) == before
+
+
+def test_a_dry_run_names_the_keys_and_a_refused_record_gets_its_corrected_document(sites):
+    atlas, cms = sites
+    first = record(95, file("m/a"), file("m/b"), contact="someone@example.org")
+    assert imported(atlas, first, "--dry-run", "--json")["preview"]["keys"] == []
+    said = imported(atlas, first, "--dry-run", "--publish")
+    assert '! contact (document, 1 DID): "someone@example.org"' in said
+    assert "root://eos.example.org:1094" in said
+    imported(atlas, first, "--publish")
+    said = imported(atlas, record(95, file("m/a"), file("m/waits")), code=4)
+    assert "is refused, and only document changed" in said
+    settle(sites)
+    assert record_of(cms, Did("atlas.open", "record-95"))["meta"] == record(95, file("m/a"), file("m/b"))

@@ -134,6 +134,13 @@ def mapped(
     return MappedRecord(item, applied)
 
 
+def plain_document(record: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the document of a record without true names. Raises BadRecord for a wrong form."""
+    _check_form(record)
+    indices = [_without(index, "files") for index in objects_in(record, INDICES)]
+    return {**_without(record, ADDED), **({INDICES: indices} if indices else {})}
+
+
 def _check_form(record: Mapping[str, Any]) -> None:
     """Raises BadRecord for a mistyped key, and for files that are not in a list."""
     check_keys("it ", record, "files", "doi")

@@ -22,8 +22,16 @@ from nsync.importing.records.indexes import IndexReader, UnreadableIndex
 from nsync.importing.records.mapping import MappedRecord
 from nsync.importing.records.pages import Pages
 from nsync.importing.records.target import ImportTarget, RecordOptions
+from nsync.importing.writer.corrections import OUTDATED
 from nsync.importing.writer.importer import Importer
-from nsync.importing.writer.items import REFUSED, ImportedDid, ImportedFile, ImportOutcome
+from nsync.importing.writer.items import (
+    REFUSED,
+    ImportedDid,
+    ImportedFile,
+    ImportedValues,
+    ImportOutcome,
+    OpenDataValues,
+)
 from nsync.importing.writer.rses import RECORDS, PrefixTaken, RseTaken
 from nsync.importing.writer.same_paths import OTHER_SCOPE
 from nsync.instance import config
@@ -102,15 +110,42 @@ class RecordImport:
         self._pages = Pages()
         self._replaced: set[Did] = set()
         self._has_files = self._has_republished = False
+        self.preview = self._importer.start_preview()
+        self._published: dict[Optional[str], _Input] = {}
+        """The published records that wait for their outcome, by their recids."""
         self._agreed = self._agree_to_expansions() if options.expands_published else set()
         """The recids of the published records that may gain the files of their indexes."""
 
     def run(self) -> Iterator[RecordOutcome]:
         """Yields the outcome of each record when its transaction has ended."""
+        yield from map(self._with_corrected_document, self._outcomes())
+        for text in self.preview.warnings() if self.preview else ():
+            self._dialogue.warn(text)
+
+    def _with_corrected_document(self, record: RecordOutcome) -> RecordOutcome:
+        """Writes the document of a published record although the record is refused. If that is
+        impossible, and the document has lost a value, it suspends the record."""
+        read, outcome = self._published.pop(record.recid, None), record.outcome
+        if read is None or outcome.result != REFUSED:
+            return record
+        try:
+            opendata = OpenDataValues(None, mapping.plain_document(read.record))
+        except BadRecord:
+            return record
+        changes = outcome.changes
+        for done in self._importer.correct(
+            [ImportedValues(outcome.did, outcome.did, {}, opendata, keeps_references=True)]
+        ):
+            changes += self._importer.suspend([done.did])[0].changes if OUTDATED in dict(done.notes) else done.changes
+        return record._replace(outcome=outcome._replace(changes=changes))
+
+    def _outcomes(self) -> Iterator[RecordOutcome]:
         batch: list[_Prepared] = []
         files = 0
         with closing(self._indexes):
             for read in self._inputs():
+                if isinstance(read, _Input) and read.before.is_published:
+                    self._published[read.recid] = read
                 prepared = read if isinstance(read, _Refusal) else self._prepared(read)
                 if isinstance(prepared, _Refusal):
                     yield self._refused(prepared)

@@ -21,7 +21,7 @@ from nsync.importing.writer.desired_state import AT
 from nsync.importing.writer.parts import ImportCase, PartStore
 from nsync.instance import config, misread, options
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import rse_rows
+from nsync.rucio_access.tables import private_values, rse_rows
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.capture import shared_rses
@@ -58,6 +58,8 @@ class ImportPreview:
     def add(self, tx: RucioTransaction, parts: PartStore, items: Collection[Did], rses: Collection[str]) -> None:
         """Adds the changed `items` with their content, and the RSEs of these names."""
         self._unloaded = list(filter(None, [config.unloaded_private_keys(tx.connection, wall_ms())]))
+        in_effect = private_values.stored(tx.connection).patterns  # also those that have left the option
+        self.private_keys = tuple(dict.fromkeys((*self.private_keys, *in_effect)))
         shared, private = _shared_rses(tx), PrivateKeys(self.private_keys)
         written = [rse for rse in shared.values() if rse.name in rses]
         self.lists.add_rows(_entries_of(tx, written), tx.catalogue)
