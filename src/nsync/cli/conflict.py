@@ -26,6 +26,13 @@ LISTED_MAX = 3
 """Limits the facts that 'list' prints for each reason. --all prints all."""
 DETAILS_MAX = 50
 """Limits the facts that 'show' prints one by one. --json prints all."""
+_MERGE_HEADINGS = {
+    "values": "values that leave this Rucio, unless their keys are private",
+    "content": "content that leaves with its metadata, as soon as the DID is public",
+    "parents": "shared collections in which it appears",
+    "rses": "RSEs whose replicas of these are published",
+    "replaced": "local values that the shared ones replace",
+}
 
 
 @click.group(epilog=examples("nsync conflict list", "nsync conflict show atlas.open:run1"))
@@ -97,15 +104,18 @@ def show(what: str, json_: bool) -> None:
 
 @conflict.command(
     epilog=examples(
-        "nsync conflict accept 'cms 12-40' --partial --dry-run", "nsync conflict accept 'cms 12-40' --partial"
+        "nsync conflict accept 'cms 12-40' --partial --dry-run",
+        "nsync conflict accept 'cms 12-40' --partial",
+        "nsync conflict accept atlas.open:skim --merge --dry-run",
     )
 )
 @click.argument("batch", type=param_types.NAME)
 @click.option("--partial", is_flag=True, help="Leave the facts that do not fit parked. A batch requires this.")
+@click.option("--merge", is_flag=True, help="Make your private DID the shared one of the same name.")
 @click.option("--dry-run", is_flag=True, help="Show what would be written, and change nothing.")
 @yes_option()
 @json_option()
-def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> None:
+def accept(batch: str, partial: bool, merge: bool, dry_run: bool, yes: bool, json_: bool) -> None:
     """Write the part of the parked BATCH that fits.
 
     The facts that do not fit, and those that depend on them, stay parked as 'BATCH rest'. Each is
@@ -118,8 +128,17 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
     BATCH can also be your record (SCOPE:NAME) that a grantee has erased or shrunk. The command then
     accepts the removal: it ends the report, and changes no data.
 
+    With --merge, BATCH is a shared DID (SCOPE:NAME) that is parked because a private DID here has
+    its name. The command shows what of the private one would leave this Rucio, and asks. The merge
+    cannot be undone.
+
     Exit codes: 0 done, 1 failed.
     """
+    if merge:
+        if partial:
+            raise click.UsageError("--merge takes a DID, and --partial a batch; give only one of them")
+        _merge(batch, dry_run, yes, json_)
+        return
     if (note := library.decisions.removal_note(batch)) is not None:
         if not dry_run:
             library.decisions.accept_removal(note, _Question(yes))
@@ -156,6 +175,26 @@ def accept(batch: str, partial: bool, dry_run: bool, yes: bool, json_: bool) -> 
         as_json({"batch": batch, "written": preview.written, "rest": rest, "dry_run": dry_run})
     elif not dry_run:
         click.echo("accepted: the node writes what fits within 30 s")
+
+
+def _merge(did: str, dry_run: bool, yes: bool, json_: bool) -> None:
+    plan = library.decisions.plan_merge(did)
+    leaving = {
+        "values": [f"{field} = {value!r}" for field, value in sorted(plan.values.items())],
+        "content": list(map(str, plan.content)),
+        "parents": list(map(str, plan.parents)),
+        "rses": plan.rses,
+        "replaced": [f"{field} = {value!r}" for field, value in sorted(plan.replaced.items())],
+    }
+    for name, heading in _MERGE_HEADINGS.items():
+        if leaving[name]:  # with --json too, since the question must not come without it
+            click.echo(f"{heading}: {some_of(leaving[name], DETAILS_MAX)}", err=json_)
+    if not dry_run:
+        library.decisions.merge(plan, _Question(yes))
+    if json_:
+        as_json({"batch": did, "written": 0, "rest": [], "dry_run": dry_run, "merge": leaving})
+    else:
+        click.echo(f"{'would be merged' if dry_run else 'merged'}: {did} with that of {plan.twin.shared.origin}")
 
 
 @conflict.command(

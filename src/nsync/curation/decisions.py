@@ -12,6 +12,7 @@ from typing import Optional
 from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Did
+from nsync.curation.did_report import did_in
 from nsync.errors import ConfigError, some_of
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
@@ -20,7 +21,7 @@ from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.completeness import RemovalNote, removal_notes
-from nsync.rucio_bridge.operations import Accepted
+from nsync.rucio_bridge.operations import Accepted, MergePlan
 
 # ---- parked batches
 
@@ -41,6 +42,21 @@ def publish_again(batch: str, dialogue: Dialogue) -> int:
     bridge = bridge_of(config.read())
     dialogue.confirm(f"Publish the data of {batch!r} that was made here?")
     return bridge.publish_again(batch)
+
+
+# ---- private twins
+
+
+def plan_merge(name: str) -> MergePlan:
+    """Returns what merging the private DID SCOPE:NAME with the shared one would do (R7.27)."""
+    with bridge_of(config.read()).database.reading() as tx:
+        return operations.plan_merge(tx, did_in(name))
+
+
+def merge(plan: MergePlan, dialogue: Dialogue) -> None:
+    """Asks, and makes the private row the shared DID."""
+    dialogue.confirm(f"Merge your private {plan.twin.did} with the shared one? What leaves stays in the logs for ever.")
+    bridge_of(config.read()).merge_twin(plan, wall_ms())
 
 
 # ---- records that grantees have erased or shrunk

@@ -29,7 +29,7 @@ from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
 from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
-from nsync.rucio_bridge.operations import commands, hidden_dids
+from nsync.rucio_bridge.operations import commands, hidden_dids, merging_twins
 from nsync.rucio_bridge.operations.commands import Accepted, Commands
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.retry_schedule import RetrySchedule
@@ -317,6 +317,10 @@ class Bridge:
         parked (R7.6). Raises ConfigError if there is nothing to accept."""
         with self.database.writing() as tx:
             parked.accept(tx.session, batch)
+
+    def merge_twin(self, confirmed: merging_twins.MergePlan, now_ms: int) -> None:
+        """Makes a private row the shared DID of its name (R7.27). Raises ConfigError."""
+        merging_twins.merge_twin(self.database, self._commands, confirmed, now_ms)
 
     @retried
     def publish_again(self, batch: str) -> int:

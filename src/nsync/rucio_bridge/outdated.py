@@ -70,6 +70,8 @@ def add_parked(
     tx: RucioTransaction, batch: parked.Batch, had_row: Mapping[Fact, bool], can_read_rows: bool = True
 ) -> None:
     """Lists what some facts of a batch leave outdated."""
+    if not had_row:
+        return
     dids = {fact for fact in had_row if isinstance(fact, Did)}
     changed = {did for did in dids if had_row[did]}
     # What the operator has accepted to lack is reported as missing, and outdates nothing.

@@ -35,6 +35,7 @@ BATCH_COLUMNS = (_PARKED.changeset, _PARKED.kind, _PARKED.author)
 _IS_LEFTOVER = _PARKED.kind == BatchKind.LEFTOVER.value
 _IN_HIDDEN_BATCH = _PARKED.kind == BatchKind.HIDDEN.value
 _IS_HIDDEN = _IN_HIDDEN_BATCH & _PARKED.is_cause
+_IS_TWIN = _PARKED.is_cause & (_PARKED.code == ReasonCode.TWIN.value)
 DOES_NOT_FIT: ColumnElement[bool] = _PARKED.is_cause & ~_IS_LEFTOVER & ~_IN_HIDDEN_BATCH
 """The condition for facts that have a reason of their own, and are neither hidden nor leftover."""
 
@@ -301,6 +302,23 @@ def dids_with_rows(session: Session) -> Iterator[list[Did]]:
     while rows := session.execute(query.where(_PARKED.key > after).limit(PART_FACTS)).all():
         yield [fact for fact in map(_fact, rows) if isinstance(fact, Did)]
         after = rows[-1].key
+
+
+def has_twins(connection: Connection) -> bool:
+    """Tells whether any DID is parked for a private row of its name."""
+    return connection.execute(select(_PARKED.key).where(_IS_TWIN).limit(1)).first() is not None
+
+
+def twins_in(connection: Connection, scope: str) -> list[Fact]:
+    """Returns the DIDs of a scope that are parked for private rows of their names."""
+    query = select(_PARKED.key, _PARKED.whole).where(_PARKED.scope == scope, _PARKED.name.is_not(None), _IS_TWIN)
+    return list(map(_fact, connection.execute(query)))
+
+
+def first_twins(connection: Connection, most: int) -> tuple[list[ParkedFact], int]:
+    """Returns some DIDs that are parked for private rows of their names, and the number of all."""
+    rows = connection.execute(select(schema.parked).where(_IS_TWIN).order_by(_PARKED.key).limit(most))
+    return list(map(_parked_fact, rows)), connection.execute(select(func.count()).where(_IS_TWIN)).scalar_one()
 
 
 def count_misfits(connection: Connection) -> int:

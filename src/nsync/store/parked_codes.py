@@ -47,6 +47,8 @@ class ReasonCode(Enum):
     """Its home has withdrawn it, and its row stays here."""
     LOCKED = "locked"
     """Other transactions were using its rows or tables. The node writes it once they are free."""
+    TWIN = "twin"
+    """A private row of this Rucio has the name of the DID."""
 
 
 class ReasonPolicy(NamedTuple):
@@ -60,6 +62,7 @@ class ReasonPolicy(NamedTuple):
 # A text that is not public may name private accounts, scopes and DIDs.
 POLICIES = {
     ReasonCode.LOCAL: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
+    ReasonCode.TWIN: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
     ReasonCode.WAITS: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
     ReasonCode.HIDDEN: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),
     ReasonCode.WITHDRAWN: ReasonPolicy(is_public=False, operator_acts=True, author_acts=False),

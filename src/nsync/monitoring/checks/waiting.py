@@ -52,8 +52,22 @@ def parked_facts(subject: Subject) -> Iterator[Fault]:
         if cause is not None and cause.code is ReasonCode.HIDDEN:  # its reason is from before 'nsync did unhide'
             yield Fault(f"{cause.fact} is no longer hidden, and a running node writes it within 30 s", things=count)
             return
-        why = "" if cause is None else f". Last parked: {cause.changeset}: {cause.reason}"
+        yield from _twins(subject)
+        why = (
+            ""
+            if cause is None or cause.code is ReasonCode.TWIN
+            else f". Last parked: {cause.changeset}: {cause.reason}"
+        )
         yield Fault(f"this Rucio cannot store {count} of the shared facts{why}", things=count)
+
+
+def _twins(subject: Subject) -> Iterator[Fault]:
+    """Names the DIDs that private rows keep out. They are among the facts that are counted."""
+    first, count = parked.first_twins(subject.connection, NAMED_MAX)
+    for twin in first:
+        yield Fault(twin.reason, things=0)
+    if rest := count - len(first):
+        yield Fault(f"{rest} more shared DIDs have the names of private ones", things=0, is_rest=True)
 
 
 def parked_at_peers(subject: Subject) -> Iterator[Fault]:

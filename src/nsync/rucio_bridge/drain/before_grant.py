@@ -16,6 +16,7 @@ from nsync.core.namespace.keys import Attribute, Did, Fact, Key, Replica, ends_o
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.private_values import OF_DRAFTS
+from nsync.rucio_bridge import twins
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.drain.differences import differences
 from nsync.rucio_bridge.drain.withholding import withheld_for
@@ -23,7 +24,7 @@ from nsync.store import withheld
 from nsync.store.sql.queries import chunks
 from nsync.store.withheld import BEFORE_GRANT, Withheld
 
-_MADE, _REMOVED = b"made", b"removed"
+_MADE, _REMOVED = withheld.MADE, b"removed"
 """The digests of whole rows, whatever values they have."""
 
 
@@ -47,11 +48,15 @@ class BeforeGrant:
             return {}
         changed = {fact for fact, _ in stored}
         rows, shown = tx.rows.read(changed), tx.catalogue.entries(changed)
+        for twin in twins.among(tx, [fact for fact in shown if isinstance(fact, Did)]):
+            del shown[twin]
         listed = {}
         for fact in changed:
             for statement in differences(fact, rows.get(fact), shown.get(fact), tx.me.name):
                 if row := stored.get((fact, _digest(statement, fact in shown))):
                     listed[statement.key] = row
+                elif (fact, _MADE) in stored and fact in shown and isinstance(statement.key, Attribute):
+                    listed[statement.key] = as_before_grant(statement, True)  # the home has shared the same file
         return listed
 
     def whole(self, facts: Iterable[Fact]) -> set[Fact]:

@@ -51,7 +51,7 @@ from nsync.store.sql import direct, query_cache
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.watch import BY_KEY
-from nsync.store.withheld import NO_FIELD, UNKNOWN_STATE, Withheld
+from nsync.store.withheld import NO_FIELD, TWIN, UNKNOWN_STATE, Withheld
 
 LOG = logging.getLogger(__name__)
 
@@ -199,21 +199,22 @@ class Drain:
         self._names.add_public(rows)
 
         unshared = self.sharing.unshared(facts, rows, shown)
+        private_rows = {fact: rows.pop(fact) for fact in rows.keys() & unshared.private}
         unshared_rows = {
             fact: rows.pop(fact) for fact in rows.keys() & (unshared.leaving | unshared.late | unshared.barred)
         }
         not_yet_public = self._postpone_open_data(rows)
         # A large collection that leaves is only suspended, until its content has left (ADR 38).
-        compared = [fact for fact in facts if fact not in self.sharing.emptying]
+        not_compared = self.sharing.emptying | (unshared.private - unshared.leaving)
+        compared = [fact for fact in facts if fact not in not_compared]
         decision = self._maker.about(compared, rows, shown, unshared)
         statements = decision.statements + self._suspensions_of_emptying(shown)
         if self._only_takes_back:
             statements = [statement for statement in statements if takes_back(statement, shown)]
         statements = with_citations_as_before(self.tx, statements, rows, shown)
 
-        self._withheld.replace(
-            facts, [*decision.withheld, *not_yet_public, *self._missed_by_others(unshared, unshared_rows)]
-        )
+        missed = [*self._missed_by_others(unshared, unshared_rows), *self._of_twins(private_rows)]
+        self._withheld.replace(facts, [*decision.withheld, *not_yet_public, *missed])
         stated_facts = {keys.fact_of(statement.key) for statement in statements}
         self._restated.add(fact for fact in stated_facts if not isinstance(fact, Replica))
         retracted = [statement.key for statement in statements if isinstance(statement, Retract)]
@@ -221,7 +222,7 @@ class Drain:
             LOG.warning("%s is retracted, since its row has gone", key)
             self._ended.add(key)
         self._hidden_links.add(rows, shown)
-        self._note_losses(retracted, shown, unshared_rows.keys() - self.sharing.recreated)
+        self._note_losses(retracted, shown, {*unshared_rows, *private_rows} - self.sharing.recreated)
 
         return self._split_by_file([*statements, *self._context(statements)], {**shown, **rows})
 
@@ -238,6 +239,15 @@ class Drain:
         reason = "one of them has an open-data state that nsync does not know"
         barred = (Withheld(link, NO_FIELD, UNKNOWN_STATE, reason) for link in unshared.barred)
         return [*map(as_withdrawn, [*records, *links]), *map(as_late, unshared.late - links), *barred]
+
+    def _of_twins(self, rows: Mapping[Fact, Entry]) -> list[Withheld]:
+        """Lists what users have published of twins, and keeps those listed that are older than a
+        grant."""
+        if not rows:
+            return []
+        reason = "another instance has shared a different DID under this name"
+        published = (Withheld(fact, NO_FIELD, TWIN, reason) for fact in self.sharing.published_twins(rows))
+        return [*published, *self.sharing.before_grant.listed(rows).values()]
 
     def _suspensions_of_emptying(self, shown: Mapping[Fact, Entry]) -> list[Statement]:
         """Suspends the PUBLIC collections among `shown` whose content is leaving in parts."""

@@ -9,6 +9,8 @@ rows, and this one rule is applied below each name (R7.2, R7.10).
     stays     A DID that has entered needs no reason to stay.
     leaves    It leaves if it is erased or withdrawn. An own DID also leaves if it loses a parent or
               its state, unless its scope, its own state or another shared parent holds it.
+    twins     The row of a twin (R7.27) is not compared, and its links do not count. Only an equal
+              file can enter, and not by the links of others. It is then no twin any more.
 
 A link or a replica is shared if its DIDs are, unless it is late. What is not shared is compared as
 if it had no row.
@@ -19,7 +21,7 @@ little (R7.15). A *link* is an attachment or a file in an archive, and `did_of(l
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cached_property
 from itertools import chain, islice
 from typing import NamedTuple, Optional, Union
@@ -46,7 +48,7 @@ from nsync.core.namespace.keys import (
 from nsync.core.namespace.ops import Retract
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.did_rows import DidState
-from nsync.rucio_bridge import parked, waiting_states
+from nsync.rucio_bridge import parked, twins, waiting_states
 from nsync.rucio_bridge.drain import granted_removals
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.new_files import NewFiles, SharedParents
@@ -74,6 +76,10 @@ class Unshared(NamedTuple):
     retracted: set[Key]
     """What no comparison with an entry retracts: the states of erased DIDs, and hidden links, which
     a close or the return of one end would show."""
+    private: frozenset[Fact] = frozenset()
+    """The twins, with their links and replicas. Their rows say nothing about the shared DIDs."""
+    claimed: frozenset[Did] = frozenset()
+    """The equal files that enter, and so end to be twins."""
 
 
 class Sharing:
@@ -96,6 +102,8 @@ class Sharing:
         """The DIDs that users have made PUBLIC without permission."""
         self.recreated: set[Did] = set()
         """The open data that were erased, and whose names other DIDs have now."""
+        self.made_anew: dict[Did, twins.Twin] = {}
+        """The twins that are not parked yet, since they have replaced the rows of shared DIDs."""
         self.emptying = withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.EMPTIED) - set(plan.emptied)
         """The collections that stay shown until their content has left (ADR 38)."""
         self._entering = FactSet()
@@ -115,7 +123,7 @@ class Sharing:
             self.roots.update(chain.from_iterable(self.sheets.attached_files.parts()))
         return FactSet(fact for part in named.parts() for fact in self._to_compare(part))
 
-    def unshared(self, facts: Collection[Fact], rows: Collection[Fact], shown: Collection[Fact]) -> Unshared:
+    def unshared(self, facts: Collection[Fact], rows: Collection[Fact], shown: Mapping[Fact, Entry]) -> Unshared:
         """Judges a part of the facts to compare. `rows` and `shown` say which have a row and an
         entry.
 
@@ -126,7 +134,8 @@ class Sharing:
         """
         out = self._out(named_dids(facts))
         leaving = {fact for fact in facts if fact in out or not out.isdisjoint(ends_of(fact))} if out else set()
-        unshown = [link for link in links_among(facts) if link not in shown]
+        private, claimed = self._of_twins(facts, rows, shown)
+        unshown = [link for link in links_among(facts) if link not in shown and link not in private]
         # A link stays late if its child leaves meanwhile: the close will bring that back.
         late = self._late([link for link in unshown if did_of(link) not in out])
         # A late link to a shown child has a conflict, by which `stale_links` finds it in time.
@@ -135,7 +144,33 @@ class Sharing:
         states = map(open_data_key, self.recreated.intersection(facts))
         to_new = (link for link in unshown if link in rows and link.child not in shown)
         barred = self._barred([link for link in to_new if link not in leaving]) - late
-        return Unshared(leaving | out, late, barred, {*hidden, *states, *leaving.intersection(self._plan.hidden_links)})
+        retracted = {*hidden, *states, *leaving.intersection(self._plan.hidden_links)}
+        return Unshared(leaving | out, late, barred, retracted, private, claimed - out)
+
+    def _of_twins(
+        self, facts: Collection[Fact], rows: Collection[Fact], shown: Mapping[Fact, Entry]
+    ) -> tuple[frozenset[Fact], frozenset[Did]]:
+        """Returns the facts whose rows are those of twins, and the equal files that enter."""
+        found = self._twins(named_dids(facts))
+        with_rows = {did: entry for did, entry in shown.items() if did in rows and did not in found}
+        made_anew = twins.find(self._tx, with_rows)
+        self.made_anew.update((did, twin) for did, twin in made_anew.items() if not self._out({did}))
+        found |= made_anew
+        if not found:
+            return frozenset(), frozenset()
+        claimed = self._entering.among({did for did, twin in found.items() if twin.is_same_file})
+        named = {fact for fact in facts if any(did in found and did not in claimed for did in named_dids([fact]))}
+        # nsync has written the links that others state of an equal file, and users may detach them.
+        written = {link for link in links_among(named) if link in shown} - self._parked(named)
+        return frozenset(named - written), frozenset(claimed.intersection(facts))
+
+    def published_twins(self, private: Mapping[Fact, Entry]) -> list[Fact]:
+        """Returns the twins that users have made PUBLIC, and their links into open data."""
+        links = links_among(private)
+        parents = set(map(did_of, links))
+        parents -= self._twins(parents).keys() | self.made_anew.keys()
+        public = self._entering.among(parents) | self._public(parents)
+        return [*(did for did in private if is_public(private[did])), *(x for x in links if did_of(x) in public)]
 
     # ---- what enters
 
@@ -242,6 +277,9 @@ class Sharing:
     def _counting(self, links: Collection[ContentLink]) -> set[ContentLink]:
         """Returns the links that count, of some that have rows."""
         passing = self._tx.inheritance.passing(links)
+        if found := self._twins(named_dids(passing)):
+            of_others = self._shown([link for link in passing if link.child in found])
+            passing = {link for link in passing if did_of(link) not in found and link not in of_others}
         return passing.difference(self._late(links), self._parked(links), self.before_grant.whole(links))
 
     def _late(self, links: Collection[ContentLink]) -> set[Attachment]:
@@ -249,7 +287,8 @@ class Sharing:
         return self._tx.late_among([link for link in links if did_of(link) in parents])
 
     def _admitted(self, dids: set[Did]) -> set[Did]:
-        waiting = self._parked(dids).union(self._limit.paused, self.before_grant.whole(dids))
+        same_files = {did for did, twin in self._twins(dids).items() if twin.is_same_file}
+        waiting = (self._parked(dids) - same_files).union(self._limit.paused, self.before_grant.whole(dids))
         return dids.difference(self._out(dids), waiting, self._unknown(dids))
 
     def _unknown(self, dids: set[Did]) -> set[Did]:
@@ -309,6 +348,9 @@ class Sharing:
     def shared_parents(self, parents: set[Did]) -> SharedParents:
         """Says which links of shared files are shared, as far as their parents alone decide it."""
         shared = self._shared(parents)
+        # The rows of twins are judged one by one. One that was made anew is not parked yet.
+        entries = self._catalogue.entries(shared)
+        private = twins.find(self._tx, entries, waiting=twins.without_row(self._tx, shared)).keys()
         may_leave = {did for did in shared if self._may_leave(did)} - self._entering.among(shared)
         staying = (shared - may_leave) | self._public(may_leave)
         if self.before_grant.has_any:  # any link in a foreign collection may be among them
@@ -316,7 +358,7 @@ class Sharing:
         children = self._rows.ancestors_of(parents - shared)
         published = self._public_rows((parents - shared).union(children)).union(self._plan.shared_anyway)
         return SharedParents(
-            surely=staying - self._out(staying) - self._rows.reopened(staying),
+            surely=staying - private - self._out(staying) - self._rows.reopened(staying),
             perhaps=shared | reached_from(published, children),
         )
 
@@ -356,9 +398,9 @@ class Sharing:
                 shown = set(part) & self._shown(part)
                 leaving = set(self._leaving.add_new(self.withdrawn(shown) | self._not_held(shown)))
                 facts.update(leaving.union(self._stated_about(leaving)))
-                if self._postpones_content(leaving):
-                    continue
-                for links in chain(self._rows.content_of(leaving), self._stated_content(leaving)):
+                with_rows = leaving - self._twins(leaving).keys()
+                later = with_rows if self._postpones_content(with_rows) else set()
+                for links in chain(self._rows.content_of(with_rows - later), self._stated_content(leaving - later)):
                     facts.update(links)
                     candidates.update(
                         link.child for link in set(links) - self._late(links) if self._may_leave(link.child)
@@ -392,10 +434,12 @@ class Sharing:
         """Returns the DIDs that neither their scope, their state nor a shared parent holds."""
         dids = {did for did in dids if self._may_leave(did)}
         dids -= shown_records(self._tx, dids) - self.recreated
-        dids -= {did for did, row in self._rows.read_states(dids).items() if row.opendata is not None}
-        holding = self._counting(links_among(self._rows.links_of(dids)))
+        private = set(self._twins(dids))
+        dids -= {did for did, row in self._rows.read_states(dids - private).items() if row.opendata is not None}
+        holding = self._counting(links_among(self._rows.links_of(dids - private)))
         if self._has_parked:  # a stated link also holds while its row waits
-            holding |= self._tx.inheritance.passing(links_among(self._parked(self._stated_about(dids))))
+            stated = self._parked(self._stated_about(dids)) | self._stated_about(private)
+            holding |= self._tx.inheritance.passing(links_among(stated))
         parents = set(map(did_of, holding))
         parents = self._shared(parents) - self._out(parents)
         return dids - {link.child for link in holding if did_of(link) in parents}
@@ -433,6 +477,9 @@ class Sharing:
 
     def _parked(self, facts: Collection[Fact]) -> set[Fact]:
         return set(facts).intersection(parked.among(self._tx.session, facts)) if facts and self._has_parked else set()
+
+    def _twins(self, dids: set[Did]) -> dict[Did, twins.Twin]:
+        return twins.among(self._tx, dids) if self._has_parked else {}
 
     def _is_own(self, did: Did) -> bool:
         return self._tx.charter.is_home(self._tx.me, did.scope)

@@ -87,6 +87,9 @@ class StatementMaker:
             public_rows = {fact: row for fact, row in public_rows.items() if retyped.isdisjoint(named_dids([fact]))}
 
         changes = self._changes_in(facts, public_rows, shown, unshared.retracted)
+        changes.update(
+            (did, Assert(did, entry.identity)) for did in unshared.claimed if (entry := _did_entry(rows, did))
+        )
         permitted = self.catalogue.allowed_statements(self.me, changes.values())
         forbidden = changes.keys() - {statement.key for statement in permitted}
         outdated_replicas = self._replicas_changed_without_grant(forbidden, public_rows, shown)
@@ -313,6 +316,11 @@ class StatementMaker:
     @cached_property
     def _disputed(self) -> set[Did]:
         return disputed_dids(self.tx)
+
+    def claim(self, did: Did, row: fields.Identity) -> list[Statement]:
+        """Returns what states a shown DID as this instance's too; nothing if it may not."""
+        claim = self.catalogue.allowed_statements(self.me, [Assert(did, row)])
+        return [*claim, *self._large_values_again(claim, self.catalogue.entries([did]))]
 
     def _large_values_again(self, statements: Sequence[Statement], shown: Entries) -> list[Statement]:
         """Returns the large values of the DIDs whose identity is among `statements`. A new

@@ -20,7 +20,7 @@ from nsync.core.namespace.ops import Assert, Grant, Retract, Statement
 from nsync.crdt import Dot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import internal
-from nsync.rucio_bridge import changed_fields, parked, waiting_states
+from nsync.rucio_bridge import changed_fields, parked, twins, waiting_states
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.drain import accepting
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant, as_before_grant
@@ -74,7 +74,10 @@ class _NewGrants:
         suspects = (fact for fact in self._suspects() if isinstance(fact, (Did, Attachment, Constituent)))
         for facts in FactSet(fact for fact in suspects if scope_of(fact) == self._scope).parts():
             shown = tx.catalogue.entries({*facts, *map(did_of, facts)})
-            changes = list(self._changes(facts, shown))
+            private = twins.among(tx, [fact for fact in facts if isinstance(fact, Did)])
+            # A twin must stay local also when the shared DID of its name has gone.
+            changes = [*self._changes(facts, shown), *(Assert(did, twin.row) for did, twin in private.items())]
+            shown = {fact: entry for fact, entry in shown.items() if fact not in private}
             known = {*BeforeGrant(tx).listed(facts), *(made.key for made in self._comparison.outruled(changes))}
             past = [change for change in self._newly_permitted(changes) if change.key not in known]
             withheld.add(tx.connection, (as_before_grant(change, fact_of(change.key) in shown) for change in past))
@@ -85,6 +88,7 @@ class _NewGrants:
     def _suspects(self) -> Iterator[Fact]:
         """Yields all facts whose rows may differ from the catalogue, and that could be shared."""
         yield from self._comparison.suspects(self._scope)
+        yield from parked.twins_in(self._tx.connection, self._scope)
         # In a scope that is private here, only open data and their content could.
         public = text("SELECT name FROM dids_opendata WHERE scope = :scope AND state = 'P'")
         for name in self._tx.connection.execute(public, {"scope": internal(self._scope)}).scalars().all():

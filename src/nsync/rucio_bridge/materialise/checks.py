@@ -32,7 +32,7 @@ from nsync.rucio_access.tables.rows import SCOPES, matches
 from nsync.rucio_access.tables.rse_changes import harmless_entry
 from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, rse_name
 from nsync.rucio_access.tables.scope_names import swapped
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge import parked, twins
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.store import schema
 from nsync.store.parked_codes import Reason, ReasonCode
@@ -58,7 +58,7 @@ class EntryChecks:
 
     def __init__(self, tx: RucioTransaction) -> None:
         self.session, self.rows, self.charter, self.instance = tx.session, tx.rows, tx.charter, tx.me.name
-        self._catalogue = tx.catalogue
+        self._tx, self._catalogue = tx, tx.catalogue
         self._private_scope_problems: dict[str, Optional[str]] = {}
         self._account_problems: dict[str, Optional[str]] = {}
         self._owner_problems: dict[str, Optional[str]] = {}
@@ -102,6 +102,8 @@ class EntryChecks:
         reasons |= self.taken_names(desired, fields.DOI, by_parked=False)
         for kind in {fact.tag for fact in desired}:
             reasons |= self.reasons(kind, {fact: entry for fact, entry in desired.items() if fact.tag == kind}, rows)
+        of_twins = twins.among(self._tx, [fact for fact in entries if isinstance(fact, Did)])
+        reasons.update((did, twin.reason) for did, twin in of_twins.items())
         return reasons | self.in_private_scopes(entries)
 
     def in_private_scopes(self, facts: Collection[Fact]) -> dict[Fact, Reason]:

@@ -6,8 +6,9 @@ not at all, and those of a PARTIAL batch each as soon as it fits.
 
 At the first fact that does not fit, the writing ends, and the other parts are only searched for
 more reasons. Then all is undone and parked. A fact *waits alone* if it is parked while the rest of
-its batch is written. A foreign RSE always does, and so do the facts of a batch that the operator
-has accepted partially (`parked.waiting_alone`). What depends on them by key waits with them.
+its batch is written. A foreign RSE always does, and a DID with a private twin (`twins`), and the
+facts of a batch that the operator has accepted partially (`parked.waiting_alone`). What depends on
+them by key waits with them.
 
 Each parked fact is stored with `had_row`, which says whether its own row was in this Rucio then. If
 not, a row that local users have made with that name must stay when the fact leaves the namespace.
@@ -32,12 +33,13 @@ from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge import outdated, parked
+from nsync.rucio_bridge import outdated, parked, twins
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTargets
 from nsync.rucio_bridge.materialise.checks import EntryChecks, erased_here
 from nsync.rucio_bridge.materialise.joining import FACTS, IsLocked, Joining
 from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.parked import Batch
+from nsync.store import withheld
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.parked_codes import BatchKind, Reason
 
@@ -73,6 +75,8 @@ class Parking:
         after it was released."""
         self._waiting_alone: dict[Fact, Reason] = {}
         """The facts that wait alone, with their reasons."""
+        self._twins: dict[Fact, twins.Twin] = {}
+        """The DIDs that wait alone for a private row of their name."""
         self._dependants: set[Fact] = set()
         """The facts that would fit, but wait for another one."""
         self._without_row: set[Fact] = set()
@@ -154,12 +158,15 @@ class Parking:
         atlas:f is parked at cms, because a user of cms has a private file of that name. When atlas
         erases its file, that of cms must stay.
         """
-        if not self._has_parked or not gone:
+        if not (self._has_parked or self._of_users) or not gone:
             return gone
         never_written = parked.among(self.session, gone, had_row=(False,))
         with_row = self.rows.read([fact for fact in gone if fact in never_written]).keys()
         by_nsync = self._removal.written_by_nsync(with_row)
         self._of_users |= with_row - by_nsync
+        # What users have published meanwhile under such a name can enter now.
+        freed = {did for did in with_row - by_nsync if isinstance(did, Did)}
+        self.unstated.update(row.fact for row in withheld.of(self._tx.connection, freed | self.rows.links_of(freed)))
         return [fact for fact in gone if (fact in by_nsync or fact not in never_written) and fact not in self._of_users]
 
     # ---- what does not fit, and what stays
@@ -235,14 +242,15 @@ class Parking:
 
     def take_out_alone(self, part: ChangedEntries, of_rses: bool = False) -> None:
         """Takes the facts that wait alone out of `part`, with those that depend on them by key, and
-        parks them. `of_rses`: only RSEs."""
+        parks them. `of_rses`: only RSEs, and what names a twin."""
         for did in self._joining.untouched & part.keys():
             del part[did]
             part.before.pop(did, None)
+        self._find_twins(part)
         taken_out = self._reasons_to_wait_alone(part, of_rses)
         if not taken_out:
             return
-        actual = self.rows.read(taken_out)
+        actual = self.rows.read([fact for fact in taken_out if self._twin_in(fact) is None])
         # A dependant whose row is here already has nothing to wait for.
         waiting = {fact: why for fact, why in taken_out.items() if fact in self._waiting_alone or fact not in actual}
         had_row = {fact for fact in waiting if is_row_of(actual.get(fact), part[fact])}
@@ -253,13 +261,35 @@ class Parking:
         for fact in taken_out:  # last, since the steps above read their entries
             del part[fact]
 
+    def _find_twins(self, part: ChangedEntries) -> None:
+        """Lets the DIDs wait alone that `part` names, and whose rows here are private (R7.27)."""
+        named = {end for fact in part for end in (fact, *ends_of(fact))} if self._has_parked else ()
+        waiting = twins.without_row(self._tx, [did for did in named if isinstance(did, Did)])
+        shown = self.catalogue.entries(waiting) if waiting else {}
+        if not self._is_captured:  # else the drain has judged these rows
+            shown.update((did, entry) for did in part if (entry := part[did] or part.before.get(did)))
+        found = twins.find(self._tx, shown, part.new, waiting)
+        hidden = parked.hidden(self.session, found)
+        for did in found.keys() - self.checks.in_private_scopes(found).keys() - hidden.keys():
+            if did in part and part[did] is None:
+                self._of_users.add(did)
+                continue
+            self._twins[did], self._waiting_alone[did] = found[did], found[did].reason
+            if not found[did].is_same_file:
+                self._without_row.add(did)
+
+    def _twin_in(self, fact: Fact) -> Optional[twins.Twin]:
+        """Returns the twin for which `fact` waits. The links of an equal file do not."""
+        ends = (self._twins[end] for end in ends_of(fact) if end in self._twins and end in self._without_row)
+        return self._twins.get(fact) or next(ends, None)
+
     def _reasons_to_wait_alone(self, part: ChangedEntries, of_rses: bool) -> dict[Fact, Reason]:
         """Returns the shown facts of `part` that wait alone, or depend on one that has no row."""
         reasons: dict[Fact, Reason] = {}
         if not self._waiting_alone:
             return reasons
         for fact, entry in part.items():
-            if entry is None or (of_rses and not isinstance(fact, Rse)):
+            if entry is None or (of_rses and not isinstance(fact, Rse) and self._twin_in(fact) is None):
                 continue
             reason = self._why_alone(fact)
             if reason is not None:
@@ -284,19 +314,23 @@ class Parking:
         return next((end for end in ends_of(fact) if end in self._without_row), None)
 
     def _park_each(self, reasons: Mapping[Fact, Reason], had_row: Collection[Fact]) -> None:
-        """Parks facts alone. A foreign RSE and its replicas have a batch of their own."""
+        """Parks facts alone. A foreign RSE and its replicas have a batch of their own, and so have
+        the DIDs of one instance that have twins."""
         batches: dict[Batch, dict[Fact, Reason]] = {}
         for fact, reason in reasons.items():
             cause = self._end_without_row(fact) or fact
             batch = self.batch
             if isinstance(cause, Rse) and cause.instance != self._instance:
                 batch = parked.batch_of_rse(cause)
+            elif (twin := self._twin_in(fact)) is not None:
+                batch = twin.batch
             batches.setdefault(batch, {})[fact] = reason
 
         for batch, its_reasons in batches.items():
             dependants = {fact for fact in its_reasons if self._is_dependant(fact)}
             is_new = parked.park_each(self.session, batch, its_reasons, self.now_ms, had_row, dependants)
             if is_new:
+                outdated.add_parked(self._tx, batch, dict.fromkeys(its_reasons.keys() & self._twins.keys(), False))
                 self._new_count += len(its_reasons)
                 self._new_reasons.update(sorted({reason.text for reason in its_reasons.values()})[:3])
 
@@ -405,7 +439,7 @@ class Parking:
         shown_in_private_scopes = {fact for fact in private if part[fact] is not None}
         refused = part.keys() & self.reasons.keys()
         waiting = targets.keys() | shown_in_private_scopes | refused
-        had_row = {fact for fact in waiting if is_row_of(actual.get(fact), part[fact])}
+        had_row = {fact for fact in waiting - private.keys() if is_row_of(actual.get(fact), part[fact])}
         had_row |= {fact for fact, entry in targets.items() if entry is None}  # these wait for their removal
 
         self.changed.note_waiting(part, actual, waiting)

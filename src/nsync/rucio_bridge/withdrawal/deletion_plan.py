@@ -20,14 +20,17 @@ from typing import NamedTuple
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Key, Replica, did_of
+from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.scope_names import KEPT_SCOPE
+from nsync.rucio_bridge import twins
 from nsync.rucio_bridge.withdrawal import own_content, stored_files
 from nsync.rucio_bridge.withdrawal.stored_files import DidRule, StoredReplica
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.queries import chunks
 
 NOT_OWN = "is in no scope of your organisation"
+TWIN = "is a private DID here, which only has the name of another instance's"
 
 
 class Need(NamedTuple):
@@ -78,7 +81,13 @@ class DeletionPlan(NamedTuple):
 
 
 def plan(tx: RucioTransaction, named: Collection[Did]) -> DeletionPlan:
-    """Plans the deletion of some DIDs. It reads only their content, and what lies above that."""
+    """Plans the deletion of some DIDs. It reads only their content, and what lies above that.
+    Raises ConfigError if one of them is a twin (R7.27)."""
+    if private := sorted(twins.now_or_before(tx, named)):
+        raise ConfigError(
+            f"nothing is changed: {private[0]} {TWIN}, and nsync never deletes that. Leave out --delete-files to"
+            " withdraw the shared DID"
+        )
     choice = choose(tx, named)
     rules = [rule for rule in stored_files.rules_of(tx, choice.going) if not rule.is_locked]
     locking = {lock.rule_id for lock in stored_files.locks_of(tx, choice.going)}
@@ -111,6 +120,7 @@ def choose(tx: RucioTransaction, dids: Collection[Did]) -> DeletionChoice:
     spared = dict.fromkeys(stored_files.safely_stored(tx, members - attached - named), "is stored outside its archive")
     spared.update({did: "is open data itself" for did in content if states[did].opendata})
     spared.update({did: NOT_OWN for did in content if not tx.charter.is_home(tx.me, did.scope)})
+    spared.update(dict.fromkeys(twins.now_or_before(tx, content), TWIN))
     needs = _needs(tx, links, inside)
     spared = _with_needed(spared, needs, named, content)
 

@@ -8,10 +8,11 @@ from typing import NamedTuple
 
 from sqlalchemy import select
 
-from nsync.core.namespace.keys import Attachment, Did, did_of
+from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
 from nsync.records.true_names import datasets_in, is_named_after, mark_in, may_have_true_name, uncorrected
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
+from nsync.rucio_bridge import outdated, parked, twins
 from nsync.store import schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.sql.queries import chunks
@@ -33,12 +34,15 @@ def own_content(tx: RucioTransaction, roots: Collection[Did], deleted: Collectio
     former: set[Attachment] = set()
     for root in sorted(roots, reverse=True):
         ever = links_ever(tx, [root])
-        content.update(dict.fromkeys(tx.rows.with_content(root).union(_uploaded(ever)).difference(roots), root))
+        content.update(dict.fromkeys(_with_content(tx, root).union(_uploaded(ever)).difference(roots), root))
         former |= ever
     needed, links = {}, set()
     for dids in chunks(sorted(content)):
-        links |= tx.inheritance.passing(tx.rows.links_above(dids))
-        needed.update({did: "is open data itself" for did, row in tx.rows.read_states(dids).items() if row.opendata})
+        private = twins.now_or_before(tx, dids)
+        with_rows = set(dids) - private
+        links |= tx.inheritance.passing(tx.rows.links_above(with_rows) | _waiting_links_above(tx, set(dids)))
+        states = {**tx.rows.read_states(with_rows), **tx.catalogue.entries(private)}
+        needed.update({did: "is open data itself" for did in dids if getattr(states.get(did), "opendata", None)})
         needed.update({did: "belongs to another home" for did in dids if not tx.charter.is_home(tx.me, did.scope)})
     links -= tx.inheritance.of_other_members(link for link in links if link.child in deleted)
     children = children_by_parent(links)
@@ -51,6 +55,26 @@ def own_content(tx: RucioTransaction, roots: Collection[Did], deleted: Collectio
             needed.setdefault(did, f"is also in {holder}")
     needed.update(left_behind(tx, roots, former, {*roots, *content}))
     return OwnContent({did: root for did, root in content.items() if did not in needed}, needed)
+
+
+def _with_content(tx: RucioTransaction, root: Did) -> set[Did]:
+    """Returns `root` with all that lies in it. The row of a twin is not the shared DID (R7.27), so
+    the catalogue says what that contains, and in which collections it lies."""
+    reached, level = {root}, {root}
+    while level:
+        private = twins.now_or_before(tx, level)
+        links = {*tx.rows.links_in(level - private)}
+        if stated := level if parked.has_twins(tx.connection) else private:
+            shown = tx.catalogue.entries(list(tx.catalogue.links_to(stated)))
+            links.update(link for link in shown if isinstance(link, (Attachment, Constituent)))
+        level = {link.child for link in links} - reached
+        reached |= level
+    return reached
+
+
+def _waiting_links_above(tx: RucioTransaction, dids: set[Did]) -> set[Attachment]:
+    """Returns the links above DIDs that may lack their rows, since one end has a twin."""
+    return outdated.shown_links_above(tx.catalogue, dids) if parked.has_twins(tx.connection) else set()
 
 
 def leaving_with(tx: RucioTransaction, roots: Collection[Did], deleted: Collection[Did]) -> set[Did]:
@@ -81,7 +105,7 @@ def shared_among(tx: RucioTransaction, dids: Collection[Did]) -> list[Did]:
 
 def links_ever(tx: RucioTransaction, roots: Collection[Did]) -> set[Attachment]:
     """Returns the links that Rucio's history or the logs have in `roots` and their collections."""
-    collections = tx.rows.collections_below(roots, set)
+    collections = tx.rows.collections_below(roots, lambda dids: dids - twins.now_or_before(tx, dids))
     stated = (link for link in tx.catalogue.links_to(collections) if isinstance(link, Attachment))
     return {*_history(tx, collections), *stated}
 

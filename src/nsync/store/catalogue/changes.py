@@ -50,6 +50,8 @@ _DIFFERENCES = text(
 
 _Listed = tuple[bytes, Optional[bytes], Optional[bytes]]
 """Stands for a `ChangedFact` without its kind."""
+_UNCHANGED = b""
+"""Stands for the earlier entry of a fact that is listed although its entry has not changed."""
 
 
 class ChangedEntries(dict[Fact, Optional[Entry]]):
@@ -59,6 +61,9 @@ class ChangedEntries(dict[Fact, Optional[Entry]]):
         super().__init__()
         self.before: dict[Fact, Entry] = {}
         """The entries that DIDs had before the change, if they were shown."""
+        self.new: set[Fact] = set()
+        """The facts that were not shown before, if they are DIDs. One that is only to be written
+        again is neither here nor in `before`."""
 
 
 ReadEntries = Callable[[Collection[Fact]], Mapping[Fact, Entry]]
@@ -133,10 +138,10 @@ class Changes:
         """Returns the number of facts in one list."""
         return self._counts.get(list_, 0)
 
-    def add(self, facts: Iterable[Fact], list_: Optional[int] = None) -> None:
+    def add(self, facts: Iterable[Fact], list_: Optional[int] = None, are_new: bool = False) -> None:
         """Adds `facts` to the lists of their kinds, or all of them to `list_`."""
-        self.is_exact = False
-        self._append([(fact.tag if list_ is None else list_, *long_keys.key_columns(fact), None) for fact in facts])
+        self.is_exact, was = False, None if are_new else _UNCHANGED
+        self._append([(fact.tag if list_ is None else list_, *long_keys.key_columns(fact), was) for fact in facts])
 
     def put(self, facts: Sequence[ChangedFact]) -> None:
         """Adds facts in their stored form, each with its list. Call it whenever entries have
@@ -196,8 +201,10 @@ class Changes:
         part = ChangedEntries()
         for key, _, was in rows:
             fact, entry = facts_by_key[key]
-            if was is not None and fact not in part:  # of a fact that is listed twice, the first row counts
+            if was and fact not in part:  # of a fact that is listed twice, the first row counts
                 part.before[fact] = entry_from_wire(fact, codec.load(was))
+            elif was is None and fact not in part.before:
+                part.new.add(fact)
             part[fact] = entry
         return part, after + len(rows)
 
