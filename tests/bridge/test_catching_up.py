@@ -30,6 +30,7 @@ from tests.support.bridge.foreign_links import (
     suspend,
 )
 from tests.support.bridge.kept_copies import found
+from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.bridge.taking_back import change, withdraw
 from tests.support.databases.instances import common_rows, settle
 from tests.support.fixed_keys import AUTHOR
@@ -110,6 +111,7 @@ def test_the_rows_of_many_changesets_are_written_once(either):
 def test_only_the_changeset_that_does_not_fit_is_parked(federation):
     atlas, cms, _ = federation
     cms.add_files("atlas", ["taken"], adler32="0000beef")
+    left_by_a_pilot(cms, "taken")
     for name in ("before", "taken", "after"):
         atlas.add_files("atlas", [name])
         atlas.work()

@@ -15,6 +15,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.keys import Attachment, Did, Replica, Rse
 from tests.support.bridge.foreign_links import collection, container, files, make_public, public_files
+from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.databases.instances import ROOT, Instance, settle
 from tests.support.merge_rules import DOI_RULE
 from tests.support.web.guest_server import serving
@@ -172,6 +173,7 @@ def test_what_hangs_on_a_parked_did_waits_with_it(federation: list[Instance]) ->
 def test_a_parked_changeset_stays_whole_when_a_part_of_it_changes(federation: list[Instance]) -> None:
     atlas, cms, belle2 = federation
     cms.add_files("atlas", ["f1"], 7, "00000007")
+    left_by_a_pilot(cms, "f1")
     atlas.add_files("atlas", ["f1", "f2"], 1, "00000001")
     atlas.add_did("atlas", "d1")
     atlas.attach("atlas", "d1", [("atlas", "f1"), ("atlas", "f2")])
@@ -200,16 +202,16 @@ def test_an_rse_of_the_same_name_parks_what_stands_at_it(federation: list[Instan
     assert atlas.rows() == cms.rows() == belle2.rows()
 
 
-def test_a_did_of_the_same_name_parks_the_changeset_until_it_is_renamed(federation: list[Instance]) -> None:
+def test_a_private_did_of_the_same_name_parks_the_shared_one_until_it_is_erased(federation: list[Instance]) -> None:
     atlas, cms, belle2 = federation
     cms.add_files("atlas", ["f1"], 7, "00000007")
     atlas.add_files("atlas", ["f1"], 1, "00000001")
     atlas.add_did("atlas", "d1")
     atlas.attach("atlas", "d1", [("atlas", "f1")])
     settle(federation)
-    assert "exists here as file of 7 bytes" in cms.parked()[Did("atlas", "f1")]
-    assert Did("atlas", "d1") in cms.parked()
-    assert names_in(cms, "atlas") == {"f1"}
+    assert "exists here as a private file of 7 bytes" in cms.parked()[Did("atlas", "f1")]
+    assert names_in(cms, "atlas") == {"f1", "d1"}
+    assert cms.children("atlas", "d1") == set()
     assert sizes(federation, "f1", "atlas") == [[1], [7], [1]]
     cms.delete_replicas("atlas", ["f1"])
     assert cms.bridge.retry_parked(cms.now_ms).released == 1

@@ -29,6 +29,7 @@ from nsync.testbed.programs.rounds import ROUNDS
 from tests.support.bridge.curating import compare, key, set_meta
 from tests.support.bridge.drift import diff
 from tests.support.bridge.kept_copies import kept, mirror
+from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import REFUSALS, ROOT, settle
 from tests.support.databases.killed_processes import at, failpoint
@@ -158,6 +159,7 @@ def test_repairs_and_parked_batches_are_written_while_the_rows_are_read(members)
     settle([atlas, cms])
     cms.edit("UPDATE dids SET project = 'drift' WHERE scope = 'atlas'")
     cms.add_files("atlas", ["clash"], size=1)
+    left_by_a_pilot(cms, "clash")
     atlas.add_files("atlas", ["clash"], size=2)
     atlas.edit("UPDATE dids SET campaign = 'waits' WHERE scope = 'atlas'")
     settle([atlas, cms])

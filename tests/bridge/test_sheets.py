@@ -29,6 +29,7 @@ from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.materialise import sheet_rows
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.store.sql.transactions import writing
+from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.databases.instances import ROOT, Instance, cycle, settle
 from tests.support.databases.prepared import Prepared
 from tests.support.plugins.repetitions import seeds
@@ -412,6 +413,7 @@ def test_if_one_file_does_not_fit_all_wait_with_its_reason(
     use_sheets(monkeypatch)
     atlas, cms, _ = federation
     cms.add_files("atlas", ["f07"], size=1)
+    left_by_a_pilot(cms, "f07")
     release(atlas)
     settle(federation)
     parked = cms.parked()

@@ -15,6 +15,7 @@ from nsync.core.namespace.ops import decode_op
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drain import new_files
 from nsync.store.sql.transactions import writing
+from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.bridge.small_datasets import add_all_cases, add_small_datasets, files_of, make_public
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import Instance, settle
@@ -108,6 +109,7 @@ def test_shared_files_in_a_dataset_that_becomes_public_are_stated_once(federatio
 def test_one_misfit_among_many_small_datasets_is_named(federation: list[Instance]) -> None:
     atlas, cms, _ = federation
     cms.add_files(SHARED, ["d004.f1"], size=1)
+    left_by_a_pilot(cms, "d004.f1")
     add_small_datasets(atlas, SHARED, 8)
     settle([atlas, cms])
     causes = [str(fact) for fact, reason in cms.parked().items() if "exists here as file of 1 bytes" in reason]

@@ -24,6 +24,7 @@ from tests.planted.log_faults import LOG_FAULTS
 from tests.planted.public_faults import PUBLIC_FAULTS
 from tests.planted.sharing_faults import GRANTEE_FAULTS, SHARING_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
+from tests.planted.twin_faults import TWIN_FAULTS
 from tests.planted.verify_faults import VERIFY_FAULTS
 from tests.planted.whole_faults import WHOLE_FAULTS
 from tests.support.plugins.repetitions import sampled
@@ -38,6 +39,7 @@ ALL = [
     *KEEPING_FAULTS,
     *DELETION_FAULTS,
     *SHARING_FAULTS,
+    *TWIN_FAULTS,
     *VERIFY_FAULTS,
     *PUBLIC_FAULTS,
     *FOLLOWER_FAULTS,
@@ -90,7 +92,7 @@ def is_caught(test: Callable[[], None]) -> bool:
 
 @pytest.mark.parametrize(
     "fault",
-    sampled([*DELETION_FAULTS[:3], *GRANTEE_FAULTS], ALL),
+    sampled([*DELETION_FAULTS[:3], *GRANTEE_FAULTS, *TWIN_FAULTS], ALL),
     ids=lambda fault: f"{fault.name} -> {fault.caught_by}",
 )
 def test_a_planted_fault_is_caught(

@@ -159,7 +159,7 @@ def accept(batch: str, partial: bool, merge: bool, dry_run: bool, yes: bool, jso
     if error is not None and not preview.written and not dry_run:
         fail(f"{batch} is not accepted: {error.reason}; {ERROR_ADVICE}")
     if not json_:
-        name = Batch(batch, BatchKind.PARTIAL).name
+        name = Batch.named(batch, BatchKind.PARTIAL).name
         click.echo(
             f"{counted(preview.written, 'fact')} of {batch} can be written,"
             f" {len(preview.rest)} will stay parked as '{name}':"

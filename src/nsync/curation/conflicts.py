@@ -31,7 +31,7 @@ from nsync.rucio_bridge.parked import ParkedFact, locked_batches
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS
 from nsync.store.logs import progress
-from nsync.store.parked_codes import ERROR_ADVICE, LOCK_ADVICE, BatchKind
+from nsync.store.parked_codes import ERROR_ADVICE, LOCK_ADVICE, BatchKind, ReasonCode
 from nsync.store.sql.long_keys import key_in
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import reading
@@ -266,8 +266,7 @@ class Unresolved:
             with scope_names.in_effect(self._tx.connection):
                 here, shown = rows.read(wanted), self._tx.catalogue.entries(wanted)
             yield from (
-                {**fact_json(parked_fact), "here": _row(here.get(parked_fact.fact), shown.get(parked_fact.fact))}
-                for parked_fact in part
+                {**fact_json(row), "here": _row(here.get(row.fact), shown.get(row.fact), row.code)} for row in part
             )
 
     def missing(self, note: RemovalNote) -> list[str]:
@@ -353,11 +352,13 @@ def fact_json(row: ParkedFact) -> dict[str, Any]:
     }
 
 
-def _row(row: Optional[Entry], shown: Optional[Entry]) -> str:
+def _row(row: Optional[Entry], shown: Optional[Entry], code: ReasonCode) -> str:
     if row is None:
         return "no row"
     if isinstance(row, DidEntry) and isinstance(shown, DidEntry) and not row.identity.agrees(shown.identity):
         return f"another DID of this name: {row.identity}"
+    if isinstance(row, DidEntry) and code is ReasonCode.TWIN:
+        return f"another DID of this name: a private {row.identity}"
     return "it has a row"
 
 

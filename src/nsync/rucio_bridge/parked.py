@@ -309,6 +309,11 @@ def has_twins(connection: Connection) -> bool:
     return connection.execute(select(_PARKED.key).where(_IS_TWIN).limit(1)).first() is not None
 
 
+def twins_among(connection: Connection, dids: Collection[Did]) -> set[Fact]:
+    """Returns those of `dids` that are parked for private rows of their names."""
+    return set(coded_reasons(connection, dids, _IS_TWIN)) if dids and has_twins(connection) else set()
+
+
 def twins_in(connection: Connection, scope: str) -> list[Fact]:
     """Returns the DIDs of a scope that are parked for private rows of their names."""
     query = select(_PARKED.key, _PARKED.whole).where(_PARKED.scope == scope, _PARKED.name.is_not(None), _IS_TWIN)
@@ -427,7 +432,9 @@ def accept(session: Session, name: str) -> tuple[Batch, int]:
     if row is None:
         raise ConfigError(f"nothing is parked as {name!r}; 'nsync conflict list' lists the parked batches")
     batch = Batch.in_row(row)
-    if batch.kind is not BatchKind.WHOLE:
+    # Older releases parked a twin's changeset as a whole, so programs may still accept it.
+    of_twins = select(_PARKED.key).where(_PARKED.batch == name, _IS_TWIN).limit(1)
+    if batch.kind is not BatchKind.WHOLE and session.execute(of_twins).first() is None:
         raise ConfigError(why_not_accepted(name, batch.kind))
     _make_partial(session, batch)
     return batch.as_kind(BatchKind.PARTIAL), row.facts
@@ -508,6 +515,12 @@ def change_reason(session: Session, facts: Collection[Fact], reason: Reason) -> 
     for chunk in chunks(sorted(map(key_column, facts))):
         changed = schema.parked.update().where(_among(session, chunk))
         session.execute(changed.values(reason=reason.text, code=reason.code.value, withdrawal=reason.withdrawal))
+
+
+def note_without_row(session: Session, facts: Collection[Fact]) -> None:
+    """Corrects parked facts whose rows have turned out to be other data."""
+    for chunk in chunks(sorted(map(key_column, facts))):
+        session.execute(schema.parked.update().where(_among(session, chunk), ~_IS_LEFTOVER).values(had_row=False))
 
 
 def release(session: Session, facts: Collection[Fact]) -> list[Fact]:

@@ -20,11 +20,11 @@ made anew. So the rows that releases up to 0.7.0 have merged stay shared.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from rucio.common.types import InternalAccount
-from sqlalchemy import Connection, select
+from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.readings import SlotReader
@@ -33,9 +33,8 @@ from nsync.core.namespace.fields import FILE, Identity
 from nsync.core.namespace.keys import Attribute, Did, Fact, did_of, ends_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
-from nsync.rucio_access.tables import accounts
+from nsync.rucio_access.tables import accounts, scope_names
 from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
-from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import outdated, parked
 from nsync.store import schema, withdrawn, withheld
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
@@ -70,7 +69,7 @@ class Twin(NamedTuple):
     @property
     def reason(self) -> Reason:
         """Returns why the shared DID is parked, with the ways out. Rucio cannot rename a DID."""
-        local_name = shlex.quote(f"{swapped(self.did.scope)}:{self.did.name}")
+        local_name = shlex.quote(f"{scope_names.swapped(self.did.scope)}:{self.did.name}")
         text = (
             f"{self.did} exists here as a private {self.row} of account {self.account!r}, which stays private. So the"
             f" {self.shared.identity} that {self.shared.origin} shares under this name is parked. To get it, make the"
@@ -88,10 +87,14 @@ class _LocalRow(NamedTuple):
     """Whether it was made after `begin`."""
 
 
-def begin(connection: Connection) -> None:
-    """Notes once that no row is merged by accident from now on."""
-    if named_values.read(connection, _SINCE) is None:
-        named_values.write(connection, _SINCE, str(utc_now()).encode())
+def begin(tx: RucioTransaction, in_private_scopes: Callable[[Collection[Fact]], Collection[Fact]]) -> None:
+    """Notes once that no row is merged by accident from now on. Earlier releases have parked the
+    DIDs of a private scope as if its rows were theirs."""
+    if named_values.read(tx.connection, _SINCE) is None:
+        named_values.write(tx.connection, _SINCE, str(utc_now()).encode())
+        with scope_names.in_effect(tx.connection):
+            for dids in parked.dids_with_rows(tx.session):
+                parked.note_without_row(tx.session, in_private_scopes(dids))
 
 
 def find(

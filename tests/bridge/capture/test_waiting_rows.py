@@ -8,6 +8,7 @@ import pytest
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Attachment, Did
 from tests.support.bridge.foreign_links import WRITE, attach, audit, collection, container, files, grant, make_public
+from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle
 
@@ -28,8 +29,9 @@ def pair(federation):
 
 
 def park_at_the_home(atlas, cms):
-    """Adds a file to the next changeset of cms whose name a private dataset has at atlas."""
+    """Adds a file to the next changeset of cms whose name a dataset has at atlas."""
     atlas.add_did(SCOPE, "clash")
+    left_by_a_pilot(atlas, "clash")
     attach(cms, D2, files(cms, SCOPE, "clash"))
     settle([atlas, cms])
 

@@ -11,6 +11,7 @@ import pytest
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.signing import verify
 from nsync.store.catalogue import changes
+from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.databases.instances import EXPRESSION, Instance, everything, settle
 from tests.support.fixed_keys import CHARTER, KEYS
 
@@ -95,6 +96,7 @@ def test_what_does_not_fit_is_parked_whole_in_whatever_part_it_comes(
             " obsolete, suppressed, purge_replicas, transient, created_at, updated_at) VALUES ('atlas', 'd1.f4',"
             " 'root', 'F', 1, '00000009', 'A', FALSE, FALSE, FALSE, FALSE, TRUE, FALSE, '2026-01-01', '2026-01-01')"
         )
+    left_by_a_pilot(cms, "d1.f4")
     before = everything(cms)
     atlas.publish_dataset("atlas", "d1", files=5)
     settle(either)

@@ -169,7 +169,7 @@ def test_who_retracts_what_never_fitted_here_removes_nothing(instances: list[Ins
     cms.add_did(SHARED, "d2")
     atlas.add_did(SHARED, "d1", DIDType.CONTAINER)
     settle(instances)
-    assert "exists here as dataset" in cms.parked()[Did(SHARED, "d1")]
+    assert "exists here as a private dataset" in cms.parked()[Did(SHARED, "d1")]
     atlas.delete_did(SHARED, "d1")
     settle(instances)
     cms.bridge.retry_parked(cms.now_ms)

@@ -10,7 +10,7 @@ from rucio.core.rse import add_rse
 
 from nsync.core.namespace.keys import Attachment, Did, Rse
 from nsync.errors import ConfigError
-from tests.support.bridge.parking import SHARED, accept, batches, park_a_dataset
+from tests.support.bridge.parking import SHARED, accept, batches, left_by_a_pilot, park_a_dataset
 from tests.support.databases.instances import Instance, everything, settle
 
 
@@ -82,6 +82,7 @@ def test_what_comes_later_and_does_not_fit_itself_waits_as_a_whole(instances: li
     accept(cms, batch)
     rest = batches(cms)
     cms.add_files(SHARED, ["f5"], 7, "00000007")
+    left_by_a_pilot(cms, "f5")
     atlas.add_files(SHARED, ["f5", "f6"])
     atlas.add_did(SHARED, "d2")
     atlas.attach(SHARED, "d2", [(SHARED, name) for name in ("f1", "f5", "f6")])

@@ -21,6 +21,7 @@ from rucio.db.sqla.constants import AccountType, IdentityType, OpenDataDIDState
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attribute, Did, Identity, Protocol, Replica, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract
+from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.plugins.repetitions import sampled
 
@@ -75,6 +76,7 @@ def private_scope(cms: Instance, atlas: Instance) -> None:
 
 def other_content(cms: Instance, atlas: Instance) -> None:
     atlas.add_files("cms", ["f1"], 7, "00000007")
+    left_by_a_pilot(atlas, "f1")
     cms.add_files("cms", ["f1"])
 
 

@@ -13,7 +13,7 @@ from nsync.store.sql import lock_waits
 from tests.support.bridge.curating import set_meta, set_open_data
 from tests.support.bridge.foreign_links import attach, collection, container, files, suspend
 from tests.support.bridge.held_copies import hold
-from tests.support.bridge.parking import accept, batches
+from tests.support.bridge.parking import accept, batches, left_by_a_pilot
 from tests.support.bridge.storage import add_rse, protocol
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle
@@ -47,6 +47,7 @@ def outdated(at):
 
 def take_a_name(atlas, cms, name="d"):
     cms.add_files(S, [f"{name}.f1"], size=7)
+    left_by_a_pilot(cms, f"{name}.f1")
     atlas.publish_dataset(S, name)
     return lambda: cms.delete_replicas(S, [f"{name}.f1"])
 
@@ -146,6 +147,7 @@ def test_a_change_that_needs_two_batches_lets_neither_wait_for_the_other(federat
 def test_later_content_is_written_in_one_transaction_with_its_parked_dataset(federation):
     atlas, cms = pair = federation[:2]
     cms.add_files(S, ["f"], size=7)
+    left_by_a_pilot(cms, "f")
     collection(atlas, D, files(atlas, S, "f"))
     settle(pair)
     attach(atlas, D, files(atlas, S, "later"))
@@ -161,7 +163,7 @@ def test_hiding_spares_the_local_did_that_has_the_name(federation):
     settle(pair)
     with pytest.raises(ConfigError, match="local DID"):
         cms.bridge.hide(Did(S, "d.f1"), cms.now_ms)
-    assert cms.names(S) == {"d.f1"}
+    assert cms.query("SELECT did_type FROM dids WHERE name = 'd.f1'") == [("D",)]
 
 
 def test_a_doi_that_the_same_change_frees_blocks_nothing(federation):

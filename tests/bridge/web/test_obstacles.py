@@ -15,6 +15,7 @@ from nsync.rucio_bridge import catching_up
 from nsync.store.sql import lock_waits
 from tests.support.bridge.curating import set_meta, set_open_data
 from tests.support.bridge.foreign_links import collection, container, make_public, suspend
+from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.bridge.taking_back import change, withdraw
 from tests.support.databases.crossing import never_free_together
 from tests.support.databases.instances import settle
@@ -81,6 +82,7 @@ def steady_load(_, cms):
 @contextmanager
 def clash(atlas, cms):
     cms.add_did(*CLASH.names, DIDType.CONTAINER)
+    left_by_a_pilot(cms, CLASH.name)
     make_public(atlas, collection(atlas, CLASH, []))
     yield
     cms.delete_did(*CLASH.names)

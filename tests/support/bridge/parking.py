@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from rucio.common.types import InternalAccount
+from rucio.core.account import account_exists, add_account
+from rucio.db.sqla.constants import AccountType
+
 from nsync.core.namespace.keys import Fact
 from nsync.rucio_bridge import parked
 from tests.support.databases.instances import Instance, settle
@@ -18,6 +22,15 @@ def batches(instance: Instance) -> dict[str, set[Fact]]:
         return found
 
 
+def left_by_a_pilot(at: Instance, name: str) -> None:
+    """Gives a row to an account of an earlier installation. It is then no private twin, which would
+    let the rest of a changeset pass, and not this node's to remove."""
+    with at.session() as session:
+        if not account_exists(InternalAccount("nsync-pilot"), session=session):
+            add_account(InternalAccount("nsync-pilot"), AccountType.SERVICE, None, session=session)
+    at.edit("UPDATE dids SET account = 'nsync-pilot' WHERE name = :name", unheard=True, name=name)
+
+
 def park_a_dataset(instances: list[Instance]) -> str:
     """Parks a dataset of atlas at cms, because cms has another file with the name of one of its
     three files. Returns the batch."""
@@ -26,6 +39,7 @@ def park_a_dataset(instances: list[Instance]) -> str:
     atlas.add_scope(SHARED)
     settle(instances)
     cms.add_files(SHARED, ["f1"], 7, "00000007")
+    left_by_a_pilot(cms, "f1")
     atlas.add_files(SHARED, ["f1", "f2", "f3"], 1, "00000001")
     atlas.add_did(SHARED, "d1")
     atlas.attach(SHARED, "d1", [(SHARED, name) for name in ("f1", "f2", "f3")])

@@ -16,7 +16,8 @@ second copy of belle2 has no users, so its rows say what the others must have to
 from __future__ import annotations
 
 import random
-from contextlib import suppress
+import re
+from contextlib import contextmanager, suppress
 
 from rucio.db.sqla.constants import DIDType
 
@@ -30,6 +31,7 @@ from tests.support.bridge.curating import set_meta, set_open_data, settle_and_co
 from tests.support.bridge.taking_back import taking
 from tests.support.databases.instances import REFUSALS
 from tests.support.databases.polled import ask_for_audit
+from tests.support.databases.prepared import copied
 from tests.support.histories import acts, facts, twins
 from tests.support.histories.acts import HOME, OTHER, PEER, SCOPE, USER_ACTS
 from tests.support.histories.twins import PrivatePart, mark
@@ -246,7 +248,8 @@ class TwinWorld:
             answers = twins.anonymous_answers(client, [(SCOPE, name) for name in NAMES if name in at.names(SCOPE)])
         twins.require_no_mark(f"a reader at {at.name}", answers)
         files = [name for name in self.twins[at.name] if name.startswith("f")]
-        offered = [name for name in files for answer in answers.values() if f'/{name}"' in answer]
+        at_own_disk = re.compile(rf"rse-{at.name}/[\w./]*/(f\d)")
+        offered = set(files).intersection(at_own_disk.findall(repr(answers)))
         assert not offered, f"a reader at {at.name} gets an address of {offered}"
 
     def _require_the_rest(self, at):
@@ -307,3 +310,14 @@ def walk(world, seed, steps):
 def _check(world):
     world.check()
     world.done.append(",")
+
+
+@contextmanager
+def twin_world(prepared, directory):
+    """Yields a world on copies of prepared databases."""
+    (directory / "observer").mkdir()
+    with (
+        prepared.copied(directory) as instances,
+        copied(prepared.server, prepared.places[PEER], directory / "observer", PEER, []) as observer,
+    ):
+        yield TwinWorld(instances, observer)
