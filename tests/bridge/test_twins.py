@@ -138,6 +138,11 @@ def test_a_private_row_in_the_place_of_an_erased_foreign_one_is_a_twin(world):
     assert belle2.children(*D1.names) == {"f1"}
 
 
+def test_a_shared_file_arrives_once_the_reaper_has_taken_its_twin(world):
+    world.play(f"belle2: twin f1 + {OF_ATLAS}, belle2: give-up f1")
+    assert world.instances["belle2"].query("SELECT bytes FROM dids WHERE name = 'f1'") == [(1,)]
+
+
 def test_an_equal_file_is_one_file_and_keeps_its_own_until_the_home_publishes_it(prepared_sqlite, tmp_path):
     with twin_world(prepared_sqlite, tmp_path) as world:
         atlas, _, belle2 = instances = list(world.instances.values())
@@ -165,7 +170,7 @@ def test_a_file_without_an_equal_checksum_is_withheld_from_the_homes_record(worl
     world.play("create d2 + create f2 + attach d2 f2 + attach d2 f1 + close d2 + publish d2")
     assert belle2.children(*D2.names) == {"f2"}
     assert [(row.fact, row.code) for row in withheld_at(atlas)] == [(Attachment(D2, F1), "twin")]
-    assert str(F1) in " ".join(problem.text for problem in status(atlas, instances).problems)
+    assert f"'rucio replica remove {F1} --rse RSE'" in " ".join(one.text for one in status(atlas, instances).problems)
 
 
 def test_a_grantees_equal_file_from_before_its_grant_keeps_its_values(world):

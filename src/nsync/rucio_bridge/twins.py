@@ -70,14 +70,30 @@ class Twin(NamedTuple):
     def reason(self) -> Reason:
         """Returns why the shared DID is parked, with the ways out. Rucio cannot rename a DID."""
         local_name = shlex.quote(f"{scope_names.swapped(self.did.scope)}:{self.did.name}")
+        merge = f"'nsync conflict accept {shlex.quote(str(self.did))} --merge'"
+        if self.is_same_file:
+            return Reason(
+                ReasonCode.TWIN,
+                f"{self.shared.origin} shares {self.did}, which is a private file of account {self.account!r} here. Its"
+                f" metadata and replicas stay private, so readers get it only from other members. To share them, run"
+                f" {merge}",
+            )
+        if self.row.type == FILE:
+            way_out = (
+                "upload the local one under another name, attach that in its place, end its rules, and let the reaper"
+                f" delete each replica: 'rucio replica remove {local_name} --rse RSE'"
+            )
+        else:
+            way_out = (
+                "make the local one again under another name, with its content and rules, and erase it:"
+                f" 'rucio did remove {local_name}'"
+            )
         text = (
             f"{self.did} exists here as a private {self.row} of account {self.account!r}, which stays private. So the"
-            f" {self.shared.identity} that {self.shared.origin} shares under this name is parked. To get it, make the"
-            " local one again under another name, with its content and rules, and erase it:"
-            f" 'rucio did remove {local_name}'"
+            f" {self.shared.identity} that {self.shared.origin} shares under this name is parked. To get it, {way_out}"
         )
         if self.row.agrees(self.shared.identity):
-            text += f". If both are meant to be one, run 'nsync conflict accept {shlex.quote(str(self.did))} --merge'"
+            text += f". If both are meant to be one, run {merge}"
         return Reason(ReasonCode.TWIN, release.adapt_commands(text))
 
 

@@ -77,6 +77,9 @@ class TwinWorld:
         self.twins = {one.name: {} for one in instances}
         """For each instance, the names of its twins, each with the DIDs that were made with it."""
         self.done, self._is_granted, self._frames, self._with_taken_doi = [], False, set(), set()
+        self._same_files = set()
+        self._erased_by_grantee = set()
+        """The rows that cms may lack, since its operator must confirm such erasures (R3.4)."""
         atlas = self.instances[HOME]
         atlas.add_scope(SCOPE)
         atlas.publish_dataset(SCOPE, "first", files=1)
@@ -114,7 +117,10 @@ class TwinWorld:
             USER_ACTS[act.verb](at, *act.dids)
             if act.verb == "doi":
                 set_open_data(at, *act.dids, record_id=NAMES.index(act.dids[0].name) + 1)
-        return facts.rows_at(at) != before
+        after = facts.rows_at(at)
+        if (at.name, act.verb) == (OTHER, "erase"):
+            self._erased_by_grantee |= before - after
+        return after != before
 
     def _mirror(self, at, did):
         with at.bridge.database.reading() as tx:
@@ -156,14 +162,16 @@ class TwinWorld:
         self.private[at.name].require_unchanged()
         _run_daemons(at)
         self.twins[at.name][name] = made
+        self._same_files.update(same_files)
         self.private[at.name].watch(made, same_files)
 
     def _give_up(self, at, did):
-        if did.name not in self.twins[at.name] or did.name.startswith("f"):
+        """Does what `nsync status` advises."""
+        if did.name not in self.twins[at.name] or did.names in self._same_files:
             return False
         made = self.twins[at.name].pop(did.name)
         at.delete_did(*made[1])
-        at.delete_did(*did.names)
+        USER_ACTS["reap" if did.name.startswith("f") else "expire"](at, did)
         daemons.run(at, "judge-evaluator")
         self.private[at.name].forget(made)
         self.twins[at.name][f"former {did.name}"] = made
@@ -259,6 +267,7 @@ class TwinWorld:
             return
         private = {f"{SCOPE}:{name}" for name in self.twins[at.name]}
         shared = {fact for fact in facts.rows_at(self._observer) if fact.kind in (DID, LINK)}
+        shared -= self._erased_by_grantee if at.name == OTHER else set()
         lacking = [fact for fact in shared - facts.rows_at(at) if private.isdisjoint(fact.dids)]
         assert not lacking, f"{at.name} lacks {facts.in_words(lacking)}"
 
