@@ -322,6 +322,7 @@ _NODE_VALUES = (
     "connected RSEs",
     "lent RSEs",
     "readable RSEs",
+    "twins since",
     "collation of the sums",
 )
 """The stored values that are random, have generated ids, or are written only by a running node."""

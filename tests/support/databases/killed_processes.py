@@ -385,8 +385,8 @@ def everything(instance: KillableInstance) -> Dump:
                 rows = connection.execute(text(f"SELECT {', '.join(columns)} FROM {table}"))
                 plain = (tuple(rses.get(value, value) for value in map(_plain, row)) for row in rows)
                 found[table] = sorted(plain, key=repr)
-    if "nsync_kept" in found:
-        found["nsync_kept"] = [row for row in found["nsync_kept"] if row[0] != "readable RSEs"]  # it has their ids
+    if "nsync_kept" in found:  # these have ids and a time
+        found["nsync_kept"] = [row for row in found["nsync_kept"] if row[0] not in ("readable RSEs", "twins since")]
     return found
 
 

@@ -58,7 +58,7 @@ def plan_merge(tx: RucioTransaction, did: Did) -> MergePlan:
     shared = stated_values(twin.shared)
     values = {field: value for field, value in stated_values(row).items() if value != shared.get(field)}
     content: list[Did] = []
-    rses = set()
+    rses: set[str] = set()
     for dids in chunks(sorted(tx.rows.with_content(did))):
         shown = tx.catalogue.entries(dids).keys() - twins.among(tx, dids).keys()
         private = [one for one in dids if one not in shown]

@@ -13,6 +13,7 @@ from nsync.records.true_names import datasets_in, is_named_after, mark_in, may_h
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_bridge import outdated, parked, twins
+from nsync.rucio_bridge.drain.sharing import shown_records
 from nsync.store import schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.sql.queries import chunks
@@ -41,8 +42,8 @@ def own_content(tx: RucioTransaction, roots: Collection[Did], deleted: Collectio
         private = twins.now_or_before(tx, dids)
         with_rows = set(dids) - private
         links |= tx.inheritance.passing(tx.rows.links_above(with_rows) | _waiting_links_above(tx, set(dids)))
-        states = {**tx.rows.read_states(with_rows), **tx.catalogue.entries(private)}
-        needed.update({did: "is open data itself" for did in dids if getattr(states.get(did), "opendata", None)})
+        records = {did for did, row in tx.rows.read_states(with_rows).items() if row.opendata}
+        needed.update(dict.fromkeys(records | shown_records(tx, private), "is open data itself"))
         needed.update({did: "belongs to another home" for did in dids if not tx.charter.is_home(tx.me, did.scope)})
     links -= tx.inheritance.of_other_members(link for link in links if link.child in deleted)
     children = children_by_parent(links)
