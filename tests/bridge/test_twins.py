@@ -158,6 +158,12 @@ def test_an_equal_file_is_one_file_and_keeps_its_own_until_the_home_publishes_it
         assert mark("above") not in signed(atlas)
 
 
+@pytest.mark.parametrize("withdrawn", ["d1", "f1"])
+def test_an_undo_does_not_publish_an_equal_private_file(world, withdrawn):
+    world.play(f"same-twin f1 + grant + {OF_CMS}, withdraw {withdrawn} + undo {withdrawn} + audit")
+    assert world.instances["belle2"].children(*D1.names) == set()
+
+
 @pytest.mark.parametrize("checksums", [{"adler32": "0000004d"}, {"md5": "0" * 32}], ids=["another", "none in common"])
 def test_a_file_without_an_equal_checksum_is_withheld_from_the_homes_record(world, checksums):
     atlas, _, belle2 = instances = list(world.instances.values())

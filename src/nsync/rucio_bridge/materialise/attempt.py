@@ -320,7 +320,9 @@ class Attempt:
     def _leaving(self, gone: Collection[Fact]) -> list[Fact]:
         """Returns the attachments or constituents whose rows go. The others are recorded as
         leftovers, unless this instance has just retracted them itself."""
-        staying = self.removal.own_links(gone, self.is_captured)
+        # If the link of others to an equal private file stayed, an undo would publish the file.
+        of_shared = [link for link in gone if not self.parking.links_a_twin(link)]
+        staying = self.removal.own_links(of_shared, self.is_captured)
         leftovers = {} if self.is_captured else self.removal.made_here(staying)
         self.parking.note_leftovers(leftovers, gone)
         return [link for link in gone if link not in staying]

@@ -278,6 +278,10 @@ class Parking:
             if not found[did].is_same_file:
                 self._without_row.add(did)
 
+    def links_a_twin(self, link: Fact) -> bool:
+        """Tells whether one end of a link is a private row, even if the shared DID has left."""
+        return any(end in self._twins or end in self._of_users for end in ends_of(link))
+
     def _twin_in(self, fact: Fact) -> Optional[twins.Twin]:
         """Returns the twin for which `fact` waits. The links of an equal file do not."""
         ends = (self._twins[end] for end in ends_of(fact) if end in self._twins and end in self._without_row)
