@@ -78,8 +78,8 @@ class TwinWorld:
         """For each instance, the names of its twins, each with the DIDs that were made with it."""
         self.done, self._is_granted, self._frames, self._with_taken_doi = [], False, set(), set()
         self._same_files = set()
-        self._erased_by_grantee = set()
-        """The rows that cms may lack, since its operator must confirm such erasures (R3.4)."""
+        self._removed_by_grantee = set()
+        """The rows that cms may lack, since its operator must confirm such removals (R3.4)."""
         atlas = self.instances[HOME]
         atlas.add_scope(SCOPE)
         atlas.publish_dataset(SCOPE, "first", files=1)
@@ -118,8 +118,8 @@ class TwinWorld:
             if act.verb == "doi":
                 set_open_data(at, *act.dids, record_id=NAMES.index(act.dids[0].name) + 1)
         after = facts.rows_at(at)
-        if (at.name, act.verb) == (OTHER, "erase"):
-            self._erased_by_grantee |= before - after
+        if at.name == OTHER and act.verb in ("erase", "detach"):
+            self._removed_by_grantee |= before - after
         return after != before
 
     def _mirror(self, at, did):
@@ -270,7 +270,7 @@ class TwinWorld:
             return
         private = {f"{SCOPE}:{name}" for name in self.twins[at.name]}
         shared = {fact for fact in facts.rows_at(self._observer) if fact.kind in (DID, LINK)}
-        shared -= self._erased_by_grantee if at.name == OTHER else set()
+        shared -= self._removed_by_grantee if at.name == OTHER else set()
         lacking = [fact for fact in shared - facts.rows_at(at) if private.isdisjoint(fact.dids)]
         assert not lacking, f"{at.name} lacks {facts.in_words(lacking)}"
 
