@@ -30,6 +30,7 @@ from nsync.rucio_access.tables import own_instance, private_values, scope_names
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.gate import CannotTell, Gate
 from nsync.store import comparisons, withdrawn
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
@@ -189,11 +190,11 @@ def _without_absent(
 
 def _public_below(tx: RucioTransaction, root: Did, files: set[Did], links_above: Collection[ContentLink]) -> set[Did]:
     """Returns the DIDs on the way to `files` that inherit PUBLIC from `root` without passing a
-    SUSPENDED or withdrawn one, and those of `files` that are public by other ways."""
+    SUSPENDED, withdrawn or private one, and those of `files` that are public by other ways."""
     links = tx.passing_for_readers(links_above)
     states = tx.rows.read_states({link.child for link in links})
     suspended = {did for did, state in states.items() if state.opendata == SUSPENDED}
-    hidden = suspended | withdrawn.among(tx.connection, states)
+    hidden = suspended | withdrawn.among(tx.connection, states) | parked.twins_among(tx.connection, states)
     passing = [link for link in links if link.child not in hidden]
     readers = tx.visibility(Audience.READER)
     # A local user may have set the state of a foreign DID.
