@@ -25,7 +25,7 @@ from rucio.db.sqla.util import is_old_db
 from sqlalchemy.orm import Session
 
 from nsync import ConfigError, Namespace, TransportError, foreign
-from nsync.follower import choice
+from nsync.follower import choice, tokens
 from nsync.follower.choice import Choice
 from nsync.follower.rounds import BULK_DIDS, Follower, Report, has_gone_back, is_behind, must_wait, note_choice
 from nsync.follower.rses import ALLOW_STORAGE, StorageOptions
@@ -99,6 +99,7 @@ def status() -> Status:
     with db_session(DatabaseOperationType.READ) as session:
         state = State(session, options.vo, lock=False)
         daemons = list(_living(session, options.vo, state.position.sleep_s))
+        tokens.check(session, options.vo, state)  # no round may have seen the present options
     note_choice(state.position, options.choice)
     with Namespace.of_sidecar(options.sidecar) as namespace:
         behind, waits = is_behind(state.position, namespace), must_wait(state.position, namespace)

@@ -33,7 +33,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from nsync import ConfigError, Did, Namespace, foreign
-from nsync.follower import changes, dids, early_suspensions, links, opendata, replicas, upgrade
+from nsync.follower import changes, dids, early_suspensions, links, opendata, replicas, tokens, upgrade
 from nsync.follower.changes import ChangedDids
 from nsync.follower.choice import EVERYTHING, Choice
 from nsync.follower.collections import Finisher, RoundIsFull
@@ -255,6 +255,7 @@ class _Round:
         site, storage = self._site, self._follower.storage
         self._replace_all(Kind.SCOPE, commit_scopes(self._namespace, site.vo, self._organisation, site.scopes))
         self._replace_all(Kind.RSE, RseWriter(site, self._own_instances, storage).write())
+        tokens.check(site.session, site.vo, self._state)
         if not self._position.has_marks:
             upgrade.mark_suspensions(site, self._state)
             upgrade.mark_transfers(site, storage)

@@ -105,6 +105,7 @@ class Code(str, Enum):
     SUSPENDED_HERE = "suspended-here"
     LOCKED = "locked"
     REFUSED = "refused"
+    FOREIGN_TOKENS = "foreign-tokens"
 
 
 class Kind(str, Enum):
@@ -115,6 +116,8 @@ class Kind(str, Enum):
     DID = "did"
     COLLECTION = "collection"
     """The close or the PUBLIC state of a DID, which a later phase writes."""
+    OPTION = "option"
+    """An option of Rucio that is unsafe beside foreign data."""
 
 
 class Misfit(NamedTuple):
@@ -199,8 +202,9 @@ class State:
             self.position.compared_at_s = 0
 
     def _has_room(self, misfit: Misfit) -> bool:
-        """Scopes and RSEs are always listed: they are few, and each can hide millions of DIDs."""
-        return len(self._misfits) < MISFITS_MAX or misfit.kind in (Kind.SCOPE, Kind.RSE) or misfit.code == Code.LOCKED
+        """Scopes, RSEs and options are always listed: they are few, and affect many DIDs."""
+        is_few = misfit.kind in (Kind.SCOPE, Kind.RSE, Kind.OPTION) or misfit.code == Code.LOCKED
+        return is_few or len(self._misfits) < MISFITS_MAX
 
     def _withdrawals(self) -> set[str]:
         return {misfit.withdrawal for misfit in self._misfits.values() if misfit.withdrawal}

@@ -16,7 +16,7 @@ import pytest
 from click.testing import CliRunner
 from prometheus_client import REGISTRY
 from rucio.common import config
-from rucio.core import heartbeat
+from rucio.core import heartbeat, opendata
 from rucio.db.sqla import models
 from sqlalchemy import update
 from sqlalchemy.orm import sessionmaker
@@ -24,7 +24,7 @@ from sqlalchemy.orm import sessionmaker
 import nsync
 from nsync import ConfigError, Namespace, TransportError
 from nsync.cli import follow as command
-from nsync.follower import daemon
+from nsync.follower import daemon, tokens
 from nsync.follower.rounds import Follower
 from tests.support.bridge.bystanders import Bystanders
 from tests.support.follower.site import VO, note_node, public, withdrawal
@@ -158,6 +158,40 @@ def test_other_scopes_are_a_change_that_waits(site, options):
     options["scopes"] = "none"
     assert [run(option)[0] for option in ("--status", "--run-once", "--status")] == [3, 0, 0]
     assert site.state("a") == "SUSPENDED"
+
+
+@pytest.mark.parametrize(
+    ("place", "proxy", "expression", "is_unsafe"),
+    [
+        ("file", "/etc/proxy", "OpenData=True", True),
+        ("table", "/etc/proxy", "OpenData=True", True),
+        ("default", "/etc/proxy", "OpenData=True", True),
+        ("file", "/dev/null", "OpenData=True", False),
+        ("table", "/etc/proxy", "OpenData=True\\nsync_foreign", False),
+    ],
+)
+def test_the_status_tells_of_tokens_for_foreign_paths(site, options, monkeypatch, place, proxy, expression, is_unsafe):
+    section, asked = {"rse_expression": expression}, []
+    monkeypatch.setitem(config.get_config()._sections, "opendata", section)
+    monkeypatch.setattr(tokens, "DEFAULT_PROXY", __file__ if place == "default" else "/no/such/file")
+    site.publish(public("a"))
+    assert run("--run-once")[0] == (4 if place == "default" else 0)
+    with site.session() as session:
+        models.RSEAttrAssociation(rse_id=site.rse_id("DISK"), key="OpenData", value=True).save(session=session)
+        if place == "table":
+            models.Config(section="opendata", opt="eos_proxy_path", value=proxy).save(session=session)
+    if place == "file":
+        section["eos_proxy_path"] = proxy
+    for option in ("--status", "--run-once"):
+        code, status = run(option)
+        listed = [(misfit["subject"], misfit["code"]) for misfit in status["misfits"]]
+        assert (code, listed) == ((4, [("[opendata] eos_proxy_path", "foreign-tokens")]) if is_unsafe else (0, []))
+    assert metric("misfits", code="foreign-tokens") == int(is_unsafe)
+
+    monkeypatch.setattr(opendata, "_generate_download_urls", asked.extend)
+    with site.session() as session:
+        opendata.get_opendata_did_files(**site.key("a"), include_download_urls=True, session=session)
+    assert asked == ([] if "nsync_foreign" in expression else site.urls("a"))
 
 
 def test_the_alerts_name_metrics_that_the_daemon_has(site, options):

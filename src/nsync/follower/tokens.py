@@ -1,0 +1,68 @@
+"""Reports that Rucio's server would make storage tokens for the paths of other members.
+
+From release 41 on, its open-data routes take `download_urls=1`. The server then asks EOS, with the
+site's certificate, for a token for each listed address. No part of nsync runs in that server, so
+only the operator can prevent it.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Optional
+
+from rucio.common.config import get_config
+from rucio.common.exception import InvalidRSEExpression
+from rucio.core import opendata
+from rucio.core.rse_expression_parser import parse_expression
+from rucio.db.sqla.models import RSE, Config, RSEAttrAssociation, RSEProtocol
+from sqlalchemy import false, select
+from sqlalchemy.orm import Session
+
+from nsync.follower.rses import FOREIGN, ORIGIN
+from nsync.follower.state import Code, Kind, Misfit, State
+
+OPTION = "[opendata] eos_proxy_path"
+DEFAULT_PROXY = "/opt/proxy/x509up"
+"""The certificate that Rucio uses without the option."""
+
+
+def check(session: Session, vo: str, state: State) -> None:
+    """Lists the option as a misfit, or takes it off the list."""
+    misfits = []
+    if (proxy := _proxy(session)) is not None and _lists_foreign_rses(session, vo):
+        reason = (
+            f"for download_urls=1, Rucio's server uses {proxy} to get EOS tokens for paths that other members choose;"
+            f" set the option to {os.devnull}, or end [opendata] rse_expression with \\{FOREIGN}"
+        )
+        misfits.append(Misfit(Kind.OPTION, OPTION, "", Code.FOREIGN_TOKENS, reason))
+    state.replace(Kind.OPTION, [(OPTION, "")], misfits)
+
+
+def _proxy(session: Session) -> Optional[str]:
+    """Returns the certificate with which this Rucio asks for tokens, as far as this host shows."""
+    if not hasattr(opendata, "_generate_download_urls"):
+        return None
+    proxy = _option(session, "eos_proxy_path")
+    if proxy is None:
+        return DEFAULT_PROXY if Path(DEFAULT_PROXY).exists() else None
+    return None if proxy in ("", os.devnull) else proxy
+
+
+def _lists_foreign_rses(session: Session, vo: str) -> bool:
+    of_vo = select(RSE.id).where(RSE.vo == vo, RSE.deleted == false(), RSE.id == RSEAttrAssociation.rse_id)
+    foreign_ids = set(session.scalars(of_vo.where(RSEAttrAssociation.key == ORIGIN, RSEProtocol.rse_id == RSE.id)))
+    if not foreign_ids or not (expression := _option(session, "rse_expression")):
+        return bool(foreign_ids)  # the server may have an expression that this host lacks
+    try:
+        return any(rse["id"] in foreign_ids for rse in parse_expression(expression, session=session))
+    except InvalidRSEExpression:  # it is wrong, or matches no RSE
+        return False
+
+
+def _option(session: Session, name: str) -> Optional[str]:
+    """Reads an option as Rucio does, but past the cache, which `config_get` would also fill."""
+    value = get_config().get("opendata", name, raw=True, fallback=None)
+    if value is None:
+        value = session.scalar(select(Config.value).where(Config.section == "opendata", Config.opt == name))
+    return value
