@@ -6,6 +6,7 @@ site's Rucio. It is also the model of a daemon that imports nsync. Read it in th
     daemon.py    the loop, with Rucio's heartbeats and metrics
     rounds.py    what one round does, and in which order
     early_suspensions.py  suspends what is taken back, ahead of all else
+    own_content.py  suspends what would list the site's private DIDs
     withdrawals.py  finds what keeps withdrawn data here
     choice.py    which scopes the site receives
     changes.py   which DIDs have changed

@@ -75,7 +75,7 @@ class Finisher:
         """Says what is wrong with the content of a collection here; None if it is whole."""
         # A check that began before the home published it may not cover what is published.
         key = (collection, must_publish)
-        check = self._open_check.pop(key, None) or ContentCheck(self._namespace, collection)
+        check = self._open_check.pop(key, None) or ContentCheck(self._namespace, collection, must_publish)
         while (page_size := check.compare_page(site)) is not None:
             site.children_read += page_size
             if site.children_read > site.reads_max:

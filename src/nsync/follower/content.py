@@ -13,6 +13,7 @@ from rucio.db.sqla.models import DataIdentifierAssociation as Link
 from sqlalchemy import func, select
 
 from nsync import Did, Namespace
+from nsync.follower import own_content
 from nsync.follower.choice import OPTION
 from nsync.follower.site import PAGE_DIDS, READS_PER_WRITE, Site, at, child_of, did_of, pages
 from nsync.follower.state import Code
@@ -28,8 +29,9 @@ class Flaw(NamedTuple):
 class ContentCheck:
     """The check of one collection. `namespace` is no snapshot, since it must outlive the round."""
 
-    def __init__(self, namespace: Namespace, collection: Did) -> None:
+    def __init__(self, namespace: Namespace, collection: Did, must_publish: bool) -> None:
         self._namespace = namespace
+        self._own_search = own_content.Search(collection) if must_publish else None
         self._unread, self._seen = [collection], {collection}
         self._page_sizes = self._compare_all()
         self.flaw: Optional[Flaw] = None
@@ -52,6 +54,11 @@ class ContentCheck:
             if self._site.session.execute(count).scalar() != stated_count:
                 yield from self._find_withdrawn(collection)
             yield READS_PER_WRITE  # even an empty collection takes its queries
+        # This comes last, since local users may change their content at any time.
+        if (search := self._own_search) is not None and search.top in self._site.above_own():
+            yield from iter(lambda: search.read_page(self._site), None)
+            if search.private is not None:
+                self.flaw = Flaw(own_content.flaw_text(search.private), Code.OWN_PRIVATE)
 
     def _find_missing(self, collection: Did) -> Iterator[int]:
         try:

@@ -8,7 +8,7 @@ dataset, and the files of a large dataset can come in any number of rounds.
 from __future__ import annotations
 
 import json
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from rucio.core.did import add_dids, set_status
@@ -19,8 +19,8 @@ from rucio.db.sqla.models import DataIdentifier
 from sqlalchemy import Row, insert, select, update
 
 from nsync import Did, DidDetails, DidEntry, Identity, foreign
-from nsync.follower import links, opendata, replicas, withdrawals
-from nsync.follower.site import Followed, Site, at, did_of, refusal_of
+from nsync.follower import links, opendata, own_content, replicas, withdrawals
+from nsync.follower.site import Followed, Site, at, did_of, is_same_content, refusal_of
 from nsync.follower.state import Code, Kind, Misfit
 
 _JSON = JSONDidMeta()
@@ -56,6 +56,7 @@ class _Page:
         self._site, self._session, self._dids = site, site.session, dids
         self._with_columns = with_columns
         self._details = site.details(dids)
+        self._own_public_above = cache(partial(own_content.own_public_above, site))
         self.misfits: dict[Did, Misfit] = {}
 
     def write(self) -> None:
@@ -71,7 +72,7 @@ class _Page:
         if left_out := [did for did in self._dids if did not in self._details and not site.scopes.is_chosen(did.scope)]:
             self._reopen_collections_above(left_out)
         children = {**self._own_children(rows), **followed}
-        links.write(site, children, self._add_parents(children), self._note)
+        own_content.suspend_above(site, links.write(site, children, self._add_parents(children), self._note))
         replicas.write(site, followed, withdrawn, self._note)
         opendata.write(site, followed, self._note)
         self._write_json(followed)
@@ -114,7 +115,7 @@ class _Page:
                 self._note(
                     did, Code.LOCAL_NAME, f"it exists here, and belongs to the account {row.account}; it stays as it is"
                 )
-            elif _is_same_content(row, details.entry):
+            elif is_same_content(row, details.entry):
                 self._write_columns(did, details, row)
                 followed[did] = details
             else:
@@ -192,11 +193,23 @@ class _Page:
                 own[did] = None
             if details is None or did.scope not in self._site.scopes.own:
                 continue
-            if row is not None and _is_same_content(row, details.entry):
-                own[did] = details
-            elif parents := [parent for parent in details.parents if parent.scope not in self._site.scopes.own]:
+            parents = [parent for parent in details.parents if parent.scope not in self._site.scopes.own]
+            if row is not None and own_content.is_shared(self._site, row, details.entry):
+                own[did] = details._replace(parents=self._safe_parents(did, parents))
+            elif parents:
                 self._note(did, Code.LOCAL_NAME, f"{parents[0]} contains it, and this Rucio lacks it under that name")
         return own
+
+    def _safe_parents(self, own: Did, parents: list[Did]) -> list[Did]:
+        """Leaves out the foreign parents through which a PUBLIC collection of the site would list a
+        private DID. Only a foreign one could be suspended instead."""
+        exposed = {parent: above for parent in parents if (above := self._own_public_above(parent)) is not None}
+        if not exposed or (private := own_content.first_private(self._site, own)) is None:
+            return parents
+        parent, above = min(exposed.items())
+        reason = f"{parent} contains it, so Rucio's public route would list {private} through your PUBLIC {above}"
+        self._note(own, Code.OWN_PRIVATE, f"{reason}; it is left out, unless a rule keeps it: then suspend {above}")
+        return [parent for parent in parents if parent not in exposed]
 
     def _add_parents(self, children: Followed) -> dict[Did, DIDType]:
         """Returns the foreign parents that have a usable row, with their types. Adds those that are
@@ -251,14 +264,6 @@ def _empty_columns(row: Row[Any]) -> dict[str, Any]:
 
 def _json_keys(entry: DidEntry) -> dict[str, Any]:
     return {field.removeprefix("json."): json.loads(value) for field, value in entry.meta if field.startswith("json.")}
-
-
-def _is_same_content(row: Row[Any], entry: DidEntry) -> bool:
-    """Compares type, size and checksums. Users may write a checksum in capitals, or too short."""
-    if row.did_type.name != entry.did_type or (entry.size is not None and row.bytes != entry.size):
-        return False
-    checksums = ((row.adler32, entry.adler32), (row.md5, entry.md5))
-    return all(stored.strip().lower().zfill(len(stated)) == stated for stored, stated in checksums if stored and stated)
 
 
 def _same(stored: Any, stated: Any) -> bool:

@@ -83,9 +83,10 @@ def _read_feed(site: Site, state: State, position: Position) -> None:
     for change in site.namespace.changes(since=position.suspensions_cursor):
         position.suspensions_cursor = change.cursor
         if change.read_all:
-            position.must_review = site.has_met_withdrawal = True
+            position.must_review = site.has_met_withdrawal = site.has_met_own = True
             return
         changed = list(islice(change.dids("all"), site.reads_max + 1))
+        site.has_met_own |= len(changed) > site.reads_max or any(did.scope in site.scopes.own for did, _ in changed)
         withdrawn = {}
         for page in pages(did for did, entry in changed if entry is None):
             withdrawn.update(_hide_withdrawn(site, state, page))
@@ -139,6 +140,9 @@ def _hide_withdrawn(site: Site, state: State, gone: list[Did]) -> dict[Did, Did]
 
 def _suspend(site: Site, state: State, dids: set[Did]) -> None:
     left = opendata.suspend(site, dids, waits=False)
-    state.replace(
-        Kind.COLLECTION, [], [Misfit(Kind.COLLECTION, did.scope, did.name, Code.LOCKED, _LOCKED) for did in left]
-    )
+    state.replace(Kind.COLLECTION, [], map(locked_misfit, left))
+
+
+def locked_misfit(did: Did) -> Misfit:
+    """Returns the misfit by which each round tries a suspension again."""
+    return Misfit(Kind.COLLECTION, did.scope, did.name, Code.LOCKED, _LOCKED)

@@ -24,9 +24,9 @@ from nsync.follower.state import Code
 _TABLES = (DataIdentifierAssociation, ConstituentAssociation)
 
 
-def write(site: Site, children: Followed, parents: Mapping[Did, DIDType], note: Note) -> None:
+def write(site: Site, children: Followed, parents: Mapping[Did, DIDType], note: Note) -> list[tuple[Did, Did]]:
     """Gives `children` the foreign parents that the namespace shows. `parents` has those that have
-    a usable row here."""
+    a usable row here. Returns the new links to collections and own files, as parent and child."""
     linked = parents_here(site, site.with_old_rows(children))
     extra: dict[Did, list[Did]] = defaultdict(list)
     missing: dict[Did, dict[Did, DidDetails]] = defaultdict(dict)
@@ -49,6 +49,13 @@ def write(site: Site, children: Followed, parents: Mapping[Did, DIDType], note: 
             _add_constituents(site, parent, new_children)
         else:
             _attach(site, parent, parents[parent], new_children, note)
+    return [
+        (parent, child)
+        for parent, new_children in missing.items()
+        for child in new_children
+        if parents[parent] == DIDType.CONTAINER
+        or (parents[parent] == DIDType.DATASET and child.scope in site.scopes.own)
+    ]
 
 
 def parents_here(site: Site, children: list[Did]) -> dict[Did, set[Did]]:
@@ -78,19 +85,44 @@ def with_own_children(site: Site, dids: list[Did]) -> list[Did]:
     return [did for did in dids if did in parents]
 
 
+def holders(site: Site) -> set[Did]:
+    """Returns all foreign collections that directly contain a DID of this site. For that, the
+    database reads the index of all foreign links."""
+    link, found = DataIdentifierAssociation, set[Did]()
+    query = select(link.scope, link.name).where(_has_own_child(site, link)).distinct()
+    for scope in sorted(site.scopes.owners):
+        found.update(map(did_of, site.session.execute(query.where(link.scope == InternalScope(scope, vo=site.vo)))))
+    return {did for did, row in site.did_rows(found).items() if site.is_followed(row)}
+
+
 def own_children(site: Site, parent: Did, after: Optional[Did]) -> list[Did]:
     """Returns the next page of this site's DIDs in `parent`, in the order of the database."""
     for link in _TABLES:
-        query = select(link.child_scope, link.child_name).where(*at(link, site.key(parent)))
-        query = query.where(_has_own_child(site, link)).order_by(link.child_scope, link.child_name).limit(PAGE_DIDS)
-        queries = [query]
-        if after is not None:  # Oracle cannot compare pairs, and an OR would read from the start
-            scope = site.key(after)["scope"]
-            in_same_scope = query.where(link.child_scope == scope, link.child_name > after.name)
-            queries = [in_same_scope, query.where(link.child_scope > scope)]
-        for later in queries:
-            if rows := site.session.execute(later).all():
-                return list(map(child_of, rows))
+        if page := _next_children(site, link, parent, after, _has_own_child(site, link)):
+            return page
+    return []
+
+
+def content(site: Site, collection: Did, after: Optional[Did], with_foreign_files: bool) -> list[Did]:
+    """Returns the next page of a collection's content here, in the order of the database."""
+    link = DataIdentifierAssociation
+    is_wanted = true() if with_foreign_files else _has_own_child(site, link) | (link.child_type != DIDType.FILE)
+    return _next_children(site, link, collection, after, is_wanted)
+
+
+def _next_children(
+    site: Site, link: Any, parent: Did, after: Optional[Did], condition: ColumnElement[bool]
+) -> list[Did]:
+    query = select(link.child_scope, link.child_name).where(*at(link, site.key(parent)), condition)
+    query = query.order_by(link.child_scope, link.child_name).limit(PAGE_DIDS)
+    queries = [query]
+    if after is not None:  # Oracle cannot compare pairs, and an OR would read from the start
+        scope = site.key(after)["scope"]
+        in_same_scope = query.where(link.child_scope == scope, link.child_name > after.name)
+        queries = [in_same_scope, query.where(link.child_scope > scope)]
+    for later in queries:
+        if rows := site.session.execute(later).all():
+            return list(map(child_of, rows))
     return []
 
 
@@ -131,8 +163,13 @@ def bystanders(site: Site) -> list[Did]:
     reduced = without_copy(site.reduced)
     members = site.rows(select(link.child_scope, link.child_name), link.scope, link.name, reduced)
     reduced |= without_copy(set(map(child_of, members)))
-    above = site.did_rows(site.with_ancestors(reduced) - reduced)
-    return sorted(did for did, row in above.items() if not site.is_followed(row))
+    return sorted(local_collections_above(site, reduced))
+
+
+def local_collections_above(site: Site, dids: set[Did]) -> set[Did]:
+    """Returns the collections of local users that contain one of `dids`, at any depth."""
+    above = site.did_rows(site.with_ancestors(dids) - dids)
+    return {did for did, row in above.items() if not site.is_followed(row)}
 
 
 def rule_above(site: Site, did: Did) -> Optional[str]:

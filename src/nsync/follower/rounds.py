@@ -1,7 +1,8 @@
 """Does one round: one transaction of Rucio, on one snapshot of the namespace.
 
     1. lock the position
-    2. hide what is taken back, however far the rest lags; if there is any, commit that and end
+    2. hide what is taken back, however far the rest lags, and what lists the site's private DIDs;
+       if there is any, commit that and end
     3. commit new scopes, and compare the RSEs
     4. try the misfits again, if it is time
     5. go on with the task, until `bulk` DIDs are done
@@ -33,7 +34,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from nsync import ConfigError, Did, Namespace, foreign
-from nsync.follower import changes, dids, early_suspensions, links, opendata, replicas, tokens, upgrade
+from nsync.follower import changes, dids, early_suspensions, links, opendata, own_content, replicas, tokens, upgrade
 from nsync.follower.changes import ChangedDids
 from nsync.follower.choice import EVERYTHING, Choice
 from nsync.follower.collections import Finisher, RoundIsFull
@@ -87,6 +88,11 @@ class Follower:
         self.changed: Optional[ChangedDids] = None
         # A retry comes between the rounds of a task, and must not disturb its check.
         self.task_finisher, self.retry_finisher = Finisher(namespace), Finisher(namespace)
+        self.watch = own_content.Watch()
+        self.holders: Optional[set[Did]] = None
+        """As in the site; None if they must be read again."""
+        self.holders_read_at_s = 0.0
+        self._last_position: Optional[Position] = None
 
     def forget_checks(self) -> None:
         """Lets the checks of collections that span rounds begin again."""
@@ -100,12 +106,16 @@ class Follower:
             return self._round(retry, compare, accept_restore)
         except BaseException:
             self.forget_checks()  # they may have seen rows that are rolled back
+            self.holders = None
             raise
 
     def _round(self, retry: bool, compare: bool, accept_restore: bool) -> Report:
         with db_session(DatabaseOperationType.WRITE) as session:
             state = State(session, self.vo)
+            if retry or state.position != self._last_position:  # another process may have made links
+                self.holders = None
             note_choice(state.position, self.choice)
+            _note_warning(state, self.choice, is_new_run=retry)
             state.position.must_compare |= compare
             state.position.sleep_s = self.sleep_s or state.position.sleep_s
             if retry:
@@ -122,10 +132,15 @@ class Follower:
                     this_round.run()
                     dids_compared, dids_suspended = this_round.dids_compared, this_round.dids_suspended()
                     relisted, bystanders = this_round.listings(), this_round.bystanders
+                elif self.holders is None or self.holders or not self.watch.is_done():
+                    this_round = _Round(self, session, namespace, state)
+                    this_round.watch()
+                    dids_suspended, relisted = this_round.dids_suspended(), this_round.listings()
                 _note_lag(state.position, _has_work(state.position, namespace))
-                has_more = _can_work(state.position, namespace)
+                has_more = _can_work(state.position, namespace) or not self.watch.is_done()
                 is_suspending = not early_suspensions.is_done(state.position, namespace)
             state.save()
+        self._last_position = state.position
         # Only after the commit, or a reader could fill the cache with the old rows again.
         for did in relisted:
             foreign.forget_listing(did)
@@ -140,6 +155,19 @@ def note_choice(position: Position, choice: Choice) -> None:
     if position.choice != digest(choice.patterns):
         position.choice = digest(choice.patterns)
         position.must_compare, position.must_review, position.reviewed_until = True, True, None
+        position.has_warned = False
+
+
+def _note_warning(state: State, choice: Choice, is_new_run: bool) -> None:
+    """With `scopes = none`, one run names the endangered collections. The next one goes on."""
+    position = state.position
+    if not choice.patterns:
+        if not is_new_run or position.must_compare or position.task is not None:
+            return
+        position.has_warned = True
+    named = [(misfit.scope, misfit.name) for misfit in state.misfits(Kind.LOCAL_COLLECTION)]
+    state.replace(Kind.LOCAL_COLLECTION, named, [])
+    position.must_compare |= bool(named) or (position.has_warned and position.has_unlisted)
 
 
 def is_behind(position: Position, namespace: Namespace) -> bool:
@@ -195,11 +223,10 @@ class _Round:
         me = namespace.log.charter.by_name(namespace.instance or "")
         if me is None:
             raise ConfigError(f"the instance {namespace.instance} is no longer in the federation's charter")
-        instances = namespace.log.charter.instances
-        self._own_instances = {instance.name for instance in instances if instance.organisation == me.organisation}
         self._organisation = me.organisation
         scopes = read_scopes(session, namespace, follower.vo, me.organisation, follower.choice)
         self._site = Site(session, follower.vo, namespace, scopes, max(follower.bulk * READS_PER_WRITE, PAGE_DIDS))
+        self._site.has_warned = state.position.has_warned
         self.dids_compared = 0
         self.bystanders: list[Did] = []
 
@@ -208,6 +235,7 @@ class _Round:
         early_suspensions.write(self._site, self._state, self._position)
         if self._site.has_met_withdrawal:
             self._follower.forget_checks()  # they may have passed the withdrawn DID
+        self.watch()
         has_hidden = self._site.suspended_count or self._state.new_misfits()
         if has_hidden or not early_suspensions.is_done(self._position, self._namespace):
             return
@@ -220,6 +248,22 @@ class _Round:
             self._prepare()
             self._work()
         self._hide_before_commit()
+
+    def watch(self) -> None:
+        """Does the part of step 2 that local users can cause, which even an idle round does."""
+        site, follower = self._site, self._follower
+        if follower.holders is None or site.has_met_own:
+            follower.watch.hurry()
+        # An administrator may have attached something, which no feed tells.
+        if follower.holders is None or time.time() >= follower.holders_read_at_s + RETRY_S:
+            follower.holders, follower.holders_read_at_s = links.holders(site), time.time()
+        site.holders = follower.holders
+        for holder in follower.watch.read_some(site, self._state):
+            page = links.own_children(site, holder, after=None)
+            while page:
+                self._state.replace(Kind.DID, [did.names for did in page], dids.write_page(site, page))
+                page = links.own_children(site, holder, after=page[-1])
+            links.recount(site)
 
     def _hide_beside(self) -> bool:
         """Hides what has been taken back since the round began, and commits that. Tells whether it
@@ -254,7 +298,7 @@ class _Round:
         """Does step 3."""
         site, storage = self._site, self._follower.storage
         self._replace_all(Kind.SCOPE, commit_scopes(self._namespace, site.vo, self._organisation, site.scopes))
-        self._replace_all(Kind.RSE, RseWriter(site, self._own_instances, storage).write())
+        self._replace_all(Kind.RSE, RseWriter(site, storage).write())
         tokens.check(site.session, site.vo, self._state)
         if not self._position.has_marks:
             upgrade.mark_suspensions(site, self._state)
@@ -274,7 +318,8 @@ class _Round:
                     self._position.task = self._next_task()
                 self._step(self._position.task)
         links.recount(self._site)
-        self.bystanders = links.bystanders(self._site)
+        self.bystanders = sorted({*links.bystanders(self._site), *self._site.endangered})
+        self._state.replace(Kind.LOCAL_COLLECTION, [], map(replicas.warning, sorted(self._site.endangered)))
 
     def listings(self) -> set[Did]:
         """Returns the open data whose listings this round may have changed."""

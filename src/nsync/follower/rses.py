@@ -51,9 +51,8 @@ class StorageOptions(NamedTuple):
 class RseWriter:
     """Compares the foreign RSEs of one VO with the namespace."""
 
-    def __init__(self, site: Site, own_instances: set[str], options: StorageOptions) -> None:
+    def __init__(self, site: Site, options: StorageOptions) -> None:
         self._site, self._session = site, site.session
-        self._own_instances = own_instances
         self._derives_istape = options.derive_istape
         query = select(models.RSE.__table__).where(models.RSE.deleted == false())
         self._rows = {row.id: row for row in self._session.execute(query)}
@@ -90,7 +89,7 @@ class RseWriter:
             entries = {rse: foreign.with_istape(entry) for rse, entry in entries.items()}
         misfits = {}
         for rse, entry in sorted(entries.items()):
-            if rse.instance not in self._own_instances and (misfit := self._write_or_close(rse, entry)):
+            if rse.instance not in self._site.scopes.own_instances and (misfit := self._write_or_close(rse, entry)):
                 misfits[rse] = misfit
         # An RSE has one line. A subscription that is broken already is the more urgent reason.
         return list((misfits | self._broken_subscriptions()).values())

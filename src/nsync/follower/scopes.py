@@ -35,7 +35,8 @@ def read_scopes(session: Session, namespace: Namespace, vo: str, organisation: s
     # Scopes without a DID in the namespace count too, since their rows or links are leftovers.
     own = set(_delegated_to(organisation, namespace.log.charter, local))
     owners = {scope: account for scope, account in local.items() if account in accounts and scope not in own}
-    return Scopes(own, owners, accounts, choice)
+    instances = {instance.name for instance in namespace.log.charter.instances if instance.organisation == organisation}
+    return Scopes(own, owners, accounts, choice, instances)
 
 
 def commit_scopes(namespace: Namespace, vo: str, organisation: str, scopes: Scopes) -> list[Misfit]:

@@ -18,7 +18,7 @@ from sqlalchemy import Row, Select, literal, select
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from nsync import Did, DidDetails, Namespace, Rse, foreign
+from nsync import Did, DidDetails, DidEntry, Namespace, Rse, foreign
 from nsync.follower.choice import Choice
 from nsync.follower.state import Code
 
@@ -48,6 +48,8 @@ class Scopes(NamedTuple):
     accounts: set[InternalAccount]
     """All of its accounts in this VO, also those of members that have left."""
     choice: Choice
+    own_instances: set[str]
+    """The instances of this site's organisation."""
 
     def is_chosen(self, scope: str) -> bool:
         """Tells whether the DIDs of a scope count as shown. All others count as gone."""
@@ -64,11 +66,19 @@ class Site:
     scopes: Scopes
     reads_max: int
     """How many DIDs this round may read for suspensions, and again to check collections."""
+    holders: set[Did] = field(default_factory=set)
+    """The foreign collections that directly contain a DID of this site, or did so lately."""
+    has_warned: bool = False
+    """As in the position."""
+    endangered: set[Did] = field(default_factory=set)
+    """The local collections for whose sake foreign replicas stay, although no scope is chosen."""
     children_read: int = 0
     """How many it has read to check collections."""
     suspended_count: int = 0
     has_met_withdrawal: bool = False
     """Whether the changes that it has read for suspensions may have a withdrawal."""
+    has_met_own: bool = False
+    """Whether they may have a DID of this site."""
     rse_ids: dict[Rse, str] = field(default_factory=dict)
     """The foreign RSEs that exist here."""
     created: set[Did] = field(default_factory=set)
@@ -81,6 +91,7 @@ class Site:
     """The DIDs whose files or addresses have changed."""
     reduced: set[Did] = field(default_factory=set)
     """The collections that have lost content, and the files that have lost an address."""
+    _above_own: Optional[set[Did]] = None
 
     def key(self, did: Did) -> dict[str, Any]:
         """Returns the scope and name of a DID, as Rucio's core takes them."""
@@ -158,6 +169,24 @@ class Site:
             level = set(map(did_of, parents)) - reached
             reached |= level
         return reached
+
+    def above_own(self) -> set[Did]:
+        """Returns the `holders` with all collections that contain them."""
+        if self._above_own is None:
+            self._above_own = self.with_ancestors(self.holders)
+        return self._above_own
+
+    def forget_above_own(self) -> None:
+        """Lets `above_own` see the links that were added since."""
+        self._above_own = None
+
+
+def is_same_content(row: Row[Any], entry: DidEntry) -> bool:
+    """Compares type, size and checksums. Users may write a checksum in capitals, or too short."""
+    if row.did_type.name != entry.did_type or (entry.size is not None and row.bytes != entry.size):
+        return False
+    checksums = ((row.adler32, entry.adler32), (row.md5, entry.md5))
+    return all(stored.strip().lower().zfill(len(stated)) == stated for stored, stated in checksums if stored and stated)
 
 
 def refusal_of(session: Session, write: Callable[[], object]) -> Optional[str]:

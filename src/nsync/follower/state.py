@@ -84,6 +84,8 @@ class Position:
     compared_at_s: float = 0
     choice: Optional[str] = None
     """The digest of the option `scopes`. Release 0.5.0 has stored none."""
+    has_warned: bool = False
+    """Whether an earlier run with `scopes = none` has named the collections that it endangers."""
     has_marks: bool = False
     """Whether the follower's own suspensions and distances are marked (`upgrade`)."""
     sleep_s: int = 10
@@ -105,6 +107,8 @@ class Code(str, Enum):
     SUSPENDED_HERE = "suspended-here"
     LOCKED = "locked"
     REFUSED = "refused"
+    OWN_PRIVATE = "own-private"
+    LAST_COPY = "last-copy"
     FOREIGN_TOKENS = "foreign-tokens"
 
 
@@ -116,6 +120,8 @@ class Kind(str, Enum):
     DID = "did"
     COLLECTION = "collection"
     """The close or the PUBLIC state of a DID, which a later phase writes."""
+    LOCAL_COLLECTION = "local-collection"
+    """A collection of a local user that the removal of all foreign data would endanger."""
     OPTION = "option"
     """An option of Rucio that is unsafe beside foreign data."""
 

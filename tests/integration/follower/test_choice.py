@@ -36,7 +36,7 @@ def test_what_no_longer_matches_leaves_except_below_a_rule(site):
     rule_id = site.add_rule(MC)
     assert choose(site, "atlas.open") == {f"{MC}.000": "local-rule", f"{MC}.001": "local-rule"}
     assert (site.state("a"), site.state(MC)) == ("PUBLIC", "SUSPENDED")
-    assert [url.split("/")[2] for url in site.urls(MC, all_states=True)] == ["ska.example.org:1094"] * 2
+    assert [url.split("/")[2] for url in site.urls(MC)] == ["ska.example.org:1094"] * 2
     site.end_rule(rule_id)
     assert (site.follow(retry=True), site.content(MC)) == ({}, [])
 

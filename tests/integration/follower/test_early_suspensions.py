@@ -134,6 +134,7 @@ def test_a_replica_in_use_loses_its_address_and_goes_later(site, user):
     assert site.follow(withdrawal("a")) == {"atlas.open:a.000": "withdrawn"}
     assert foreign_urls() == ["root://atlas.example.org:1094//open/withdrawn"]
     site.end_rule(rule_id)
+    site.run_daemons()  # the reaper takes the transfer's destination
     site.follow(retry=True)
     assert foreign_urls() == []
 

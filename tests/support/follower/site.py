@@ -6,14 +6,17 @@ Other members are programs on nsync's library. What local users do is done by Ru
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from rucio.common.exception import OpenDataDataIdentifierNotFound
 from rucio.common.types import InternalAccount, InternalScope
 from rucio.core import account, did, opendata, replica, rse, rule, scope
 from rucio.core.account_limit import set_local_account_limit
+from rucio.daemons.reaper import reaper
 from rucio.db.sqla import models
 from rucio.db.sqla import session as rucio_session
 from rucio.db.sqla.constants import AccountType, DatabaseOperationType, OpenDataDIDState
@@ -28,6 +31,7 @@ from nsync.store.catalogue import withdrawals
 from nsync.store.peers import running_nodes
 from nsync.store.peers.running_nodes import NodeRecord
 from tests.support.programs.postgres import SCHEMA, Server
+from tests.support.scenarios import daemons
 
 VO, OTHER_VO = "ska", "ali"
 ROUNDS_MAX = 300
@@ -100,6 +104,7 @@ class FollowingSite:
 
     def __init__(self, engine: Engine, atlas: Namespace, sidecar: Namespace) -> None:
         self.engine, self.atlas, self.sidecar = engine, atlas, sidecar
+        self.name, self.sessions = VO, sessionmaker(engine)
         self.options: dict[str, Any] = {}
 
     def publish(self, *said: Any) -> None:
@@ -142,6 +147,13 @@ class FollowingSite:
             return opendata.get_opendata_did(
                 **self.key(name), include_files=False, include_metadata=True, session=session
             )
+
+    def listed_to_anybody(self, name: str) -> list[str]:
+        """Returns the files that Rucio's public route lists for a DID."""
+        with self.session() as session, suppress(OpenDataDataIdentifierNotFound):
+            entry = opendata.get_opendata_did(**self.key(name), state=OpenDataDIDState.PUBLIC, session=session)
+            return sorted(file["name"] for file in entry["files"])
+        return []
 
     def content(self, name: str) -> list[str]:
         with self.session() as session:
@@ -202,7 +214,33 @@ class FollowingSite:
 
     def end_rule(self, rule_id: str) -> None:
         with self.session() as session:
-            rule.delete_rule(rule_id, session=session)
+            rule.delete_rule(rule_id, purge_replicas=True, session=session)
+
+    def run_daemons(self) -> list[str]:
+        """Runs the judge and the reaper, and returns the names of the deleted files."""
+        daemons.run(self, "judge-cleaner", "judge-evaluator")
+        with patch.object(reaper, "DEFAULT_VO", VO):
+            return [deleted.name for deleted in daemons.reaper(self)]
+
+    def collect(self, name: str, did_type: str, *children: str) -> None:
+        """Attaches to a collection, which is made if need be, and closes it."""
+        with self.session() as session:
+            key, root = self.key(name), InternalAccount("root", vo=VO)
+            if session.get(models.DataIdentifier, tuple(key.values())) is None:
+                did.add_did(**key, did_type=did_type, account=root, session=session)
+            else:
+                did.set_status(**key, open=True, session=session)
+            did.attach_dids(**key, dids=list(map(self.key, children)), account=root, session=session)
+            did.set_status(**key, open=False, session=session)
+
+    def detach(self, parent: str, child: str) -> None:
+        with self.session() as session:
+            did.detach_dids(**self.key(parent), dids=[self.key(child)], session=session)
+
+    def make_public(self, name: str) -> None:
+        with self.session() as session:
+            opendata.add_opendata_did(**self.key(name), session=session)
+        self.set_state(name, "PUBLIC")
 
 
 def sidecar_in(directory: Path, charter: nsync.Charter, key: SigningKey) -> Namespace:
