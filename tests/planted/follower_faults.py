@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from nsync.follower import links, opendata, rounds
+from nsync.follower import links, opendata, own_content, replicas, rounds
 from nsync.follower.collections import Finisher
 from nsync.follower.site import Site
 from tests.planted.faults import Fault, function, method
 
 ROUNDS = "integration.follower.test_rounds::"
+TWINS = "integration.follower.test_twins::test_a_known_history_leaves_the_private_part_alone"
 SAFETY = "integration.follower.test_safety::"
 
 FOLLOWER_FAULTS = [
@@ -35,5 +36,15 @@ FOLLOWER_FAULTS = [
         "a restored sidecar brings withdrawn data back",
         function(rounds.has_gone_back, lambda *_: False),
         f"{ROUNDS}test_a_restored_sidecar_brings_nothing_back",
+    ),
+    Fault(
+        "a foreign container lists the site's private files",
+        function(own_content._watched, lambda _: set()),
+        f"{TWINS}[private file]",
+    ),
+    Fault(
+        "a withdrawal makes a local copy the last replica",
+        function(replicas._in_need_of_a_row, lambda *_: set()),
+        f"{TWINS}[last copy]",
     ),
 ]

@@ -62,7 +62,7 @@ def _lists_foreign_rses(session: Session, vo: str) -> bool:
 
 def _option(session: Session, name: str) -> Optional[str]:
     """Reads an option as Rucio does, but past the cache, which `config_get` would also fill."""
-    value = get_config().get("opendata", name, raw=True, fallback=None)
+    value: Optional[str] = get_config().get("opendata", name, raw=True, fallback=None)
     if value is None:
         value = session.scalar(select(Config.value).where(Config.section == "opendata", Config.opt == name))
     return value
