@@ -6,6 +6,7 @@ site's Rucio. It is also the model of a daemon that imports nsync. Read it in th
     daemon.py    the loop, with Rucio's heartbeats and metrics
     rounds.py    what one round does, and in which order
     early_suspensions.py  suspends what is taken back, ahead of all else
+    own_content.py  suspends what would list the site's private DIDs
     withdrawals.py  finds what keeps withdrawn data here
     choice.py    which scopes the site receives
     changes.py   which DIDs have changed
@@ -15,6 +16,7 @@ site's Rucio. It is also the model of a daemon that imports nsync. Read it in th
                  each compares one kind of row with the namespace, and writes the differences
     collections.py  closes collections and makes them PUBLIC, once they are whole
     content.py   checks whether a collection is whole
+    tokens.py    reports that Rucio would make storage tokens for foreign paths
     upgrade.py   takes over the rows of release 0.5.0
 
 Three rules hold everywhere:
