@@ -87,7 +87,7 @@ def _print_text(result: DryRun) -> None:
 
 def print_import(preview: ImportPreview) -> None:
     """Prints what the node would publish after an import."""
-    has_any = preview.lists.rses() or next(preview.lists.metadata(), None)
+    has_any = bool(preview.lists.rses()) or next(preview.lists.metadata(), None) is not None
     click.echo(f"\nThe node would then publish{':' if has_any else ' no new RSE, replica or metadata value.'}")
     _print_rses_and_keys(preview.lists)
     _print_private_keys(preview.private_keys)
