@@ -394,6 +394,18 @@ def test_files_of_two_servers_are_one_only_with_an_equal_checksum(sites):
     assert listed(atlas, "atlas.open", "record-130") == [["root://one.example.org:1094//same/t.csv"]]
 
 
+def test_a_repeated_import_names_the_files_that_were_joined_without_a_checksum(sites):
+    """Release 0.7.0 joined them by their path and size alone."""
+
+    def tables(checksum):
+        return [record(137 + n, located(f"root://s{n}.example.org:1094//joined/t.csv", checksum)) for n in (0, 1)]
+
+    atlas, _ = sites
+    imported(atlas, tables("sha256:aa"))
+    assert imported(atlas, tables(None), code=4).count("an earlier import has joined its file") == 2
+    assert "an earlier import" not in imported(atlas, tables("sha256:aa"))
+
+
 def test_a_repeated_import_leaves_and_reports_what_the_operator_has_done_to_its_protocols(sites):
     atlas, _ = sites
     folder = "root://hand.example.org:1094//eos/"

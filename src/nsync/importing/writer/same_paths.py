@@ -23,10 +23,15 @@ from nsync.records.true_names import mark_in, mark_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rows import RSE_ID
+from nsync.rucio_access.tables.rse_names import SOURCE
 from nsync.store.records.rows import document_of
 from nsync.store.sql.queries import using_indexes
 
 OTHER_SCOPE = "if they are different files, import this record into another --scope"
+_JOINED = (
+    "an earlier import has joined its file {} with one at another server, and no checksum shows that both are the"
+    " same; give both one, or import one of the records without that file and with --allow-removals"
+)
 
 _Places = frozenset[tuple[str, str]]
 """The RSE and the path of each replica."""
@@ -58,6 +63,7 @@ def refuse_namesakes(tx: RucioTransaction, items: Sequence[ImportedDid], reports
         present, parents = _places_of(tx, listings), _parents_of(tx, listings)
     others = tx.rows.read_dids({did for dids in parents.values() for did in dids} - report_of.keys())
     in_other = {did: _checksums_in(document_of(row)) for did, row in others.items()}
+    imported_rses = {rse.name.removesuffix(ON_DEMAND) for rse in tx.rows.all_rses() if SOURCE in rse.attributes}
     for file, new in listings.items():
         here = present.get(file, frozenset())
         accepted = [
@@ -65,9 +71,14 @@ def refuse_namesakes(tx: RucioTransaction, items: Sequence[ImportedDid], reports
         ]
         if here and not parents[file]:
             accepted.append(_Listing(None, here, None))
+        is_proven = len([listing for listing in (*accepted, *new) if listing.checksum]) > 1
+        imported = {place for place in here if place[0] in imported_rses}
         # A record that has the file already keeps it, wherever it stands in the batch.
         for listing in sorted(new, key=lambda listing: not listing.places <= here):
             if listing.places <= here:  # it joins nothing that is not joined yet
+                if listing.places < imported and len(parents[file]) > 1 and not is_proven:
+                    assert listing.dataset is not None
+                    report_of[listing.dataset].note("same-path", _JOINED.format(file))
                 listing = listing._replace(places=here)
             if why := _why_not_same(file, listing, accepted):
                 assert listing.dataset is not None
