@@ -23,7 +23,7 @@ from nsync.rucio_bridge.materialise.materialise import IN_USE
 from nsync.store.sql import giving_way, lock_waits, transactions
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.importing import HTTPS, ImportSite
-from tests.support.bridge.parking import batches
+from tests.support.bridge.parking import batches, left_by_a_pilot
 from tests.support.databases.instances import Instance, settle
 from tests.support.plugins.repetitions import sampled
 from tests.support.waiting import wait_until
@@ -171,6 +171,7 @@ def test_a_suspension_does_not_wait_for_the_preview_of_a_parked_batch(site: Impo
     site.peer.publish_dataset(scope, "first")
     site.settle()
     site.home.add_files(scope, ["d.f0"], size=7)
+    left_by_a_pilot(site.home, "d.f0")
     site.peer.publish_dataset(scope, "d")
     settle(site[:2])
     (batch,) = batches(site.home)
