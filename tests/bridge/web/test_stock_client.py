@@ -328,6 +328,8 @@ def test_a_guest_takes_back_nothing_of_others(mixed: StockClient) -> None:
     shell = Shell(mixed, GUEST)
     for line in ("did content remove --from-did {s}:open {s}:open.f0", "did metadata unset {s}:open --key colour"):
         assert refusal(shell, line).endswith(f"nsync grant add cms {SHARED} remove")
+    for line in ("did metadata set {s}:open --key lifetime --value 1", "did remove {s}:open"):
+        assert "ask the operator of atlas" in refusal(shell, line)
 
 
 @pytest.mark.parametrize(

@@ -89,7 +89,7 @@ def test_no_token_follows_a_redirect_to_another_host(site, tmp_path, monkeypatch
     monkeypatch.setattr(account_sources.AccountSources, "_by_rucio", None)
     with webdav(tmp_path / "elsewhere") as elsewhere:
         (elsewhere.directory / "moved").write_text("OWN")
-        (site.dav.directory / "OWN" / SCOPE / "OWN.location").write_text(f"https://127.0.0.1:{elsewhere.port}/moved")
+        site.dav.redirects[f"/OWN/{SCOPE}/OWN"] = f"https://127.0.0.1:{elsewhere.port}/moved"
         site.log_in(OIDC)
         assert site.download("OWN") == {"OWN": b"OWN"}
     assert (site.dav.tokens("OWN"), elsewhere.tokens("moved")) == ({OIDC}, {""})

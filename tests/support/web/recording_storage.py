@@ -44,6 +44,8 @@ class WebDav(NamedTuple):
     """A certificate with its key, for X509_USER_PROXY."""
     requests: list[tuple[str, str, str]]
     """The method, the path, and the header Authorization of each request."""
+    redirects: dict[str, str]
+    """The address to which a path is redirected."""
 
     def protocol(self, rse: str, **more: Any) -> dict[str, Any]:
         (self.directory / rse).mkdir(exist_ok=True)
@@ -56,22 +58,22 @@ class WebDav(NamedTuple):
 
 @contextmanager
 def webdav(directory: Path) -> Iterator[WebDav]:
-    """Serves the files in `directory` until the context ends. A file with the ending `.location`
-    has the address to which the file of that name is redirected."""
+    """Serves the files in `directory` until the context ends."""
     (owner,) = layout.plan(directory, 1).instances
     federation.files(owner).directory.mkdir(parents=True, exist_ok=True)
     federation.make_certificates(owner)
     proxy, tls = federation.client_certificate(owner), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(proxy)
     requests: list[tuple[str, str, str]] = []
+    redirects: dict[str, str] = {}
     transports: set[Any] = set()
 
     @web.middleware
     async def note(request: web.Request, handler: Any) -> Any:
         transports.add(request.transport)
         requests.append((request.method, request.path, request.headers.get("Authorization", "")))
-        if (moved := directory / f"{request.path[1:]}.location").is_file():
-            raise web.HTTPTemporaryRedirect(moved.read_text())
+        if request.path in redirects:
+            raise web.HTTPTemporaryRedirect(redirects[request.path])
         is_making = request.method in ("PUT", "MKCOL") and request.path.startswith(f"/{STRICT}/")
         if is_making and not (directory / request.path[1:]).parent.is_dir():
             await request.read()
@@ -86,7 +88,7 @@ def webdav(directory: Path) -> Iterator[WebDav]:
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
     try:
-        yield WebDav(directory, runner.addresses[0][1], proxy, requests)
+        yield WebDav(directory, runner.addresses[0][1], proxy, requests, redirects)
     finally:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()

@@ -141,8 +141,6 @@ REFUSED = [
     "config unset --section a --key b",
     "did list {s}:all --recursive",
     "did content history {s}:open",
-    "did metadata set {s}:open --key lifetime --value 1",
-    "did remove {s}:open",
     "download {s}:open --allow-tape",
     "download {s}:open --nrandom 1001",
     "lifetime-exception add --input-file dids.list --reason why --expiration 2100-01-01",
