@@ -7,7 +7,9 @@ import pytest
 
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.errors import ConfigError
+from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge import operations
+from nsync.rucio_bridge.drift import Comparison
 from tests.support import released
 from tests.support.bridge import foreign_links
 from tests.support.bridge.curating import set_meta, signed, status, withheld_at
@@ -45,6 +47,19 @@ def merge(at, did):
         plan = operations.plan_merge(tx, did)
     at.bridge.merge_twin(plan, at.now_ms)
     return plan
+
+
+class Told(Dialogue):
+    def __init__(self):
+        self.text = ""
+
+    def warn(self, text):
+        self.text += f"{text}\n"
+
+
+def differences(at):
+    with at.bridge.database.reading() as tx:
+        return {one.fact for one in Comparison(tx).differences()}
 
 
 def run_nodes(instances):
@@ -265,3 +280,12 @@ def test_a_site_adopts_what_its_own_organisation_has_published_of_its_rows(reque
         assert atlas.parked().keys() == {D2, Attachment(D2, F1)}
         assert atlas.query("SELECT name, state FROM dids_opendata") == [("d1", "P")]
         assert mark("") not in signed(atlas)
+
+
+@pytest.mark.parametrize(("twin", "did"), [("same-twin f1", F1), ("twin f1", F1), ("twin d1", F1), ("twin d1", D1)])
+def test_an_undo_advises_no_attachment_of_a_twin_or_to_one(world, twin, did):
+    world.play(f"{twin} + grant + {OF_CMS}, withdraw {did.name}")
+    told = Told()
+    taking(world.instances["atlas"], did, dialogue=told).undo()
+    assert "rucio did" not in told.text
+    assert (f"{did} is a private DID here" in told.text) == twin.endswith(did.name)

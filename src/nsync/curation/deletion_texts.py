@@ -12,6 +12,7 @@ from rucio.db.sqla.constants import ReplicaState
 from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.errors import some_of
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_bridge import twins
 from nsync.rucio_bridge.withdrawal import deletion_plan, stored_files, withdrawing
 from nsync.rucio_bridge.withdrawal.deleting import DeletedFiles
 from nsync.rucio_bridge.withdrawal.deletion_plan import DeletionChoice, DeletionPlan
@@ -48,7 +49,7 @@ def plan_lines(plan: DeletionPlan) -> Iterator[str]:
 def plan_warnings(plan: DeletionPlan) -> Iterator[str]:
     """Yields what the deletion leaves, and whom else it concerns."""
     for did, reason in sorted(plan.choice.spared.items()):
-        advice = "" if reason == deletion_plan.NOT_OWN else "; name it too if it must go"
+        advice = "" if reason in (deletion_plan.NOT_OWN, deletion_plan.TWIN) else "; name it too if it must go"
         yield f"{did} is not deleted, since it {reason}{advice}"
     for did in plan.affected:
         yield f"{did} loses some of these files; they are deleted even if another member uses them"
@@ -204,7 +205,7 @@ def _detaching(tx: RucioTransaction, choice: DeletionChoice, whole: DeletionChoi
         }
         if state.closed:
             yield _command("rucio did update --open", [parent])
-        if members := members - withdrawn.among(tx.connection, members):
+        if members := members - withdrawn.among(tx.connection, members) - twins.now_or_before(tx, members):
             yield _command(_command("rucio did content add --to-did", [parent]), members)
         yield _command(_command("rucio did content remove --from-did", [parent]), children[parent])
         if state.closed:

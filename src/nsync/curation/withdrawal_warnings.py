@@ -16,7 +16,9 @@ from nsync.records.file_lists import ADDED
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import internal
+from nsync.rucio_bridge import twins
 from nsync.rucio_bridge.withdrawal import own_content, stored_files
+from nsync.rucio_bridge.withdrawal.deletion_plan import TWIN
 from nsync.store import schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.peers import running_nodes
@@ -96,8 +98,8 @@ def same_bytes(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
             yield f"cannot tell whether other files in {scope} have the same bytes; check earlier records"
             continue
         for did, file in sorted(named.items()):
-            if twins := sorted(str(other) for other in others if other != did and _is_same(file, others[other])):
-                yield f"the bytes of {did} are still shared as {some_of(twins, 10)}; if secret, withdraw these too"
+            if copies := sorted(str(other) for other in others if other != did and _is_same(file, others[other])):
+                yield f"the bytes of {did} are still shared as {some_of(copies, 10)}; if secret, withdraw these too"
 
 
 def _shared_files(tx: RucioTransaction, scope: str, sizes: Collection[int]) -> list[Did]:
@@ -126,8 +128,16 @@ def _is_same(file: Identity, other: Identity) -> bool:
 
 
 def still_detached(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
-    """Says how DIDs return to the own collections from which they were detached."""
+    """Says how DIDs return to the own collections from which they were detached. A twin never lay
+    there, and would be published by an attachment (R7.27)."""
     stated = {key for about in tx.catalogue.about(dids).values() for key in about.slots if isinstance(key, Attachment)}
+    private = twins.now_or_before(tx, {*dids, *(link.parent for link in stated)})
+    for did in sorted(private.intersection(dids)):
+        yield (
+            f"{did} {TWIN}. The undo does not bring back the shared one; attaching this one to open data would publish"
+            " its metadata, content and replicas"
+        )
+    stated = {link for link in stated if private.isdisjoint((link.parent, link.child))}
     children = children_by_parent(stated.difference(tx.rows.links_of(dids)))
     for record, state in sorted(tx.rows.read_states(children).items()):
         if tx.charter.is_home(tx.me, record.scope):
