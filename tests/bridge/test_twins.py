@@ -289,3 +289,21 @@ def test_an_undo_advises_no_attachment_of_a_twin_or_to_one(world, twin, did):
     taking(world.instances["atlas"], did, dialogue=told).undo()
     assert "rucio did" not in told.text
     assert (f"{did} is a private DID here" in told.text) == twin.endswith(did.name)
+
+
+@pytest.mark.parametrize("more", ["", " + create f2 + attach d1 f2"], ids=["alone", "in a sheet"])
+def test_the_log_has_the_values_that_an_equal_foreign_file_replaces(world, caplog, more):
+    belle2 = world.instances["belle2"]
+    belle2.add_files(SCOPE, ["f1"], 1, "00000001")
+    set_meta(belle2, F1, {"campaign": "ours"})
+
+    def warnings_after(history):
+        caplog.clear()
+        world.play(history)
+        return [text for text in caplog.messages if f"{F1} was made here" in text]
+
+    (at_first,) = warnings_after(OF_ATLAS.replace(" + set d1", more))
+    assert ("campaign = 'ours'" in at_first, campaign(belle2, F1)) == (True, "ours")
+    (replaced,) = warnings_after("set f1")
+    assert ("campaign = 'ours'" in replaced, campaign(belle2, F1)) == (True, "10.5072/campaign-of-f1")
+    assert warnings_after("unset f1") == []

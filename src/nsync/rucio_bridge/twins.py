@@ -37,6 +37,7 @@ from nsync.rucio_access.tables import accounts, scope_names
 from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
 from nsync.rucio_bridge import outdated, parked
 from nsync.store import schema, withdrawn, withheld
+from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from nsync.store.sql import named_values
 
@@ -156,6 +157,16 @@ def among(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, Twin]:
     return find(tx, tx.catalogue.entries(waiting), waiting=waiting) if waiting else {}
 
 
+def with_content(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
+    """Returns those of `dids` that are twins, or are not shared and lie in one."""
+    if not dids or not parked.has_twins(tx.connection):
+        return set()
+    unshown = dids.difference(tx.catalogue.entries(dids))
+    children = children_by_parent(tx.rows.links_above(unshown))
+    found = among(tx, {*dids, *children}).keys()
+    return (found & dids) | (reached_from(found, children) & unshown)
+
+
 def without_row(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
     """Returns those of `dids` that are parked, and have never had a row."""
     if not dids or not parked.has_any(tx.session):
@@ -188,6 +199,11 @@ def park(tx: RucioTransaction, twins: Iterable[Twin], now_ms: int) -> None:
         reasons: dict[Fact, Reason] = dict.fromkeys(links, parked.waits_for(twin.did, "does not fit here"))
         parked.park_each(tx.session, twin.batch, {twin.did: twin.reason, **reasons}, now_ms, waiting=links)
         outdated.add_parked(tx, twin.batch, {twin.did: False})
+
+
+def with_local_rows(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` whose rows a local account has made."""
+    return set(_local_rows(tx, dids))
 
 
 def _local_rows(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, _LocalRow]:

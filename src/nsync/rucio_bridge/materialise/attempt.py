@@ -36,6 +36,7 @@ from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge import waiting_rules, waiting_states
 from nsync.rucio_bridge.changed_fields import RowTargets
 from nsync.rucio_bridge.keeping.keeper import Keeper
+from nsync.rucio_bridge.materialise import local_values
 from nsync.rucio_bridge.materialise.collections import CollectionWriter
 from nsync.rucio_bridge.materialise.inserts import Inserts
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
@@ -206,6 +207,8 @@ class Attempt:
         if kind == fields.DID:
             new_but_with_rows = (desired.keys() & actual.keys()) - part.before.keys()
             LocalChanges(self.tx).require_not_new(new_but_with_rows)
+            if not self.is_captured:
+                local_values.log_at_stake(self.tx, part, desired, actual)
             self.changed.note_written(part)
             self.to_read_again |= self.changed.unpublished_suspensions
         _WRITERS[kind](self, desired, gone, actual)
