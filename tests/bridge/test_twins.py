@@ -12,7 +12,7 @@ from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.drift import Comparison
 from tests.support import released
 from tests.support.bridge import foreign_links
-from tests.support.bridge.curating import set_meta, signed, status, withheld_at
+from tests.support.bridge.curating import set_meta, signed, status, verdict, withheld_at
 from tests.support.bridge.taking_back import taking
 from tests.support.cli_process import run
 from tests.support.databases.instances import engine_of, everything, settle
@@ -307,3 +307,21 @@ def test_the_log_has_the_values_that_an_equal_foreign_file_replaces(world, caplo
     (replaced,) = warnings_after("set f1")
     assert ("campaign = 'ours'" in replaced, campaign(belle2, F1)) == (True, "10.5072/campaign-of-f1")
     assert warnings_after("unset f1") == []
+
+
+@pytest.mark.parametrize("twin", ["twin f1", "same-twin f1", "twin d1"])
+def test_a_twin_at_the_home_is_no_difference_there_or_elsewhere(world, twin):
+    atlas, cms, _ = world.instances.values()
+    world.play(f"{twin} + grant + {OF_CMS}")
+    assert differences(atlas) == set()
+    assert verdict(atlas, D1).cause == "parked"
+    assert verdict(cms, D1).cause == {"twin f1": "parked", "same-twin f1": "", "twin d1": "unstated"}[twin]
+    if twin == "twin f1":
+        assert "'nsync conflict list' at atlas" in verdict(cms, D1).fix
+        world.play("give-up f1")
+        assert verdict(cms, D1).state == "complete"
+
+
+def test_the_content_of_a_twin_in_a_foreign_scope_is_no_drift(world):
+    world.play(f"belle2: twin d1 + {OF_ATLAS}")
+    assert differences(world.instances["belle2"]) == {Did(SCOPE, mark("above-belle2-d1"))}

@@ -160,6 +160,9 @@ class Causes:
 
     def add_of_home(self, cause: str, home: str) -> None:
         """Adds what the inventory names. A later version may know other causes."""
+        if cause == codes.PARKED:
+            self.add(cause, f"some of it is parked at {home}", f"'nsync conflict list' at {home} says why")
+            return
         understood = cause if cause in AT_HOME else codes.WITHHELD
         self.add(understood, AT_HOME[understood].format(home=home))
 

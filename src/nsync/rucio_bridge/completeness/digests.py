@@ -19,6 +19,7 @@ from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import NoJsonEntry, agree
+from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles
 from nsync.rucio_bridge.sums.content import ChildDid
 from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Placement
@@ -128,6 +129,7 @@ class RowDigester:
         facts: set[Fact] = {fact for member in members for fact in (member.did, member.link) if fact is not None}
         entries = self._tx.catalogue.entries(facts)
         troubles = Troubles(self._tx, facts)
+        private = parked.twins_among(self._tx.connection, [did for _, did, _ in members]) if way == AS_AUTHOR else ()
         shared = {}
         for link, did, row in members:
             if link is not None and link not in entries and not troubles.add_withheld(causes, link, did):
@@ -140,6 +142,8 @@ class RowDigester:
             wrong_fields = _different_fields(shared[did], entry)
             if (wrong_fields or troubles.is_paused(did)) and not troubles.add_withheld(causes, did):
                 troubles.add_fields(causes, did, wrong_fields, isinstance(row, NoJsonEntry))
+            if did in private:  # not even a digest of its values may leave (R7.27)
+                shared[did] = entry.identity, compared_values(entry)
         return shared
 
     def _shared_values(self, way: str, did: Did, row: DidEntry, entry: DidEntry) -> _SharedPart:

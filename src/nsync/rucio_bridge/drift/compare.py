@@ -38,7 +38,20 @@ from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import SlotReader, shown
 from nsync.core.charter.permissions import owner_of
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Rse, Scope, did_of, ends_of, fact_of, scope_of
+from nsync.core.namespace.keys import (
+    Attachment,
+    Attribute,
+    Constituent,
+    Did,
+    Fact,
+    Replica,
+    Rse,
+    Scope,
+    did_of,
+    ends_of,
+    fact_of,
+    scope_of,
+)
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
@@ -46,7 +59,7 @@ from nsync.rucio_access.tables import istape, metadata
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rows import REPLICAS, matches
 from nsync.rucio_access.tables.rse_rows import shared_attributes
-from nsync.rucio_bridge import changed_fields, parked, waiting_states
+from nsync.rucio_bridge import changed_fields, parked, twins, waiting_states
 from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.drain.differences import statement_about
 from nsync.rucio_bridge.drain.sharing import Sharing, links_among, named_dids
@@ -211,14 +224,26 @@ class Comparison:
         for link in links_among(rows):
             if did_of(link) in local:
                 del rows[link]
+        private = twins.with_content(self.tx, named_dids(rows))
         pairs = {
             fact: Pair(None, row)
             for fact, row in rows.items()
-            if fact not in withdrawn and withdrawn.isdisjoint(ends_of(fact))
+            if fact not in withdrawn and withdrawn.isdisjoint(ends_of(fact)) and not self._is_of_twin(fact, private)
         }
         if pairs:
             shared = self.sharing.shared(FactSet(pairs)).among(pairs)
             yield from self._classified(pairs, shared | self.sharing.before_grant.whole(pairs))
+
+    def _is_of_twin(self, fact: Fact, private: Collection[Did]) -> bool:
+        """Tells whether a row belongs to twins or their content (R7.27). A row that changes what
+        another instance shares does not: a link in its collection, or a replica at its RSE."""
+        if not private:
+            return False
+        if isinstance(fact, Replica):
+            return fact.did in private and fact.rse.instance == self.me.name
+        if isinstance(fact, (Attachment, Constituent)):
+            return did_of(fact) in private or (fact.child in private and self._is_own(did_of(fact).scope))
+        return fact in private
 
     def _lost(self, shown: Collection[Fact]) -> Iterator[Difference]:
         """Yields the files of others that the necromancer here has marked as lost. Only their home
