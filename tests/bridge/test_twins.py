@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from nsync.core.namespace.keys import Attachment, Did
+from nsync.curation import withdrawn_data
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge import operations
@@ -325,3 +326,21 @@ def test_a_twin_at_the_home_is_no_difference_there_or_elsewhere(world, twin):
 def test_the_content_of_a_twin_in_a_foreign_scope_is_no_drift(world):
     world.play(f"belle2: twin d1 + {OF_ATLAS}")
     assert differences(world.instances["belle2"]) == {Did(SCOPE, mark("above-belle2-d1"))}
+
+
+@pytest.mark.parametrize(("twin", "did"), [("twin d1", D1), ("same-twin f1", F1), ("same-twin f1", D1)])
+def test_the_files_of_a_twin_are_not_counted_as_withdrawn(world, twin, did):
+    atlas = world.instances["atlas"]
+    world.play(f"{twin} + grant + {OF_CMS}, withdraw-all {did.name}")
+    with atlas.bridge.database.reading() as tx:
+        assert [(one.did, one.stored_at) for one in withdrawn_data.report(tx, atlas.now_ms)] == [(did, ())]
+
+
+@pytest.mark.parametrize(("twin", "root"), [("same-twin f1", "d1"), ("twin f1", "d1"), ("twin d1", "c1")])
+def test_a_deletion_says_that_it_spares_a_twin(world, twin, root):
+    above = "cms: create c1 + cms: attach c1 d1 + cms: close c1 + cms: publish c1"
+    world.play(f"{twin} + grant + {OF_CMS}{f' + {above}' if root == 'c1' else ''}, suspend {root}")
+    told = Told()
+    taking(world.instances["atlas"], Did(SCOPE, root), dialogue=told).confirm_deletion()
+    (line,) = (line for line in told.text.splitlines() if line.startswith(f"{SCOPE}:{twin[-2:]} is not deleted"))
+    assert line.endswith("only has the name of another instance's")

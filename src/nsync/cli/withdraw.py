@@ -91,7 +91,7 @@ def withdraw(
         for named, result in results.items():
             (_print_undone if undo else _print_withdrawn)(str(named), result)
         _print_content(results, staying, deleted)
-        if not undo and not delete_files:
+        if not undo and not delete_files and not taking_back.names_a_twin():
             click.echo("no file is deleted from your storage; for secret files, run this again with --delete-files")
     if still_shared:
         raise ConfigError(

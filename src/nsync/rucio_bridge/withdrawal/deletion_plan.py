@@ -125,10 +125,11 @@ def choose(tx: RucioTransaction, dids: Collection[Did]) -> DeletionChoice:
     spared = _with_needed(spared, needs, named, content)
 
     going = named | (content - spared.keys())
+    left = own_content.left_behind(tx, named, former, inside)
     return DeletionChoice(
         named,
         going,
-        spared=spared | own_content.left_behind(tx, named, former, inside),
+        spared=spared | left | dict.fromkeys(twins.now_or_before(tx, left), TWIN),
         obstacles=_unmet(needs, going),
         public=sorted(did for did in named & states.keys() if states[did].opendata == fields.PUBLIC),
         links=links,

@@ -127,11 +127,11 @@ def left_behind(
 
 
 def content_since(tx: RucioTransaction, root: Did, since_ms: int) -> set[Did]:
-    """Returns `root` with all that it has contained at some time since then."""
+    """Returns `root` with all that it has contained at some time since then, except twins."""
     since = datetime.fromtimestamp(since_ms // 1000, timezone.utc).replace(tzinfo=None)
     reached: set[Did] = set()
     level = {root}
-    while level:
+    while level := level - twins.now_or_before(tx, level):
         reached |= level
         present = tx.rows.links_in(level)
         files = {did for did, state in tx.rows.read_states(level).items() if state.closed is None}
