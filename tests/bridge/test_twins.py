@@ -1,7 +1,9 @@
 """Tests that a site's private part stays private and whole, whatever names others use (R7.27)."""
 
 import json
+import re
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -344,3 +346,13 @@ def test_a_deletion_says_that_it_spares_a_twin(world, twin, root):
     taking(world.instances["atlas"], Did(SCOPE, root), dialogue=told).confirm_deletion()
     (line,) = (line for line in told.text.splitlines() if line.startswith(f"{SCOPE}:{twin[-2:]} is not deleted"))
     assert line.endswith("only has the name of another instance's")
+
+
+def test_the_upgrade_notes_find_merged_dids_and_no_twins(prepared_postgresql, tmp_path):
+    page = (Path(__file__).parents[2] / "docs/operator/upgrading.md").read_text()
+    (query,) = re.findall(r'psql -Atc "([^"]+)" \| sort \| comm', page)
+    with twin_world(prepared_postgresql, tmp_path) as world:
+        atlas = world.instances["atlas"]
+        world.play(f"twin d1 + twin d2 + same-twin f1 + grant + {OF_CMS} + cms: create d2")
+        merge(atlas, D2)
+        assert {name for (name,) in atlas.query(query)} & set(map(str, (D1, D2, F1))) == {str(D2)}
