@@ -1,16 +1,21 @@
 """Tests that a site's private part stays private and whole, whatever names others use (R7.27)."""
 
 import json
+import re
 import shutil
+from pathlib import Path
 
 import pytest
 
 from nsync.core.namespace.keys import Attachment, Did
+from nsync.curation import withdrawn_data
 from nsync.errors import ConfigError
+from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge import operations
+from nsync.rucio_bridge.drift import Comparison
 from tests.support import released
 from tests.support.bridge import foreign_links
-from tests.support.bridge.curating import set_meta, signed, status, withheld_at
+from tests.support.bridge.curating import set_meta, signed, status, verdict, withheld_at
 from tests.support.bridge.taking_back import taking
 from tests.support.cli_process import run
 from tests.support.databases.instances import engine_of, everything, settle
@@ -45,6 +50,19 @@ def merge(at, did):
         plan = operations.plan_merge(tx, did)
     at.bridge.merge_twin(plan, at.now_ms)
     return plan
+
+
+class Told(Dialogue):
+    def __init__(self):
+        self.text = ""
+
+    def warn(self, text):
+        self.text += f"{text}\n"
+
+
+def differences(at):
+    with at.bridge.database.reading() as tx:
+        return {one.fact for one in Comparison(tx).differences()}
 
 
 def run_nodes(instances):
@@ -265,3 +283,76 @@ def test_a_site_adopts_what_its_own_organisation_has_published_of_its_rows(reque
         assert atlas.parked().keys() == {D2, Attachment(D2, F1)}
         assert atlas.query("SELECT name, state FROM dids_opendata") == [("d1", "P")]
         assert mark("") not in signed(atlas)
+
+
+@pytest.mark.parametrize(("twin", "did"), [("same-twin f1", F1), ("twin f1", F1), ("twin d1", F1), ("twin d1", D1)])
+def test_an_undo_advises_no_attachment_of_a_twin_or_to_one(world, twin, did):
+    world.play(f"{twin} + grant + {OF_CMS}, withdraw {did.name}")
+    told = Told()
+    taking(world.instances["atlas"], did, dialogue=told).undo()
+    assert "rucio did" not in told.text
+    assert (f"{did} is a private DID here" in told.text) == twin.endswith(did.name)
+
+
+@pytest.mark.parametrize("more", ["", " + create f2 + attach d1 f2"], ids=["alone", "in a sheet"])
+def test_the_log_has_the_values_that_an_equal_foreign_file_replaces(world, caplog, more):
+    belle2 = world.instances["belle2"]
+    belle2.add_files(SCOPE, ["f1"], 1, "00000001")
+    set_meta(belle2, F1, {"campaign": "ours"})
+
+    def warnings_after(history):
+        caplog.clear()
+        world.play(history)
+        return [text for text in caplog.messages if f"{F1} was made here" in text]
+
+    (at_first,) = warnings_after(OF_ATLAS.replace(" + set d1", more))
+    assert ("campaign = 'ours'" in at_first, campaign(belle2, F1)) == (True, "ours")
+    (replaced,) = warnings_after("set f1")
+    assert ("campaign = 'ours'" in replaced, campaign(belle2, F1)) == (True, "10.5072/campaign-of-f1")
+    assert warnings_after("unset f1") == []
+
+
+@pytest.mark.parametrize("twin", ["twin f1", "same-twin f1", "twin d1"])
+def test_a_twin_at_the_home_is_no_difference_there_or_elsewhere(world, twin):
+    atlas, cms, _ = world.instances.values()
+    world.play(f"{twin} + grant + {OF_CMS}")
+    assert differences(atlas) == set()
+    assert verdict(atlas, D1).cause == "parked"
+    assert verdict(cms, D1).cause == {"twin f1": "parked", "same-twin f1": "", "twin d1": "unstated"}[twin]
+    if twin == "twin f1":
+        assert "'nsync conflict list' at atlas" in verdict(cms, D1).fix
+        world.play("give-up f1")
+        assert verdict(cms, D1).state == "complete"
+
+
+def test_the_content_of_a_twin_in_a_foreign_scope_is_no_drift(world):
+    world.play(f"belle2: twin d1 + {OF_ATLAS}")
+    assert differences(world.instances["belle2"]) == {Did(SCOPE, mark("above-belle2-d1"))}
+
+
+@pytest.mark.parametrize(("twin", "did"), [("twin d1", D1), ("same-twin f1", F1), ("same-twin f1", D1)])
+def test_the_files_of_a_twin_are_not_counted_as_withdrawn(world, twin, did):
+    atlas = world.instances["atlas"]
+    world.play(f"{twin} + grant + {OF_CMS}, withdraw-all {did.name}")
+    with atlas.bridge.database.reading() as tx:
+        assert [(one.did, one.stored_at) for one in withdrawn_data.report(tx, atlas.now_ms)] == [(did, ())]
+
+
+@pytest.mark.parametrize(("twin", "root"), [("same-twin f1", "d1"), ("twin f1", "d1"), ("twin d1", "c1")])
+def test_a_deletion_says_that_it_spares_a_twin(world, twin, root):
+    above = "cms: create c1 + cms: attach c1 d1 + cms: close c1 + cms: publish c1"
+    world.play(f"{twin} + grant + {OF_CMS}{f' + {above}' if root == 'c1' else ''}, suspend {root}")
+    told = Told()
+    taking(world.instances["atlas"], Did(SCOPE, root), dialogue=told).confirm_deletion()
+    (line,) = (line for line in told.text.splitlines() if line.startswith(f"{SCOPE}:{twin[-2:]} is not deleted"))
+    assert line.endswith("only has the name of another instance's")
+
+
+def test_the_upgrade_notes_find_merged_dids_and_no_twins(prepared_postgresql, tmp_path):
+    page = (Path(__file__).parents[2] / "docs/operator/upgrading.md").read_text()
+    (query,) = re.findall(r'psql -Atc "([^"]+)" \| sort \| comm', page)
+    with twin_world(prepared_postgresql, tmp_path) as world:
+        atlas = world.instances["atlas"]
+        world.play(f"twin d1 + twin d2 + same-twin f1 + grant + {OF_CMS} + cms: create d2")
+        merge(atlas, D2)
+        assert {name for (name,) in atlas.query(query)} & set(map(str, (D1, D2, F1))) == {str(D2)}
