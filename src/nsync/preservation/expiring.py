@@ -53,6 +53,9 @@ def lifetimes_of_open_data(subject: Subject) -> Iterator[Fault]:
     """Names each DID and each rule whose lifetime will take something from a record."""
     tx = RucioTransaction(Session(bind=subject.connection), subject.settings.charter, subject.settings.me)
     with scope_names.in_effect(tx.connection), using_indexes(tx.connection):
+        expiring = (f"dids d WHERE {_DID_EXPIRES}", f"rules r WHERE {_RULE_EXPIRES}")
+        if all(_has_at_most(tx, rows, 0) for rows in expiring):
+            return
         sources = _sources(tx, subject.is_thorough)
         dated = sorted([*_expiring_dids(tx, sources), *_expiring_rules(tx, sources)])
     listed = dated if subject.is_thorough else dated[:LISTED_MAX]
@@ -135,9 +138,9 @@ def _sources(tx: RucioTransaction, is_thorough: bool) -> _Sources:
         ],
     )
     for size in SIZES:
-        if all(_has_fewer(tx, source, size) for source in (by_date.dids, *by_date.locks)):
+        if all(_has_at_most(tx, source, size) for source in (by_date.dids, *by_date.locks)):
             return by_date
-        if _has_fewer(tx, "nsync_did", size):
+        if _has_at_most(tx, "nsync_did", size):
             return _by_catalogue(tx, sql)
     if is_thorough:
         return _by_catalogue(tx, sql)
@@ -171,7 +174,7 @@ def _by_catalogue(tx: RucioTransaction, sql: KeyedSql) -> _Sources:
     )
 
 
-def _has_fewer(tx: RucioTransaction, source: str, size: int) -> bool:
+def _has_at_most(tx: RucioTransaction, source: str, size: int) -> bool:
     return tx.session.execute(text(f"SELECT 1 FROM {source} LIMIT 1 OFFSET {size}")).first() is None
 
 
