@@ -51,11 +51,12 @@ def site(three: RemoteSite, monkeypatch: pytest.MonkeyPatch) -> Iterator[RemoteS
     with three.server.listening(three.source) as url:
         made = three._replace(url=url, scope=f"atlas.r{next(_NUMBERS)}")
         made.source.add_scope(made.scope)
+        host = f"{made.scope}.example.org"  # the RSEs of earlier tests stay, and must not overlap it
         made.add_rse(
             made.rse,
-            protocol("root", "xrootd", "//eos/open", 0),
-            protocol("davs", "webdav", "/open/", 2, extended_attributes={"secret_key": "hush"}),
-            protocol("file", "posix", "/mnt/inside/", None),
+            protocol("root", "xrootd", "//eos/open", 0, hostname=host),
+            protocol("davs", "webdav", "/open/", 2, hostname=host, extended_attributes={"secret_key": "hush"}),
+            protocol("file", "posix", "/mnt/inside/", None, hostname=host),
             fts="https://fts.example.org",
         )
         yield made

@@ -64,6 +64,6 @@ def test_the_text_has_the_address_and_no_private_key_and_warns_of_a_mistyped_one
     dataset(site, "d", "PUBLIC", internal_note="hush", reviewer_mail="someone@example.org")
     done = cli.run(*site.arguments("--dry-run"))
     assert '! reviewer_mail (json, 1 DID): "someone@example.org"' in done.stdout
-    assert "root://eos.example.org:1094//eos/open" in done.stdout
+    assert f"root://{site.scope}.example.org:1094//eos/open" in done.stdout
     assert "hush" not in done.stdout
     assert "private_metadata has reviewer_mial, but 'reviewer_mail' is published" in done.stderr
