@@ -44,9 +44,17 @@ class UnfitData(Exception):
 class LocalScopes:
     """Gives each scope of the source its name here. No two get the same."""
 
-    def __init__(self, choice: SourceChoice, charter: Charter, me: Instance, received: Callable[[], set[str]]) -> None:
-        """`received` asks the source for the scopes that it has received from other members."""
-        self._received = cache(received)
+    def __init__(
+        self,
+        choice: SourceChoice,
+        charter: Charter,
+        me: Instance,
+        received: Callable[[], set[str]],
+        imported: Collection[str],
+    ) -> None:
+        """`received` asks the source for the scopes that it has received from other members.
+        `imported` are its scopes from which DIDs are here."""
+        self._received, self._wanted = cache(received), {*choice.scopes, *imported}
         self._choice, self._charter, self._me = choice, charter, me
         self._names: dict[str, str] = {}
         self._sources: dict[str, str] = {}
@@ -54,11 +62,17 @@ class LocalScopes:
 
     def can_select(self, scope: str) -> bool:
         """Tells whether DIDs of this scope can be selected."""
-        return self._choice.has_scope(scope) and not self._is_received(scope)
+        return self._choice.has_scope(scope) and not (self._is_received(scope) or self.is_own_copy(scope))
+
+    def is_own_copy(self, scope: str) -> bool:
+        """Tells whether the source has a scope only as a member that has received it from this
+        organisation. Its DIDs then repeat what is here, and say nothing about it. That does not
+        hold for one that --scope names, or that was imported before."""
+        return self._is_ours(scope) and scope not in self._wanted and scope in self._received()
 
     def is_selected_here(self, name: str) -> bool:
         """Tells whether a scope that the options select can have this name here."""
-        return any(map(self._choice.has_scope, self.at_source(name)))
+        return any(map(self._choice.has_scope, self._named(name)))
 
     def _is_received(self, scope: str) -> bool:
         """With --prefix, such data would return to the federation under a second name."""
@@ -94,6 +108,10 @@ class LocalScopes:
     def at_source(self, name: str) -> set[str]:
         """Returns the scopes of the source that can have this name here; only one, once it was
         met."""
+        scopes = self._named(name)
+        return scopes if len(scopes) == 1 else {scope for scope in scopes if not self.is_own_copy(scope)}
+
+    def _named(self, name: str) -> set[str]:
         if name in self._sources:
             return {self._sources[name]}
         candidates = {name, name.removeprefix(self._choice.prefix), *dict(self._choice.renames)}

@@ -69,11 +69,14 @@ class ImportRound:
     def __init__(self, calls: RucioCalls, importer: Importer, terms: RoundTerms, report: RoundReport) -> None:
         self._calls, self._importer, self._terms, self._report = calls, importer, terms, report
         self._database = importer.database
-        self._scopes = LocalScopes(terms.choice, self._database.charter, self._database.me, calls.received_scopes)
         with self._database.engine.connect() as connection:
             self._rows = {source_did.did: source_did for source_did in tables.dids_of(connection, importer.source)}
         self._here = importer.known().keys() & self._rows.keys()
         """The DIDs of this source that are imported, by their names here."""
+        imported = {self._rows[did].source_scope for did in self._here}
+        self._scopes = LocalScopes(
+            terms.choice, self._database.charter, self._database.me, calls.received_scopes, imported
+        )
         self._would_be: set[Did] = set()
         """Those that a dry run would have added."""
         self._going: set[Did] = set()
@@ -87,7 +90,7 @@ class ImportRound:
         """Those that this round has made equal to the source."""
         self._lowered: set[Did] = set()
         """Those that lie in SUSPENDED data, and have a state only here."""
-        self._suspensions = Suspensions(calls, importer, self._scopes, self._rows.values(), report)
+        self._suspensions = Suspensions(calls, importer, self._scopes, self._rows.values(), self._here, report)
         self._corrections = Corrections(calls, importer, terms.choice, self._scopes, report)
         self._hiding = Hiding(calls, importer, terms.choice, self._scopes, terms.is_rechosen)
 

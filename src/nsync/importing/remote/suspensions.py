@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Collection, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 
 from sqlalchemy.exc import DBAPIError
 
-from nsync.core.namespace.fields import SUSPENDED
+from nsync.core.namespace.fields import FILE, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.errors import NsyncError
 from nsync.importing.remote.calls import RucioCalls
@@ -38,10 +38,12 @@ class Suspensions:
         importer: Importer,
         scopes: LocalScopes,
         rows: Collection[SourceDid],
+        imported: Collection[Did],
         report: RoundReport,
     ) -> None:
         self._calls, self._importer, self._scopes, self._report = calls, importer, scopes, report
         self._earlier_scopes = {(row.source_scope, row.did.scope) for row in rows}
+        self._origins = {row.did: row.at_source for row in rows if row.did in imported and row.did_type != FILE}
         self._listed: dict[Did, Did] = {}
         """The DIDs that the source lists as SUSPENDED, by each name that they can have here."""
         self.written: set[Did] = set()
@@ -51,8 +53,10 @@ class Suspensions:
     def follow(self, calls: RucioCalls, listed: ListedStates) -> None:
         """Suspends what the source lists as SUSPENDED, and confirms."""
         suspended = [did for did, states in listed.items() if SUSPENDED in states]
+        copies = self._own_copies({did.scope for did in suspended})
+        names = ((here, did) for did in suspended if did.scope not in copies for here in self._names_here(did))
         with self.lock:
-            self._listed = {here: did for did in suspended for here in self._names_here(did) if can_be_stored(here)}
+            self._listed = {here: did for here, did in names if can_be_stored(here)}
             with self._importer.database.reading() as tx:
                 rows = tx.rows.read_states([did for did in self._listed if tx.charter.is_home(tx.me, did.scope)])
             if confirmed := self._confirmed(calls, [did for did, row in rows.items() if row.opendata != SUSPENDED]):
@@ -98,9 +102,18 @@ class Suspensions:
                 if not stopped.is_set():
                     self._report.warn(f"a look for suspensions during the round has failed: {error}")
 
+    def _own_copies(self, scopes: set[str]) -> set[str]:
+        """Returns the scopes in which the source only repeats the suspensions here, which would
+        then never end. If it does not tell, each suspension counts."""
+        with suppress(SourceError):
+            return set(filter(self._scopes.is_own_copy, scopes))
+        return set()
+
     def _names_here(self, did: Did) -> set[Did]:
+        """Leaves out the name of a collection that was imported from another scope."""
         earlier = {here for at_source, here in self._earlier_scopes if at_source == did.scope}
-        return {Did(scope, did.name) for scope in earlier | {self._scopes.proposed(did.scope)}}
+        names = {Did(scope, did.name) for scope in earlier | {self._scopes.proposed(did.scope)}}
+        return {here for here in names if self._origins.get(here, did) == did}
 
     def _confirmed(self, calls: RucioCalls, dids: list[Did]) -> set[Did]:
         confirmed, failures = set(), 0
