@@ -43,6 +43,21 @@ def test_a_dataset_is_suspended_only_while_its_container_is(site, select):
     assert states(site) == {"c": "P", "old": "P"}
 
 
+@pytest.mark.parametrize("select", ["scope", pytest.param("rse", marks=long)])
+def test_a_dataset_outlasts_the_suspension_of_a_container_that_was_never_imported(site, select):
+    options = ("--select", select, "--publish", *FREELY)
+    publish_and_collect(site, "--select", select)
+    assert states(site) == {"old": "P"}
+    site.set_state("c", "SUSPENDED")
+    for _ in range(2):
+        assert site.run(*options)["removed"] == 0
+        assert states(site) == {"old": "S"}
+    assert site.at_peer() == {"old", "old.f0"}
+    site.set_state("c", "PUBLIC")
+    site.run(*options)
+    assert states(site) == {"c": "P", "old": "P"}
+
+
 @long
 @pytest.mark.parametrize("later", [BY_SCOPE, ("--select", "open-data")])
 def test_other_options_leave_the_state_of_a_dataset_in_a_container(site, later):
