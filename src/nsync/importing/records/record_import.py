@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple, Optional, Union
@@ -23,7 +24,7 @@ from nsync.importing.records.mapping import MappedRecord
 from nsync.importing.records.pages import Pages
 from nsync.importing.records.target import ImportTarget, RecordOptions
 from nsync.importing.writer.corrections import OUTDATED
-from nsync.importing.writer.importer import Importer
+from nsync.importing.writer.importer import Importer, WouldLose
 from nsync.importing.writer.items import (
     REFUSED,
     ImportedDid,
@@ -37,7 +38,7 @@ from nsync.importing.writer.same_paths import OTHER_SCOPE
 from nsync.instance import config
 from nsync.instance.dialogue import Dialogue
 from nsync.records.file_lists import has_indexes, is_expanded, shortfall
-from nsync.rucio_access.database import RucioDatabase
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge.own_rows import still_in_use
 from nsync.store.sql.queries import chunks
@@ -94,6 +95,13 @@ class _Gain(NamedTuple):
     is_mirrored: bool
 
 
+class _Overtaken(Exception):
+    """Says that the dataset of a record has changed since the record was mapped."""
+
+    def __init__(self, present: dict[Did, EarlierImport]) -> None:
+        self.present = present
+
+
 class RecordImport:
     """Does one import. Raises ConfigError before it writes anything if an option is wrong."""
 
@@ -144,8 +152,6 @@ class RecordImport:
         files = 0
         with closing(self._indexes):
             for read in self._inputs():
-                if isinstance(read, _Input) and read.before.is_published:
-                    self._published[read.recid] = read
                 prepared = read if isinstance(read, _Refusal) else self._prepared(read)
                 if isinstance(prepared, _Refusal):
                     yield self._refused(prepared)
@@ -155,7 +161,7 @@ class RecordImport:
                 if len(batch) >= BATCH_RECORDS or files >= BATCH_FILES:
                     yield from self._write(batch)
                     batch, files = [], 0
-        yield from self._write(batch)
+            yield from self._write(batch)
         for text in self._last_warnings():
             self._dialogue.warn(text)
 
@@ -241,6 +247,8 @@ class RecordImport:
 
     def _prepared(self, read: _Input) -> Union[_Prepared, _Refusal]:
         """Turns a record into an item for the writer, or refuses it."""
+        if read.before.is_published:
+            self._published[read.recid] = read
         stays_suspended = self._stays_suspended(read)
         try:
             (item, applied), why_unexpanded = self._mapped(read, None if stays_suspended else self._options.state)
@@ -299,14 +307,16 @@ class RecordImport:
         Yields the outcome of each record."""
         items = [prepared.item._replace(how_to_rename=_CORRECT) for prepared in batch]
         try:
-            outcomes = {} if self._options.allows_removals else self._refuse_losses(items)
-            rest = [item for item in items if item.did not in outcomes]
-            outcomes |= {outcome.did: outcome for outcome in self._importer.write(rest, self._target.rses_for(rest))}
+            outcomes = self._write_guarded(batch, items)
+        except _Overtaken as overtaken:
+            present = overtaken.present
+            yield from self._write_again(
+                [read._replace(before=present.get(item.did, read.before)) for read, item, *_ in batch]
+            )
+            return
         except (RseTaken, PrefixTaken) as error:
             self._target.choose_again(error, items)
-            again = [self._prepared(prepared.read) for prepared in batch]
-            yield from (self._refused(refusal) for refusal in again if isinstance(refusal, _Refusal))
-            yield from self._write([prepared for prepared in again if isinstance(prepared, _Prepared)])
+            yield from self._write_again([prepared.read for prepared in batch])
             return
         self._target.note_written([item for item in items if outcomes[item.did].result != REFUSED], self._importer)
         for read, item, applied, notes in batch:
@@ -317,26 +327,39 @@ class RecordImport:
                 advised += notes
             yield RecordOutcome(read.path, read.recid, outcome._replace(notes=advised), applied)
 
-    def _refuse_losses(self, items: Sequence[ImportedDid]) -> dict[Did, ImportOutcome]:
-        """Returns a refusal for each record that would take files, addresses or a DOI from
-        published data. It finds them by a dry run of those that may do so.
+    def _write_again(self, reads: Sequence[_Input]) -> Iterator[RecordOutcome]:
+        """Maps records anew after what they depend on has changed, and writes them."""
+        again = list(map(self._prepared, reads))
+        yield from (self._refused(refusal) for refusal in again if isinstance(refusal, _Refusal))
+        yield from self._write([prepared for prepared in again if isinstance(prepared, _Prepared)])
 
-        If the import is itself a dry run, it returns the outcomes of all that it has tried, so that
-        they are not written twice.
-        """
-        with self._database.quick_read() as tx:
-            suspects = earlier.shrinking(tx.session, items)
-        is_dry = self._options.dry_run
-        trial = self._importer if is_dry else Importer(self._database, RECORDS, self._options.account, dry_run=True)
-        outcomes = {}
-        for outcome in trial.write(suspects, self._target.rses_for(suspects)):
-            if outcome.losses:
-                lost = " and ".join(outcome.losses)
-                why = f"it is published, and this would mean {lost}; if that is right, add --allow-removals"
-                outcomes[outcome.did] = self._refusal_of(outcome.did, "removal", why)
-            elif is_dry:
-                outcomes[outcome.did] = outcome
-        return outcomes
+    def _write_guarded(self, batch: Sequence[_Prepared], items: Sequence[ImportedDid]) -> dict[Did, ImportOutcome]:
+        """Writes the items, except those that would take files, addresses or a DOI from published
+        data. Raises _Overtaken, RseTaken and PrefixTaken."""
+        guard = partial(self._guard, {prepared.item.did: prepared.read.before for prepared in batch})
+        outcomes: dict[Did, ImportOutcome] = {}
+        while True:
+            rest = [item for item in items if item.did not in outcomes]
+            try:
+                written = self._importer.write(rest, self._target.rses_for(rest), guard=guard)
+                return outcomes | {outcome.did: outcome for outcome in written}
+            except WouldLose as error:
+                for outcome in error.outcomes:
+                    lost = " and ".join(outcome.losses)
+                    why = f"it is published, and this would mean {lost}; if that is right, add --allow-removals"
+                    outcomes[outcome.did] = self._refusal_of(outcome.did, "removal", why)
+
+    def _guard(
+        self, before: Mapping[Did, EarlierImport], tx: RucioTransaction, items: Sequence[ImportedDid]
+    ) -> set[Did]:
+        """Returns the items that must lose nothing. It runs within their transaction, since imports
+        wait for each other only there. Raises _Overtaken if one is no longer as `before`."""
+        if not self._options.dry_run:  # which sees its own earlier batches only here
+            now = earlier.earlier_imports(tx, [item.did for item in items])
+            present = {item.did: now.get(item.did, EarlierImport()) for item in items}
+            if any(found != before[did] for did, found in present.items()):
+                raise _Overtaken(present)
+        return set() if self._options.allows_removals else {item.did for item in earlier.shrinking(tx.session, items)}
 
     def _refused(self, refusal: _Refusal) -> RecordOutcome:
         did = self._did(refusal.recid) if refusal.recid else Did(self._options.scope, "")

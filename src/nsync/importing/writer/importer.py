@@ -61,6 +61,15 @@ PATIENCE_S = 600
 """How long an import waits for rows that others have locked. Nothing waits for it meanwhile."""
 
 T = TypeVar("T")
+Guard = Callable[[RucioTransaction, Sequence[ImportedDid]], Collection[Did]]
+"""Looks at the rows just before some items are written. Returns those that must lose nothing."""
+
+
+class WouldLose(Exception):
+    """Rolls back a transaction in which guarded items have lost something."""
+
+    def __init__(self, outcomes: list[ImportOutcome]) -> None:
+        self.outcomes = outcomes
 
 
 class Importer:
@@ -106,11 +115,15 @@ class Importer:
         return self._run(lambda steps: steps.rse_warnings(rses, config.rse_expression()))
 
     def write(
-        self, items: Sequence[ImportedDid], rses: Sequence[ImportedRse] = (), suspended: Collection[Did] = ()
+        self,
+        items: Sequence[ImportedDid],
+        rses: Sequence[ImportedRse] = (),
+        suspended: Collection[Did] = (),
+        guard: Optional[Guard] = None,
     ) -> list[ImportOutcome]:
         """Writes each item whole, or refuses it. Returns their outcomes, in their order. Of `rses`,
         it makes or changes those at which a written item has a file. The parts in `suspended` get
-        that state in the same transaction."""
+        that state in the same transaction. Raises WouldLose, and what `guard` raises."""
         if not items:
             return []
         # A dry run has rolled back its earlier batches, so it repeats what these items depend on.
@@ -118,7 +131,7 @@ class Importer:
 
         def write_batch(steps: _Import) -> list[ImportOutcome]:
             steps.write(repeated)
-            outcomes = steps.write_at(rses, items)
+            outcomes = steps.write_at(rses, items, guard)
             if suspended:
                 writer = steps.writer()
                 states.follow_suspensions(writer, writer.ownership.trusted(suspended, lambda _: False))
@@ -128,7 +141,7 @@ class Importer:
         try:
             outcomes = self._run(write_batch)
         except _StorageUnused as unused:
-            return self._write_accepted(items, rses, unused.outcomes)
+            return self._write_accepted(items, rses, unused.outcomes, guard)
         if self._dry_run_memory is not None:
             self._dry_run_memory.rses.update((rse.name, rse) for rse in rses)
             for item, outcome in zip(items, outcomes):
@@ -137,14 +150,18 @@ class Importer:
         return outcomes
 
     def _write_accepted(
-        self, items: Sequence[ImportedDid], rses: Sequence[ImportedRse], rolled_back: Sequence[ImportOutcome]
+        self,
+        items: Sequence[ImportedDid],
+        rses: Sequence[ImportedRse],
+        rolled_back: Sequence[ImportOutcome],
+        guard: Optional[Guard],
     ) -> list[ImportOutcome]:
         """Repeats a batch that was rolled back, without its refused items and the RSEs that only
         they use. Returns the outcomes of all items."""
         accepted = _accepted(items, rolled_back)
         # A refused item is still suspended if its source says so, and the rollback has undone that.
         self.suspend([item.did for item in items if _is_suspended(item) and item not in accepted])
-        rewritten = iter(self.write(accepted, used_by(accepted, rses)))
+        rewritten = iter(self.write(accepted, used_by(accepted, rses), guard=guard))
         return [outcome if outcome.result == REFUSED else next(rewritten) for outcome in rolled_back]
 
     def correct(self, values: Sequence[ImportedValues]) -> list[ImportOutcome]:
@@ -312,11 +329,16 @@ class _Import:
         corrections.write(self.writer(), [given for given in values if given.item in imported], imported)
         return [report.outcome() for report in imported.values()]
 
-    def write_at(self, rses: Sequence[ImportedRse], items: Sequence[ImportedDid]) -> list[ImportOutcome]:
-        """Writes RSEs, and then items. Raises _StorageUnused if no accepted item uses one of the
-        RSEs."""
+    def write_at(
+        self, rses: Sequence[ImportedRse], items: Sequence[ImportedDid], guard: Optional[Guard]
+    ) -> list[ImportOutcome]:
+        """Writes RSEs, and then items. Raises WouldLose, and _StorageUnused if no accepted item
+        uses one of the RSEs."""
+        guarded = guard(self._tx, items) if guard else ()
         self.storage(rses)
         outcomes = self.write(items)
+        if losing := [outcome for outcome in outcomes if outcome.losses and outcome.did in guarded]:
+            raise WouldLose(losing)
         if len(used_by(_accepted(items, outcomes), rses)) < len(rses):
             raise _StorageUnused(outcomes)
         return outcomes
