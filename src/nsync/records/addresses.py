@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from typing import NamedTuple
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.storage import StorageProtocol
@@ -66,7 +66,11 @@ def _checked_path(written: str, is_web: bool) -> str:
     # Checked before decoding, since %3F and %23 are part of a name.
     if "?" in written or (is_web and "#" in written):
         raise ValueError("has a query or a fragment, which the address of a replica cannot have")
-    path = unquote(written, errors="strict") if is_web else written
+    try:
+        path = unquote(written, errors="strict") if is_web else written
+    except UnicodeDecodeError as error:
+        escapes = quote(error.object[error.start : error.end])
+        raise ValueError(f"has {escapes}, which is not UTF-8, so Rucio cannot store its path; rename it") from error
     if {".", ".."} & set(path.split("/")) or (path and not fields.is_text(path, fields.PATH_CHARS_MAX)):
         raise ValueError(f"has '.', '..', a control character or more than {fields.PATH_CHARS_MAX} characters as path")
     return path

@@ -62,6 +62,7 @@ def test_a_checksum_is_written_as_rucio_has_it(checksum, adler32, md5, rules):
         ({"uri": "https://eos.example.org/a/%2e%2e/b"}, r"has '\.', '\.\.'"),
         ({"uri": "https://eos.example.org/a/"}, "is a folder"),
         ({"uri": "https://eos.example.org/doi%3A10.5072%2fF1"}, "has %2F"),
+        ({"uri": "https://eos.example.org/M%E4rz"}, "has %E4, which is not UTF-8"),
         ({"uri": "https://eos.example.org//a"}, "would be listed with the path '/a'"),
         ({"uri": "https://eos.example.org/a;v=2"}, "would be listed with the path '/a%3Bv=2'"),
         ({"uri": "https://eos.example.org/a%3FSignature=1"}, "a query would begin"),
