@@ -70,6 +70,10 @@ def imported(at, records, *options, code=0):
     return json.loads(done.stdout) if "--json" in options else done.stdout + done.stderr
 
 
+def advised(said):
+    return shlex.split(said.partition("Use these options instead: ")[2])
+
+
 def replicas(at, did):
     """Returns the size, the checksum and the addresses of each file, as Rucio lists them."""
     with pytest.MonkeyPatch.context() as patch, at.session() as session:
@@ -334,8 +338,61 @@ def test_of_two_imports_at_once_the_second_moves_no_file_of_the_first(sites, tmp
     with overtaken(atlas, tmp_path / "slow.json", late, "--scope", "atlas.open", "--storage", other) as slow:
         imported(atlas, record(100, located(one + "a")), "--storage", one)
     assert slow.result().returncode == 1
-    assert "choose another name with --rse" in slow.result().stderr
+    imported(atlas, json.loads(late), *advised(slow.result().stderr))
     assert listed(atlas, "atlas.open", "record-100") == [[one + "a"]]
+    assert listed(atlas, "atlas.open", "record-101") == [[other + "b"]]
+
+
+def one_after_the_other(site, folder, *imports):
+    """Lets all imports read before the first one writes. Returns the process of the last."""
+    waiting = (
+        "SELECT pid FROM pg_locks JOIN pg_database d ON d.oid = database"
+        " WHERE NOT granted AND datname = current_database()"
+    )
+    started = []
+    with ThreadPoolExecutor(len(imports)) as pool, site.bridge.database.importing():
+        for number, (records, *options) in enumerate(imports):
+            (path := folder / f"{number}.json").write_text(json.dumps(records), encoding="utf-8")
+            started.append(pool.submit(nsync, site, "import", "records", path, "--scope", "atlas.open", *options))
+            wait_until(lambda: len(site.query(waiting)) == len(started), lambda: "an import does not wait")
+    return started[-1].result()
+
+
+def test_an_import_removes_no_file_that_another_has_just_published(sites, tmp_path):
+    atlas, _ = sites
+    old, new = record(102, file("102/a")), record(102, file("102/a"), file("102/b"))
+    imported(atlas, old, "--publish")
+    late = one_after_the_other(atlas, tmp_path, (new, "--publish"), (old, "--publish"))
+    assert late.returncode == 4
+    assert "this would mean 1 file removed" in late.stdout + late.stderr
+    assert len(listed(atlas, "atlas.open", "record-102")) == 2
+
+
+@pytest.mark.long
+def test_an_import_ends_no_suspension_that_another_has_just_made(sites, tmp_path):
+    atlas, _ = sites
+    both = [record(103, file("103/a")), record(104)]
+    imported(atlas, both, "--publish")
+    assert one_after_the_other(atlas, tmp_path, (both[0], "--suspend"), (both, "--publish")).returncode == 0
+    assert atlas.query("SELECT CAST(state AS text) FROM dids_opendata WHERE name = 'record-103'") == [("S",)]
+
+
+def test_a_storage_above_that_of_an_earlier_import_is_refused_with_options_that_work(sites):
+    atlas, _ = sites
+    data = "root://above.example.org:1094//data/"
+    imported(atlas, record(105, located(data + "x/a")), "--storage", data + "x")
+    beside = record(106, located(data + "y/b"))
+    said = imported(atlas, beside, "--storage", data, code=1)
+    assert "--storage too" not in said
+    imported(atlas, beside, *advised(said))
+    assert listed(atlas, "atlas.open", "record-106") == [[data + "y/b"]]
+
+    apart = [record(107, located(data + "z/c")), record(108, located(data + "w/d"))]
+    assert "Leave out --storage and --rse" in imported(atlas, apart, "--storage", data, code=1)
+    imported(atlas, apart)
+    said = imported(atlas, record(109, located(data + "top")), "--storage", data, code=1)
+    assert "Leave out" not in said
+    assert "allow_storage" in said
 
 
 def test_a_storage_that_contains_another_rse_is_refused_with_options_that_work(sites, monkeypatch):
@@ -344,7 +401,7 @@ def test_a_storage_that_contains_another_rse_is_refused_with_options_that_work(s
     server = "root://inner.example.org:1094//"
     records = record(110, located(server + "eos/open/2012/a"))
     said = imported(atlas, records, "--storage", server + "eos/", code=1)
-    imported(atlas, records, *shlex.split(said.partition("Name a deeper folder: ")[2]))
+    imported(atlas, records, *advised(said))
     assert rse_of(atlas, own) == ["INNER"]
     assert rse_of(atlas, server + "eos/open/2013/b") == ["ROOT_INNER-EXAMPLE-ORG"]
 
@@ -419,6 +476,28 @@ def test_a_repeated_import_leaves_and_reports_what_the_operator_has_done_to_its_
     said = imported(*nightly)
     assert f"davs://hand.example.org:443/data/ is added; {folder} has another impl and read_lan" in said
     assert everything(atlas) == before
+
+
+def test_a_prefix_that_was_changed_by_hand_stays_and_is_reported(sites):
+    atlas, _ = sites
+    server, name = "root://moved.example.org:1094//", "ROOT_MOVED-EXAMPLE-ORG"
+    first = record(141, located(server + "pg/a"))
+    imported(atlas, first, "--publish")
+    with storage.changing(atlas, name) as its:
+        rse.update_protocols(scheme="root", hostname="moved.example.org", port=1094, data={"prefix": "//pg2/"}, **its)
+    before = everything(atlas)
+    assert f"{server} has another prefix, so its files are at {server}pg2/" in imported(atlas, first, "--publish")
+    assert everything(atlas) == before
+    imported(atlas, record(142, located(server + "pg/b")), "--publish")
+    assert listed(atlas, "atlas.open", "record-142") == [[server + "pg2/pg/b"]]
+
+
+def test_a_dry_run_would_publish_nothing_of_a_refused_record(sites):
+    atlas, _ = sites
+    imported(atlas, record(143, file("dry/a")), "--publish")
+    settle(sites)
+    other = record(143, located("root://dry.example.org:1094//b"))
+    assert imported(atlas, other, "--publish", "--dry-run", "--json", code=4)["preview"]["rses"] == []
 
 
 def test_a_dry_run_names_the_keys_and_a_refused_record_gets_its_corrected_document(sites):

@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from hashlib import sha256
 from typing import NamedTuple, Optional
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.storage import TAPE, StorageProtocol
 from nsync.importing.writer.items import ImportedReplica, ImportedRse
-from nsync.importing.writer.prefixes import ALLOW_STORAGE, ON_DEMAND, Overlap, RsePrefixes, address_of, is_twin
+from nsync.importing.writer.prefixes import (
+    ALLOW_STORAGE,
+    ON_DEMAND,
+    Overlap,
+    ProtocolsByRse,
+    RsePrefixes,
+    address_of,
+    is_twin,
+)
 from nsync.records.addresses import SCHEMES, FileAddress, as_folder, pfn_of, protocols_at
 from nsync.records.pfn import WEB_SCHEMES
 
@@ -39,14 +47,20 @@ class _Folder(NamedTuple):
     """As in a `FileAddress`."""
     rse: str
     protocol: StorageProtocol
+    is_former: bool
 
 
 class Locations:
     """Knows the RSEs at which files may lie. With `may_add`, a file that lies at none gets one,
-    which overlaps none of the `others`."""
+    which overlaps none of the `others`. `stated` has the protocols of RSEs as they were before an
+    operator changed a prefix. Records may name either folder."""
 
     def __init__(
-        self, rses: Mapping[str, Sequence[StorageProtocol]], may_add: bool, others: Optional[RsePrefixes] = None
+        self,
+        rses: ProtocolsByRse,
+        may_add: bool,
+        others: Optional[RsePrefixes] = None,
+        stated: Optional[ProtocolsByRse] = None,
     ) -> None:
         self._folders: dict[tuple[str, str, int], list[_Folder]] = {}
         self._names, self._may_add = sorted(rses), may_add
@@ -60,6 +74,9 @@ class Locations:
                 self._learn(name, protocols)
             elif may_add and disk not in rses:  # so far, all its files were on demand
                 self._add(ImportedRse(disk, tuple(protocols), _ATTRIBUTES))
+        for name, protocols in (stated or {}).items():
+            if name in self._protocols:
+                self._learn(name, protocols, is_former=True)
 
     def replica(self, address: FileAddress) -> ImportedReplica:
         """Returns the replica at the RSE with the longest prefix. Raises ValueError."""
@@ -85,13 +102,10 @@ class Locations:
         protocols, overlap = narrowed(whole.protocols, address.path, self._others)
         if overlap is not None:
             raise ValueError(
-                f"has no folder for an RSE of its own, or else {overlap.text}. Move the file, or allow its folder with"
-                f" '{ALLOW_STORAGE}' and restart the node"
+                f"has no folder for an RSE of its own. With the deepest one, {overlap.text}. Move the file, or allow"
+                f" its folder with '{ALLOW_STORAGE}' and restart the node"
             )
-        name = whole.name
-        while any(is_twin(name, other) for other in self._others.protocols):
-            name = _marked(whole.name, name + address_of(protocols[0]))
-        return whole._replace(name=name, protocols=protocols)
+        return whole._replace(name=free_name(whole.name, protocols, self._others), protocols=protocols)
 
     def _add(self, rse: ImportedRse) -> None:
         self.added.append(rse)
@@ -114,15 +128,15 @@ class Locations:
         """Returns the protocols of an RSE that has a replica."""
         return self._protocols[rse.removesuffix(ON_DEMAND)]
 
-    def _learn(self, name: str, protocols: Sequence[StorageProtocol]) -> None:
+    def _learn(self, name: str, protocols: Sequence[StorageProtocol], is_former: bool = False) -> None:
         """Notes the folders of an RSE at each of its servers, the longest prefix first."""
         self._protocols[name] = protocols
         for protocol in protocols:
             scheme = WEB_SCHEMES.get(protocol.scheme, protocol.scheme)
             server = (scheme, "", 0) if scheme == "file" else (scheme, protocol.hostname.lower(), protocol.port)
             folders = self._folders.setdefault(server, [])
-            folders.append(_Folder(as_folder(protocol.prefix), name, protocol))
-            folders.sort(key=lambda folder: (-len(folder.path), folder.rse))
+            folders.append(_Folder(as_folder(protocol.prefix), name, protocol, is_former))
+            folders.sort(key=lambda folder: (-len(folder.path), folder.is_former, folder.rse))
 
 
 def narrowed(
@@ -144,6 +158,14 @@ def narrowed(
         if refusal is None and allowed is None:
             allowed = candidate
     return (candidate, refusal) if allowed is None else (allowed, None)
+
+
+def free_name(usual: str, protocols: Sequence[StorageProtocol], others: RsePrefixes) -> str:
+    """Returns a name for an RSE with these protocols that none of the `others` has."""
+    name = usual
+    while any(is_twin(name, other) for other in others.protocols):
+        name = _marked(usual, name + address_of(protocols[0]))
+    return name
 
 
 def _name(address: FileAddress) -> str:

@@ -17,7 +17,7 @@ from nsync.importing.records.locations import Locations
 from nsync.importing.writer.importer import Importer, used_by
 from nsync.importing.writer.items import ImportedDid, ImportedRse
 from nsync.importing.writer.prefixes import ALLOW_STORAGE, ON_DEMAND, RsePrefixes, address_of
-from nsync.importing.writer.rses import RECORDS, PrefixTaken, source_mark
+from nsync.importing.writer.rses import RECORDS, RseWriter, source_mark
 from nsync.instance import names
 from nsync.instance.dialogue import Dialogue
 from nsync.records import addresses
@@ -69,22 +69,30 @@ class ImportTarget:
         with what to do."""
         before, rses = self._all_protocols, self.rses_for(items)
         self._read_local_rses()
-        if self._options.storage and isinstance(error, PrefixTaken):
-            raise ConfigError(f"{error}. {self._how_to_narrow(rses[0], items)}") from error
-        if self._options.storage or self._all_protocols == before:
+        if self._options.storage:
+            raise ConfigError(f"{error}. {self._other_options(rses[0], items)}") from error
+        if self._all_protocols == before:
             raise error
         self.locations = self._chosen_locations()
 
-    def _how_to_narrow(self, rse: ImportedRse, items: Sequence[ImportedDid]) -> str:
+    def _other_options(self, rse: ImportedRse, items: Sequence[ImportedDid]) -> str:
         """Says which options work for these items, in place of a --storage that is refused."""
         paths = [replica.path for item in items for file in item.files for replica in file.replicas]
         protocols, overlap = locations.narrowed(rse.protocols, common_folder(paths), self._prefixes)
+        name = locations.free_name(rse.name.removesuffix(ON_DEMAND), protocols, self._prefixes)
         if overlap is None:
             options = [word for protocol in protocols for word in ("--storage", address_of(protocol))]
-            return f"Name a deeper folder: {shlex.join(options)}"
+            return f"Use these options instead: {shlex.join(['--rse', name, *options])}"
+        folder = addresses.parse(self._options.storage[0])
+        anywhere = Locations(self._protocols, True, self._prefixes, self._stated)
+        try:
+            for path in paths:
+                anywhere.located(folder._replace(path=addresses.as_folder(folder.path) + path))
+        except ValueError:
+            return f"Move the files, or allow the folder with '{ALLOW_STORAGE}', restart the node and use --rse {name}"
         return (
             "Leave out --storage and --rse, so that each file goes to the RSE that has its address, or to a new one"
-            f" beside the others. Or allow the folder with '{ALLOW_STORAGE}', and restart the node"
+            " beside the others"
         )
 
     def note_written(self, items: Sequence[ImportedDid], importer: Importer) -> None:
@@ -153,11 +161,16 @@ class ImportTarget:
         with self._database.quick_read() as tx:
             own = [rse for rse in tx.rows.all_rses() if rse.fact.instance == tx.me.name and not rse.deleted]
             usable = [rse for rse in own if not rse.deterministic]  # only these store the path of a file
-            self._prefixes = RsePrefixes.read(tx.rows)
+            self._prefixes, writer = RsePrefixes.read(tx.rows), RseWriter(tx, RECORDS)
         self._all_protocols = {name: set(protocols) for name, protocols in self._prefixes.protocols.items()}
         self._deterministic = [rse.name for rse in own if rse.deterministic]
         self._imported = {rse.name for rse in usable if rse.attributes.get(SOURCE) == source_mark(RECORDS)}
         self._protocols = {rse.name: self._prefixes.protocols.get(rse.name, ()) for rse in usable}
+        self._stated = {
+            rse.name: former
+            for rse in usable
+            if rse.name in self._imported and (former := writer.before_moving(rse.id, self._protocols[rse.name]))
+        }
 
     def _chosen_locations(self) -> Locations:
         """Returns the RSEs at which files may lie: the one that --storage describes, the one that
@@ -179,7 +192,7 @@ class ImportTarget:
             raise ConfigError(
                 f"there is no RSE {name!r}; to make it, add --storage. There are: {choices(name, usable)}"
             )
-        return Locations(usable if name is None else {name: usable[name]}, name is None, self._prefixes)
+        return Locations(usable if name is None else {name: usable[name]}, name is None, self._prefixes, self._stated)
 
 
 def _addresses(protocols: Sequence[StorageProtocol]) -> str:

@@ -80,7 +80,8 @@ def differences(stated: Protocols, current: Protocols) -> Iterator[str]:
         elif server not in current:
             yield f"{address_of(stated[server])} is deleted"
         elif columns := sorted({_COLUMNS[field] for field in _differing(stated[server], current[server])}):
-            yield f"{address_of(stated[server])} has another {' and '.join(columns)}"
+            moved = f", so its files are at {address_of(current[server])}" if "prefix" in columns else ""
+            yield f"{address_of(stated[server])} has another {' and '.join(columns)}{moved}"
 
 
 @contextmanager

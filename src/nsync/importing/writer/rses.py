@@ -100,6 +100,13 @@ class RseWriter:
         stated = self._stated[_PROTOCOLS].get(rse_id)
         return None if stated is None else by_server(StorageProtocol(*values) for values in stated)
 
+    def before_moving(self, rse_id: str, present: Sequence[StorageProtocol]) -> list[StorageProtocol]:
+        """Returns the protocols of an RSE with the prefixes that the source has stated, or nothing
+        if nobody has changed one."""
+        stated, current = self._stated_protocols(rse_id) or {}, by_server(present)
+        former = [one._replace(prefix=stated.get(server, one).prefix) for server, one in current.items()]
+        return [] if former == list(current.values()) else former
+
     def store_stated(self) -> None:
         """Stores what the source has stated. Call it just before the commit: from then on, a writer
         of release 0.4.0 or older waits for this transaction."""
@@ -139,10 +146,11 @@ def _require_same_folder(name: str, stated: Protocols, current: Protocols, wante
     if not name.endswith(ON_DEMAND):  # a tape has the addresses that are left to its twin
         lost |= (stated.keys() & current.keys()) - wanted.keys()
     if lost:
+        # An RSE has only one folder at each server.
+        hint = "; if the same files lie there, give it with --storage too" if lost.isdisjoint(wanted) else ""
         raise RseTaken(
             f"the RSE {name} has {' and '.join(address_of(had[server]) for server in sorted(lost))}, and its files"
-            " would lose that address; choose another name with --rse, or, if the same files lie there, give it with"
-            " --storage too"
+            f" would lose that address{hint}"
         )
 
 
@@ -154,7 +162,7 @@ def _require_free(tx: RucioTransaction, name: str, added: Sequence[StorageProtoc
     at_twin = {address_of(one) for other, its in prefixes.protocols.items() if is_twin(name, other) for one in its}
     for overlap in prefixes.overlaps({name: [protocol for protocol in added if address_of(protocol) not in at_twin]}):
         if not overlap.is_allowed:
-            raise PrefixTaken(f"the RSE {name} is not written, or else {overlap.text}")
+            raise PrefixTaken(f"the RSE {name} cannot have this folder. With it, {overlap.text}")
 
 
 def sharing_warnings(tx: RucioTransaction, names: Collection[str], expression: str) -> Iterator[str]:
