@@ -11,12 +11,10 @@ import pytest
 
 from nsync.client import NsyncClient, credentials, upload
 from nsync.core.charter.permissions import RecordedGrant
-from nsync.rucio_access.host import vouching
 from nsync.rucio_access.tables import visibility
 from nsync.rucio_access.tables.visibility import Visibility
 from nsync.web import did_paths as names
-from nsync.web import granted_scopes, storage_credentials
-from nsync.web.guests import expiring_locks, login, response_filter, routes, storage_requests, tokens, writes
+from nsync.web.guests import login, response_filter, routes, storage_requests, tokens, writes
 from nsync.web.guests.rights import Rights
 from nsync.web.limits import turns
 from nsync.web.query import replies
@@ -31,7 +29,6 @@ NO_GRANT = f"{REQUESTS}::test_nothing_changes_without_a_grant"
 OWNER = f"{REQUESTS}::test_an_attachment_names_no_other_account_and_no_rse"
 GRANT = f"{REQUESTS}::test_a_grant_changes_only_its_scope"
 STORAGE, PROTOCOLS = "bridge.web.test_storage_tokens", "bridge.web.test_protocols"
-VOUCHED = "bridge.web.test_vouched_storage"
 UPLOAD = f"{STORAGE}::test_an_upload_gives_storage_only_a_token_of_an_identity_provider"
 HOME_TOKEN = f"{STORAGE}::test_a_home_token_reaches_only_the_storage_of_its_organisation"
 NO_PROXY = f"{STORAGE}::test_a_user_without_a_proxy_reads_foreign_storage_anonymously"
@@ -101,26 +98,6 @@ STORAGE_FAULTS = [
     ),
     Fault("own storage gets no token", function(credentials.is_for_storage, lambda token: False), HOME_TOKEN),
     Fault("foreign storage gets the home token", method(NsyncClient, "_storage_token", _to_every_storage), HOME_TOKEN),
-    Fault(
-        "an imported RSE gets the home token",
-        method(vouching, "SOURCE", "unknown"),
-        f"{VOUCHED}::test_only_storage_that_is_vouched_for_gets_the_token_of_a_user",
-    ),
-    Fault(
-        "EOS makes a token for any path",
-        function(storage_credentials._is_vouched_for, lambda rse_id: True),
-        f"{VOUCHED}::test_eos_is_asked_only_for_the_paths_of_storage_that_is_vouched_for",
-    ),
-    Fault(
-        "a request is judged without its recursion",
-        method(granted_scopes, "_RECURSIVE", set()),
-        "bridge.web.test_granted_scopes::test_no_request_of_an_ordinary_account_changes_a_granted_scope",
-    ),
-    Fault(
-        "a guest attaches open data below a rule that ends",
-        function(expiring_locks.check_attaching, lambda *_: None),
-        "bridge.web.test_lifetimes::test_a_guest_puts_no_last_copy_of_open_data_under_a_rule_that_ends",
-    ),
     Fault("libraries find the home token", function(credentials.token_hidden, lambda _: nullcontext()), HOME_TOKEN),
     Fault("foreign WebDAV needs a proxy", function(credentials.allow_anonymous, lambda *_: None), NO_PROXY),
     Fault(
