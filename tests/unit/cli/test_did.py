@@ -16,7 +16,7 @@ from tests.support import cli
 )
 def test_a_withdrawal_fails_while_its_did_is_shared(options, is_shared, code, monkeypatch):
     results = {"atlas:d1": Withdrawn(is_shared, (), holds_shared=True)}
-    taking = SimpleNamespace(withdraw=lambda *_: results, undo=lambda: results, staying=dict)
+    taking = SimpleNamespace(withdraw=lambda *_: results, undo=lambda: results, staying=dict, names_a_twin=bool)
     monkeypatch.setattr(withdraw, "library", SimpleNamespace(taking_back=SimpleNamespace(of=lambda *_: taking)))
     done = cli.run("did", "withdraw", "atlas:d1", *options)
     assert done.returncode == code
