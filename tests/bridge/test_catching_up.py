@@ -12,7 +12,8 @@ from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
 from nsync.preservation.mirrors import rules
-from nsync.rucio_bridge import applier, catching_up, waiting_states
+from nsync.rucio_bridge import applier
+from nsync.rucio_bridge.waiting import catching_up, waiting_states
 from nsync.store import backlog, feed
 from tests.support.bridge.backlogs import announce, lacking_frames, receive, states
 from tests.support.bridge.curating import columns_of, set_meta, settle_and_compare, signed

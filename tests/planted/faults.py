@@ -20,7 +20,6 @@ from nsync.core.charter.permissions import EFFECTIVE, WAITING, Ruling, Rulings
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attribute
 from nsync.crdt import Slot
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture.outbox_watch import Watch
 from nsync.rucio_bridge.changed_fields import ChangedFields
@@ -40,6 +39,7 @@ from nsync.rucio_bridge.materialise.parking import Parking
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.rucio_bridge.waiting import parked
 from nsync.store.catalogue.statements import Statements
 from nsync.store.logs.branches import Branches
 from nsync.store.transaction import Transaction

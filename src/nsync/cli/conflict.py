@@ -15,7 +15,7 @@ from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import as_json, fail, stream_json, warn
 from nsync.errors import some_of
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.parked import Batch, ParkedFact
+from nsync.rucio_bridge.waiting.parked import Batch, ParkedFact
 from nsync.store.parked_codes import ERROR_ADVICE, LOCK_ADVICE, BatchKind
 from nsync.wording import counted
 

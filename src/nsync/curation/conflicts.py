@@ -25,9 +25,9 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.rows import Rows
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness import RemovalNote, Retractions, removal_notes
-from nsync.rucio_bridge.parked import ParkedFact, locked_batches
+from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting.parked import ParkedFact, locked_batches
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS
 from nsync.store.logs import progress

@@ -23,9 +23,9 @@ from nsync.instance.names import no_doi, with_doi
 from nsync.instance.open import snapshot
 from nsync.records import doi
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import parked, waiting_states
 from nsync.rucio_bridge.completeness import CurrentVerdicts
 from nsync.rucio_bridge.drift import UNHEARD, UNPUBLISHED, Comparison, Difference
+from nsync.rucio_bridge.waiting import parked, waiting_states
 from nsync.store import schema, withheld
 from nsync.store.catalogue import withdrawals
 from nsync.store.comparisons import Verdict

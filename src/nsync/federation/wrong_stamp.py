@@ -20,7 +20,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.bridge import Bridge, RowWriter
-from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.signing import SigningKey
 from nsync.store import documents, restating
 from nsync.store.logs import stamps

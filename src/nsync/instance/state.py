@@ -16,8 +16,8 @@ from nsync.instance.config import PublicSettings
 from nsync.peer_record import PeerRecord
 from nsync.rucio_access.tables import opendata, returned
 from nsync.rucio_access.tables.returned import Returned
-from nsync.rucio_bridge import waiting_states
 from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.waiting import waiting_states
 from nsync.store import backlog, comparisons, documents, due
 from nsync.store.comparisons import Tally
 from nsync.store.logs import progress

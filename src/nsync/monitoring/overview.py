@@ -27,8 +27,8 @@ from nsync.preservation.copies import report as copy_list
 from nsync.preservation.copies.report import CopyOverview
 from nsync.preservation.copies.staleness import Staleness
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness import parked_example
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import comparisons, schema, withheld
 from nsync.store.comparisons import Verdict
 from nsync.store.parked_codes import ReasonCode

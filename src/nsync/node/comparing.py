@@ -23,10 +23,10 @@ from nsync.node.follow_up import FollowUp
 from nsync.node.working import Working
 from nsync.rucio_access import listing_cache
 from nsync.rucio_access.tables.scope_names import swapped
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.comparer import COLLECTIONS_MAX
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import backlog, comparisons, schema
 from nsync.store.logs import progress
 from nsync.store.parked_codes import POLICIES, BatchKind

@@ -14,9 +14,8 @@ withdrawal              withdrawing and deleting own data; each of its modules m
 capture                 watching the outbox, and counting what leaves this Rucio; also its modules
                         `triggers`, `audit` and `shared_rses`
 grants.mirror_grants    the grants that `[nsync] mirrors` makes
-parked, waiting_states  what is not written: facts that do not fit, and postponed PUBLIC states
+waiting                 what is parked or postponed; each of its modules may be imported
 twins                   the private rows that only have the name of another instance's DID
-lock_holders            the processes whose locks keep parked rows from being written
 keeping                 copies that are kept for local rules
 drift                   differences between Rucio's rows and the catalogue
 completeness, comparer  whether collections are complete; the node's job that compares them

@@ -14,8 +14,8 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge.completeness import unseen_changes
 from nsync.rucio_bridge.materialise.removals import Removal
-from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.store.catalogue.net_changes import NetChanges, NoNetResult
 from nsync.store.logs import retries
 from nsync.store.sql.queries import using_indexes

@@ -20,7 +20,7 @@ from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge import comparer, parked
+from nsync.rucio_bridge import comparer
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, outbox, polling, triggers
 from nsync.rucio_bridge.comparer import Compared
@@ -32,11 +32,12 @@ from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
 from nsync.rucio_bridge.operations import commands, hidden_dids, merging_twins
 from nsync.rucio_bridge.operations.commands import Accepted, Commands
 from nsync.rucio_bridge.publisher import Publisher
-from nsync.rucio_bridge.retry_schedule import RetrySchedule
-from nsync.rucio_bridge.retrying import Retrying
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.storage.settings import StorageSettings
+from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting.retry_schedule import RetrySchedule
+from nsync.rucio_bridge.waiting.retrying import Retrying
 from nsync.rucio_bridge.worker import HOLD_MS_MAX, IDLE, Turn, Worker, WorkReport, count_ops
 from nsync.store import documents, withheld
 from nsync.store.peer_log import PeerLog

@@ -29,7 +29,8 @@ from nsync.rucio_access.tables import istape
 from nsync.rucio_access.tables.metadata import is_json, was_stated
 from nsync.rucio_access.tables.private_values import PrivateKeys, with_keys
 from nsync.rucio_access.tables.rows import matches
-from nsync.rucio_bridge import cited_values, parked, waiting_states
+from nsync.rucio_bridge import cited_values
+from nsync.rucio_bridge.waiting import parked, waiting_states
 from nsync.store import schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import query_cache

@@ -17,7 +17,6 @@ from sqlalchemy import select
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import private_values, scope_names
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit, outbox
@@ -26,9 +25,10 @@ from nsync.rucio_bridge.drift import new_grants
 from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
 from nsync.rucio_bridge.operations.commands import Commands
 from nsync.rucio_bridge.preview import Preview, kinds_in
-from nsync.rucio_bridge.retry_schedule import RetrySchedule
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import offers
+from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting.retry_schedule import RetrySchedule
 from nsync.rucio_bridge.worker import Worker
 from nsync.store import documents, misread_options, schema, withheld
 from nsync.store.sql.giving_way import GaveWay, giving_way, time_limit

@@ -27,8 +27,9 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience, Located, as_in_nsync
-from nsync.rucio_bridge import changed_fields, outdated, parked
+from nsync.rucio_bridge import changed_fields
 from nsync.rucio_bridge.materialise.checks import EntryChecks
+from nsync.rucio_bridge.waiting import outdated, parked
 from nsync.store import schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 

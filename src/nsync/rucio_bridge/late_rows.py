@@ -11,7 +11,7 @@ from sqlalchemy import Connection, exists, select, update
 
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartKind
 from nsync.store import schema
 from nsync.store.parked_codes import BatchKind

@@ -10,7 +10,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.keys import Did, fact_of
 from nsync.rucio_access.host.engine import searching_schema
 from nsync.rucio_access.tables import scope_names
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import documents, migrations
 from nsync.store.transaction import Transaction
 

@@ -10,7 +10,7 @@ from nsync.rucio_access.host import rows_release
 from nsync.rucio_bridge.capture import outbox, triggers
 from nsync.rucio_bridge.materialise.materialise import IN_USE, Materialise
 from nsync.rucio_bridge.materialise.row_locks import Patience
-from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.rucio_bridge.withdrawal import own_withdrawals
 from nsync.store.parked_codes import Reason
 from nsync.store.sql import lock_waits

@@ -35,7 +35,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
 from nsync.rucio_access.tables import accounts, scope_names
 from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
-from nsync.rucio_bridge import outdated, parked
+from nsync.rucio_bridge.waiting import outdated, parked
 from nsync.store import schema, withdrawn, withheld
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode

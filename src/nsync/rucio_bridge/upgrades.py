@@ -17,10 +17,10 @@ from nsync.rucio_access.host import release, rows_release
 from nsync.rucio_bridge import late_rows, stale
 from nsync.rucio_bridge.completeness import grantee_removals
 from nsync.rucio_bridge.operations import release_change
-from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import imported_marks, read_only, released_rows
 from nsync.rucio_bridge.sums import table as sums
+from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.store.catalogue import rules_version
 from nsync.store.records import index as record_index
 

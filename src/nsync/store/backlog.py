@@ -2,7 +2,8 @@
 
 A log that is applied only in part may publish what its rest takes back. So while the log of an
 instance lags, nothing becomes public in the scopes in which that instance writes. The node
-maintains this record (`rucio_bridge.catching_up`); other writers and Rucio's servers read it.
+maintains this record (`rucio_bridge.waiting.catching_up`); other writers and Rucio's servers read
+it.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
 from nsync.peer_record import PeerRecord
 from nsync.preservation import unconfirmed
-from nsync.rucio_bridge import waiting_states
 from nsync.rucio_bridge.keeping import kept_copies
+from nsync.rucio_bridge.waiting import waiting_states
 from nsync.signing import verify
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals

@@ -12,8 +12,8 @@ from nsync.core.namespace.keys import Did, Rse
 from nsync.instance.state import PeerSummary
 from nsync.monitoring.checks.waiting import parked_at_peers
 from nsync.node.comparing import status_report_of
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.waiting import parked
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.transport.protocol.headers import decode_status_report, encode_status_report
 from tests.support.bridge.storage import restart

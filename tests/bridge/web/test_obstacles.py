@@ -11,7 +11,7 @@ from nsync.client import Reader
 from nsync.client.reader.errors import MembersBehind
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge import catching_up
+from nsync.rucio_bridge.waiting import catching_up
 from nsync.store.sql import lock_waits
 from tests.support.bridge.curating import set_meta, set_open_data
 from tests.support.bridge.foreign_links import collection, container, make_public, suspend

@@ -17,7 +17,7 @@ from nsync.monitoring.checks.outputs import checked_report
 from nsync.monitoring.checks.table import CHECKS
 from nsync.node.comparing import status_report_of
 from nsync.peer_record import PeerRecord
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.waiting import parked
 from nsync.store.parked_codes import LOCK_ADVICE, Reason, ReasonCode
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.protocol import headers

@@ -108,7 +108,8 @@ tests/bridge/importing, tests/integration/sidecar, tests/integration/preservatio
 
 SINGLY = """
 import runpy
-from nsync.rucio_bridge import applier, catching_up
+from nsync.rucio_bridge import applier
+from nsync.rucio_bridge.waiting import catching_up
 
 applier.Applier.apply_together = lambda *_: []
 catching_up._known_seqs = lambda *_: {}

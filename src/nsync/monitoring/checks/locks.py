@@ -8,8 +8,8 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.rucio_access.failures import first_line
-from nsync.rucio_bridge import lock_holders, parked
-from nsync.rucio_bridge.lock_holders import LockHolder
+from nsync.rucio_bridge.waiting import lock_holders, parked
+from nsync.rucio_bridge.waiting.lock_holders import LockHolder
 from nsync.wording import age
 
 

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterator, Sequence
 from shlex import quote
 
 from nsync.instance.checks import NAMED_MAX, Fault, Needs, Subject
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.keeping import COUNT_MAX, KeptGroup, changesets_of_files, holds_on_withdrawn_files
-from nsync.rucio_bridge.parked import LeftoverRows
+from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting.parked import LeftoverRows
 from nsync.store.logs import stamps
 from nsync.store.logs.branches import Branches
 from nsync.store.parked_codes import LOCK_ADVICE, POLICIES, ReasonCode, code_from_peer

@@ -14,9 +14,10 @@ from nsync.core.namespace.keys import Did, Fact, Replica, Rse
 from nsync.core.namespace.storage import DOWN
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import is_json
-from nsync.rucio_bridge import changed_fields, parked
+from nsync.rucio_bridge import changed_fields
 from nsync.rucio_bridge.storage.readable import absent_instances
 from nsync.rucio_bridge.sums.values import CauseCount
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import comparisons as codes
 from nsync.store import withheld
 from nsync.store.comparisons import INCOMPLETE, Verdict

@@ -19,10 +19,10 @@ from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import NoJsonEntry, agree
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles
 from nsync.rucio_bridge.sums.content import ChildDid
 from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Placement
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import schema
 from nsync.store.sql.fact_rows import rows_about
 from nsync.store.sql.query_cache import has_rows

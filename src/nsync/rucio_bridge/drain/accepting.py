@@ -21,8 +21,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, did_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.drain.sharing import shown_records, stale_links
+from nsync.rucio_bridge.waiting import parked
 
 
 class HiddenLinks:

@@ -48,11 +48,12 @@ from nsync.core.namespace.keys import (
 from nsync.core.namespace.ops import Retract
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.did_rows import DidState
-from nsync.rucio_bridge import parked, twins, waiting_states
+from nsync.rucio_bridge import twins
 from nsync.rucio_bridge.drain import granted_removals
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.new_files import NewFiles, SharedParents
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
+from nsync.rucio_bridge.waiting import parked, waiting_states
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import WHOLE, PartPlan
 from nsync.store import schema, withdrawn, withheld

@@ -31,12 +31,13 @@ from nsync.crdt import Slot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import metadata, replica_marks
 from nsync.rucio_access.tables.private_values import OF_DRAFTS, UnknownStateEntry
-from nsync.rucio_bridge import changed_fields, parked, waiting_states
+from nsync.rucio_bridge import changed_fields
 from nsync.rucio_bridge.capture.outbox import can_leave
 from nsync.rucio_bridge.drain import accepting, granted_removals, withholding
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
 from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids
+from nsync.rucio_bridge.waiting import parked, waiting_states
 from nsync.store import schema, withheld
 from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_in

@@ -59,7 +59,7 @@ from nsync.rucio_access.tables import istape, metadata
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rows import REPLICAS, matches
 from nsync.rucio_access.tables.rse_rows import shared_attributes
-from nsync.rucio_bridge import changed_fields, parked, twins, waiting_states
+from nsync.rucio_bridge import changed_fields, twins
 from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.drain.differences import statement_about
 from nsync.rucio_bridge.drain.sharing import Sharing, links_among, named_dids
@@ -67,6 +67,7 @@ from nsync.rucio_bridge.drain.statements import StatementMaker, says_the_same
 from nsync.rucio_bridge.drift.packed_rows import compare_packed
 from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of, groups_of
 from nsync.rucio_bridge.materialise.checks import EntryChecks
+from nsync.rucio_bridge.waiting import parked, waiting_states
 from nsync.store import schema, withheld
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused

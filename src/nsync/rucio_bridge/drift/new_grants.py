@@ -20,12 +20,13 @@ from nsync.core.namespace.ops import Assert, Grant, Retract, Statement
 from nsync.crdt import Dot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import internal
-from nsync.rucio_bridge import changed_fields, parked, twins, waiting_states
+from nsync.rucio_bridge import changed_fields, twins
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.drain import accepting
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant, as_before_grant
 from nsync.rucio_bridge.drain.differences import differences
 from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.waiting import parked, waiting_states
 from nsync.store import withheld
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.transaction import Applied

@@ -33,7 +33,7 @@ from nsync.rucio_access.tables.lookup import Names, internal, look_up
 from nsync.rucio_access.tables.metadata import COLUMNS, CONTENTS, DIDS
 from nsync.rucio_access.tables.rows import REPLICAS, RSE_ID
 from nsync.rucio_access.tables.scope_names import swapped
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import schema
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 from nsync.store.sql.gc_pause import collector_paused

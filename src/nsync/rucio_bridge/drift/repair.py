@@ -29,11 +29,11 @@ from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import look_up, names_of
 from nsync.rucio_access.tables.opendata import OPEN
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, matches
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.drift.compare import AVAILABILITY, DRIFT, EXTRA, Comparison
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.materialise import Materialise
-from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting.parked import Batch
 
 LOG = logging.getLogger(__name__)
 

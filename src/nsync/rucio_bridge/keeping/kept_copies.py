@@ -15,10 +15,10 @@ from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.replica_marks import plain_id
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_access.tables.visibility import is_withdrawn_sql
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE, Keeping
 from nsync.rucio_bridge.storage import readable
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import schema
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.bound_rows import has_row

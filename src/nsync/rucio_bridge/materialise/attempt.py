@@ -33,7 +33,6 @@ from nsync.rucio_access.tables.rows import matches
 from nsync.rucio_access.tables.rse_changes import harmless_entry
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge import waiting_rules, waiting_states
 from nsync.rucio_bridge.changed_fields import RowTargets
 from nsync.rucio_bridge.keeping.keeper import Keeper
 from nsync.rucio_bridge.materialise import local_values
@@ -46,6 +45,7 @@ from nsync.rucio_bridge.materialise.removals import Removal
 from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.runs import writing
 from nsync.rucio_bridge.storage import dataset_replicas
+from nsync.rucio_bridge.waiting import waiting_rules, waiting_states
 from nsync.store import withdrawn
 from nsync.store.catalogue.changes import PART_FACTS, ChangedEntries
 from nsync.store.parked_codes import Reason, ReasonCode

@@ -32,8 +32,9 @@ from nsync.rucio_access.tables.rows import SCOPES, matches
 from nsync.rucio_access.tables.rse_changes import harmless_entry
 from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, rse_name
 from nsync.rucio_access.tables.scope_names import swapped
-from nsync.rucio_bridge import parked, twins
+from nsync.rucio_bridge import twins
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import schema
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.watch import BY_KEY

@@ -22,10 +22,10 @@ from nsync.core.catalogue.entries import Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Fact, Rse, did_of, ends_of
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.changed_fields import has_same_row
 from nsync.rucio_bridge.materialise.checks import EntryChecks
-from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 

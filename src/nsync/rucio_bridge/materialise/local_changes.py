@@ -24,9 +24,9 @@ from nsync.core.namespace.keys import Did, Fact, Key, Replica, scope_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.failures import UnpublishedChanges
 from nsync.rucio_access.tables.rows import matches
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.changed_fields import different_fields, has_same_row
 from nsync.rucio_bridge.materialise.parking import is_row_of
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import direct

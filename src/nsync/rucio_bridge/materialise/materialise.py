@@ -23,7 +23,7 @@ from nsync.core.namespace.keys import Did, Fact, key_of
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.failures import RowsInUse, UnpublishedChanges
-from nsync.rucio_bridge import outdated, stale
+from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTarget
 from nsync.rucio_bridge.completeness import grantee_removals
 from nsync.rucio_bridge.materialise import private_content, row_locks
@@ -33,8 +33,9 @@ from nsync.rucio_bridge.materialise.joining import IsLocked
 from nsync.rucio_bridge.materialise.local_changes import LocalChanges
 from nsync.rucio_bridge.materialise.parking import Parking
 from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
-from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.runs import writing
+from nsync.rucio_bridge.waiting import outdated
+from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.store import withdrawn, withheld
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from nsync.store.sql import lock_waits

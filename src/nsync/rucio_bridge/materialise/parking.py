@@ -33,12 +33,13 @@ from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge import outdated, parked, twins
+from nsync.rucio_bridge import twins
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTargets
 from nsync.rucio_bridge.materialise.checks import EntryChecks, erased_here
 from nsync.rucio_bridge.materialise.joining import FACTS, IsLocked, Joining
 from nsync.rucio_bridge.materialise.removals import Removal
-from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.waiting import outdated, parked
+from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.store import withheld
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.parked_codes import BatchKind, Reason

@@ -32,11 +32,11 @@ from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.completeness.grantee_removals import erased_records
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, RSE_AND_SIZE, edge_rows, sums_by_rse
+from nsync.rucio_bridge.waiting import parked
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import Reason, ReasonCode

@@ -18,11 +18,11 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import metadata, opendata, private_values
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.scope_rows import all_scopes
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drain.drain import outbox_is_empty
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.materialise import row_locks
+from nsync.rucio_bridge.waiting import parked
 from nsync.store.sql.queries import using_indexes
 
 PART_DIDS = 2000

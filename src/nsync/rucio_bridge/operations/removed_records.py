@@ -18,13 +18,13 @@ from nsync.core.namespace.ops import Assert, Statement
 from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables import opendata
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.completeness import Retractions, grantee_removals
 from nsync.rucio_bridge.drain import accepting
 from nsync.rucio_bridge.drain.ordering import ops_of
 from nsync.rucio_bridge.drain.sharing import links_among, named_dids
 from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.waiting import parked
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartPlan
 from nsync.store.sql.transactions import retried
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from nsync.core.namespace.keys import Did, did_of
 from nsync.core.namespace.runs import RunTopic
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import parked
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import withdrawn, withheld
 
 

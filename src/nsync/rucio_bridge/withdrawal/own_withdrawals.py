@@ -11,7 +11,8 @@ import logging
 from nsync.core.namespace.keys import Did, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
-from nsync.rucio_bridge import parked, twins
+from nsync.rucio_bridge import twins
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import Reason, ReasonCode

@@ -17,11 +17,11 @@ from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.lookup import names_of
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
 from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.waiting import parked
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.rucio_bridge.withdrawal.own_content import shared_among
 from nsync.rucio_bridge.withdrawal.unsent import hold_back, is_withdrawable, release_content

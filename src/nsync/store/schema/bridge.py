@@ -138,7 +138,7 @@ parked = Table(
     Index("nsync_parked_did", "scope", "name", **partial_index("name IS NOT NULL")),
     sqlite_with_rowid=False,
 )
-"""The facts whose entries are not materialised here, by batch (R7.6, rucio_bridge.parked).
+"""The facts whose entries are not materialised here, by batch (R7.6, rucio_bridge.waiting.parked).
 
 `is_cause` is set if the fact has a reason of its own, and does not only wait for another one.
 `had_row` is set if Rucio had a row for it. `scope` and `name` are filled for DIDs. `batch` is the
@@ -159,7 +159,7 @@ unwritten = Table(
 )
 """The fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
 `reason`, the field waits because its DID is parked (rucio_bridge.changed_fields), or with its
-PUBLIC state (rucio_bridge.waiting_states). `old_value` is a hash of the value that is to be
+PUBLIC state (rucio_bridge.waiting.waiting_states). `old_value` is a hash of the value that is to be
 replaced, if that is known."""
 
 outdated = Table(
@@ -171,8 +171,8 @@ outdated = Table(
     Index("nsync_outdated_cause", "cause"),
     sqlite_with_rowid=False,
 )
-"""The DIDs whose values or content here are known to be outdated (rucio_bridge.outdated). `cause`
-is a parked changeset, or empty for a log that lags."""
+"""The DIDs whose values or content here are known to be outdated (rucio_bridge.waiting.outdated).
+`cause` is a parked changeset, or empty for a log that lags."""
 
 withheld = Table(
     "nsync_withheld",

@@ -8,13 +8,13 @@ from contextlib import suppress
 
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.failures import RowsInUse
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.changed_fields import without_their_record_id
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.operations.commands import KEEPINGS, RECORD_IDS, Commands
-from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.publisher import Publisher
-from nsync.rucio_bridge.retry_schedule import RetrySchedule
+from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting.parked import Batch
+from nsync.rucio_bridge.waiting.retry_schedule import RetrySchedule
 from nsync.rucio_bridge.worker import WorkReport, count_ops
 from nsync.store.sql import lock_waits
 from nsync.store.sql.transactions import StillLocked, retried

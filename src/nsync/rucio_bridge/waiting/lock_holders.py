@@ -17,9 +17,9 @@ from sqlalchemy.orm import Session
 from nsync.core.charter.charter import Charter, Instance
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import scope_names
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED
 from nsync.rucio_bridge.materialise import row_locks
+from nsync.rucio_bridge.waiting import parked
 from nsync.store.sql import lock_waits
 
 LOOK_S = 0.05

@@ -15,10 +15,10 @@ from typing import NamedTuple, Optional
 
 from nsync.core.log.heads import Head
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import outdated, waiting_rules, waiting_states
 from nsync.rucio_bridge.materialise.collections import evaluate_attached
-from nsync.rucio_bridge.parked import Batch
 from nsync.rucio_bridge.row_writer import RowWriter
+from nsync.rucio_bridge.waiting import outdated, waiting_rules, waiting_states
+from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.store import backlog
 from nsync.store.backlog import Lag, applied_seqs
 from nsync.store.logs.branches import Branches

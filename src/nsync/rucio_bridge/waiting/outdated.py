@@ -19,8 +19,8 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, did_of
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import parked
 from nsync.rucio_bridge.changed_fields import has_same_row
+from nsync.rucio_bridge.waiting import parked
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.parked_codes import BatchKind

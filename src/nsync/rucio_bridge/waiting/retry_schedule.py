@@ -17,13 +17,13 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge import outdated, parked
 from nsync.rucio_bridge.materialise import joining
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.joining import IsLocked
 from nsync.rucio_bridge.materialise.parking import REASONS_MAX
 from nsync.rucio_bridge.materialise.removals import Removal
-from nsync.rucio_bridge.parked import Batch
+from nsync.rucio_bridge.waiting import outdated, parked
+from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 
