@@ -12,10 +12,11 @@ from nsync.curation import withdrawn_data
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge import operations
+from nsync.rucio_bridge.drain.new_files import FILES_MIN
 from nsync.rucio_bridge.drift import Comparison
 from tests.support import released
 from tests.support.bridge import foreign_links
-from tests.support.bridge.curating import set_meta, signed, status, verdict, withheld_at
+from tests.support.bridge.curating import keys_of, set_meta, signed, status, verdict, withheld_at
 from tests.support.bridge.taking_back import taking
 from tests.support.cli_process import run
 from tests.support.databases.instances import engine_of, everything, settle
@@ -294,22 +295,45 @@ def test_an_undo_advises_no_attachment_of_a_twin_or_to_one(world, twin, did):
     assert (f"{did} is a private DID here" in told.text) == twin.endswith(did.name)
 
 
-@pytest.mark.parametrize("more", ["", " + create f2 + attach d1 f2"], ids=["alone", "in a sheet"])
-def test_the_log_has_the_values_that_an_equal_foreign_file_replaces(world, caplog, more):
-    belle2 = world.instances["belle2"]
-    belle2.add_files(SCOPE, ["f1"], 1, "00000001")
-    set_meta(belle2, F1, {"campaign": "ours"})
+@pytest.mark.parametrize("files", [1, FILES_MIN], ids=["singly", "in sheets and runs"])
+def test_an_equal_file_in_a_foreign_scope_is_one_file_and_keeps_its_own_values(prepared_postgresql, tmp_path, files):
+    with twin_world(prepared_postgresql, tmp_path) as world:
+        atlas, _, belle2 = instances = list(world.instances.values())
+        names = [f"e{number}" for number in range(files)]
+        equal, private = Did(SCOPE, names[0]), PrivatePart(belle2.engine)
+        belle2.add_files(SCOPE, names[:1], 1, "00000001")
+        set_meta(belle2, equal, {"campaign": mark("column"), "note": mark("key")})
+        private.watch_keys(["campaign", "note"], only_of=[equal.names])
+        atlas.add_files(SCOPE, names, 1, "00000001")
+        foreign_links.make_public(atlas, foreign_links.collection(atlas, D1, [Did(SCOPE, name) for name in names]))
 
-    def warnings_after(history):
-        caplog.clear()
-        world.play(history)
-        return [text for text in caplog.messages if f"{F1} was made here" in text]
+        for value in ("first", None, "second"):
+            atlas.edit("UPDATE dids SET campaign = :value, project = :value WHERE name LIKE 'e%'", value=value)
+            run_nodes(instances)
+            private.require_unchanged()
+            assert belle2.query("SELECT project FROM dids WHERE name = 'e0'") == [(value,)]
+        set_meta(atlas, equal, {"note": "theirs", "energy": 8})
+        run_nodes(instances)
+        assert keys_of(belle2, equal) == {"note": mark("key"), "energy": 8}
+        foreign_links.audit(belle2)
+        run_nodes(instances)
+        assert belle2.parked() == {}
+        assert len(atlas.query("SELECT 1 FROM replicas WHERE name = 'e0'")) == 2
 
-    (at_first,) = warnings_after(OF_ATLAS.replace(" + set d1", more))
-    assert ("campaign = 'ours'" in at_first, campaign(belle2, F1)) == (True, "ours")
-    (replaced,) = warnings_after("set f1")
-    assert ("campaign = 'ours'" in replaced, campaign(belle2, F1)) == (True, "10.5072/campaign-of-f1")
-    assert warnings_after("unset f1") == []
+        taking(atlas, D1).withdraw("", with_content=True)
+        run_nodes(instances)
+        private.require_unchanged()
+        assert belle2.query("SELECT project FROM dids WHERE name = 'e0'") == [(None,)]
+        assert keys_of(belle2, equal) == {"note": mark("key")}
+        assert mark("") not in signed(belle2)
+
+
+def test_readers_do_not_get_the_draft_of_an_equal_file_in_a_foreign_scope(prepared_postgresql, tmp_path):
+    with twin_world(prepared_postgresql, tmp_path) as world:
+        belle2 = world.instances["belle2"]
+        world.watch(belle2, "f1", plant(belle2, F1, is_draft=True, is_same=True), [F1.names])
+        world.play(f"{OF_ATLAS} + publish f1, set f1")
+        assert belle2.children(*D1.names) == {"f1"}
 
 
 @pytest.mark.parametrize("twin", ["twin f1", "same-twin f1", "twin d1"])

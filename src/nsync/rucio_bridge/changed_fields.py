@@ -62,6 +62,7 @@ class ChangedFields:
         """`is_captured`: the changes were just read from the rows here. `repairs` decides instead
         what each row is to be, because the operator has asked for a repair."""
         self._tx, self.is_captured, self._repairs = tx, is_captured, repairs
+        self.is_repair = repairs is not None
         self.has_parked = parked.has_any(tx.session)
         self._has_unwritten = not query_cache.is_known_empty(tx.connection, schema.unwritten)
         self._later: dict[Fact, set[str]] = {}

@@ -5,7 +5,8 @@ and nothing shows that it is the shared DID:
 
     this instance states the DID itself      after a restore, a new installation, or a merge
     its scope is shared                      unless it is withdrawn, or older than the grant
-    a file has the same size and checksum    in an own scope, only if the home states it
+    a file has the same size and checksum    in an own scope or with a document or DOI, only if the
+                                             own organisation states it
     the own organisation states it, and      as after a move from a sidecar, which has imported
     the row contains nothing private         these very rows
 
@@ -35,6 +36,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
 from nsync.rucio_access.tables import accounts, scope_names
 from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
+from nsync.rucio_access.tables.private_values import OF_DRAFTS
 from nsync.rucio_bridge.waiting import outdated, parked
 from nsync.store import schema, withdrawn, withheld
 from nsync.store.inheritance import children_by_parent, reached_from
@@ -142,7 +144,9 @@ def find(
         is_of_organisation = tx.me.organisation in map(organisation_of, claimants)
         if tx.me.name in claimants or (is_of_organisation and (has_had_row or row.opendata is not None)):
             continue
-        if twin.is_same_file and (is_of_organisation or not tx.charter.is_home(tx.me, did.scope)):
+        # Readers would get the document and DOI of a draft as soon as the home publishes the file.
+        is_draft = not has_had_row and any(getattr(row, field) is not None for field in OF_DRAFTS)
+        if twin.is_same_file and (is_of_organisation or not (is_draft or tx.charter.is_home(tx.me, did.scope))):
             continue
         twins[did] = twin
         if is_of_organisation and row.identity.type != FILE:

@@ -1,12 +1,13 @@
 """Checks that other members never change a site's private rows, and never get them into a log or to
 a reader (R7.27).
 
-A test gives each private value and name a `mark`, and tells a `PrivatePart` which DIDs are private.
-The checker reads Rucio's tables with plain SQL, and asks nsync nothing. So it serves any Rucio: a
-home, a grantee, a mirror, or the site of a follower.
+A test gives each private value and name a `mark`, and tells a `PrivatePart` which DIDs and keys are
+private. The checker reads Rucio's tables with plain SQL, and asks nsync nothing. So it serves any
+Rucio: a home, a grantee, a mirror, or the site of a follower.
 
     private = PrivatePart(engine)
     private.watch([("atlas.data", "skim"), ("atlas.data", mark("file"))])
+    private.watch_keys(["phone", "hush_*"])
     ...
     private.require_unchanged()
     require_no_mark("the logs", decoded_ops(frames))
@@ -15,8 +16,10 @@ home, a grantee, a mirror, or the site of a follower.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Collection, Iterable
+from fnmatch import fnmatchcase
 
 from sqlalchemy import bindparam, inspect, text
 
@@ -31,6 +34,7 @@ _TABLES = (
     *("dids", "did_meta", "contents", "archive_contents", "replicas", "rules", "locks"),
     *("dids_opendata", "dids_opendata_doi", "dids_opendata_meta", "dids_opendata_record"),
 )
+_WITH_KEYS = ("dids", "did_meta", "dids_opendata_meta")
 _OF_DAEMONS = {"updated_at", "is_new", "rule_evaluation", "accessed_at", "access_cnt"}
 """The columns that Rucio's daemons write in any case."""
 _ROUTES = ("record", "files", "content")
@@ -49,6 +53,8 @@ class PrivatePart:
         self._tables = [table for table in _TABLES if inspect(engine).has_table(table, schema)]
         self.names: set[Names] = set()
         self._with_foreign_links: set[Names] = set()
+        self._patterns: tuple[str, ...] = ()
+        self._only_of: Collection[Names] = ()
         self._rows = set()
 
     def watch(self, names: Iterable[Names], same_files: Collection[Names] = ()):
@@ -57,6 +63,15 @@ class PrivatePart:
         self.names.update(names)
         self._with_foreign_links.update(same_files)
         self._rows = self._read()
+
+    def watch_keys(self, patterns: Iterable[str], only_of: Collection[Names] = ()):
+        """Says which columns, JSON keys and keys of documents are private from now on, in all DIDs
+        or `only_of` some. Their present values must stay."""
+        self._patterns, self._only_of = tuple(patterns), only_of
+        self._rows = self._read()
+
+    def has_key(self, key):
+        return any(fnmatchcase(key, pattern) for pattern in self._patterns)
 
     def forget(self, names: Iterable[Names]):
         """Leaves out DIDs that the site's users have erased or published."""
@@ -82,7 +97,18 @@ class PrivatePart:
                 for row in connection.execute(query, {"names": sorted(name for _, name in self.names)}).mappings():
                     if self._is_private(row):
                         found.add((table, repr({key: row[key] for key in row if key not in _OF_DAEMONS})))
+            found.update(self._private_values(connection))
         return found
+
+    def _private_values(self, connection):
+        for table in set(self._tables).intersection(_WITH_KEYS) if self._patterns else ():
+            for row in connection.execute(text(f"SELECT * FROM {self._prefix}{table}")).mappings():
+                did, values = (row["scope"], row["name"]), row.get("meta", row) or {}
+                if self._only_of and did not in self._only_of:
+                    continue
+                for key, value in (json.loads(values) if isinstance(values, str) else values).items():
+                    if value is not None and self.has_key(key):
+                        yield table, repr((did, key, value))
 
     def _is_private(self, row):
         did, child = (row["scope"], row["name"]), (row.get("child_scope"), row.get("child_name"))
@@ -96,16 +122,19 @@ def decoded_ops(frames):
     return [part for frame in frames for op in decode_frame(frame).ops for part in decode_op(op)]
 
 
-def anonymous_answers(client, names: Iterable[Names], of_nsync=True):
+def anonymous_answers(client, names: Iterable[Names], of_nsync=True, routes=_ROUTES):
     """Returns what a Flask client gets without a login, by Rucio's own routes and those of nsync.
     Ask only for names without a mark, since an error repeats the name."""
     paths = ["/opendata/public/dids", *(["/nsync/public/records"] if of_nsync else [])]
     for scope, name in names:
         paths.append(f"/opendata/public/dids/{scope}/{name}?files=1&meta=1&doi=1")
-        paths += [f"/nsync/public/{route}?scope={scope}&name={name}" for route in _ROUTES if of_nsync]
-    return {path: client.get(path).text for path in paths}
+        paths += [f"/nsync/public/{route}?scope={scope}&name={name}" for route in routes if of_nsync]
+    answers = {path: client.get(path) for path in paths}
+    assert not [path for path, answer in answers.items() if answer.status_code == 500]
+    return {path: answer.text for path, answer in answers.items()}
 
 
-def require_no_mark(where, found):
-    marks = sorted(set(_MARK.findall(repr(found))))
+def require_no_mark(where, found, released=()):
+    """Fails for each mark but those that the operator has `released`."""
+    marks = sorted(set(_MARK.findall(repr(found))).difference(released))
     assert not marks, f"{where} has {marks}"

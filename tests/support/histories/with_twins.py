@@ -144,7 +144,7 @@ class TwinWorld:
                 return False
             at.delete_did(*did.names)
         made = plant(at, did, is_draft=verb == "draft-twin", is_same=verb == "same-twin")
-        self._watch(at, did.name, made, [did.names] if verb == "same-twin" else [])
+        self.watch(at, did.name, made, [did.names] if verb == "same-twin" else [])
         return True
 
     def _take_doi(self, at, did):
@@ -155,10 +155,10 @@ class TwinWorld:
         at.add_open_data(*draft.names)
         set_open_data(at, draft, doi=acts.value_of("doi", did), record_id=NAMES.index(did.name) + 1)
         self._with_taken_doi.add(at.name)
-        self._watch(at, draft.name, [draft.names])
+        self.watch(at, draft.name, [draft.names])
         return True
 
-    def _watch(self, at, name, made, same_files=()):
+    def watch(self, at, name, made, same_files=()):
         self.private[at.name].require_unchanged()
         _run_daemons(at)
         self.twins[at.name][name] = made

@@ -1,16 +1,14 @@
 """Plays random histories in which the DIDs of atlas have private values, while its grantee cms
 edits them and its operator edits `private_metadata` (R7.2, R7.5).
 
-Each private value has a mark that occurs nowhere else. `PrivateValues` is the oracle. It knows only
-Rucio's rows and what the operator has done, so any history can call it around its steps.
+Each private value has a mark that occurs nowhere else. The checker of twins is the oracle.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
-from fnmatch import fnmatchcase
+from collections.abc import Sequence
+from contextlib import suppress
 from itertools import count
 from typing import Any
 
@@ -33,6 +31,8 @@ from tests.support.bridge.drift import diff, repair_all
 from tests.support.bridge.foreign_links import audit
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import Instance, settle
+from tests.support.histories import twins
+from tests.support.histories.twins import PrivatePart
 from tests.support.web.guest_server import serving
 
 SCOPE = "atlas.shared"
@@ -62,53 +62,11 @@ def values_at(at: Instance) -> dict[Place, Any]:
     return values
 
 
-class PrivateValues:
-    """Knows which keys are private at a home, and which marks must not leave it."""
-
-    def __init__(self, home: Instance) -> None:
-        self._home = home
-        self.patterns: set[str] = set()
-        """All that the option has ever had, without the released ones."""
-        self._marks: dict[str, str] = {}
-        self._numbers = count()
-
-    def is_private(self, key: str) -> bool:
-        return any(fnmatchcase(key, pattern) for pattern in self.patterns)
-
-    def new_mark(self, key: str) -> str:
-        mark = f"MARK{next(self._numbers)}X"
-        self._marks[mark] = key
-        return mark
-
-    def note_release(self, pattern: str) -> None:
-        self.patterns.remove(pattern)
-        self._marks = {mark: key for mark, key in self._marks.items() if self.is_private(key)}
-
-    @contextmanager
-    def unchanged(self) -> Iterator[None]:
-        """Asserts that a step neither sets, changes nor deletes the value of a private key."""
-        before = values_at(self._home)
-        yield
-        after = values_at(self._home)
-        for place in {*before, *after}:
-            if self.is_private(place[2]):
-                assert after.get(place) == before.get(place), place
-
-    def assert_not_in(self, text: str) -> None:
-        assert not [mark for mark in self._marks if mark in text]
-
-
-def anonymous_answers(at: Instance) -> str:
+def anonymous_answers(at: Instance) -> dict[str, str]:
     """Returns what anybody gets, by the routes of nsync and of Rucio."""
-    paths = ["/nsync/public/records", f"/nsync/public/files?scope={SCOPE}&name={HOMES.name}"]
-    for did in DIDS:
-        paths.append(f"/nsync/public/record?scope={did.scope}&name={did.name}")
-        paths += [f"/opendata/public/dids/{did.scope}/{did.name}?meta=1"] if did in RECORDS else []
     with serving(at) as server:
-        answers = [server.get(path) for path in paths]
-    assert answers[0].status_code == 200
-    assert {answer.status_code for answer in answers} <= {200, 404, 503}
-    return "".join(answer.text for answer in answers)
+        assert server.get("/nsync/public/records").status_code == 200
+        return twins.anonymous_answers(server, [did.names for did in DIDS], routes=["record"])
 
 
 class History:
@@ -116,7 +74,11 @@ class History:
 
     def __init__(self, pair: Sequence[Instance], seed: int) -> None:
         self.pair = self.atlas, self.cms = pair
-        self.rng, self.oracle, self._numbers = random.Random(seed), PrivateValues(self.atlas), count()
+        self.rng, self.private, self._numbers = random.Random(seed), PrivatePart(self.atlas.engine), count()
+        self.patterns: set[str] = set()
+        """All that the option has ever had, without the released ones."""
+        self.keys_by_mark: dict[str, str] = {}
+        self.released: set[str] = set()
         self.listed: set[str] = set()
         self.titles: dict[Did, str] = {}
         """The last titles of cms, unless the operator has acted while they were on their way."""
@@ -131,16 +93,13 @@ class History:
 
     def _step(self, act) -> None:
         print(act.__name__)
-        if act in (self.mark, self.release):
-            act()
-        else:
-            with self.oracle.unchanged():
-                act()
-        self.oracle.assert_not_in(signed(self.atlas))
+        act()
+        self.private.require_unchanged()
+        twins.require_no_mark("the log", twins.decoded_ops(self.atlas.frames()), self.released)
         if act not in (self.edit, self.edit_in_bulk, self.erase_or_make):  # these change only the rows of cms
-            self.oracle.assert_not_in(anonymous_answers(self.atlas))
+            twins.require_no_mark("a reader at atlas", anonymous_answers(self.atlas), self.released)
         if act in (self.exchange, self.withdraw_and_undo, self.finish):
-            self.oracle.assert_not_in(anonymous_answers(self.cms))
+            twins.require_no_mark("a reader at cms", anonymous_answers(self.cms), self.released)
 
     def _begin(self) -> None:
         self._list({"campaign", "hush_*"})
@@ -167,7 +126,7 @@ class History:
         audit(self.atlas)
         assert signed(self.atlas) == log
         at_home, at_grantee = values_at(self.atlas), values_at(self.cms)
-        public = [place for place in at_grantee if not self.oracle.is_private(place[2])]
+        public = [place for place in at_grantee if not self.private.has_key(place[2])]
         assert {place: at_home[place] for place in public} == {place: at_grantee[place] for place in public}
 
     # ---- the users of atlas
@@ -177,8 +136,11 @@ class History:
         self._mark(self.rng.choice(DIDS), kind, self.rng.choice(KEYS[kind]))
 
     def _mark(self, did: Did, kind: str, key: str) -> None:
-        if self.oracle.is_private(key):
-            _set(self.atlas, did, kind, key, self.oracle.new_mark(key))
+        if self.private.has_key(key):
+            mark = twins.mark(next(self._numbers))
+            self.keys_by_mark[mark] = key
+            _set(self.atlas, did, kind, key, mark)
+            self.private.watch_keys(self.patterns)
 
     # ---- the users of cms
 
@@ -246,16 +208,18 @@ class History:
     def _list(self, patterns: set[str]) -> None:
         keep_private(self.atlas, *patterns)
         self.listed = patterns
-        self.oracle.patterns |= patterns
+        self.patterns |= patterns
+        self.private.watch_keys(self.patterns)
 
     def release(self) -> None:
-        if unlisted := sorted(self.oracle.patterns - self.listed):
+        if unlisted := sorted(self.patterns - self.listed):
             self._forget_titles_on_their_way()
             pattern = self.rng.choice(unlisted)
-            self.oracle.note_release(pattern)
-            with self.oracle.unchanged():
-                release_pattern(self.atlas, pattern)
-                self.atlas.work()
+            self.patterns.remove(pattern)
+            self.private.watch_keys(self.patterns)
+            self.released.update(mark for mark, key in self.keys_by_mark.items() if not self.private.has_key(key))
+            release_pattern(self.atlas, pattern)
+            self.atlas.work()
 
     def repair(self) -> None:
         self.atlas.bridge.rebuild(self.atlas.now_ms)

@@ -327,14 +327,20 @@ def delete_json(
     _DELETE_JSON.run(session.connection(), gone)
 
 
-def clear_shared(session: Session, statements: Mapping[Did, DidStatements], rows: Mapping[Fact, Entry]) -> None:
+def clear_shared(
+    session: Session,
+    statements: Mapping[Did, DidStatements],
+    rows: Mapping[Fact, Entry],
+    local: Mapping[Did, Mapping[str, Any]],
+) -> None:
     """Clears the columns and JSON keys of DIDs that any instance has stated. All others were
-    written by local users, and stay."""
+    written by local users, and stay, as do the `local` values."""
     cleared: dict[Fact, Entry] = {}
     for did, about in statements.items():
         row = rows.get(did)
         if isinstance(row, DidEntry):
-            cleared[did] = row.with_values({field: None for field, _ in row.meta if was_stated(about, did, field)})
+            stated = {field: None for field, _ in row.meta if was_stated(about, did, field)}
+            cleared[did] = row.with_values({**stated, **local.get(did, {})})
     write(session, cleared, rows)
 
 

@@ -167,8 +167,9 @@ class Attempt:
             if self.is_captured:  # the home retains the rows of what it retracts (R7.10)
                 leaving -= self.removal.retracted(dids)
             private = self.removal.with_private_values(leaving)
+            local = local_values.of_equal_files(self.tx, leaving)
             # The shared JSON goes first, since a row of metadata counts as a use of its DID.
-            metadata.delete_json(self.session, self.catalogue.about, leaving - private)
+            metadata.delete_json(self.session, self.catalogue.about, leaving - private - local.keys())
             made_here: dict[Fact, Reason] = {}
             if not self.is_captured:
                 made_here = self.removal.made_here(self._read(set(dids) - leaving))
@@ -176,7 +177,7 @@ class Attempt:
             if self.parking.was_locked:  # then `own_withdrawals` may have left them PUBLIC
                 states = self.rows.read_states(withdrawn.among(self.tx.connection, _of(Did, made_here)))
                 opendata.suspend(self.session, [did for did, row in states.items() if row.opendata is not None])
-            still_used = self.removal.dids(leaving, private)
+            still_used = self.removal.dids(leaving, private, local)
             self.parking.note_leftovers({**still_used, **made_here, **records}, dids)
 
     def _write_sheets(self) -> None:
@@ -207,8 +208,6 @@ class Attempt:
         if kind == fields.DID:
             new_but_with_rows = (desired.keys() & actual.keys()) - part.before.keys()
             LocalChanges(self.tx).require_not_new(new_but_with_rows)
-            if not self.is_captured:
-                local_values.log_at_stake(self.tx, part, desired, actual)
             self.changed.note_written(part)
             self.to_read_again |= self.changed.unpublished_suspensions
         _WRITERS[kind](self, desired, gone, actual)
@@ -240,6 +239,8 @@ class Attempt:
         if kind not in _COMPARED_IN_SQL or (self.is_captured and kind == fields.ATTACHMENT):
             actual = self._read(part.keys() - private.keys())
             targets = self.changed.targets(part, actual)
+            if kind == fields.DID and not self.is_captured and not self.changed.is_repair:
+                targets = local_values.keep(self.tx, targets, actual)
         if private:
             targets = {fact: entry for fact, entry in targets.items() if fact not in private}
         return targets, actual

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any
+from typing import Any, Optional
 
 from rucio.common.types import InternalAccount
 from rucio.core.rse_counter import decrease
@@ -36,6 +36,7 @@ from nsync.rucio_bridge.completeness.grantee_removals import erased_records
 from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, RSE_AND_SIZE, edge_rows, sums_by_rse
+from nsync.rucio_bridge.materialise.local_values import LocalValues
 from nsync.rucio_bridge.waiting import parked
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.store.catalogue import withdrawals
@@ -268,12 +269,15 @@ class Removal:
         rows = look_up(self.session, "d.scope, d.name, d.account", f"{DIDS.name} d", ("d.scope", "d.name"), names)
         return {Did(external(scope), name): account for scope, name, account in rows}
 
-    def dids(self, dids: Collection[Did], private: Collection[Did] = ()) -> dict[Did, Reason]:
+    def dids(
+        self, dids: Collection[Did], private: Collection[Did] = (), local: Optional[LocalValues] = None
+    ) -> dict[Did, Reason]:
         """Deletes those of the `removable` DIDs on which nothing local depends, and that have no
-        `private` values. Suspends the others, and returns them with their reasons."""
+        `private` or `local` values. Suspends the others, and returns them with their reasons."""
+        local = local or {}
         connection = self.session.connection()
         first_use = {did: uses[0] for did, uses in self._ordered_uses(dids).items()}
-        first_use.update(dict.fromkeys(private, "private metadata"))
+        first_use.update(dict.fromkeys([*private, *local], "private metadata"))
         suspended = _SUSPEND.rows(connection, list(map(names_of, first_use)))
         self.suspended.update(Did(external(scope), name) for scope, name in suspended)
 
@@ -285,7 +289,7 @@ class Removal:
         opendata.delete_documents(self.session, withdrawn.keys() - set(private))
         # An undo states the values in the home's rows again, so those stay.
         if foreign := [did for did in withdrawn if not self.is_own(did)]:
-            metadata.clear_shared(self.session, self.catalogue.about(foreign), self.rows.read(foreign))
+            metadata.clear_shared(self.session, self.catalogue.about(foreign), self.rows.read(foreign), local)
         reasons = {}
         for did, use in first_use.items():
             text = f"{did} left the shared namespace and stays here, suspended and unshared, since local {use} hold it"

@@ -17,6 +17,7 @@ from nsync.core.namespace.keys import Did, Fact
 from nsync.core.namespace.sheets import extremes
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import metadata
+from nsync.rucio_access.tables.accounts import account_of
 from nsync.rucio_access.tables.lookup import internal
 from nsync.rucio_bridge.runs import files
 from nsync.store.catalogue.changes import ChangedEntries, ChangedRun
@@ -83,14 +84,16 @@ def _fits(
 @collector_paused()
 def _write(tx: RucioTransaction, run: ChangedRun) -> bool:
     """Writes one run of a column or a JSON key. Returns False if a file has no row, or one with
-    another size or checksum: that is a local file which only has the same name."""
+    another size or checksum: that is a local file which only has the same name. It does the same
+    for a local user's file in a foreign scope, whose own values must stay (R7.27)."""
     scope, column = run.topic.scope, str(run.topic.column)
     local_scope = internal(scope)
+    owners = "%" if tx.charter.is_home(tx.me, scope) else account_of("%")
     names, values, sizes, *checksums = run.columns()
     identities = [sizes, *map(_as_hex, checksums)]
 
     if run.topic.is_json:
-        same_files = _SAME_FILES.rows(tx.connection, list(zip(names, *identities)), scope=local_scope)
+        same_files = _SAME_FILES.rows(tx.connection, list(zip(names, *identities)), scope=local_scope, owners=owners)
         if len(same_files) != len(names):
             return False
         metadata.write_json(tx.session, {Did(scope, name): {column: value} for name, value in zip(names, values)})
@@ -98,7 +101,7 @@ def _write(tx: RucioTransaction, run: ChangedRun) -> bool:
 
     stored_values = _as_hex(values) if column == "guid" else values
     rows = list(zip(names, stored_values, *identities))
-    if _changing_files(column).run(tx.connection, rows, scope=local_scope) != len(names):
+    if _changing_files(column).run(tx.connection, rows, scope=local_scope, owners=owners) != len(names):
         return False
     if column in metadata.OF_FILES:  # Rucio copies these into the attachments of a file
         _changing_attachments(column).run(tx.connection, list(zip(names, stored_values)), scope=local_scope)
@@ -113,7 +116,9 @@ def _as_hex(values: Sequence[Any]) -> Sequence[Any]:
 
 _IDENTITY = ("bytes bigint", "adler32", "md5")
 _SAME_IDENTITY = " AND ".join(f"(s.{name} IS NULL OR t.{name} = s.{name})" for name in fields.FILE_IDENTITY)
-_IS_SAME_FILE = f"t.scope = :scope AND t.name = s.name AND t.did_type = 'F' AND {_SAME_IDENTITY}"
+_IS_SAME_FILE = (
+    f"t.scope = :scope AND t.name = s.name AND t.did_type = 'F' AND t.account LIKE :owners AND {_SAME_IDENTITY}"
+)
 _SAME_FILES = BoundQuery(("name", *_IDENTITY), lambda sql: sql.select("t.name", "dids t", _IS_SAME_FILE))
 
 
