@@ -22,12 +22,12 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
-from nsync.clocks import wall_ms
+from nsync.clocks import in_thread, wall_ms
 from nsync.errors import CharterChanged, ConfigError, NsyncError
 from nsync.rucio_access.host import process
 from nsync.signing import KEY_CHECK_S
@@ -50,6 +50,7 @@ __all__ = [
     "StorageSettings",
     "SyncReport",
     "run",
+    "run_async",
     "settings",
     "stop",
 ]
@@ -75,7 +76,20 @@ def run(once: bool = False, sleep_time: Optional[float] = None, bulk: Optional[i
 
     `sleep_time` (s) and `bulk` (rows) replace the options of rucio.cfg. Raises ConfigError.
     """
-    with _listed(_Daemon({"sleep_time_s": sleep_time, "bulk": bulk})) as daemon, _restoring_signal_handlers():
+    return _run(_Daemon({"sleep_time_s": sleep_time, "bulk": bulk}), once)
+
+
+async def run_async(
+    once: bool = False, sleep_time: Optional[float] = None, bulk: Optional[int] = None
+) -> list[SyncReport]:
+    """Does the same in a thread, and leaves all signals to the caller. A cancellation ends the node
+    after its current transaction."""
+    daemon = _Daemon({"sleep_time_s": sleep_time, "bulk": bulk})
+    return await in_thread(partial(_run, daemon, once), stop=daemon.stop)
+
+
+def _run(daemon: _Daemon, once: bool) -> list[SyncReport]:
+    with _listed(daemon), _restoring_signal_handlers():
         return asyncio.run(daemon.run_once() if once else daemon.run())
 
 

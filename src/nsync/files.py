@@ -103,6 +103,14 @@ def write_key(path: Path, data: bytes, mode: int = 0o600) -> None:
         raise ConfigError(f"key file {path} cannot be written: {error.strerror}") from error
 
 
+def with_home(folder: Path, state: str = "") -> Path:
+    """Expands the `~` of a folder. Releases up to 0.7.0 have taken it for a name, so it stays one
+    if that folder exists, with the file `state`."""
+    if (folder / state).exists():
+        return folder
+    return Path(os.path.expanduser(folder))  # noqa: PTH111 - that of Path raises for an unknown user
+
+
 def make_private_folder(folder: Path) -> None:
     """Makes a missing folder for keys, so that it outlasts a power cut too. Raises OSError."""
     missing = [path for path in (folder, *folder.parents) if not path.exists()]

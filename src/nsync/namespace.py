@@ -13,6 +13,7 @@ import math
 import re
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import chain
@@ -22,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Optional, TypeVar, Union, overload
 from sqlalchemy import URL, Engine
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 
-from nsync.clocks import wall_ms
+from nsync.clocks import in_thread, wall_ms
 from nsync.core.catalogue.entries import Conflict, DidEntry, RseEntry
 from nsync.core.catalogue.explain import Explanation
 from nsync.core.catalogue.opendata import unique_name
@@ -34,6 +35,7 @@ from nsync.core.namespace.keys import Attribute, Did, Key, Rse
 from nsync.core.namespace.large_values import large_field
 from nsync.core.namespace.ops import Grant
 from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment, TransportError
+from nsync.files import with_home
 from nsync.library import arguments, clock_guard, duties, guards, packing, reading
 from nsync.library.arguments import Name
 from nsync.library.changes import ChangeStream
@@ -72,7 +74,8 @@ T = TypeVar("T")
 
 class Namespace:
     """Reads the shared namespace from one database, and publishes in it. Any thread may use it. Get
-    it from `open`, `found`, `join`, `of_rucio` or `of_sidecar`."""
+    it from `open`, `found`, `join`, `of_rucio` or `of_sidecar`. `with` or `async with` closes
+    it."""
 
     def __init__(self, log: PeerLog, key: Optional[SigningKey] = None, moment: Optional[Transaction] = None) -> None:
         self.log = log
@@ -154,6 +157,31 @@ class Namespace:
         return cls._of_member(directory, database, joining.Applicant(name, url, scopes, dois, own_tls), proxy, enter)
 
     @classmethod
+    async def join_async(
+        cls,
+        directory: Union[str, Path],
+        invitation: str,
+        *,
+        name: str,
+        url: str,
+        scopes: Sequence[str],
+        dois: Sequence[str] = (),
+        database: Optional[str] = None,
+        own_tls: bool = True,
+        proxy: Optional[str] = None,
+        wait: float = math.inf,
+    ) -> Namespace:
+        """Does the same as `join` without blocking the caller's event loop. After a cancellation,
+        the request stays with the members, and the same call goes on."""
+        from nsync.library import joining
+
+        stopped: Future[None] = Future()
+        enter = partial(joining.join, invited=Invitation.read(invitation), wait_s=wait, stopped=stopped)
+        me = joining.Applicant(name, url, scopes, dois, own_tls)
+        work = partial(cls._of_member, directory, database, me, proxy, enter)
+        return await in_thread(work, stop=partial(stopped.set_result, None), discard=cls.close)
+
+    @classmethod
     def _of_member(
         cls,
         directory: Union[str, Path],
@@ -166,7 +194,7 @@ class Namespace:
 
         if isinstance(me.scopes, str) or isinstance(me.dois, str):
             raise TypeError("scopes and dois are lists of prefixes, such as ['ska.']")
-        files = joining.files_in(Path(directory).resolve())
+        files = joining.files_in(with_home(Path(directory), "nsync.key").resolve())
         with ExitStack() as stack:
             engine = _engine(
                 database or URL.create("sqlite", database=str(files.directory / "nsync.db")), stack, signs=True
@@ -241,6 +269,17 @@ class Namespace:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    async def __aenter__(self) -> Namespace:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._database.notice_fork()
+        try:
+            if self._database.gossip is not None:
+                await self._database.gossip.__aexit__(None, None, None)
+        finally:
+            self.close()
 
     @property
     def instance(self) -> Optional[str]:

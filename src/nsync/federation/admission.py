@@ -6,10 +6,12 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable
+from concurrent import futures
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Optional, TypeVar
 
-from nsync.clocks import wall_ms
+from nsync.clocks import outcome_of, wall_ms
 from nsync.core.charter import documents
 from nsync.core.charter.charter import Organisation
 from nsync.core.charter.invitation import Invitation
@@ -31,6 +33,10 @@ POLL_S = 2.0
 T = TypeVar("T")
 
 
+class _Stopped(Exception):
+    """Ends an admission for which nobody waits any more."""
+
+
 class Admission:
     """Talks to the node of an invitation. Its methods raise ConfigError, and TransportError if they
     can be tried again."""
@@ -42,9 +48,11 @@ class Admission:
         proxy: EgressProxy,
         dialogue: Dialogue,
         wait_s: float = math.inf,
+        stopped: Optional[Future[None]] = None,
     ) -> None:
         """`mine` reads the documents that this instance has. All steps together take at most
-        `wait_s`, and the time of one request."""
+        `wait_s`, and the time of one request. Another thread ends them at once by `stopped`."""
+        self._stopped = stopped or Future()
         self._end_s = time.monotonic() + wait_s
         self._invited, self._mine, self._proxy, self._dialogue = invited, mine, proxy, dialogue
 
@@ -97,7 +105,7 @@ class Admission:
                     f"not enough members have run 'nsync approve {entry['name']}' yet, or called Namespace.approve;"
                     " try again later"
                 )
-            time.sleep(POLL_S)
+            futures.wait([self._stopped], POLL_S)
             with suppress(TransportError):
                 theirs = self.fetch()
         return theirs
@@ -116,9 +124,17 @@ class Admission:
         wait_s = min(max(left_s, restarts.SHORT_WAIT_S), restarts.RESTART_S_MAX)
         asking = restarts.ask(request, wait_s, self._dialogue.note)
         try:
-            return asyncio.run(asyncio.wait_for(asking, None if left_s == math.inf else left_s + REQUEST_S_MAX))
+            return asyncio.run(self._unless_stopped(asking, None if left_s == math.inf else left_s + REQUEST_S_MAX))
         except asyncio.TimeoutError as error:
             raise TransportError(f"{self._invited.url} has not answered in time; try again later") from error
+
+    async def _unless_stopped(self, asking: Awaitable[T], s_max: Optional[float]) -> T:
+        """Raises _Stopped, and asyncio.TimeoutError after `s_max`."""
+        answer, stopping = asyncio.ensure_future(asking), asyncio.ensure_future(outcome_of(self._stopped))
+        await asyncio.wait([answer, stopping], timeout=s_max, return_when=asyncio.FIRST_COMPLETED)
+        if answer.done():
+            return answer.result()
+        raise _Stopped if self._stopped.done() else asyncio.TimeoutError  # asyncio.run cancels the request
 
 
 def _require_one_line(

@@ -17,10 +17,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from concurrent.futures import FIRST_COMPLETED, Future, InvalidStateError, ThreadPoolExecutor, wait
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import NamedTuple, Optional, TypeVar
+from typing import NamedTuple, Optional
 from urllib.parse import urlsplit
 
-from nsync.clocks import wait_for_event
+from nsync.clocks import outcome_of, wait_for_event
 from nsync.core.log.heads import Head
 from nsync.errors import CharterChanged, ConfigError, NsyncError
 from nsync.library import duties, guards
@@ -52,8 +52,6 @@ CLOSE_S = 0.05
 """How long the loop runs on, since asyncio closes the socket of a TLS connection later."""
 LAST_SYNC_S_MAX = 10.0
 """How long the end waits for the peers to take what was published."""
-
-T = TypeVar("T")
 
 
 class GossipOptions(NamedTuple):
@@ -100,14 +98,14 @@ class Gossiping:
     async def __aenter__(self) -> Gossiping:
         self._start()
         async with self._ending_on_cancellation():
-            await _outcome_of(self._started)
+            await outcome_of(self._started)
         self._database.gossip = self
         return self
 
     async def __aexit__(self, *_: object) -> None:
         if self._request(None):
             async with self._ending_on_cancellation():
-                await _outcome_of(self._ended)
+                await outcome_of(self._ended)
             self._finish()
 
     def _start(self) -> None:
@@ -134,7 +132,7 @@ class Gossiping:
             yield
         except BaseException:
             self._give_up()
-            await _outcome_of(self._ended)
+            await outcome_of(self._ended)
             raise
 
     def _give_up(self) -> None:
@@ -192,7 +190,7 @@ class Gossiping:
 
     async def _run_until_given_up(self) -> None:
         sessions = asyncio.ensure_future(self._run_sessions())
-        await asyncio.wait([sessions, asyncio.ensure_future(_outcome_of(self._given_up))], return_when=FIRST_COMPLETED)
+        await asyncio.wait([sessions, asyncio.ensure_future(outcome_of(self._given_up))], return_when=FIRST_COMPLETED)
         sessions.cancel()
         with suppress(asyncio.CancelledError):
             await sessions
@@ -221,19 +219,6 @@ class Gossiping:
             except NsyncError as error:
                 answer.set_exception(error)
             self._current = []
-
-
-async def _outcome_of(future: Future[T]) -> T:
-    """Waits for the future of another thread. To cancel this does not cancel the future."""
-    loop, done = asyncio.get_running_loop(), asyncio.Event()
-
-    def wake(_: object) -> None:
-        with suppress(RuntimeError):  # nobody waits any more, and the loop is closed
-            loop.call_soon_threadsafe(done.set)
-
-    future.add_done_callback(wake)
-    await done.wait()
-    return future.result()
 
 
 class _GivenCharterLog(PeerLog):

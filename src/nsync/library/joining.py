@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
@@ -102,7 +103,13 @@ def _organisation(files: InstanceFiles, me: Applicant) -> dict[str, Any]:
 
 
 def join(
-    engine: Engine, files: InstanceFiles, me: Applicant, proxy: EgressProxy, invited: Invitation, wait_s: float
+    engine: Engine,
+    files: InstanceFiles,
+    me: Applicant,
+    proxy: EgressProxy,
+    invited: Invitation,
+    wait_s: float,
+    stopped: Optional[Future[None]] = None,
 ) -> Charter:
     """Joins, unless this has joined by the same invitation and with the same address before.
     Raises ConfigError, and TransportError if it can be tried again.
@@ -124,7 +131,7 @@ def join(
 
     organisation, root = organisation_of(me.name), files.make_root()
     entry = _organisation(files, me)
-    admission = Admission(invited, mine=lambda: known, proxy=proxy, dialogue=_Aloud(), wait_s=wait_s)
+    admission = Admission(invited, mine=lambda: known, proxy=proxy, dialogue=_Aloud(), wait_s=wait_s, stopped=stopped)
     theirs = admission.fetch()
     _require_same_federation(engine, charter, theirs)
     if (namesake := theirs.member(organisation)) is not None and root.public not in namesake.roots:

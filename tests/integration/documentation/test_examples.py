@@ -66,7 +66,7 @@ def run(path: Path, directory: Path, *arguments: str) -> str:
 
 
 def test_every_example_is_listed_here() -> None:
-    assert {path.name for path in EXAMPLES.glob("*.py")} == {*SAID, *ON_A_TESTBED, "nightly.py"}
+    assert {path.name for path in EXAMPLES.glob("*.py")} == {*SAID, *ON_A_TESTBED, "nightly.py", "service.py"}
 
 
 @pytest.mark.parametrize("name", sorted(SAID))

@@ -58,6 +58,17 @@ for end in (lambda: os.kill(os.getpid(), signal.SIGTERM), daemon.stop):
     daemon.run(sleep_time=1)
     assert signal.getsignal(signal.SIGTERM) is daemon.stop, "the program has its own handler again"
 """,
+    "in asyncio, until it is cancelled": """
+import asyncio
+async def run_and_cancel():
+    running = asyncio.ensure_future(daemon.run_async(sleep_time=1))
+    loop = asyncio.get_running_loop()
+    end_later(lambda: loop.call_soon_threadsafe(running.cancel))
+    await asyncio.wait([running])
+    assert running.cancelled()
+    assert len(await daemon.run_async(once=True)) == 2
+asyncio.run(run_and_cancel())
+""",
 }
 STOP_ONCE = """
 with socket.create_server(("127.0.0.1", port_of_peer)) as silent_peer:

@@ -21,6 +21,7 @@ from nsync.client.storage import StorageClient
 from nsync.client.storage.https import CONNECTIONS_MAX
 from nsync.client.storage.retries import Retries
 from nsync.errors import NsyncError
+from nsync.files import with_home
 from nsync.records.true_names import paths_of
 
 PARALLEL = 4
@@ -73,7 +74,7 @@ class Download:
             raise WrongRequest(f"the limit should be at least 1 file, not {limit}")
         self._rses = [rses] if isinstance(rses, str) else list(rses)
         self._patience_s = patience_s
-        self._reader, self._folder = reader, Path(directory)
+        self._reader, self._folder = reader, with_home(Path(directory))
 
         def is_chosen(file: Json) -> bool:
             return is_wanted(file["name"]) or any(map(or_path, paths_of(file)))
