@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import pytest
 
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Did, Rse
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.waiting import parked
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.fixed_keys import AUTHOR
 
@@ -65,3 +66,30 @@ def test_what_is_needed_here_or_is_ones_own_is_not_hidden(pair: list[Instance]) 
     with pytest.raises(ConfigError, match="is not hidden here"):
         cms.bridge.unhide(D1)
     assert everything(cms) == before
+
+
+@pytest.mark.parametrize("is_cut", [False, True], ids=["hidden now", "hidden by 0.7.0"])
+def test_of_names_that_begin_alike_only_the_named_one_is_shown_again(pair: list[Instance], is_cut: bool) -> None:
+    atlas, cms = pair
+    dids = [Did("atlas", "x" * 94 + end) for end in ("-one", "", "-other")]
+    for did in dids:
+        atlas.publish_dataset(*did.names, files=1)
+    settle(pair)
+    with pytest.MonkeyPatch.context() as patch:
+        if is_cut:
+            patch.setattr(parked, "_shortened", lambda name: name[:100])
+        for did in dids:
+            cms.bridge.hide(did, cms.now_ms)
+    assert len(cms.query("SELECT DISTINCT batch FROM nsync_parked")) == (1 if is_cut else 3)
+    for count, did in enumerate(dids, 1):
+        cms.bridge.unhide(did)
+        cms.bridge.retry_parked(cms.now_ms)
+        assert [other for other in dids if other.name in cms.names("atlas")] == dids[:count]
+        assert cms.children(*did.names) == {f"{did.name}.f0"}
+    assert cms.parked() == {}
+
+
+def test_rses_whose_names_begin_alike_wait_in_batches_of_their_own() -> None:
+    names = {parked.batch_of_rse(Rse("atlas", "X" * length)).name for length in range(1, 256)}
+    assert len(names) == 255
+    assert all(name.startswith("atlas RSE X") and len(name) <= 128 for name in names)

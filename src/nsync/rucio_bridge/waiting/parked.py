@@ -8,13 +8,14 @@ partially, each of its facts waits alone, and blocks only the facts that depend 
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
 from sqlalchemy import ColumnElement, Connection, Row, case, delete, func, select, text, update
 from sqlalchemy.orm import Session
 
-from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Rse, key_bytes
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Rse, ends_of, key_bytes
 from nsync.errors import ConfigError
 from nsync.store import feed, schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
@@ -39,9 +40,9 @@ _IS_TWIN = _PARKED.is_cause & (_PARKED.code == ReasonCode.TWIN.value)
 DOES_NOT_FIT: ColumnElement[bool] = _PARKED.is_cause & ~_IS_LEFTOVER & ~_IN_HIDDEN_BATCH
 """The condition for facts that have a reason of their own, and are neither hidden nor leftover."""
 
-BATCH_CHARS_MAX = 100
-"""How much of the name of a hidden DID is in the name of its batch, which has 128
-characters."""
+LONG_NAME_CHARS = 100
+"""From which length the name of a DID or RSE is shortened in that of its batch, which has 128
+characters. Releases up to 0.7.0 cut it here, so a stored batch of this length may have several."""
 
 _AFFIXES = {
     BatchKind.WHOLE: ("", ""),
@@ -100,7 +101,15 @@ class Batch(NamedTuple):
 def batch_of_rse(rse: Rse) -> Batch:
     """Returns the batch in which a foreign RSE waits with its replicas. Like the name of a
     changeset, its name begins with that of the instance, by which peers know it (`peer_texts`)."""
-    return Batch(f"{rse.instance} RSE {rse.rse}"[:BATCH_CHARS_MAX], BatchKind.PARTIAL, rse.instance)
+    return Batch(_shortened(f"{rse.instance} RSE {rse.rse}"), BatchKind.PARTIAL, rse.instance)
+
+
+def _shortened(name: str) -> str:
+    """Ends a long name with its hash. The result is longer than any name that is left as it is."""
+    if len(name) < LONG_NAME_CHARS:
+        return name
+    digest = hashlib.sha256(name.encode(errors="surrogatepass")).hexdigest()
+    return f"{name[: LONG_NAME_CHARS - 10]}~{digest[:16]}"
 
 
 def waits_for(fact: Fact, which: str) -> Reason:
@@ -436,7 +445,7 @@ def accept(session: Session, name: str) -> tuple[Batch, int]:
     of_twins = select(_PARKED.key).where(_PARKED.batch == name, _IS_TWIN).limit(1)
     if batch.kind is not BatchKind.WHOLE and session.execute(of_twins).first() is None:
         raise ConfigError(why_not_accepted(name, batch.kind))
-    _make_partial(session, batch)
+    move(session, batch, batch.as_kind(BatchKind.PARTIAL))
     return batch.as_kind(BatchKind.PARTIAL), row.facts
 
 
@@ -451,21 +460,29 @@ def unhide(session: Session, did: Did) -> bool:
     """Lets the next retry write `did` and what needs it. Tells whether it was hidden."""
     if not hidden(session, [did]):
         return False
-    _make_partial(session, _hiding_batch(did))
+    (batch,) = by_batch(session, [did])
+    # In a batch of an older release, other DIDs may be hidden too. They keep their links.
+    hidden_in_batch = select(_PARKED.key, _PARKED.whole).where(_IS_HIDDEN, _PARKED.batch == batch.name)
+    staying = set(map(_fact, session.execute(hidden_in_batch))) - {did}
+    target = _hiding_batch(did).as_kind(BatchKind.PARTIAL)
+    for facts in in_batch(session, batch.name):
+        leaving = [key_column(fact) for fact in facts if staying.isdisjoint((fact, *ends_of(fact)))]
+        for chunk in chunks(leaving):
+            _move(session, _among(session, chunk), target)
     return True
 
 
 def _hiding_batch(did: Did) -> Batch:
-    return Batch(str(did)[:BATCH_CHARS_MAX], BatchKind.HIDDEN)
-
-
-def _make_partial(session: Session, batch: Batch) -> None:
-    move(session, batch, batch.as_kind(BatchKind.PARTIAL))
+    return Batch(_shortened(str(did)), BatchKind.HIDDEN)
 
 
 def move(session: Session, batch: Batch, target: Batch) -> int:
     """Moves all facts of `batch` into `target`, and returns their number."""
-    rows = update(schema.parked).where(_PARKED.batch == batch.name)
+    return _move(session, _PARKED.batch == batch.name, target)
+
+
+def _move(session: Session, wanted: ColumnElement[bool], target: Batch) -> int:
+    rows = update(schema.parked).where(wanted)
     moved = rows.values(batch=target.name, changeset=target.changeset, kind=target.kind.value, author=target.author)
     return session.connection().execute(moved).rowcount
 
