@@ -348,8 +348,8 @@ paths:
             The `document` and `doi` that the record would have, the DIDs that are in the dataset now (`content`),
             whether anything `changes`, and `warnings` about what readers would miss. Also the true name, size and
             checksums of these DIDs (`files`), the detached ones (`former`), the sizes and checksums of `withdrawn`
-            files, why none can leave (`why_fixed`), whether a draft `is_shared`, and the `metadata` that its citation
-            would take.
+            files, why none can leave (`why_fixed`), whether a draft `is_shared`, whether the record `is_published`
+            and `is_suspended`, and the `metadata` that its citation would take.
           content: {application/json: {schema: {type: object}}}
         default: {$ref: '#/components/responses/error'}
     put:
@@ -567,7 +567,7 @@ components:
         rse: {type: string}
         dataset: {type: object, required: [scope, name], properties: {scope: {type: string}, name: {type: string}}}
         create: {type: boolean, description: Makes the dataset if it is missing.}
-        length: {type: integer, minimum: 1, maximum: 100000, description: How many files the dataset must have at the PUT.}
+        length: {type: integer, minimum: 0, maximum: 100000, description: How many files the dataset must have at the PUT. Only a published one that keeps its files may have none.}
         document: {type: string, nullable: true, description: 'The open-data document, as a text with JSON. Without it, the stored one stays.'}
         doi: {type: string, nullable: true, description: 'Without it, the stored one stays.'}
         paths: {type: object, additionalProperties: {type: string}, description: 'The true names that do not follow from the names of their DIDs, by these names.'}

@@ -17,6 +17,8 @@ from nsync.wording import counted, size
 if TYPE_CHECKING:
     from nsync.client import UploadedRecord
 
+_STATES = {"DRAFT": "is a draft", "PUBLIC": "becomes public", "SUSPENDED": "stays SUSPENDED"}
+
 
 def amount(record: UploadedRecord) -> str:
     """Returns a text such as "2 files (7 B)"."""
@@ -40,7 +42,7 @@ def confirm_changes(record: UploadedRecord, yes: bool) -> None:
 def confirm_draft(record: UploadedRecord, yes: bool) -> None:
     """Warns of what matters for a draft. One that is shared is shown whole, and a terminal
     asked."""
-    if not record.is_shared:
+    if not _is_shared_draft(record):
         show_warnings(_warnings(record))
         return
     show(record)
@@ -48,12 +50,16 @@ def confirm_draft(record: UploadedRecord, yes: bool) -> None:
         raise click.Abort
 
 
+def _is_shared_draft(record: UploadedRecord) -> bool:
+    return record.is_shared and record.state == "DRAFT"
+
+
 def show(record: UploadedRecord) -> None:
     """Prints all of a record. The warnings come last, where a long list does not hide them."""
     from nsync.client import as_text
 
     is_public = record.state == "PUBLIC"
-    _print([f"{record.did} {'becomes public' if is_public else 'is a draft'}, with {amount(record)}:"])
+    _print([f"{record.did} {_STATES[record.state]}, with {amount(record)}:"])
     _print(f"  {path}  {size(count)}" for path, count in record.files.items())
     _print(["Its document:"])
     _print(f"  {line}" for line in json.dumps(record.document, indent=2, ensure_ascii=False).split("\n"))
@@ -71,7 +77,8 @@ def show(record: UploadedRecord) -> None:
 
 def _warnings(record: UploadedRecord) -> Iterator[str]:
     is_public, citation = record.state == "PUBLIC", record.citation
-    if hidden := [repr(path) for path in record.files if "/." in f"/{path}"]:
+    hidden = [repr(path) for path in record.files if "/." in f"/{path}"]
+    if hidden and record.state != "SUSPENDED":
         yield f"hidden files {'become public' if is_public else 'are uploaded'} too: {', '.join(hidden)}"
     for path, target in record.outside.items():
         yield f"{path!r} is a link, and its content comes from outside the folder: {target!r}"
@@ -84,7 +91,7 @@ def _warnings(record: UploadedRecord) -> Iterator[str]:
             "the document states an embargo or restricted access, which nsync does not enforce: anybody can read a"
             " PUBLIC record"
         )
-    if record.is_shared and not is_public:
+    if _is_shared_draft(record):
         yield "this draft is shared at once: users of all members can read its files, whose names stay in the logs"
     yield from record.warnings
 

@@ -132,7 +132,8 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
     not collide, and any file name works.
 
     The document, the DOI and your permissions are checked before anything is stored. Without FILES,
-    the record keeps its files.
+    the record keeps its files. A SUSPENDED record is corrected in that way, without --publish, and
+    stays SUSPENDED.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
@@ -253,6 +254,8 @@ def _recorded(record: UploadedRecord) -> str:
     content = record_review.amount(record) + (f" and the DOI {record.doi}" if record.doi else "")
     if record.state == "PUBLIC":
         return f"{record.did} is PUBLIC in this Rucio, with {content}"
+    if record.state == "SUSPENDED":
+        return f"{record.did} stays SUSPENDED, with {content}"
     return f"{record.did} is a draft with {content}; to publish it, run the same command with --publish"
 
 

@@ -33,6 +33,8 @@ class StoredFiles:
         """The DIDs that were detached. Their names stay taken."""
         self.why_fixed: Optional[str] = answer.get("why_fixed", "Give a new version another name")
         """Why no file can be replaced or removed, and what to do."""
+        self.is_published: bool = answer.get("is_published", False)
+        """Whether the dataset is PUBLIC or SUSPENDED. Servers up to 0.7.0 do not say so."""
         self.dids: set[str] = set(answer["content"])
         self._withdrawn_by_size: dict[int, list[Mapping[str, Any]]] = {}
         for content in answer.get("withdrawn", ()):

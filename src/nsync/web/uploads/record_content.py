@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Any, Optional
+from typing import Any, NamedTuple, Optional
 
 from rucio.common.exception import UnsupportedOperation
 from rucio.common.types import InternalScope
@@ -32,6 +32,14 @@ from nsync.web.guests.rights import DidName
 from nsync.web.guests.taking_back import with_ancestors
 
 _LINK, _FORMER = models.DataIdentifierAssociation, models.DataIdentifierAssociationHistory
+
+
+class Withdrawal(NamedTuple):
+    """Says why a record is out of the shared namespace."""
+
+    cause: str
+    did: Did
+    """The withdrawn DID, which may be a collection above the record."""
 
 
 class RecordContent:
@@ -108,22 +116,26 @@ class RecordContent:
                     adler32, md5 = (None if value is None else value.hex() for value in (file.adler32, file.md5))
                     yield {"bytes": file.size, "adler32": adler32, "md5": md5}
 
+    def withdrawal(self) -> Optional[Withdrawal]:
+        """Returns the withdrawal that covers the dataset; None if there is none."""
+        catalogue, did = self.catalogue, self.common(self._did)
+        if catalogue is None:
+            return None
+        if stated := withdrawals.covering(catalogue, [did]).get(did):
+            return Withdrawal(str(stated), stated.did)
+        if withdrawn.among(catalogue.connection, [did]):  # no log names a private draft
+            return Withdrawal(f"the operator has withdrawn {did}", did)
+        return None
+
     def refuse_withdrawn(self) -> None:
         """Refuses a record that no reader would find. In a shared scope even a draft would share
         its files again, under new DIDs."""
-        catalogue, did = self.catalogue, self.common(self._did)
-        if catalogue is None:
-            return
-        if withdrawal := withdrawals.covering(catalogue, [did]).get(did):
-            cause, named = str(withdrawal), withdrawal.did
-        elif withdrawn.among(catalogue.connection, [did]):  # no log names a private draft
-            cause, named = f"the operator has withdrawn {did}", did
-        else:
-            return
-        raise UnsupportedOperation(
-            f"{cause}, so no reader would find {self._did}; choose another name for the dataset, or ask the"
-            f" operator for 'nsync did withdraw --undo {named}'"
-        )
+        if (withdrawal := self.withdrawal()) is not None:
+            raise UnsupportedOperation(
+                f"{withdrawal.cause}, so no reader would find {self._did}. To correct its document, leave out the"
+                " folder. Otherwise choose another name for the dataset, or ask the operator for"
+                f" 'nsync did withdraw --undo {withdrawal.did}'"
+            )
 
     def why_fixed(self) -> Optional[str]:
         """Says why no file may leave, and what to do; None for a draft that can follow its
