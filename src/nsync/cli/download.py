@@ -112,7 +112,7 @@ def download(
         fail("name what to download: SCOPE:NAME, a DOI or a record id", exit_codes.USAGE)
     is_preview = dry_run and not verify  # a verification writes nothing either
     is_wanted = name_filter(filter_name, filter_regexp)
-    report = _Report(json_, is_preview)
+    report = _Report(json_, is_preview, true_names)
     rses = [name.strip() for name in re.split("[|,]", rse)] if rse else []
     try:
         with _warnings_shown(), Reader(url) as reader:
@@ -150,8 +150,8 @@ def download(
 class _Report:
     """Prints each result on stdout at once, and the progress and the summary on stderr."""
 
-    def __init__(self, is_json: bool, is_preview: bool) -> None:
-        self._is_json, self._is_preview = is_json, is_preview
+    def __init__(self, is_json: bool, is_preview: bool, shows_paths: bool) -> None:
+        self._is_json, self._is_preview, self._shows_paths = is_json, is_preview, shows_paths
         self._counts: Counter[str] = Counter()
         self._problems: Counter[str] = Counter()
         self._fetched_bytes = 0
@@ -189,6 +189,8 @@ class _Report:
             print(f"{',' if self._counts else ''}\n{line}", end="", flush=True)
         else:
             details = [str(result.bytes), ", ".join(result.rses)] if self._is_preview else [result.state]
+            if self._shows_paths:
+                details += map(str, result.paths)
             cells = [result.did, *details, "SUSPENDED" if result.suspended else "", result.reason]
             print(printable("  ".join(filter(None, cells))), flush=True)  # the progress bar takes over sys.stdout
         if result.may_be_lost:

@@ -20,6 +20,7 @@ import click
 from nsync.client.reader import did_of, printable, why_unreadable
 from nsync.core.namespace.fields import NUMBER_MAX, SUSPENDED
 from nsync.records.facets import FACETS
+from nsync.records.true_names import paths_of
 from nsync.wording import size
 
 _Line = dict[str, Any]
@@ -138,6 +139,7 @@ def _summary(line: _Line, is_terminal: bool) -> _Cells:
         "" if record_id is None else f"record {record_id}",
         _facet_values(line) if is_terminal else "",
         _guess_cell(line),
+        ", ".join(path for path in paths_of(line) if path != line.get("name")),
         line.get("title"),
     )
     return tuple(str(cell or "") for cell in cells)
