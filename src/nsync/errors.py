@@ -13,7 +13,8 @@ NsyncError
 Every text says what happened, to which object, and what to do.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 from nsync.peer_texts import is_waiting
 
@@ -89,3 +90,19 @@ class NoEffectWarning(_WithoutEffect, UserWarning):
 def some_of(names: Sequence[str], most: int = 3) -> str:
     """Lists the first names for a message, and counts the others."""
     return ", ".join(names[:most]) + (f" and {len(names) - most} more" if len(names) > most else "")
+
+
+@contextmanager
+def during(work: str) -> Iterator[None]:
+    """Notes on an error of the block which work it has ended, such as "changeset cms 5-7". The
+    error keeps its class, by which callers decide what to do."""
+    try:
+        yield
+    except Exception as error:
+        vars(error).setdefault("nsync_work", work)
+        raise
+
+
+def work_of(error: BaseException) -> str:
+    """Returns what the innermost `during` has noted on an error; empty if there was none."""
+    return str(vars(error).get("nsync_work", ""))

@@ -23,6 +23,7 @@ from nsync.instance.config import Settings
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.node.attempts import Activity, Attempts
 from nsync.node.pace import Pace
+from nsync.rucio_access import failures
 from nsync.rucio_access.host import database_metrics
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables import left_uploads
@@ -209,7 +210,7 @@ class Working:
 
     def _note_failure(self, error: Exception) -> None:
         database_metrics.FAILED_TRANSACTIONS.inc()
-        self._attempts.failed(Activity.WORKING, str(error))
+        self._attempts.failed(Activity.WORKING, failures.plain_line(error))
         # Every other attempt applies nothing, so a changeset that fails blocks no local user.
         self._publish_only = not self._publish_only
 

@@ -10,12 +10,13 @@ from collections.abc import Collection, Iterator
 from typing import Optional
 
 from rucio.common.exception import RucioException
-from sqlalchemy import exc
+from sqlalchemy import Connection, exc
 
 from nsync.core.namespace.keys import Fact
-from nsync.errors import CharterChanged, DamagedSegment, NsyncError
+from nsync.errors import CharterChanged, DamagedSegment, NsyncError, work_of
 from nsync.store.parked_codes import Reason, ReasonCode
-from nsync.store.sql.transactions import StaleSnapshot, is_conflict, is_lock_timeout
+from nsync.store.sql import direct, watch
+from nsync.store.sql.transactions import StaleSnapshot, TooManyConflicts, is_conflict, is_lock_timeout
 
 REASON_CHARS_MAX = 500
 """How much of the text of an error goes into a reason."""
@@ -51,6 +52,21 @@ long, a conflict, no room, a lock, a shutdown or timeout, a failed disk, and a d
 _LASTING_TEXTS = ("integer overflow", "too big", "too many SQL")
 """The errors about rows that SQLite reports like those of its availability."""
 
+_CHECK_DEFERRED = """
+    DO $$ BEGIN SET CONSTRAINTS ALL IMMEDIATE; RAISE SQLSTATE 'NS000';
+    EXCEPTION WHEN SQLSTATE 'NS000' THEN NULL; END $$
+    """
+"""The block undoes itself, so that the constraints are deferred again afterwards."""
+
+
+def raise_deferred(connection: Connection) -> None:
+    """Raises now what a site's deferred constraints and triggers would raise at the COMMIT, where
+    nothing can be parked any more. Call it when the rows of a batch are complete, since such a
+    constraint may need all of them."""
+    writer = watch.of(connection)
+    if connection.dialect.name == "postgresql" and (writer is None or writer.may_have_deferred):
+        direct.run(connection, _CHECK_DEFERRED)
+
 
 def is_passing(error: BaseException) -> bool:
     """Tells whether the database was not available, so that the rows are not the cause. Rucio
@@ -68,6 +84,17 @@ def first_line(error: BaseException) -> str:
     cause = error.orig if isinstance(error, exc.DBAPIError) else error
     text = str(cause).partition("\n")[0][:REASON_CHARS_MAX]
     return text if text.isprintable() else ascii(text)
+
+
+def plain_line(error: BaseException) -> str:
+    """Says in one line, without SQL, why a transaction has failed, and at which changeset."""
+    causes = list(_causes(error))
+    if isinstance(error, RucioException):  # its own text may be a whole statement
+        error = next((cause for cause in causes if isinstance(cause, exc.DBAPIError)), error)
+    has_advice = isinstance(error, (NsyncError, TooManyConflicts))
+    why = " ".join(str(error).split()) if has_advice else first_line(error) or type(error).__name__
+    work = next(filter(None, map(work_of, causes)), "")
+    return f"{work} cannot be written: {why}" if work else why
 
 
 def reason_for(error: BaseException) -> Reason:

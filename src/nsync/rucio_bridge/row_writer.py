@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 
+from nsync.errors import during
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import rows_release
@@ -59,11 +60,14 @@ class RowWriter:
         materialise = Materialise(
             tx, self._is_new, sees_all, is_captured, patience=patience, is_locked=self.is_still_locked
         )
-        with triggers.not_captured(tx.connection):
+        noun = "changeset" if batch.author and not is_retry else "batch"
+        with during(f"{noun} {batch.name}"), triggers.not_captured(tx.connection):
             earlier_failure = self._failed.pop(batch, None)
             try:
                 if earlier_failure is None:
                     is_whole = materialise.run(batch, now_ms)
+                    if not is_whole:  # parking writes rows too: the suspensions
+                        failures.raise_deferred(tx.connection)
                 else:
                     materialise.park_unread(batch, now_ms, earlier_failure)
                     is_whole = False
@@ -98,7 +102,7 @@ class RowWriter:
         materialise = Materialise(
             tx, self._is_new, is_net=True, patience=self._patience, is_locked=self.is_still_locked
         )
-        with triggers.not_captured(tx.connection):
+        with during(f"the changesets up to {last_changeset.name}"), triggers.not_captured(tx.connection):
             materialise.run(last_changeset, now_ms)
             own_withdrawals.follow_logs(tx)
         outbox.capture_again(tx.connection, materialise.to_read_again, tx.me.name)
