@@ -33,7 +33,7 @@ from nsync.rucio_access.tables import metadata, replica_marks
 from nsync.rucio_access.tables.private_values import OF_DRAFTS, UnknownStateEntry
 from nsync.rucio_bridge import changed_fields
 from nsync.rucio_bridge.capture.outbox import can_leave
-from nsync.rucio_bridge.drain import accepting, granted_removals, withholding
+from nsync.rucio_bridge.drain import accepting, granted_removals, predecessors, withholding
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
 from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids
@@ -134,9 +134,9 @@ class StatementMaker:
     def without_private(self, rows: Entries, shown: Entries) -> dict[Fact, Entry]:
         """Returns the DIDs with private values, each with the row that may leave this Rucio.
 
-        A private value that this instance has shared before is missing in that row, and so it is
-        taken back. A value that another instance states for the same field is put into the row, so
-        that there is no difference to state.
+        A private value that this instance or a predecessor has shared is missing in that row, and
+        so it is taken back. A value that another instance states for the same field is put into the
+        row, so that there is no difference to state.
         """
         replacements: dict[Fact, dict[str, Any]] = {}
         for did, row in rows.items():
@@ -178,7 +178,7 @@ class StatementMaker:
         slots = self.catalogue.values(shown_keys)
         for key in shown_keys:
             values, shown_value = replacements[key.fact], shown_values[key.fact][key.field]
-            if reader.own_statement(self.me.name, slots.get(key, ())):
+            if any(reader.own_statement(name, slots.get(key, ())) for name in self._own_names):
                 continue
             # Of a document, only some keys may be private.
             if values[key.field] is None or self._is_document_of_others(
@@ -192,8 +192,14 @@ class StatementMaker:
         if not metadata.agree(fields.OPENDATA_META, public, self.tx.private.public_document(shown_document)):
             return False
         private = self.tx.private_in(did.scope).in_document(shown_document)
-        own = changed_fields.stated_private_keys(self.tx, did, by=self.me.name) if private else []
+        if not private:
+            return True
+        own = [pair for name in self._own_names for pair in changed_fields.stated_private_keys(self.tx, did, by=name)]
         return not any(pair in own for pair in private.items())
+
+    @cached_property
+    def _own_names(self) -> set[str]:
+        return {self.me.name, *predecessors.names(self.tx)}
 
     def _retyped(self, rows: Entries, shown: Entries) -> set[Did]:
         """Returns the collections whose names this instance has shared with another type (R3.6).

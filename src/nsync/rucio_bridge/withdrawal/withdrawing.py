@@ -22,7 +22,7 @@ from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
 from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.waiting import parked
-from nsync.rucio_bridge.withdrawal import withdrawal_parts
+from nsync.rucio_bridge.withdrawal import undone_state, withdrawal_parts
 from nsync.rucio_bridge.withdrawal.own_content import shared_among
 from nsync.rucio_bridge.withdrawal.unsent import hold_back, is_withdrawable, release_content
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartPlan
@@ -199,29 +199,32 @@ def _counted_down(dids: Sequence[Did], size: int, tell: Tell) -> Iterator[Sequen
 
 def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info) -> Withdrawn:
     """Lets `did` be shared like any other DID again. Raises ConfigError."""
+    notes: list[str] = []
 
     def begin(tx: RucioTransaction) -> None:
         """Takes the DID off the list of withdrawn ones, and publishes it again: a large one in
         parts with its state last, and any other at once."""
+        notes.clear()  # the transaction may be repeated
         statements = []
         if withdrawals.of(tx.catalogue, [did]):
             statements.append(Retract(withdrawals.key(did)))
             _release_restored_rows(tx, [did])
         _require_withdrawn(tx, did)
-        if not withdrawn.remove(tx.connection, did):
+        if not withdrawn.among(tx.connection, [did]):
             return  # an undo was interrupted, and this one goes on with it
-        without_parent = _show_inherited(tx, did) if _is_inherited(tx, did) else []
+        shared_anyway = [did] if undone_state.restore(tx, did, _is_inherited(tx, did), notes.append) else []
+        withdrawn.remove(tx.connection, did)
         _capture(tx, [did])
         outbox.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
         # Reopened open data return whole: only their state keeps them closed for others (R6.5).
         is_large = withdrawal_parts.is_large(tx.session, [did], publisher.links_max)
-        if is_large and not without_parent and not tx.rows.reopened([did]):
+        if is_large and not shared_anyway and not tx.rows.reopened([did]):
             withdrawal_parts.request_last(tx.connection, withdrawal_parts.PUBLIC_AGAIN, did)
             publisher.publish(tx, now_ms, plan=PartPlan(without_content=[did], statements=statements))
             publisher.request_content(tx, {did})
         else:
             _capture_content(tx, did)
-            publisher.publish(tx, now_ms, plan=PartPlan(statements=statements, shared_anyway=without_parent))
+            publisher.publish(tx, now_ms, plan=PartPlan(statements=statements, shared_anyway=shared_anyway))
 
     publisher.require_right_options("nothing is shared again")
     with database.reading() as tx:
@@ -231,6 +234,8 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
     release_content(database, did)
     _undo_content(database, publisher, did, now_ms, tell)  # first, so that it is whole when it is PUBLIC
     _run(database, publisher, did, now_ms, begin, tell)
+    for note in notes:
+        tell(note)
     with database.reading() as tx:
         return _result(tx, did)
 
@@ -257,21 +262,6 @@ def _hide_inherited(tx: RucioTransaction, did: Did, roots: Collection[Did]) -> N
         )
     if is_public(tx.rows.read_states([did]).get(did)):
         opendata.suspend(tx.session, [did])
-
-
-def _show_inherited(tx: RucioTransaction, did: Did) -> list[Did]:
-    """Makes open data PUBLIC again. Returns `did` if it is no open data: it must be shared as it
-    is, so that the curator can attach it again."""
-    row = tx.rows.read_states([did]).get(did)
-    if row is None:
-        raise ConfigError(
-            f"nothing is changed: this sidecar has no rows of {did}, since it was withdrawn or detached at another"
-            " instance. The curator can publish the data under a new name"
-        )
-    if row.opendata is None:
-        return [did]
-    opendata.make_public(tx.session, [did])
-    return []
 
 
 def _new_statements(tx: RucioTransaction, did: Did, reason: str, links_max: int) -> list[Statement]:
