@@ -12,7 +12,6 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.errors import some_of
-from nsync.records.file_lists import ADDED
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import internal
@@ -74,13 +73,9 @@ def still_shown(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> Ite
             finding = f"the shared document of {record} still has the name of {did}"
             if names.lists(did.name):
                 yield f"{finding}; take it out of 'files' there, or at the source of the import"
-            elif did.name in names.stored and _is_suspended(tx, record):  # an upload is refused
-                yield (
-                    f"{finding}; before it is PUBLIC again, take that out of '{ADDED}' there, with 'rucio opendata did"
-                    " update --meta'"
-                )
             elif did.name in names.stored:
-                yield f"{finding}; to remove it after the detachment, run: nsync upload --publish {quote(str(record))}"
+                option = "--record" if _is_suspended(tx, record) else "--publish"
+                yield f"{finding}; to remove it after the detachment, run: nsync upload {option} {quote(str(record))}"
 
 
 def _is_suspended(tx: RucioTransaction, record: Did) -> bool:

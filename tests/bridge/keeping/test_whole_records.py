@@ -255,7 +255,7 @@ def test_a_deletion_erases_no_container_that_was_not_named(pair, state):
     assert atlas.query("SELECT name FROM dids WHERE name IN ('all', 'q')") == [("all",)]
 
 
-def test_no_upload_is_advised_for_the_document_of_a_suspended_record(pair):
+def test_the_upload_that_is_advised_for_a_suspended_record_does_not_publish(pair):
     atlas, _ = pair
     atlas.set_open_data(*E.names, OpenDataDIDState.SUSPENDED)
     atlas.detach(*E.names, [COMMON.names])
@@ -263,5 +263,4 @@ def test_no_upload_is_advised_for_the_document_of_a_suspended_record(pair):
     atlas.publish(Assert(Attribute(E, "opendata_meta"), written({"_nsync": {"paths": {"common": "a person"}}})))
     told = Warnings()
     TakingBack(atlas.bridge, [COMMON], told).withdraw("", with_content=False)
-    assert "rucio opendata did update --meta" in told.text
-    assert "nsync upload" not in told.text
+    assert f"nsync upload --record {E}" in told.text
