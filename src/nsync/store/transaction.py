@@ -33,7 +33,7 @@ from nsync.core.log.segment import (
 )
 from nsync.core.namespace.ops import encode_revoke
 from nsync.crdt.clock import AHEAD_MS_MAX, Stamp, next_stamp
-from nsync.errors import RejectedSegment
+from nsync.errors import RejectedSegment, during
 from nsync.failpoints import failpoint
 from nsync.store import feed, schema
 from nsync.store.catalogue import rules_version
@@ -179,7 +179,8 @@ class Transaction:
             if changeset.stamp.ms > now_ms + AHEAD_MS_MAX:
                 for branch in {branch for branch, _ in changeset.segments}:
                     note_early(self.connection, branch)
-            return self._apply(changeset, deps)
+            with during(f"changeset {self.charter.name_of(author)} {first}-{last}"):
+                return self._apply(changeset, deps)
         return None
 
     def waiting_reasons(self, now_ms: int) -> dict[bytes, str]:

@@ -117,6 +117,7 @@ class Attempt:
                 raise DoesNotFit
             with using_indexes(self.session.connection()):  # Rucio reads one option by its key
                 self._announce()
+            failures.raise_deferred(self.session.connection())
 
     @property
     def has_changed_rows(self) -> bool:

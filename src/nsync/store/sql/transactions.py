@@ -84,6 +84,7 @@ _TAKE = (
     " {limit}"
 )
 """Begins a writing transaction in one round trip."""
+_HAS_DEFERRED = "SELECT EXISTS (SELECT FROM pg_trigger WHERE tginitdeferred)"
 ASKING_KEY = 0x6E73796E
 """The key of a shared advisory lock. By it, who asks for the write lock without queueing shows in
 `pg_locks` (`giving_way`)."""
@@ -140,7 +141,7 @@ def begin_writing(connection: Connection, snapshot: bool = True, wait_ms: Option
         watch.begin(connection, sees_one_moment=True)
     elif connection.dialect.name == "postgresql":
         try:
-            _take_write_lock(connection, snapshot, wait_ms)
+            has_deferred = _take_write_lock(connection, snapshot, wait_ms)
         except OperationalError as error:
             if wait_ms is None and is_lock_timeout(error):  # it has waited long, so it is not repeated
                 raise StillLocked(None, None, error.orig or error) from error
@@ -149,13 +150,14 @@ def begin_writing(connection: Connection, snapshot: bool = True, wait_ms: Option
             connection.exec_driver_sql(lock_waits.NO_MIGRATION)
         repeatable_read = connection.info.get(_REPEATABLE_READ, False)
         writer = watch.begin(connection, repeatable_read, BY_INDEX)
+        writer.may_have_deferred = has_deferred
         writer.is_read_committed = not (repeatable_read and snapshot)
         begin_keep_alive(connection, writer, IDLE_TRANSACTION_S_MAX)
 
 
-def _take_write_lock(connection: Connection, snapshot: bool, wait_ms: Optional[int]) -> None:
-    """Sets up the transaction and takes the lock in one round trip. Raises ConfigError if the
-    settings that the same round trip shows are not safe."""
+def _take_write_lock(connection: Connection, snapshot: bool, wait_ms: Optional[int]) -> bool:
+    """Sets up the transaction and takes the lock in one round trip. Tells whether the database has
+    deferred constraints. Raises ConfigError if its settings are not safe."""
     repeatable_read = connection.info.get(_REPEATABLE_READ, False)
     lock = _LOCK.format(table=_lock_table())
     if not repeatable_read:
@@ -169,10 +171,13 @@ def _take_write_lock(connection: Connection, snapshot: bool, wait_ms: Optional[i
     if time.monotonic() - connection.info.setdefault(_PLANNED_AT, time.monotonic()) > PLAN_AGE_S_MAX:
         connection.info[_PLANNED_AT] = time.monotonic()
         statements += "; DISCARD PLANS"  # after the lock, since it takes the snapshot
-    with connection.exec_driver_sql(statements) as result:
+    with connection.exec_driver_sql(f"{statements}; {_HAS_DEFERRED}") as result:
         ((isolation,),) = result.cursor.fetchall()
         result.cursor.nextset()
         ((synchronous_commit,),) = result.cursor.fetchall()
+        while result.cursor.nextset():
+            pass
+        ((has_deferred,),) = result.cursor.fetchall()
     if isolation != "read committed" and not repeatable_read:
         raise ConfigError(
             f"transactions of this database run as {isolation.upper()}, in which a writer does not see what the"
@@ -184,6 +189,7 @@ def _take_write_lock(connection: Connection, snapshot: bool, wait_ms: Optional[i
             "synchronous_commit of this database is off, so a crash would lose data that peers believe is stored; "
             "set it to on (or local) for the role or the database"
         )
+    return bool(has_deferred)
 
 
 def begin_writing_late(connection: Connection) -> None:

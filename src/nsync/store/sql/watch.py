@@ -104,6 +104,8 @@ class WriterWatch:
         table."""
         self.is_read_committed = False
         """Whether each statement sees what others have committed since the one before."""
+        self.may_have_deferred = True
+        """Whether constraints or triggers of the database may run only at the COMMIT."""
         self.statements = 0
         """How many statements it has sent."""
         self.ended = threading.Event()
