@@ -4,7 +4,7 @@ operator's decisions."""
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import groupby, islice
+from itertools import chain, groupby, islice
 from typing import TYPE_CHECKING
 
 import click
@@ -15,12 +15,13 @@ from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import as_json, fail, stream_json, warn
 from nsync.errors import some_of
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.waiting.parked import Batch, ParkedFact
-from nsync.store.parked_codes import ERROR_ADVICE, LOCK_ADVICE, BatchKind
+from nsync.rucio_bridge.waiting.parked import Batch
+from nsync.store.parked_codes import ERROR_ADVICE, BatchKind
 from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.curation.conflicts import OpenConflict, Unresolved
+    from nsync.rucio_bridge.waiting.reasons import Wait
 
 LISTED_MAX = 3
 """Limits the facts that 'list' prints for each reason. --all prints all."""
@@ -55,19 +56,24 @@ def list_(all_: bool, json_: bool) -> None:
     A conflict is the same at every instance: a merge rule preferred one statement to another. The
     list names the merge rule and the instance that must act, and begins with what this instance can
     resolve. A parked fact concerns only this instance: its Rucio cannot take the rows. The list
-    also has your records that a grantee has erased or shrunk.
+    also has your records that a grantee has erased or shrunk, the DIDs that you hide, and the
+    changesets that fail or are not applied yet.
 
-    Exit codes: 0 there are none, 1 failed, 4 there are some.
+    Exit codes: 0 nothing needs you, 1 failed, 4 there are conflicts, parked facts or failing
+    changesets.
     """
     with library.conflicts.unresolved() as unresolved:
         if json_:
             facts = map(library.conflicts.fact_json, unresolved.facts())
             conflicts = [conflict.as_json() for conflict in unresolved.conflicts]
-            stream_json({"conflicts": conflicts, **unresolved.removals_json(in_detail=False)}, "parked", facts)
+            head = {"conflicts": conflicts, **unresolved.removals_json(in_detail=False)}
+            if unresolved.unapplied:
+                head["waiting"] = [wait.as_json() for wait in unresolved.unapplied]
+            stream_json(head, "parked", facts)
         else:
             _print_list(unresolved, all_)
-    if unresolved:
-        raise SystemExit(exit_codes.ATTENTION)
+        if unresolved.needs_attention:
+            raise SystemExit(exit_codes.ATTENTION)
 
 
 @conflict.command(
@@ -165,7 +171,8 @@ def accept(batch: str, partial: bool, merge: bool, dry_run: bool, yes: bool, jso
             f" {len(preview.rest)} will stay parked as '{name}':"
         )
         causes = [parked_fact for parked_fact in preview.rest if parked_fact.is_cause]
-        _print_parked(sorted(causes, key=lambda parked_fact: parked_fact.reason), all_=False)
+        waits = sorted(map(library.reasons.of_parked, causes), key=lambda wait: wait.reason)
+        _print_parked(waits, all_=False, advises=False)
         _print_waiting(len(preview.rest) - len(causes))
     if not dry_run:
         question.confirm(f"Write the other facts of {batch}?")
@@ -243,21 +250,18 @@ def _print_list(unresolved: Unresolved, all_: bool) -> None:
     for note in unresolved.removals:
         click.echo(f"{note}\n  {note.advice}")
     _print_conflicts(unresolved, all_)
-    _print_parked(unresolved.causes_by_reason(), all_)
+    _print_parked(unresolved.misfits(), all_)
     if all_:
-        _print_parked(unresolved.waiting_by_reason(), all_)
+        _print_parked(unresolved.behind_misfits(), all_, advises=False)
     else:
         _print_waiting(unresolved.waiting)
-    for batch, batch_facts in groupby(unresolved.leftovers(), key=lambda parked_fact: parked_fact.batch):
+    for batch, leftovers in groupby(unresolved.leftovers(), key=lambda wait: wait.batch):
         click.echo(f"no longer shared, but still in this Rucio (batch '{batch}'):")
-        _print_first((parked_fact.reason for parked_fact in batch_facts), all_)
-    if unresolved.locked:
-        click.echo(f"parked for a lock ({some_of(unresolved.locked)}): {LOCK_ADVICE}")
-    if unresolved.has_misfits:
-        click.echo(
-            "'nsync conflict show BATCH' shows details, and 'nsync conflict accept BATCH --partial' writes the"
-            " part that fits"
-        )
+        _print_first((wait.reason for wait in leftovers), all_)
+    for wait in unresolved.unapplied:
+        click.echo(wait.lines())
+    if not unresolved:
+        click.echo("there is no conflict, and nothing is parked")
 
 
 def _print_details(unresolved: Unresolved) -> None:
@@ -301,17 +305,20 @@ def _conflict_text(conflict: OpenConflict) -> str:
     )
 
 
-def _print_parked(facts: Iterable[ParkedFact], all_: bool) -> None:
-    """Prints each reason once, with its facts. `facts` are in the order of their reasons."""
-    for reason, alike in groupby(facts, key=lambda parked_fact: parked_fact.reason):
-        click.echo(f"parked: {reason}")
-        _print_first(map(_parked_text, alike), all_)
+def _print_parked(waits: Iterable[Wait], all_: bool, advises: bool = True) -> None:
+    """Prints each reason once, with its facts and the advice for the first. `waits` are in the
+    order of their reasons."""
+    for reason, grouped in groupby(waits, key=lambda wait: wait.reason):
+        alike = iter(grouped)
+        first = next(alike)
+        click.echo(f"{'hidden' if first.cause is library.reasons.Cause.HIDDEN else 'parked'}: {reason}")
+        _print_first(map(_parked_text, chain([first], alike)), all_)
+        if advises:
+            click.echo(f"  to do: {first.advice}")
 
 
-def _parked_text(parked_fact: ParkedFact) -> str:
-    if parked_fact.stands_for_batch:
-        return f"changeset {parked_fact.batch}, with {parked_fact.fact}: {ERROR_ADVICE}"
-    return f"{parked_fact.fact}, with changeset {parked_fact.batch}"
+def _parked_text(wait: Wait) -> str:
+    return str(wait.fact) if wait.cause is library.reasons.Cause.HIDDEN else f"{wait.fact}, with changeset {wait.batch}"
 
 
 def _print_first(texts: Iterator[str], all_: bool) -> None:

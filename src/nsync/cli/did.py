@@ -222,18 +222,23 @@ def withheld(json_: bool) -> None:
     reason, and what to do.
 
     They stay unchanged in this Rucio, and other members still show what was shared before. Private
-    metadata and drafts are not listed.
+    metadata and drafts are not listed. A mistyped option that keeps all new data back is, and so
+    is the number of changes that the node has not read yet.
 
     Exit codes: 0 nothing is withheld, 1 failed, 4 something is.
     """
     instance, rest = library.listings.instance_name(), library.listings.withheld_values()
-    first = list(islice(rest, 1))
+    first, others = list(islice(rest, 1)), library.listings.unlisted_waits()
+    is_withheld = bool(first) or any(not wait.is_passing for wait in others)
     if json_:
-        stream_json({"instance": instance}, "withheld", (row.as_json() for row in chain(first, rest)))
-    elif not first:
-        click.echo("nothing is withheld")
+        head = {"instance": instance, "waiting": [wait.as_json() for wait in others]}
+        stream_json(head, "withheld", (row.as_json() for row in chain(first, rest)))
     else:
         for row in chain(first, rest):
             click.echo(f"{row}\n  to do: {row.fix}")
-    if first:
+        if not is_withheld:
+            click.echo("nothing is withheld")
+        for wait in others:
+            click.echo(wait.lines())
+    if is_withheld:
         raise SystemExit(exit_codes.ATTENTION)

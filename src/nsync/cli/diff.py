@@ -44,8 +44,8 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
     unheard      changed without a trigger; 'nsync bridge audit' publishes it
     unpublished  captured, and not published yet
     outruled     lost a conflict, or waits for the home of the scope
-    withheld     cannot be shared; see 'nsync did withheld'
-    kept         removed from the namespace, but still here; see 'nsync did kept'
+    withheld     cannot be shared, or an option is mistyped; see 'nsync did withheld'
+    kept         removed from the namespace, but still here; see 'nsync conflict list'
     parked       cannot be written into this Rucio; see 'nsync conflict list'
 
     --repair removes no row that local rules or locks need, or that a local account made.

@@ -86,13 +86,13 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
 def did_status(did: str, limit: int, json_: bool) -> None:
     """Show where the changes of DID (SCOPE:NAME, or a DOI) are in effect, and its state here.
 
-    "last change" is "in effect" if an instance reports that it has written all changes into its
-    Rucio. Otherwise it is "only stored" or "unknown", and a line below the table says why.
+    "last change" is "in effect" if no change of DID or of its content waits here, and an instance
+    reports that it has written them all into its Rucio. Otherwise it is "only stored" or "unknown".
 
     "has (reported)" counts the changesets that an instance has by its own last report. "has seen
     (signed)" counts those for which a signature of that instance proves it. The lines below the
-    table say whether DID is suspended, whether it is complete here, and what of it is parked or
-    withheld.
+    table say whether DID is suspended, whether it is complete here, why each change waits, and
+    what to do next. A --limit above 1000 also lets that much content be compared row by row.
 
     Exit codes: 0 done, 1 failed, or there are no statements.
     """

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import groupby
 from typing import TYPE_CHECKING, Optional
 
 from nsync.cli.output import TextTable
@@ -16,10 +17,13 @@ if TYPE_CHECKING:
     from nsync.curation.provenance import StatementReport
     from nsync.instance.state import HomeStatus
     from nsync.monitoring.peers import PeerReport
+    from nsync.rucio_bridge.waiting.reasons import Wait
     from nsync.store.peers.peer_progress import PeerProgress
 
 SCOPES_SHOWN = 3
 """Limits the scopes of one organisation in a table. --json has all."""
+WAITS_SHOWN = 5
+"""Limits the reasons with one cause that a report of one DID prints. --json has more."""
 OPS_READ = 200
 """Limits the ops that a report of one DID reads, unless the operator asks for more."""
 
@@ -111,9 +115,12 @@ def did_table(status: DidStatus) -> TextTable:
 
 def did_lines(status: DidStatus) -> Iterator[str]:
     """Yields what this instance has of a DID, and what is wrong with it."""
+    by_reason: dict[tuple[str, str], list[str]] = {}
     for name, progress in sorted(status.progress.instances.items()):
         if progress.why:
-            yield f"{progress.effect} at {name}: {progress.why}"
+            by_reason.setdefault((progress.effect, progress.why), []).append(name)
+    for (effect, why), names in by_reason.items():
+        yield f"{effect} at {', '.join(names)}: {why}"
     yield f"shown: {status.shown or 'nothing'}"
     if status.withdrawal is not None:
         yield str(status.withdrawal)
@@ -128,11 +135,16 @@ def did_lines(status: DidStatus) -> Iterator[str]:
         why = f"{verdict.cause}: {verdict.text}" if verdict.cause else f"files: {verdict.files}"
         to_do = f"\n  to do: {verdict.fix}" if verdict.fix else ""
         yield f"{verdict.state} here ({why}){to_do}"
-    for withheld in status.withheld:
-        yield f"withheld: {withheld}\n  to do: {withheld.fix}"
-    for fact, reason in status.parked.items():
-        yield f"parked: {fact}\n  {reason}"
+    yield from _wait_lines(status.waits)
     for difference in status.differences:
-        if difference.standing != "withheld":  # those are listed above
+        if difference.wait is None:
             what = shown(difference.field or difference.what)
             yield f"{difference.standing}: {difference.fact}: {what}\n  to resolve: {difference.resolve}"
+
+
+def _wait_lines(waits: Iterable[Wait]) -> Iterator[str]:
+    for cause, grouped in groupby(waits, key=lambda wait: wait.cause):
+        alike = list(grouped)
+        yield from (wait.lines() for wait in alike[:WAITS_SHOWN])
+        if len(alike) > WAITS_SHOWN:
+            yield f"{cause.value}: at least {len(alike) - WAITS_SHOWN} more"

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timezone
 from enum import Flag, auto
+from functools import cached_property
 from itertools import chain, islice
 from typing import Any, NamedTuple, Optional
 
@@ -27,11 +28,12 @@ from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_bridge.completeness import RemovalNote, Retractions, removal_notes
 from nsync.rucio_bridge.waiting import parked
-from nsync.rucio_bridge.waiting.parked import ParkedFact, locked_batches
+from nsync.rucio_bridge.waiting.parked import ParkedFact
+from nsync.rucio_bridge.waiting.reasons import OF_LOGS, Cause, Wait, Waits, of_parked
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS
 from nsync.store.logs import progress
-from nsync.store.parked_codes import ERROR_ADVICE, LOCK_ADVICE, BatchKind, ReasonCode
+from nsync.store.parked_codes import BatchKind, ReasonCode
 from nsync.store.sql.long_keys import key_in
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import reading
@@ -194,10 +196,9 @@ class Unresolved:
     """Reads the conflicts and parked facts of one snapshot: all, or those that `name` names."""
 
     def __init__(self, tx: RucioTransaction, name: Optional[str] = None) -> None:
-        self._tx, self._name = tx, name
+        self._tx, self._name, self._waits = tx, name, Waits(tx)
         self._all_batches = parked.summary(tx.session)
         self.instance = tx.me.name
-        self.locked = sorted(locked_batches(tx.connection))
         self.conflicts = listing(tx, name)
         self.batches = self._counts()
         """How many of these facts each batch has, the oldest batch first."""
@@ -207,6 +208,18 @@ class Unresolved:
 
     def __bool__(self) -> bool:
         return bool(self.conflicts or self.batches or self.removals)
+
+    @cached_property
+    def unapplied(self) -> list[Wait]:
+        """Returns why changes of others are not written, although they are not parked."""
+        return list(self._waits.why(causes=OF_LOGS | {Cause.POSTPONED}))
+
+    @property
+    def needs_attention(self) -> bool:
+        """Tells whether there is more than what the operator hides, or the node is still doing."""
+        is_parked = any(batch.kind is not BatchKind.HIDDEN for batch in self._all_batches.values())
+        is_failing = any(not wait.is_passing for wait in self.unapplied)
+        return bool(self.conflicts or self.removals or is_parked or is_failing)
 
     def _counts(self) -> dict[str, int]:
         if self._name is None or self._name in self._all_batches:
@@ -231,28 +244,23 @@ class Unresolved:
 
     # ---- of all batches
 
-    def causes_by_reason(self) -> Iterator[ParkedFact]:
-        """Yields the facts that this Rucio cannot take, in the order of their reasons."""
-        return (row for row in parked.by_reason(self._tx.session, causes=True) if row.kind is not BatchKind.LEFTOVER)
+    def misfits(self) -> Iterator[Wait]:
+        """Yields the facts that this Rucio cannot take or hides, in the order of their reasons."""
+        return self._waits.why(causes=[Cause.PARKED, Cause.TWIN, Cause.HIDDEN])
 
-    def waiting_by_reason(self) -> Iterator[ParkedFact]:
+    def behind_misfits(self) -> Iterator[Wait]:
         """Yields the facts that only wait for others, in the order of their reasons."""
-        return parked.by_reason(self._tx.session, causes=False)
+        return self._waits.why(causes=[Cause.BEHIND_PARKED])
 
-    def leftovers(self) -> Iterator[ParkedFact]:
+    def leftovers(self) -> Iterator[Wait]:
         """Yields the facts that left the shared namespace and stay in this Rucio."""
-        return parked.leftovers(self._tx.session)
+        return self._waits.why(causes=[Cause.LEFTOVER])
 
     @property
     def waiting(self) -> int:
-        """Returns how many facts only wait for others."""
-        return sum(batch.facts - batch.causes for batch in self._all_batches.values())
-
-    @property
-    def has_misfits(self) -> bool:
-        """Tells whether any batch waits to be written for another reason than a lock."""
-        batches = self._all_batches.items()
-        return any(batch.kind is not BatchKind.LEFTOVER and name not in self.locked for name, batch in batches)
+        """Returns how many facts only wait for others that are not hidden."""
+        shown = (batch for batch in self._all_batches.values() if batch.kind is not BatchKind.HIDDEN)
+        return sum(batch.facts - batch.causes for batch in shown)
 
     # ---- in detail
 
@@ -299,10 +307,9 @@ class Unresolved:
         for parked_fact in parked.listing(session, batch):
             kinds[type(parked_fact.fact).__name__.lower()] += 1
             stay += parked_fact.fact in causes or not causes.isdisjoint(ends_of(parked_fact.fact))
-        if batch in self.locked:
-            would = LOCK_ADVICE
-        elif any(parked_fact.stands_for_batch for parked_fact in refused):
-            would = ERROR_ADVICE
+        blocking = [row for row in refused if row.code is ReasonCode.LOCKED or row.stands_for_batch]
+        if blocking or (refused and summary.kind is BatchKind.HIDDEN):
+            would = of_parked((blocking or refused)[0]).advice
         elif summary.kind is BatchKind.WHOLE:
             would = (
                 f"'nsync conflict accept \"{batch}\" --partial' would write about {summary.facts - stay} and leave"

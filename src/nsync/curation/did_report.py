@@ -7,12 +7,15 @@ report.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import islice
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.explain import Explanation
 from nsync.core.catalogue.readings import shown
-from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did, Fact, fact_of, key_bytes
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did, Fact, fact_of
 from nsync.curation import provenance
 from nsync.curation.conflicts import conflict_json
 from nsync.curation.did_list import can_be_stored
@@ -24,18 +27,19 @@ from nsync.instance.open import snapshot
 from nsync.records import doi
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.completeness import CurrentVerdicts
-from nsync.rucio_bridge.drift import UNHEARD, UNPUBLISHED, Comparison, Difference
-from nsync.rucio_bridge.waiting import parked, waiting_states
-from nsync.store import schema, withheld
+from nsync.rucio_bridge.drift import OUTRULED, Comparison, Difference
+from nsync.rucio_bridge.waiting.extent import CONTENT_LINKS, Extent, of_did
+from nsync.rucio_bridge.waiting.reasons import INCOMING, OF_LOGS, OUTGOING, PARKING, Cause, Wait, Waits
+from nsync.store import withdrawn, withheld
 from nsync.store.catalogue import withdrawals
 from nsync.store.comparisons import Verdict
-from nsync.store.parked_codes import BatchKind
 from nsync.store.peers import peer_table
-from nsync.store.withheld import Withheld
 from nsync.wording import hint
 
-WITHHELD_MAX = 200
-"""Limits the withheld attachments that a report of a collection names."""
+WAITS_MAX = 200
+"""Limits the reasons that a report names for each direction."""
+TOLD_MAX = 3
+"""Limits those that an error names."""
 
 
 class NoStatements(NsyncError):
@@ -92,13 +96,18 @@ class DidStatus(NamedTuple):
     opendata: Optional[str]
     """PUBLIC, SUSPENDED, or None."""
     has_row: bool
-    parked: dict[str, str]
+    waits: list[Wait]
+    """Why changes of it or of its content wait here."""
     differences: list[Difference]
     verdict: Optional[Verdict]
-    withheld: list[Withheld]
     cut: bool
     """Tells whether there are older changesets."""
     withdrawal: Optional[withdrawals.StatedWithdrawal] = None
+
+    @property
+    def parked(self) -> dict[str, str]:
+        """Returns the reasons of its parked facts."""
+        return _parked(self.waits)
 
     def as_json(self) -> dict[str, Any]:
         """Returns what `nsync did status --json` prints."""
@@ -118,7 +127,8 @@ class DidStatus(NamedTuple):
             "instances": {name: instance._asdict() for name, instance in self.progress.instances.items()},
             "here": {"shown": self.shown, "row": self.has_row, "parked": self.parked, "differences": drift},
             "comparison": self.verdict and self.verdict.as_json(),
-            "withheld": [withheld_value.as_json() for withheld_value in self.withheld],
+            "withheld": [wait.row.as_json() for wait in self.waits if wait.row is not None],
+            "waiting": [wait.as_json() for wait in self.waits],
             "cut": self.cut,
         }
 
@@ -159,7 +169,8 @@ def explain(did: Did, field: Optional[str], limit: int) -> DidExplained:
         if explanations := provenance.explain_did(tx.catalogue, did, field, limit):
             entry = tx.catalogue.entries([did]).get(did)
             state = entry.opendata if isinstance(entry, DidEntry) else None
-            return DidExplained(did, explanations, _parked(tx, did, history), state)
+            parked = _parked(Waits(tx).why(Extent(_facts(did, history)), PARKING))
+            return DidExplained(did, explanations, parked, state)
     stated = sorted({str(key[1]) for key in history.keys if key[2:] == tuple(did)})
     other_fields = f"; there are statements about {', '.join(stated)}" if stated else ""
     raise NoStatements(
@@ -170,14 +181,14 @@ def explain(did: Did, field: Optional[str], limit: int) -> DidExplained:
 def status(did: Did, limit: int) -> DidStatus:
     """Returns which instances have the changes of `did`, and whether it is complete here."""
     with snapshot() as tx:
-        return _status(tx, did, _history(tx, did, limit))
+        return _status(tx, did, _history(tx, did, limit), limit)
 
 
 def status_and_log(did: Did, limit: int) -> tuple[DidStatus, DidLog]:
     """Returns both reports, from the same snapshot."""
     with snapshot() as tx:
         history = _history(tx, did, limit)
-        return _status(tx, did, history), _log(tx, did, history)
+        return _status(tx, did, history, limit), _log(tx, did, history)
 
 
 def _history(tx: RucioTransaction, did: Did, limit: int) -> DidHistory:
@@ -188,47 +199,70 @@ def _history(tx: RucioTransaction, did: Did, limit: int) -> DidHistory:
 
 
 def _why_unknown(tx: RucioTransaction, did: Did) -> str:
-    """Says why no statement about a DID is here: it is withheld, it was never shared, or it has not
+    """Says why no statement about a DID is here: it waits, it was never shared, or it has not
     arrived."""
-    for withheld_value in withheld.of(tx.connection, [did]):
-        return f"it is withheld: {withheld_value}; {withheld_value.fix}"
-    home, missing = tx.charter.home(did.scope), names.no_did(tx.connection, tx.charter, did)
-    row = tx.rows.read([did]).get(did)
-    if isinstance(row, DidEntry) and tx.charter.is_home(tx.me, did.scope) and row.opendata != PUBLIC:
+    extent, waits = of_did(tx, did, links_max=0), Waits(tx)
+    home, row = tx.charter.home(did.scope), tx.rows.read_states([did]).get(did)
+    beginning, is_own = f"no statement about {did} is applied here", tx.charter.is_home(tx.me, did.scope)
+    if withdrawn.among(tx.connection, [did, *extent.above]):
+        return f"{beginning}: it, or a collection that holds it, is withdrawn; see 'nsync did withdrawn'"
+
+    # Without a row here, nothing of it can wait to leave. Its content does not keep it back.
+    extent, causes = extent._replace(facts={did, *extent.above, *tx.rows.links_above([did])}, is_listed=True), INCOMING
+    found = list(islice(waits.why(extent, causes if row is None else causes | OUTGOING), TOLD_MAX))
+    if row is not None and not found and _is_meant_to_be_shared(tx, did, extent):
+        found = list(waits.why(Extent([did], unpublished=[did]), OUTGOING))
+    whose = "the charter delegates its scope to nobody" if home is None else f"its home is {home.name}"
+    if found:
+        return "\n".join([f"{beginning}; {whose}", *(wait.lines() for wait in found)])
+
+    if row is not None and is_own:
         state = "SUSPENDED" if row.opendata == SUSPENDED else "DRAFT, or not open data,"
         return (
-            f"no statement about {did} is applied here: it is {state} in this Rucio, and was never shared. It is shared"
-            " when it, or a collection that holds it, is PUBLIC, or when its scope is in [nsync] shared_scopes. If that"
-            " is so, 'nsync status' shows why it is not published yet"
+            f"{beginning}: it is {state} in this Rucio, and was never shared. It is shared when it, or a collection"
+            " that holds it, is PUBLIC, or when its scope is in [nsync] shared_scopes"
         )
-    whose = "the charter delegates its scope to nobody" if home is None else f"its home is {home.name}"
-    return (
-        f"no statement about {did} is applied here; {whose}. 'nsync status' shows what is not here yet, "
-        f"and 'nsync diff' what is not published{f'; {missing}' if missing else ''}"
-    )
+    missing = names.no_did(tx.connection, tx.charter, did)
+    ask = "" if is_own or home is None else f". Run this command at {home.name}: it says why the DID has not left"
+    return f"{beginning}; {whose}{f'; {missing}' if missing else ''}{ask}"
+
+
+def _is_meant_to_be_shared(tx: RucioTransaction, did: Did, extent: Extent) -> bool:
+    states = tx.rows.read_states([did, *extent.above]).values()
+    is_in_shared_scope = did.scope in Comparison(tx).sharing.scopes
+    return is_in_shared_scope or any(state.opendata == PUBLIC for state in states)
 
 
 def _log(tx: RucioTransaction, did: Did, history: DidHistory) -> DidLog:
     return DidLog(did, provenance.statement_reports(tx.catalogue, history), history.cut)
 
 
-def _status(tx: RucioTransaction, did: Did, history: DidHistory) -> DidStatus:
+def _status(tx: RucioTransaction, did: Did, history: DidHistory, limit: int = 0) -> DidStatus:
     entry = tx.catalogue.entries([did]).get(did)
     assert entry is None or isinstance(entry, DidEntry)
-    facts = _facts(did, history)
-    differences = list(Comparison(tx).differences_of(facts))
-    effects = _known_effects(tx, facts, differences)
+    stated = _facts(did, history)
+    extent, comparison = of_did(tx, did, stated, max(limit, CONTENT_LINKS)), Comparison(tx)
+    waits = [*islice(comparison.waits.why(extent, OUTGOING), WAITS_MAX)]
+    # Content is compared only to find what no list has. New content can be of any size.
+    compared = stated if any(map(_keeps_from_peers, waits)) else extent.facts
+    differences = [
+        difference
+        for difference in comparison.differences_of(compared)
+        if not extent.ignores(difference.fact, difference.field)
+    ]
+    waits += [difference.wait for difference in differences if difference.wait is not None]
+    waits = [*islice(dict.fromkeys(waits), 2 * WAITS_MAX), *islice(comparison.waits.why(extent, INCOMING), WAITS_MAX)]
+    effects = _known_effects(tx, did, waits, differences)
     return DidStatus(
         did=did,
         instance=tx.me.name,
-        progress=provenance.did_progress(tx.catalogue, did, history, peer_table.load(tx.connection), effects),
+        progress=provenance.did_progress(tx, extent, history, peer_table.load(tx.connection), effects),
         shown=None if entry is None else shown(entry.identity),
         opendata=None if entry is None else entry.opendata,
         differences=differences,
         has_row=did in tx.rows.read([did]),
-        parked=_parked(tx, did, history),
+        waits=waits,
         verdict=None if entry is None else CurrentVerdicts(tx)({did: entry}).get(did),
-        withheld=[*withheld.of(tx.connection, [did]), *withheld.in_collection(tx.connection, did, WITHHELD_MAX)],
         cut=history.cut,
         withdrawal=withdrawals.covering(tx.catalogue, [did]).get(did),
     )
@@ -239,18 +273,33 @@ def _facts(did: Did, history: DidHistory) -> set[Fact]:
     return {did, *map(fact_of, history.keys)}
 
 
-def _parked(tx: RucioTransaction, did: Did, history: DidHistory) -> dict[str, str]:
-    reasons = parked.reasons(tx.connection, _facts(did, history))
-    return {str(fact): reasons[fact] for fact in sorted(reasons, key=key_bytes)}
+def _parked(waits: Iterable[Wait]) -> dict[str, str]:
+    return {str(wait.fact): wait.reason for wait in waits if wait.cause in PARKING and wait.fact is not None}
 
 
-def _known_effects(tx: RucioTransaction, facts: set[Fact], differences: list[Difference]) -> dict[str, Effect]:
-    """Returns the effect here, and that at the peers while the last change is in no log."""
-    effects = {}
-    if any(difference.standing in (UNHEARD, UNPUBLISHED) for difference in differences):
-        unpublished = Effect(UNKNOWN, "a change here is not published yet")
-        effects = {instance.name: unpublished for instance in tx.charter.instances}
-    is_parked = parked.coded_reasons(tx.connection, facts, schema.parked.c.kind != BatchKind.LEFTOVER.value)
-    if is_parked or waiting_states.among(tx.connection, facts):
-        return {**effects, tx.me.name: Effect(STORED, "rows are parked or postponed here")}
-    return {**effects, tx.me.name: Effect(IN_EFFECT)}
+def _keeps_from_peers(wait: Wait) -> bool:
+    """Tells whether the peers lack something for this reason. They are meant to lack what is
+    withdrawn."""
+    return wait.cause in OUTGOING and (wait.row is None or wait.row.code != withheld.WITHDRAWN)
+
+
+def _is_outruled(difference: Difference) -> bool:
+    """Tells whether the peers lack a change that is published. Open data stay closed for them on
+    purpose (R6.5)."""
+    return difference.standing == OUTRULED and (difference.field, difference.row) != (fields.CLOSED, False)
+
+
+def _known_effects(
+    tx: RucioTransaction, did: Did, waits: list[Wait], differences: list[Difference]
+) -> dict[str, Effect]:
+    """Returns the effect here, and that at the peers if their reports cannot tell it."""
+    # Where the home's last change is not known, nobody is known to have it.
+    of_home = () if tx.charter.is_home(tx.me, did.scope) else (*OF_LOGS, Cause.AT_HOME)
+    unsent = [str(wait) for wait in waits if _keeps_from_peers(wait) or wait.cause in of_home]
+    unsent += [f"a change of {found.fact} is outruled" for found in differences if _is_outruled(found)]
+    effects = {instance.name: Effect(UNKNOWN, unsent[0]) for instance in tx.charter.instances} if unsent else {}
+    unwritten = next((wait for wait in waits if wait.cause in INCOMING - {Cause.LEFTOVER}), None)
+    if unwritten is None:
+        return {**effects, tx.me.name: Effect(IN_EFFECT)}
+    state = UNKNOWN if unwritten.cause in (Cause.AT_HOME, Cause.UNRECEIVED) else STORED
+    return {**effects, tx.me.name: Effect(state, str(unwritten))}

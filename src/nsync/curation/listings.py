@@ -25,7 +25,7 @@ from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_bridge import keeping
 from nsync.rucio_bridge.completeness import CurrentVerdicts
 from nsync.rucio_bridge.keeping import KeptFile
-from nsync.store import withheld
+from nsync.rucio_bridge.waiting.reasons import OUTGOING, WITHHOLDING, Wait, Waits
 from nsync.store.sql.transactions import reading
 from nsync.store.withheld import Withheld
 
@@ -66,8 +66,14 @@ def _verdicts(tx: RucioTransaction) -> Verdicts:
 
 def withheld_values() -> Iterator[Withheld]:
     """Yields what this Rucio has for shared data and cannot share, the oldest first."""
-    with reading(get_engine()) as connection:
-        yield from withheld.listing(connection)
+    with snapshot() as tx:
+        yield from (wait.row for wait in Waits(tx).why(causes=WITHHOLDING) if wait.row is not None)
+
+
+def unlisted_waits() -> list[Wait]:
+    """Returns the other reasons for which changes here are not published."""
+    with snapshot() as tx:
+        return list(Waits(tx).why(causes=OUTGOING - WITHHOLDING))
 
 
 def withdrawn_dids() -> tuple[list[WithdrawalReport], list[WithdrawalReport]]:

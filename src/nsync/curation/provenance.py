@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import chain
+from shlex import quote
 from typing import Any, NamedTuple, Optional, Union
 
 from sqlalchemy import select
@@ -21,12 +22,15 @@ from nsync.core.charter.permissions import EFFECTIVE
 from nsync.core.log.branches import LogPosition, passes, path_to
 from nsync.core.log.heads import Head
 from nsync.core.namespace import fields, large_values
-from nsync.core.namespace.keys import Attribute, Did, Key, ends_of, fact_of, key_of
+from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_of, key_of
 from nsync.crdt import Slot
 from nsync.crdt.clock import Stamp
 from nsync.peer_record import PeerRecord
 from nsync.peer_texts import is_changeset
-from nsync.store import schema
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_bridge.waiting.extent import Extent, within, writers_of
+from nsync.rucio_bridge.waiting.reasons import SEARCHED_MAX
+from nsync.store import comparisons, schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END
 from nsync.store.catalogue.withdrawals import is_reason
@@ -166,6 +170,11 @@ def _concerns(key: Key, did: Did) -> bool:
 
 IN_EFFECT, STORED, UNKNOWN = "in effect", "only stored", "unknown"
 
+NEWEST_OPS_MAX = 1000
+"""How many ops at the end of a log are searched for changes of the content of a DID."""
+_CANNOT_STORE = (comparisons.TAKEN, comparisons.NO_JSON)
+"""The causes for which a peer lacks values although nothing is parked there."""
+
 
 class Effect(NamedTuple):
     """Tells whether the changes of a DID are written into the Rucio of an instance."""
@@ -200,12 +209,14 @@ class DidProgress(NamedTuple):
 
 
 def did_progress(
-    state: Catalogue, did: Did, history: DidHistory, peers: Sequence[PeerRecord], known: Mapping[str, Effect]
+    tx: RucioTransaction, extent: Extent, history: DidHistory, peers: Sequence[PeerRecord], known: Mapping[str, Effect]
 ) -> DidProgress:
     """Returns how far each instance of the charter is. `known` has the effects that do not follow
     from the reports of `peers`, such as that here."""
-    branches = state.branches
+    state, branches, did = tx.catalogue, tx.branches, extent.did
+    assert did is not None
     ends = sorted({_end(state, position) for position in history.positions})
+    content = _ContentChanges(tx, extent)
     saw = {instance.name: _seen_by(branches, instance) for instance in branches.charter.instances}
     home = branches.charter.home(did.scope)
     seen = [] if home is None else _seen_by(branches, home)
@@ -216,7 +227,7 @@ def did_progress(
         authors = {key.author for key in instance.keys}
         record = records.get(instance.name, PeerRecord(instance.name))
         heads = believed_heads([record], branches.charter) or None
-        effect = known.get(instance.name) or _effect_at(branches, record, ends)
+        effect = known.get(instance.name) or _effect_at(branches, record, did, [*ends, *content.unconfirmed_by(record)])
         instances[instance.name] = InstanceProgress(
             said=sum(branches.by_id[end.branch].author in authors for end in ends),
             has=None if heads is None else sum(_has(branches, heads, end) for end in ends),
@@ -227,33 +238,85 @@ def did_progress(
     return DidProgress(len(ends), acknowledged, instances)
 
 
-def _effect_at(branches: Branches, peer: PeerRecord, ends: Sequence[LogPosition]) -> Effect:
-    """Reads from a peer's last answer whether the changesets with these `ends` are in effect."""
-    report = peer.compared
-    if peer.failures or peer.heads is None:
-        return Effect(UNKNOWN, "no exchange with it works")
-    if not all(_has(branches, peer.heads, end) for end in ends):
-        return Effect(UNKNOWN, "it has not confirmed that it has received all changes")
-    if report is None:
-        return Effect(UNKNOWN, "it has received all changes, but does not report what it has applied")
+class _ContentChanges:
+    """Finds the last change of a DID's content in each log. No index leads from a collection to
+    these, so it searches the ends of the logs, and only of those that a peer has not confirmed."""
 
-    has_applied_all, reached = report.has_applied(peer.heads), dict(report.reached)
+    def __init__(self, tx: RucioTransaction, extent: Extent) -> None:
+        self._tx, self._extent = tx, extent
+        self._writers = {tx.me.name, *writers_of(tx, extent)}
+        """The instances whose changes count. The replicas of mirrors do not."""
+        self._last: dict[int, Optional[LogPosition]] = {}
+
+    def unconfirmed_by(self, peer: PeerRecord) -> Iterator[LogPosition]:
+        """Yields the ends of the changesets that `peer` needs, as far as it may lack them."""
+        branches = self._tx.branches
+        for number, branch in branches.by_id.items() if peer.heads is not None else ():
+            tip = LogPosition(number, branch.applied)
+            author = branches.charter.by_author(branch.author)
+            if author is None or author.name == peer.name or author.name not in self._writers:
+                continue
+            if _has(branches, peer.heads or (), tip) and _has_applied(branches, peer, tip):
+                continue
+            if number not in self._last:
+                self._last[number] = self._search(tip)
+            if (last := self._last[number]) is not None:
+                yield _end(self._tx.catalogue, last)
+
+    def _search(self, tip: LogPosition) -> Optional[LogPosition]:
+        """Returns the last op of a branch that is about the extent. If the search ends before it
+        is found, any older op may be."""
+        tx, branch = self._tx, self._tx.branches.by_id[tip.branch]
+        seqs = range(max(branch.first, tip.seq - NEWEST_OPS_MAX + 1), tip.seq + 1)
+        last_ops: dict[Fact, LogPosition] = {}
+        unread = seqs.start - 1
+        for position, op in tx.catalogue.statements.ops([tip._replace(seq=seq) for seq in seqs], backwards=True):
+            if len(last_ops) > SEARCHED_MAX:
+                unread = position.seq
+                break
+            for key in _keys_in(op.values):
+                if not self._extent.ignores(fact_of(key), key.field if isinstance(key, Attribute) else ""):
+                    last_ops.setdefault(fact_of(key), position)
+        if found := within(tx, self._extent, last_ops):
+            return max(last_ops[fact] for fact in found)
+        return tip._replace(seq=unread) if unread >= branch.first else None
+
+
+def _effect_at(branches: Branches, peer: PeerRecord, did: Did, ends: Sequence[LogPosition]) -> Effect:
+    """Reads from a peer's last answer whether the changesets with these `ends` are in effect."""
+    report, ask = peer.compared, f"'nsync did status {quote(str(did))}' at {peer.name}"
+    if peer.failures or peer.heads is None:
+        return Effect(UNKNOWN, f"no exchange with it works; 'nsync peer ping {peer.name}' says why")
+    if not all(_has(branches, peer.heads, end) for end in ends):
+        return Effect(
+            UNKNOWN, "it has not confirmed that it has received all changes; if this lasts, run 'nsync status'"
+        )
+    if report is None:
+        return Effect(UNKNOWN, f"it has received all changes, but does not report what it has applied; run {ask}")
+
     for end in ends:
         author = branches.by_id[end.branch].author
         for batch, reason in report.parked:
             if is_changeset(batch, branches.charter.name_of(author), end.seq):
-                return Effect(STORED, f"it has parked {batch}: {reason or 'ask its operator why'}")
-        # A seq alone does not say which branch of a log is applied.
-        has_reached = len(branches.of(author)) == 1 and reached.get(author.hex(), 0) >= end.seq
-        if not has_applied_all and not has_reached:
-            return Effect(STORED, "it has not confirmed that it has applied all changes")
+                return Effect(STORED, f"it has parked {batch}{f': {reason}' if reason else ''}; {ask} says what to do")
+        if not _has_applied(branches, peer, end):
+            return Effect(STORED, f"it has not confirmed that it has applied all changes; if this lasts, run {ask}")
     # A peer names only its newest batches, and a batch can take in the facts of any other one.
     if report.parked or report.unwritten:
-        return Effect(
-            UNKNOWN,
-            "it has parked or postponed some changes; run this command there to see whether they concern this DID",
-        )
+        return Effect(UNKNOWN, f"it has parked or postponed some changes; {ask} says whether they concern this DID")
+    if (cause := dict(report.examples).get(str(did))) in _CANNOT_STORE:
+        return Effect(STORED, f"it cannot store some values ({cause}); {ask} says what to do")
     return Effect(IN_EFFECT)
+
+
+def _has_applied(branches: Branches, peer: PeerRecord, end: LogPosition) -> bool:
+    """Tells whether a peer that has stored `end` reports that it has applied it."""
+    if peer.compared is None or peer.heads is None:
+        return False
+    author = branches.by_id[end.branch].author
+    # A seq alone does not say which branch of a log is applied.
+    has_reached = len(branches.of(author)) == 1 and dict(peer.compared.reached).get(author.hex(), 0) >= end.seq
+    return has_reached or peer.compared.has_applied(peer.heads)
 
 
 def _end(state: Catalogue, position: LogPosition) -> LogPosition:

@@ -23,11 +23,13 @@ from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.dry_run import DryRun, dry_run
 from nsync.rucio_bridge.operations import BroughtData, Leaving, Removed, still_public
+from nsync.rucio_bridge.waiting import extent
+from nsync.rucio_bridge.waiting.reasons import Cause, Waits
 from nsync.store import charter_upgrade, migrations
 from nsync.store.migrations import rights
 from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import retried, writing
-from nsync.store.withheld import Withheld
+from nsync.store.withheld import CONFIRMED, WITHDRAWN, Withheld
 from nsync.wording import counted
 
 _FOR_A_DBA = """\
@@ -112,7 +114,20 @@ def allow(what: str) -> tuple[bool, list[Withheld]]:
             missing = names.no_scope(tx.connection, tx.charter, scope)
         if missing:
             raise ConfigError(f"{missing}; 'nsync did withheld' lists what is paused")
-        return operations.allow(tx, Did(scope, name) if colon else Scope(scope)), []
+        was_paused = operations.allow(tx, Did(scope, name) if colon else Scope(scope))
+        if colon and not was_paused:
+            _require_nothing_withheld(tx, Did(scope, name))  # the error undoes the permission
+        return was_paused, []
+
+
+def _require_nothing_withheld(tx: RucioTransaction, did: Did) -> None:
+    """Raises ConfigError if the operator probably means something that no permission releases."""
+    for wait in Waits(tx).why(extent.of_did(tx, did), [Cause.WITHHELD, Cause.NO_HOME]):
+        if wait.row is not None and wait.row.code not in (CONFIRMED, WITHDRAWN):
+            raise ConfigError(
+                f"nothing is allowed: {did} is not paused, and this command does not release {wait}. To do:"
+                f" {wait.advice}"
+            )
 
 
 def allow_metadata(pattern: str, dialogue: Dialogue) -> Leaving:

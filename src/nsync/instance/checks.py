@@ -8,16 +8,19 @@ from functools import cached_property
 from typing import Any, Callable, NamedTuple, Optional, TypeVar, cast
 
 from sqlalchemy import Connection
+from sqlalchemy.orm import Session
 
 from nsync.errors import ConfigError
 from nsync.instance import config
 from nsync.instance.config import PublicSettings
 from nsync.instance.state import InstanceSummary, StatusReport, has_left, read_report
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import engine_problem
 from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_bridge import keeping
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.keeping import KeptGroup
+from nsync.rucio_bridge.waiting.reasons import Waits
 from nsync.store import migrations
 
 NAMED_MAX = 5
@@ -145,6 +148,12 @@ class Subject:
     def report(self) -> StatusReport:
         """Returns what the database holds about logs, peers and data. No check has run for it."""
         return read_report(self.connection, self.settings, self.now_ms, self.schema_problem is None)
+
+    @cached_property
+    def waits(self) -> Waits:
+        """Returns what says why facts wait."""
+        tx = RucioTransaction(Session(bind=self.connection), self.settings.charter, self.settings.me)
+        return Waits(tx, self.now_ms)
 
     @property
     def has_left(self) -> bool:

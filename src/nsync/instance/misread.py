@@ -55,9 +55,11 @@ def of_sharing() -> dict[str, str]:
 
 
 def problems() -> list[str]:
-    """Says of each what is wrong and what follows from it, and then names all unknown options."""
-    texts = [f"{line.problem}; {_MEANWHILE[option]}" for option, line in find().items()]
-    if names := unknown():
+    """Says of each what is wrong and what follows from it, and then names the other unknown
+    options."""
+    misread = find()
+    texts = [f"{line.problem}; {_MEANWHILE[option]}" for option, line in misread.items()]
+    if names := [name for name in unknown() if _meant_by(SECTION, name) not in misread]:
         texts.append(
             f"[nsync] has unknown options: {', '.join(names)}. They have no effect; docs/operator/configuration.md"
             " lists those that exist"

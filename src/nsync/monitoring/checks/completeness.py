@@ -5,7 +5,7 @@ The node has compared before. These checks read its results, and name the first 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from shlex import quote
 
@@ -13,6 +13,7 @@ from nsync.core.charter.prefixes import lost_prefixes
 from nsync.core.namespace.keys import Did, scope_of
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.rucio_bridge import completeness
+from nsync.rucio_bridge.waiting.reasons import Cause, Wait, withheld_codes
 from nsync.store import comparisons, documents, withheld
 from nsync.store.catalogue import rules_version
 from nsync.store.comparisons import WITHOUT_BYTES
@@ -120,47 +121,50 @@ def removed_by_grantees(subject: Subject) -> Iterator[Fault]:
 
 def outside_prefixes(subject: Subject) -> Iterator[Fault]:
     """Finds public data in scopes that the charter gives to nobody."""
-    return _withheld(subject, [withheld.NO_HOME])
+    return _withheld(subject, Cause.NO_HOME)
 
 
 def too_many(subject: Subject) -> Iterator[Fault]:
     """Finds the scopes and DIDs that `[nsync] publish_max` has paused."""
-    count = withheld.count(subject.connection, [withheld.TOO_MANY])
-    if not count:
-        return
-    for row in islice(withheld.listing(subject.connection, [withheld.TOO_MANY], NAMED_MAX), NAMED_MAX):
-        yield Fault.advising(str(row), "Allow it only if they are meant to be public", row.allow_command)
-    if (more := count - NAMED_MAX) > 0:
+    named, count = _first_withheld(subject, Cause.PAUSED)
+    for wait in named:
+        yield Fault.advising(str(wait), "Allow it only if they are meant to be public", wait.command)
+    if (more := count - len(named)) > 0:
         yield Fault(f"{more} more are paused", things=more, is_rest=True)
 
 
 def withheld_values(subject: Subject) -> Iterator[Fault]:
     """Finds all else that cannot be shared."""
-    return _withheld(subject, withheld.FIXES.keys() - {withheld.NO_HOME, withheld.TOO_MANY, withheld.BEFORE_GRANT})
+    return _withheld(subject, Cause.WITHHELD)
 
 
 def before_grant(subject: Subject) -> Iterator[Fault]:
     """Finds the changes that stay local, since no grant permitted them when they were made."""
-    return _withheld(subject, [withheld.BEFORE_GRANT])
+    return _withheld(subject, Cause.BEFORE_GRANT)
 
 
-def _withheld(subject: Subject, codes: Collection[str]) -> Iterator[Fault]:
-    count = withheld.count(subject.connection, codes)
-    named = list(islice(withheld.listing(subject.connection, codes, NAMED_MAX), NAMED_MAX)) if count else []
-    for withheld_value in named:
-        yield Fault.advising(str(withheld_value), f"To do: {_fix_of_withheld(subject, withheld_value)}")
+def _first_withheld(subject: Subject, cause: Cause) -> tuple[list[Wait], int]:
+    """Returns the first rows that are withheld for a cause, and the number of all."""
+    count = withheld.count(subject.connection, withheld_codes(cause))
+    return list(islice(subject.waits.why(causes=[cause], page=NAMED_MAX), NAMED_MAX)) if count else [], count
+
+
+def _withheld(subject: Subject, cause: Cause) -> Iterator[Fault]:
+    named, count = _first_withheld(subject, cause)
+    for wait in named:
+        yield Fault.advising(str(wait), f"To do: {_fix_of_withheld(subject, wait)}")
     if (more := count - len(named)) > 0:
         at_least = "at least " if count == withheld.COUNT_MAX else ""
         yield Fault(f"{at_least}{more} more are withheld", things=more, is_rest=True)
 
 
-def _fix_of_withheld(subject: Subject, value: withheld.Withheld) -> str:
+def _fix_of_withheld(subject: Subject, wait: Wait) -> str:
     """Returns what to do. A scope that has lost its home needs its whole prefix back."""
-    if value.code == withheld.NO_HOME:
+    if wait.cause is Cause.NO_HOME and wait.fact is not None:
         for lost in lost_prefixes(documents.known(subject.connection), subject.settings.me.organisation):
-            if (scope_of(value.fact) or "").startswith(lost.scopes):
+            if (scope_of(wait.fact) or "").startswith(lost.scopes):
                 return f"version {lost.version} of the charter has lost; propose its prefix again with '{lost.command}'"
-    return value.fix
+    return wait.advice
 
 
 def old_members(subject: Subject) -> Iterator[Fault]:

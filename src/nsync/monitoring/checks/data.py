@@ -23,8 +23,8 @@ from nsync.rucio_bridge import earlier_faults
 from nsync.rucio_bridge.capture import at_private_rses, shared_rses
 from nsync.rucio_bridge.completeness import current_sums
 from nsync.rucio_bridge.earlier_faults import Cause, Leak
+from nsync.rucio_bridge.waiting import reasons
 from nsync.store import documents
-from nsync.store.logs import retries
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.damage import list_damage
 from nsync.transport.clone_check import CloneCheck
@@ -91,12 +91,7 @@ def refused_logs(subject: Subject) -> Iterator[Fault]:
 
 def retried_changesets(subject: Subject) -> Iterator[Fault]:
     """Finds the logs whose next changeset fails again and again (R7.1)."""
-    for name, log in subject.report.logs.items():
-        if not log.refused and (reason := retries.reason(subject.connection, log.author)) is not None:
-            yield Fault(
-                f"the next changeset of {name} fails repeatedly and is being retried, so its later changesets wait:"
-                f" {reason}"
-            )
+    return (Fault(str(wait)) for wait in subject.waits.why(causes=[reasons.Cause.RETRIED]))
 
 
 def damaged_segments(subject: Subject) -> Iterator[Fault]:

@@ -10,9 +10,10 @@ from nsync.instance.checks import NAMED_MAX, Fault, Needs, Subject
 from nsync.rucio_bridge.keeping import COUNT_MAX, KeptGroup, changesets_of_files, holds_on_withdrawn_files
 from nsync.rucio_bridge.waiting import parked
 from nsync.rucio_bridge.waiting.parked import LeftoverRows
+from nsync.rucio_bridge.waiting.reasons import of_parked
 from nsync.store.logs import stamps
 from nsync.store.logs.branches import Branches
-from nsync.store.parked_codes import LOCK_ADVICE, POLICIES, ReasonCode, code_from_peer
+from nsync.store.parked_codes import POLICIES, ReasonCode, code_from_peer
 from nsync.store.peers import peer_table
 from nsync.wording import age
 
@@ -46,11 +47,12 @@ def parked_facts(subject: Subject) -> Iterator[Fault]:
     if subject.report.counts.parked and (count := parked.count_misfits(subject.connection)):
         cause = parked.newest_cause(subject.connection)
         if cause is not None and cause.code is ReasonCode.LOCKED:
+            wait = of_parked(cause)
             text = f"{count} of the shared facts are parked, the last ones ({cause.changeset}) for a lock"
-            yield Fault(f"{text}: {LOCK_ADVICE}", "nsync doctor", count)
+            yield Fault(f"{text}: {wait.advice}", wait.command, count)
             return
-        if cause is not None and cause.code is ReasonCode.HIDDEN:  # its reason is from before 'nsync did unhide'
-            yield Fault(f"{cause.fact} is no longer hidden, and a running node writes it within 30 s", things=count)
+        if cause is not None and cause.code is ReasonCode.HIDDEN:
+            yield Fault(f"{cause.fact} is no longer hidden, and {of_parked(cause).advice}", things=count)
             return
         yield from _twins(subject)
         why = (
@@ -84,8 +86,9 @@ def parked_at_peers(subject: Subject) -> Iterator[Fault]:
                 )
                 yield Fault(text, "", who=peer.name)
             else:
-                text = f"{peer.name} has parked {what}. There may be more; ask its operator"
-                yield Fault(text, who="" if POLICIES[code].author_acts else peer.name)
+                ask = f"ask its operator to run 'nsync status' at {peer.name}"
+                text = f"{peer.name} has parked {what}. There may be more; {ask}"
+                yield Fault(text, "", who="" if POLICIES[code].author_acts else peer.name)
 
 
 def stalled_peers(subject: Subject) -> Iterator[Fault]:

@@ -1,15 +1,14 @@
 """Compares Rucio's rows with the catalogue, and repairs other instances' data on request."""
 
-from nsync.rucio_bridge.drift.compare import DRIFT, EXTRA, STANDINGS, UNHEARD, UNPUBLISHED, Comparison, Difference
+from nsync.rucio_bridge.drift.compare import DRIFT, EXTRA, OUTRULED, STANDINGS, Comparison, Difference
 from nsync.rucio_bridge.drift.repair import FACTS_MAX, RepairResult, bystanders_of
 
 __all__ = [
     "DRIFT",
     "EXTRA",
     "FACTS_MAX",
+    "OUTRULED",
     "STANDINGS",
-    "UNHEARD",
-    "UNPUBLISHED",
     "Comparison",
     "Difference",
     "RepairResult",

@@ -12,7 +12,7 @@ has a standing:
   unpublished  The same, but its name is in the outbox, or an audit is under way.
   outruled     This instance published it. It waits for the home, or a merge rule prefers
                another statement ('nsync explain').
-  withheld     It cannot be shared ('nsync did withheld').
+  withheld     It cannot be shared, or waits for a misread option ('nsync did withheld').
   kept         A leftover row: it left the namespace, and stays because users here made it, or
                something here depends on it.
   parked       It does not fit this Rucio ('nsync conflict list'). It is only counted.
@@ -31,8 +31,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import islice
 from typing import Any, NamedTuple, Optional
-
-from sqlalchemy import func, select
 
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry, state_values
 from nsync.core.catalogue.readings import SlotReader, shown
@@ -60,7 +58,6 @@ from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rows import REPLICAS, matches
 from nsync.rucio_access.tables.rse_rows import shared_attributes
 from nsync.rucio_bridge import changed_fields, twins
-from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.drain.differences import statement_about
 from nsync.rucio_bridge.drain.sharing import Sharing, links_among, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker, says_the_same
@@ -68,16 +65,14 @@ from nsync.rucio_bridge.drift.packed_rows import compare_packed
 from nsync.rucio_bridge.drift.unexpected_rows import RowGroup, UnexpectedRows, group_of, groups_of
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.waiting import parked, waiting_states
-from nsync.store import schema, withheld
+from nsync.rucio_bridge.waiting.extent import Extent
+from nsync.rucio_bridge.waiting.reasons import OUTGOING, Cause, Wait, Waits
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
 
 PART_FACTS = 5000
 """How many facts are in memory together, with their entries and rows."""
-OUTBOX_MAX = 100_000
-"""How many names in the outbox are read. If there are more, everything that this instance may
-publish counts as unpublished."""
 
 AVAILABILITY = "availability"
 """The field of a file that tells whether it is lost. It is not shared."""
@@ -91,6 +86,9 @@ STANDINGS = DRIFT, UNHEARD, UNPUBLISHED, OUTRULED, WITHHELD, LEFTOVER, PARKED = 
     "kept",  # the public name of a leftover row
     "parked",
 )
+
+_STANDING_BY_CAUSE = {Cause.UNSIGNED: UNPUBLISHED, Cause.UNCAPTURED: UNHEARD, Cause.UNCONFIRMED: UNHEARD}
+"""The standing of an own change that waits. With any other cause it is WITHHELD."""
 
 _IDENTITY = ("type", "bytes", "adler32", "md5")
 """The names of the parts of an identity, in its order."""
@@ -127,25 +125,25 @@ class Difference(NamedTuple):
     owner: str
     """Who decides about it: the home of the scope, or the instance of the RSE."""
     why: str = ""
-    """Why the row is left over or withheld, or why no repair helps."""
+    """Why the row is left over, or why no repair helps."""
+    wait: Optional[Wait] = None
+    """Why the row's value is not published, if this instance may publish it."""
 
     @property
     def resolve(self) -> str:
         """Says what resolves the difference."""
-        if self.standing in (LEFTOVER, WITHHELD):
+        if self.standing == LEFTOVER:
             return self.why
-        if self.standing == UNPUBLISHED:
-            return "the node publishes it"
         if self.standing == OUTRULED:
             return "'nsync explain' says what it waits for, or which statement is preferred"
         if self.standing == DRIFT:
             return self.why or f"'nsync diff --repair' {self._effect_of_repair()}"
-        # What remains is UNHEARD.
-        if isinstance(self.fact, (Scope, Rse)) and self.what == MISSING:
+        if self.standing == UNHEARD and isinstance(self.fact, (Scope, Rse)) and self.what == MISSING:
             return "scopes and RSEs do not leave the namespace by themselves: make it again in Rucio"
-        if self.field == fields.OPENDATA and self.row is None:
+        if self.standing == UNHEARD and self.field == fields.OPENDATA and self.row is None:
             return "open data do not become drafts again: set the state once more in Rucio"
-        return "'nsync bridge audit' lets the node publish what the row says; or change the row back in Rucio"
+        assert self.wait is not None
+        return f"{self.wait.reason}; {self.wait.advice}"
 
     def _effect_of_repair(self) -> str:
         if self.what == EXTRA:
@@ -166,6 +164,7 @@ class Comparison:
         self.charter, self.me = tx.charter, tx.me
         self.sharing = Sharing(tx)
         self.maker = StatementMaker(tx, self.sharing.scopes)
+        self.waits = Waits(tx)
         self.compared = 0
         """How many entries of the catalogue were compared."""
         self.counts: Counter[str] = Counter()
@@ -297,23 +296,27 @@ class Comparison:
         reported = self._without_parked(pairs, counts_them=shared is None)
         # Private values go before the fields are compared, so that none is taken for a difference.
         reported.update(self._without_private(reported))
-        withheld_rows = {(row.fact, row.field): row for row in withheld.of(self.tx.connection, reported)}
         unwritten = changed_fields.fields_of(self.tx.connection, reported)
         findings = self._findings(reported)
         standings = self._standings({finding.statement for finding in findings if finding.statement is not None})
+        judged = [(finding, self._standing_of(finding, standings, pairs[finding.fact], shared)) for finding in findings]
 
-        for finding in findings:
-            fact, field = finding.fact, finding.field
-            standing = self._standing_of(finding, standings, pairs[fact], shared)
+        unpublished = {finding.fact for finding, standing in judged if standing == UNHEARD}
+        waits = {
+            (wait.fact, wait.row and wait.row.field): wait
+            for wait in self.waits.why(Extent(reported, unpublished), OUTGOING)
+        }
+        for (fact, field, _), standing in judged:
             if standing is None:
                 continue
-            withheld_row = withheld_rows.get((fact, shown(field.name)))
-            if standing != DRIFT and withheld_row is not None:
-                standing, why = WITHHELD, f"{withheld_row.reason}; {withheld_row.fix}"
-            else:
-                why = unwritten.get(fact, {}).get(field.name) or ""
-            self.counts[standing] += 1
-            yield Difference(fact, _what_differs(field, pairs[fact]), *field, standing, self.owner(fact), why)
+            # A listed field is withheld for its own reason, whatever else keeps its fact back.
+            wait = None if standing == DRIFT else waits.get((fact, shown(field.name)))
+            if wait is None and standing == UNHEARD:
+                wait = waits[fact, None]
+            kind = standing if wait is None else _STANDING_BY_CAUSE.get(wait.cause, WITHHELD)
+            self.counts[kind] += 1
+            why = unwritten.get(fact, {}).get(field.name) or ""
+            yield Difference(fact, _what_differs(field, pairs[fact]), *field, kind, self.owner(fact), why, wait)
 
     def _without_parked(self, pairs: Mapping[Fact, Pair], counts_them: bool) -> dict[Fact, Pair]:
         """Leaves out the facts that nsync has not written, because they are parked or their state
@@ -344,7 +347,8 @@ class Comparison:
         pair: Pair,
         shared: Optional[Collection[Fact]],
     ) -> Optional[str]:
-        """Returns the standing of a finding, unless it is withheld; None if it is not reported."""
+        """Returns the standing of a finding, with UNHEARD for all that this instance has yet to
+        publish; None if it is not reported."""
         fact, field, statement = finding
         if statement is not None:
             standing = standings[statement]
@@ -354,8 +358,6 @@ class Comparison:
             return None
         if standing == DRIFT and field.name and self._is_local_key(field, pair.entry, pair.row):
             return None
-        if standing == UNHEARD and self._is_pending(fact):
-            return UNPUBLISHED
         return standing
 
     def _is_local_key(self, field: Field, entry: Optional[Entry], row: Optional[Entry]) -> bool:
@@ -438,29 +440,6 @@ class Comparison:
             if says_the_same(own, statement):
                 made_already.add(statement)
         return made_already
-
-    # ---- what is under way
-
-    def _is_pending(self, fact: Fact) -> bool:
-        """Tells whether the node will publish the fact without being asked."""
-        if self._audited is None or self._audited & {scope_of(fact)}:
-            return True
-        return self._outbox is None or fact in self._outbox or any(end in self._outbox for end in ends_of(fact))
-
-    @cached_property
-    def _audited(self) -> Optional[set[Optional[str]]]:
-        """Returns the scopes for which audits are requested; None for all."""
-        asked = set(self.session.execute(select(schema.audit.c.scope)).scalars())
-        return None if None in asked else asked
-
-    @cached_property
-    def _outbox(self) -> Optional[set[Fact]]:
-        """Returns the facts that the outbox names; None if there are too many."""
-        columns = schema.outbox.c
-        if self.session.execute(select(func.count()).select_from(schema.outbox)).scalar_one() > OUTBOX_MAX:
-            return None
-        rows = self.session.execute(select(columns.kind, columns.a, columns.b, columns.c, columns.d).distinct())
-        return facts_in(self.tx, list(map(tuple, rows)))
 
     # ---- leaves
 
