@@ -20,10 +20,16 @@ from tests.support.plugins.repetitions import times
 EACH_ENCODING = pytest.mark.parametrize("is_bulk", [False, True], ids=["singly", "bulk"])
 WALKS = times(1, 14)
 """How many walks visit each world, with each encoding."""
+WAITING_CONTENT = {
+    "container": ["suspend c1, run, set f1, run, reopen c1, attach c1 d2"],
+    "limit": ["reopen c1, attach c1 d2, close c1"],
+}
+"""Histories in which only the content of a record waits: for a peer, a close, or the operator."""
 ALONE = {
     **{world: {"world": world, "is_bulk": False} for world in REPLAYS},
     "taking-back to depth 2": {"world": "taking-back", "depth": 2, "is_bulk": True},
     "two to depth 2": {"world": "two", "depth": 2, "is_bulk": False},
+    "reports": {"world": "container"},
 }
 """The cases that tests/planted runs."""
 
@@ -57,6 +63,16 @@ def test_random_walks_end_as_the_model_says(world, is_bulk, request):
     first_seed = WALKS if is_bulk else 0
     with search_in(world, request, is_bulk) as search:
         require_none(map(search.walk, range(first_seed, first_seed + WALKS)))
+
+
+@pytest.mark.parametrize(
+    "world",
+    [pytest.param(world, marks=() if world in ("container", "limit") else LONG) for world in (*STARTS, *WALKED)],
+)
+def test_what_is_reported_as_in_effect_is_in_the_rows_of_the_peer(world, request):
+    with search_in(world, request, is_bulk=len(world) % 2 == 1) as search:
+        search.checks_reports = True
+        require_none([search.walk(0), *map(search.replay, WAITING_CONTENT.get(world, ()))])
 
 
 @pytest.mark.timeout(3600)

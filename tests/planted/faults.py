@@ -40,6 +40,7 @@ from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting.reasons import Waits
 from nsync.store.catalogue.statements import Statements
 from nsync.store.logs.branches import Branches
 from nsync.store.transaction import Transaction
@@ -618,7 +619,7 @@ FAULTS = (
     ),
     Fault(
         "no row counts as not published yet",
-        method(Comparison, "_is_pending", lambda self, fact: False),
+        method(Waits, "_is_captured", lambda self, fact: False),
         f"{DRIFTS}::test_own_rows_are_never_fixed_and_are_told_from_what_waits_for_the_node",
     ),
     Fault(

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from nsync.curation import provenance
 from nsync.rucio_bridge.drain import accepting, granted_removals, sharing
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.drift import new_grants
+from nsync.rucio_bridge.waiting.reasons import Waits
 from tests.planted.faults import Fault, function, method, wrapped
 
 _SEARCH = "bridge.test_short_histories::test_all_short_histories_end_as_the_model_says"
 _REPLAYS = "bridge.test_short_histories::test_the_known_histories_end_as_the_model_says"
+_REPORTS = "bridge.test_short_histories::test_what_is_reported_as_in_effect_is_in_the_rows_of_the_peer[reports]"
 
 GRANTEE_FAULTS = [
     Fault(
@@ -59,5 +62,15 @@ SHARING_FAULTS = [
         "a container shows only one type",
         method(accepting.HiddenLinks, "_mixed_containers", lambda self: []),
         f"{_REPLAYS}[mixed]",
+    ),
+    Fault(
+        "a report overlooks what is withheld",
+        method(Waits, "_withheld", lambda self, extent, codes, page: iter(())),
+        _REPORTS,
+    ),
+    Fault(
+        "a report overlooks that a peer lacks a change of the content",
+        method(provenance._ContentChanges, "unconfirmed_by", lambda self, peer: iter(())),
+        _REPORTS,
     ),
 ]

@@ -8,6 +8,7 @@ nodes with the model in tests/reference/bridge.py.
     snapshots    saving and restoring a database
     old_node     the node of an older release
     player       one history, and the promises that are checked in it
+    reports      what `nsync did status` says is in effect, against the rows of the peer
     situations   the cases of the rule that histories must reach
     search       all short histories, and random walks
     replays      the histories that have once failed, or that a simpler rule would fail

@@ -78,6 +78,7 @@ def main(opened: ExitStack) -> int:
     for world in options.worlds:
         began_s, failed = time.process_time(), 0
         with search_in(world) as search:
+            search.checks_reports = options.command == "replay" and not options.through
             for failure in failures_of(search, world, options):
                 print(failure, flush=True)
                 failed, exit_code = failed + 1, 1

@@ -23,13 +23,13 @@ from nsync.rucio_bridge.capture.audit import OWN_BRANCH_PAUSE_MS
 from nsync.rucio_bridge.drain import publish_limit
 from nsync.store import withdrawn, withheld
 from nsync.store.sql import lock_waits
-from tests.reference.bridge import DID, LINK, OPEN, REPLICA, Fact, Facts, Model, about, as_shared, names
+from tests.reference.bridge import DID, LINK, OPEN, REPLICA, Fact, Facts, Model, about, as_shared, names, records
 from tests.reference.grantee import Grantee, for_readers_of
 from tests.support.bridge import foreign_links
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import REFUSALS, Instance, install, settle
 from tests.support.databases.polled import ask_for_audit
-from tests.support.histories import acts, facts
+from tests.support.histories import acts, facts, reports
 from tests.support.histories.acts import HOME, OTHER, OTHER_SCOPE, PEER, SCOPE, SECOND, SHARED_SCOPE, USER_ACTS, Act
 from tests.support.histories.members import start_node
 from tests.support.histories.old_node import OldNode
@@ -101,6 +101,8 @@ class Player:
         """The fingerprints of the states that need not be sent to the peer again."""
         self.situations: set[str] = set()
         """Takes the situations that the runs reach."""
+        self.checks_reports = False
+        """Whether each run also checks what `nsync did status` says, which is slow."""
         self._set_model(in_shared_scope=self._in_shared_scopes([SHARED_SCOPE]))
 
     @property
@@ -354,6 +356,8 @@ class Player:
     def run(self, held_at: Optional[str] = None) -> list[Statement]:
         """Lets all nodes work, and checks each promise. Returns the new statements."""
         before = self.now
+        if before.writer == HOME:
+            self._check_reports()
         self._set(held_at=held_at)
         self._run_model()
         self._work()
@@ -373,9 +377,11 @@ class Player:
         if self.checked_states and self.fingerprint() in self.checked_states:
             return stated
         if stated:
+            self._check_reports()
             self._update_peer()
             self._check_readers(PEER)
         self._require_equal("the peer", self.now.rows[PEER], self.model.shared)
+        self._check_reports(has_arrived=True)
         self._check_withheld()
         for instance in self._actors:
             self._check_readers(instance.name)
@@ -485,6 +491,23 @@ class Player:
             self._require_none(
                 f"a reader at {name} lacks", (fact for fact in least - found if fact.kind in (DID, LINK))
             )
+
+    def _check_reports(self, has_arrived: bool = False) -> None:
+        """What the home reports as in effect must be so at the peer. Once all has arrived and
+        nothing waits, it must report so. Each DID is asked for as a small and as a large one."""
+        if not self.checks_reports or self._old_node is not None:
+            return
+        model, peer = self.model, self.instances[PEER]
+        differing = reports.differing(model, self.home, peer)
+        wrong = {did for did, found in differing.items() if any(map(self._is_judged, found))}
+        is_settled = has_arrived and not (wrong or model.late() or model.too_large() or self.now.is_restored)
+        for links_max in (reports.CONTENT_LINKS, 0):
+            for did in reports.said_in_effect(self.home, peer, wrong, links_max):
+                self._require_none(f"{did} is reported as in effect, but the peer differs in", differing[did])
+            if is_settled and self._actors == [self.home] and (links_max or not self.world.is_polled):
+                asked = records(model.shared) | model.withdrawn
+                if silent := asked - reports.said_in_effect(self.home, peer, asked, links_max):
+                    raise BrokenPromise(f"{sorted(silent)} are not reported as in effect")
 
     def _check_withheld(self) -> None:
         listed = {

@@ -61,6 +61,8 @@ class Search(ExitStack):
         self._old_node = self.enter_context(old_node(self._world.release)) if self._world.release else None
         self._databases = self.enter_context(ExitStack())
         self._start: Any = None
+        self.checks_reports = False
+        """Whether the histories also check what `nsync did status` says."""
         self.histories = 0
         """How many histories were checked."""
         self.verbs: set[str] = set()
@@ -80,7 +82,7 @@ class Search(ExitStack):
         self._player = self._new_player()
         for act in (*self._world.start.split(", "), "run"):
             assert self._player.do(act), f"the start of {self._name} cannot {act}"
-        self._player.situations = self.situations
+        self._player.situations, self._player.checks_reports = self.situations, self.checks_reports
         if self._player.snapshots:
             self._start = self._player.save()
         return self._player
