@@ -204,12 +204,12 @@ def _why_unknown(tx: RucioTransaction, did: Did) -> str:
     extent, waits = of_did(tx, did, links_max=0), Waits(tx)
     home, row = tx.charter.home(did.scope), tx.rows.read_states([did]).get(did)
     beginning, is_own = f"no statement about {did} is applied here", tx.charter.is_home(tx.me, did.scope)
-    if withdrawn.among(tx.connection, [did, *extent.above]):
-        return f"{beginning}: it, or a collection that holds it, is withdrawn; see 'nsync did withdrawn'"
 
     # Without a row here, nothing of it can wait to leave. Its content does not keep it back.
     extent, causes = extent._replace(facts={did, *extent.above, *tx.rows.links_above([did])}, is_listed=True), INCOMING
     found = list(islice(waits.why(extent, causes if row is None else causes | OUTGOING), TOLD_MAX))
+    if not found and withdrawn.among(tx.connection, [did, *extent.above]):
+        return f"{beginning}: it, or a collection that holds it, is withdrawn; see 'nsync did withdrawn'"
     if row is not None and not found and _is_meant_to_be_shared(tx, did, extent):
         found = list(waits.why(Extent([did], unpublished=[did]), OUTGOING))
     whose = "the charter delegates its scope to nobody" if home is None else f"its home is {home.name}"

@@ -293,14 +293,16 @@ def test_status_names_every_instance_and_each_reason_is_told_once(tmp_path: Path
         run("conflict", "list", *options, config=config) for options in ([], ["--all"], ["--json"])
     )
     assert {done.returncode for done in (brief, whole, machine)} == {4}
-    assert brief.stdout.splitlines()[:6] == [
+    assert brief.stdout.splitlines() == [
         "parked: is taken here",
         *(f"  scope atlas.{name}, with changeset atlas {name}" for name in "vwx"),
         "  and 2 more (--all lists all)",
+        "  to do: remove the cause. Or 'nsync conflict accept \"atlas v\" --partial' writes the part that fits",
         "2 facts wait for these (--all lists all)",
     ]
-    assert whole.stdout.splitlines()[5:9] == [
+    assert whole.stdout.splitlines()[5:] == [
         "  scope atlas.z, with changeset atlas z",
+        brief.stdout.splitlines()[5],
         "parked: waits for scope atlas.z",
         *(f"  scope atlas.{name}, with changeset atlas {name}" for name in "ab"),
     ]
