@@ -227,6 +227,7 @@ def test_a_failing_changeset_is_named_for_what_it_holds_back(pair):
         retries.note(tx.connection, atlas.bridge.me.author, "out of memory")
     assert "out of memory" in why_unknown(cms, NEW)
     assert "retried-changeset" in printed(cms, conflict_list, "--json")[1]
+    assert "retried-changeset" in [problem.code for problem in status(cms, pair).problems]
 
 
 def test_a_twin_in_the_content_is_named(pair):
