@@ -47,7 +47,7 @@ from nsync.peer_texts import WAITS
 from nsync.records.doi import keys as doi_keys
 from nsync.signing import SigningKey, verify
 from nsync.store import backlog, feed, migrations, restating, schema
-from nsync.store.catalogue import withdrawals
+from nsync.store.catalogue import archives, withdrawals
 from nsync.store.feed import FeedCursor
 from nsync.store.logs import progress
 from nsync.store.logs.progress import Progress
@@ -538,6 +538,13 @@ class Namespace:
         asked = arguments.dids(dids)
         with self._database.reading() as tx:
             return {did: withdrawal.did for did, withdrawal in withdrawals.covering(tx.catalogue, asked).items()}
+
+    def archives_of(self, dids: Iterable[Name]) -> dict[Did, set[Did]]:
+        """Returns those of `dids` that are or were in archives, each with these at any depth. A
+        copy of such an archive has the bytes even of a withdrawn file."""
+        asked = arguments.dids(dids)
+        with self._database.reading() as tx:
+            return archives.ever_around(tx.catalogue, asked)
 
     def urls(self, did: Name) -> list[str]:
         """Returns the addresses at which a file can be read from disk now, as curl and ROOT take

@@ -233,3 +233,14 @@ def test_a_grant_compares_only_its_scope_and_only_once(federation):
             run(pair)
     _, beside_few, beside_many = costs
     assert beside_many < 1.1 * beside_few
+
+
+def test_a_dataset_that_was_erased_before_the_grant_keeps_its_values_at_its_home(federation):
+    atlas, cms = pair = federation[:2]
+    atlas.add_did(*RECORD.names)
+    set_meta(atlas, RECORD, {"campaign": "theirs"})
+    settle(pair)
+    cms.delete_did(*RECORD.names)
+    grant(pair)
+    assert (campaign(atlas), RECORD in atlas.catalogue()) == ("theirs", True)
+    assert str(RECORD) in listed(cms)

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from nsync.curation.withdrawn_data import WithdrawalHolder, WithdrawalReport
     from nsync.rucio_bridge.withdrawal.deleting import DeletedFiles
     from nsync.rucio_bridge.withdrawal.deletion_plan import DeletionPlan
+    from nsync.rucio_bridge.withdrawal.transfers import Transfer
     from nsync.rucio_bridge.withdrawal.withdrawing import Withdrawn
 
 _STAYS_SHARED = "some of its content stays shared: it is in a shared scope, or in other open data"
@@ -73,8 +74,8 @@ def withdraw(
     --delete-files lists the files, and asks for confirmation. It does not delete files that other
     collections need.
 
-    Exit codes: 0 done, 1 failed. It also fails if a DID is still shared, or if a rule or an RSE
-    prevents the deletion of a file.
+    Exit codes: 0 done, 1 failed. It also fails if a DID is still shared, if a rule or an RSE
+    prevents the deletion of a file, or if a transfer may bring one back.
     """
     if undo and (reason or delete_files):
         raise click.UsageError(f"{'--reason' if reason else '--delete-files'} cannot be used with --undo")
@@ -123,7 +124,16 @@ def _deleted_json(plan: DeletionPlan, deleted: DeletedFiles) -> dict[str, Any]:
         "kept_by": deleted.kept_by,
         "undeletable": [{"rse": rse, "why": why} for rse, why in deleted.undeletable.items()],
         "stopped": deleted.stopped,
+        "expired": deleted.expired,
+        "transfers": _transfers_json(deleted.transfers),
     }
+
+
+def _transfers_json(transfers: Iterable[Transfer]) -> list[dict[str, str]]:
+    return [
+        {"did": str(did), "rse": rse, "url": url, "server": server, "job": job}
+        for did, rse, _, url, server, job in transfers
+    ]
 
 
 def _print_content(dids: Iterable[Did], staying: Mapping[Did, str], deleted: Optional[DeletedFiles]) -> None:
@@ -194,7 +204,13 @@ def withdrawn(check: Optional[str], json_: bool) -> None:
 
 def _withdrawals_json(reports: Iterable[WithdrawalReport]) -> list[dict[str, Any]]:
     return [
-        {**report._asdict(), "did": str(report.did), "holders": [holder._asdict() for holder in report.holders]}
+        {
+            **report._asdict(),
+            "did": str(report.did),
+            "holders": [holder._asdict() for holder in report.holders],
+            "transfers": _transfers_json(report.transfers),
+            "archives": list(map(str, report.archives)),
+        }
         for report in reports
     ]
 
@@ -212,6 +228,10 @@ def _print_withdrawals(reports: Iterable[WithdrawalReport]) -> None:
                 f"  your own storage still has files at {', '.join(report.stored_at)}; if they are secret, run:"
                 f" nsync did withdraw --delete-files {quote(str(report.did))}"
             )
+        for transfer in report.transfers:
+            click.echo(f"  a transfer may leave a file without a row: {library.deletion_texts.destination(transfer)}")
+        if report.archives:
+            click.echo(f"  your copy of an archive has its bytes: {some_of(list(map(str, report.archives)))}")
         if report.holds_shared:
             click.echo(f"  {_STAYS_SHARED}; copies of that are not counted")
 

@@ -17,6 +17,7 @@ from nsync.rucio_bridge.withdrawal import deletion_plan, stored_files, withdrawi
 from nsync.rucio_bridge.withdrawal.deleting import DeletedFiles
 from nsync.rucio_bridge.withdrawal.deletion_plan import DeletionChoice, DeletionPlan
 from nsync.rucio_bridge.withdrawal.stored_files import DidRule
+from nsync.rucio_bridge.withdrawal.transfers import Transfer
 from nsync.store import withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.wording import counted, size
@@ -39,6 +40,8 @@ def plan_lines(plan: DeletionPlan) -> Iterator[str]:
         yield f"to withdraw, but not to delete: {did}"
     for rule in plan.rules:
         yield f"rule to end: {rule.id} of {rule.account}, for {rule.did}"
+    for transfer in plan.transfers:
+        yield f"transfer that may still write: {destination(transfer)}"
     yield f"leaving the shared namespace: {counted(len(plan.leaving), 'DID')}"
     for account, rules in _grouped((rule.account, rule) for rule in plan.rules):
         yield f"ending for the account {account}: {counted(len(rules), 'rule')}"
@@ -59,10 +62,31 @@ def plan_warnings(plan: DeletionPlan) -> Iterator[str]:
 
 
 def failure(plan: DeletionPlan, deleted: DeletedFiles) -> str:
-    """Says why the deletion is incomplete; empty if the reaper gets all."""
+    """Says why the deletion is incomplete; empty if the reaper gets all, and nothing can return."""
+    lines = [*_left_to_do(plan, deleted), *_left_to_check(deleted.transfers)]
+    return "the withdrawal stands, but the deletion is incomplete: " + "\n".join(lines) if lines else ""
+
+
+def destination(transfer: Transfer) -> str:
+    """Names the file that a transfer writes, and the job by which FTS knows it."""
+    return f"{transfer.url} at {transfer.rse} (job {transfer.job or 'unknown'} of {transfer.server})"
+
+
+def _left_to_check(transfers: Collection[Transfer]) -> Iterator[str]:
+    if transfers:
+        yield (
+            "nsync cannot tell whether FTS cancels these transfers, or has done so. When their jobs have ended and the"
+            " reaper has run, check each destination, and delete the file if it is there:"
+        )
+        yield from (f"  {destination(transfer)}" for transfer in transfers)
+
+
+def _left_to_do(plan: DeletionPlan, deleted: DeletedFiles) -> list[str]:
     if not (deleted.stopped or deleted.remaining or deleted.undeletable):
-        return ""
+        return []
     causes = list(_hindrances(deleted.kept_by, deleted.undeletable))
+    if deleted.expired:
+        causes.append(f"wait until Rucio's judge has ended these rules with transfers: {', '.join(deleted.expired)}")
     if deleted.stopped:
         causes = [f"it has stopped, since {deleted.stopped}"]
     elif not causes:
@@ -72,13 +96,13 @@ def failure(plan: DeletionPlan, deleted: DeletedFiles) -> str:
     begun = parents & deletion_plan.above(deleted.marked, plan.choice.links) & plan.choice.going
     again = _command("nsync did withdraw --delete-files", plan.choice.named | begun)
     lines = [
-        f"the withdrawal stands, but the deletion is incomplete: {'; '.join(causes)}.",
+        f"{'; '.join(causes)}.",
         f"Replicas are marked already of: {_some(deleted.marked) or 'no file'}. To continue, run:",
         f"    {again}",
     ]
     if spared := deleted.newly_spared:
         lines += [f"That spares {_some(spared)}. To delete these too, run:", f"    {_command(again, spared)}"]
-    return "\n".join(lines)
+    return lines
 
 
 def _hindrances(kept_by: Collection[str], undeletable: dict[str, str]) -> Iterator[str]:

@@ -5,11 +5,17 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from rucio.db.sqla.constants import DIDType
+from sqlalchemy import select
 
 from nsync.core.namespace.keys import Did
 from nsync.importing.writer.items import ImportedDid, ImportedFile
+from nsync.rucio_bridge.capture import outbox
+from nsync.rucio_bridge.capture.captured_tables import CORRECTED
 from nsync.rucio_bridge.drain import new_files
+from nsync.store import schema
 from nsync.store.catalogue import withdrawals
+from tests.support.bridge.foreign_links import make_public
 from tests.support.bridge.importing import ImportSite
 from tests.support.bridge.kept_copies import found, kept, mirror
 from tests.support.bridge.taking_back import withdraw
@@ -97,3 +103,29 @@ def test_a_file_of_two_large_records_is_withdrawn_when_both_are_corrected(site: 
     site.write(*(site.dataset(name, *new, replaced=frozenset(map(site.did, old))) for name in "de"))
     assert reasons(site).keys() == set(old)
     assert site.peer.names(site.scope) == {"d", "e", *new}
+
+
+def test_a_file_stays_while_a_shared_dataset_without_a_state_has_it(site: ImportSite) -> None:
+    site.write(site.dataset("d", "old", "other"), site.dataset("e", "old"))
+    site.home.add_did(site.scope, "c", DIDType.CONTAINER)
+    site.home.attach(site.scope, "c", [(site.scope, "e")])
+    make_public(site.home, site.did("c"))
+    site.home.edit("DELETE FROM dids_opendata WHERE scope = :scope AND name = 'e'", scope=site.scope)
+    site.settle()
+    site.write(site.dataset("d", "new", replaced=frozenset(map(site.did, ("old", "other")))))
+    assert (list(reasons(site)), site.peer.children(site.scope, "e")) == (["other"], {"old"})
+
+
+def test_a_withdrawal_of_the_operator_outlasts_a_correction_that_is_not_yet_stated(site: ImportSite) -> None:
+    site.write(site.dataset("d", "first"))
+    site.settle()
+    site.write(corrected(site, "first", "second"))
+    with site.home.bridge.database.writing_rucio() as tx:
+        waiting = tx.connection.execute(select(schema.outbox).where(schema.outbox.c.kind == CORRECTED)).one()
+    withdraw(site.home, Did(site.scope, "first"), reason="secret")
+    with site.home.bridge.database.writing_rucio() as tx:  # as if the import had committed after that drain
+        outbox.put_in_outbox(tx.connection, [(CORRECTED, waiting.a, waiting.b, waiting.c, waiting.d)])
+    site.write(corrected(site, "second", "first"))
+    assert reasons(site)["first"] == "secret"
+    withdraw(site.home, Did(site.scope, "first"), undo=True)
+    site.settle()

@@ -72,6 +72,7 @@ def test_each_part_checks_again(either, monkeypatch, rest):
 KEPT_BY_STORAGE = {
     "switched off": "UPDATE rses SET availability_delete = false WHERE rse = 'DISK'",
     "no protocol": "UPDATE rse_protocols SET delete_wan = NULL",
+    "staging area": "UPDATE rses SET staging_area = true WHERE rse = 'DISK'",
     "imported": "UPDATE replicas SET lock_cnt = 1",
     "TEMPORARY_UNAVAILABLE": "UPDATE replicas SET state = 'T'",
 }
@@ -85,7 +86,72 @@ def test_an_rse_that_cannot_delete_is_named(federation, cause):
     (named,) = json.loads(done.stdout)["deleted"]["undeletable"]
     assert (done.returncode, named["rse"], cause in named["why"]) == (1, "DISK", True)
     assert done.stderr.count("cannot delete the files at DISK") == 2, "before the question, and at the end"
+    assert cause == "staging area" or when_idle(atlas).stored == {F1}
+
+
+def test_a_deleted_rse_is_named(federation):
+    atlas = world(federation, "f1; d > f1")
+    atlas.edit("UPDATE rses SET deleted = true WHERE rse = 'DISK'")
+    assert [named["rse"] for named in json.loads(delete(atlas, D).stdout)["deleted"]["undeletable"]] == ["DISK"]
+
+
+@pytest.mark.parametrize(("did", "state"), [(F1, "S"), (D, "P")], ids=["suspended", "public"])
+def test_what_becomes_open_data_between_two_parts_stays(federation, monkeypatch, did, state):
+    atlas = world(federation, "f1; d > f1, closed")
+    delete_part = deleting.Deletion._delete_part
+
+    def publishing_first(deletion, part):
+        if part == [F1]:
+            atlas.add_open_data(*did.names)
+            atlas.edit("UPDATE dids_opendata SET state = :state", state=state)
+        return delete_part(deletion, part)
+
+    monkeypatch.setattr(deleting.Deletion, "_delete_part", publishing_first)
+    done = delete(atlas, D)
+    assert (done.returncode, f"{did} is open data" in done.stderr, when_idle(atlas).stored) == (1, True, {F1})
+
+
+@pytest.mark.parametrize("is_locked_first", [True, False])
+def test_a_locked_rule_is_neither_promised_to_end_nor_ended(federation, is_locked_first):
+    def lock():
+        atlas.edit("UPDATE rules SET locked = true")
+
+    atlas = world(federation, "f1; d > f1")
+    rule_id = atlas.add_rule(*D.names)
+    if is_locked_first:
+        lock()
+    done = delete(atlas, D, during_question=lock)
+    answer, question = json.loads(done.stdout)["deleted"], done.stderr.partition("the withdrawal stands")[0]
+    assert (answer["rules"], "these rules keep" in question) == (([], True) if is_locked_first else ([rule_id], False))
+    assert (done.returncode, answer["kept_by"], answer["replicas"]) == (1, [rule_id], 0)
     assert when_idle(atlas).stored == {F1}
+
+
+@pytest.mark.parametrize(
+    ("its_own", "the_datasets", "expected"),
+    [(2090, 2095, 2095), (2095, 2090, 2095), (2090, None, None), (None, 2090, None), (2090, "moved", None)],
+)
+def test_the_rule_of_a_spared_file_lasts_as_long_as_either_did(federation, its_own, the_datasets, expected):
+    atlas = world(federation, "f1; f2, ruled; d > f1 f2, ruled; group:d9 > f2")
+    for name, year in (("f2", its_own), ("d", 2080 if the_datasets == "moved" else the_datasets)):
+        atlas.edit("UPDATE rules SET expires_at = :at WHERE name = :name", name=name, at=year and f"{year}-01-01 00:00")
+    if the_datasets == "moved":
+        atlas.edit("UPDATE rules SET child_rule_id = (SELECT id FROM rules WHERE name = 'f2') WHERE name = 'd'")
+    assert delete(atlas, D).returncode == 0
+    ((expires_at,),) = atlas.query("SELECT expires_at FROM rules")
+    assert (expires_at and int(expires_at[:4])) == expected
+
+
+def test_a_file_that_is_spared_no_longer_is_no_failure(federation):
+    atlas = world(federation, "f1; f2; d > f1 f2; group:d9 > f2")
+    done = delete(atlas, D, during_question=lambda: atlas.detach(*THEIRS.names, [F2.names]))
+    assert (done.returncode, when_idle(atlas).stored) == (0, {F2})
+
+
+def test_a_copy_of_another_members_archive_is_in_the_way(federation):
+    atlas = world(federation, "atlas:f; cms:z > f, ruled")
+    done = delete(atlas, "atlas:f")
+    assert (done.returncode, done.stdout, "atlas:f is also in cms:z.zip" in done.stderr) == (1, "", True)
 
 
 def test_the_advice_continues_in_a_dataset_that_the_reaper_has_detached(federation):

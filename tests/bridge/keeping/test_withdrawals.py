@@ -25,6 +25,7 @@ from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.peers import peer_table, running_nodes
 from nsync.transport.protocol import headers
+from tests.support.bridge.bystanders import Bystanders
 from tests.support.bridge.curating import causes, compare, signed, verdict
 from tests.support.bridge.deletion_worlds import build, parse
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
@@ -239,11 +240,28 @@ def test_a_copy_of_an_archive_is_never_taken_for_nothing_of_its_member(federatio
     atlas, cms, belle2 = federation
     build(atlas, cms, parse("f, packed; z > f; d > z, PUBLIC"))
     mirror(cms, D)
-    for name, expected in (("f", ["cannot tell"] * 2), ("z.zip", ["bytes", "nothing"])):
+    for name, expected in (("f", "cannot tell"), ("z.zip", "nothing")):
         withdraw(atlas, Did(SCOPE, name))
         settle(federation)
         said = holders(atlas, answer_of(cms), answer_of(belle2))
-        assert [said["cms"][0], said["belle2"][0]] == expected
+        assert (said["cms"][0], said["cms"][2], said["belle2"][0]) == ("bytes", 1, expected)
+        assert held_at(cms)[Did(SCOPE, name)] == ("bytes", (Did(SCOPE, "z.zip"),) if name == "f" else ())
+
+
+def held_at(peer):
+    with peer.bridge.database.reading() as tx:
+        return {report.did: (report.holders[0].holds, report.archives) for report in withdrawn_data.of_others(tx)}
+
+
+def test_a_holder_counts_the_bytes_in_an_archive_of_its_user(federation):
+    atlas, cms = pair = federation[:2]
+    atlas.publish_dataset(*D.names)
+    settle(pair)
+    users = Bystanders(cms)
+    users.archive("own.zip", F0)
+    withdraw(atlas, D)
+    settle(pair)
+    assert held_at(cms) == {D: ("bytes", (Did(users.scope, "own.zip"),))}
 
 
 def test_an_old_silent_or_cut_answer_is_never_taken_for_nothing(federation):

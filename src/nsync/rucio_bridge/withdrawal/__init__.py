@@ -9,6 +9,7 @@ own_withdrawals     the withdrawals that an instance of the home learns from the
 deletion_plan       what a deletion takes and spares, and what is in its way
 deleting            carries out that plan
 stored_files        where Rucio's rows have the bytes of files
+transfers           what can bring deleted bytes back
 
 The drain retracts what is listed (`drain/sharing.py`). It reads the parts and the corrections, and
 `withdrawing` starts it. So this file imports nothing.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from rucio.common.types import InternalScope
@@ -14,9 +14,11 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host import late
+from nsync.rucio_access.tables.lookup import utc_now
 from nsync.rucio_access.tables.scope_names import swapped
-from nsync.rucio_bridge.withdrawal import deletion_plan, stored_files
+from nsync.rucio_bridge.withdrawal import deletion_plan, stored_files, transfers
 from nsync.rucio_bridge.withdrawal.deletion_plan import DeletionPlan
+from nsync.rucio_bridge.withdrawal.transfers import Transfer
 from nsync.store.sql.queries import chunks, using_indexes
 from nsync.store.sql.transactions import retried
 
@@ -37,6 +39,9 @@ class DeletedFiles(NamedTuple):
     """The files with a replica that is not marked, and the content that came after the plan."""
     kept_by: list[str]
     """The rules that still protect a file."""
+    expired: list[str]
+    """The rules that Rucio's judge has yet to end."""
+    transfers: list[Transfer]
     undeletable: dict[str, str]
     newly_spared: list[Did]
     """What the question has shown as going, and a new plan would spare."""
@@ -56,6 +61,7 @@ class Deletion:
         self._files_by_rse: dict[str, set[Did]] = {}
         for replica in plan.replicas:
             self._files_by_rse.setdefault(replica.rse.id, set()).add(replica.did)
+        self._expired: set[str] = set()
 
     def run(self, tell: Callable[[str], None]) -> DeletedFiles:
         """Does the parts until one would harm a bystander. Then reads what is left."""
@@ -77,11 +83,14 @@ class Deletion:
         with self._database.reading() as tx, using_indexes(tx.connection):
             replicas = stored_files.replicas_of(tx, self._going)
             unmarked = {replica.did for replica in replicas if replica.is_own and not replica.is_obsolete}
+            locking = {lock.rule_id for lock in stored_files.locks_of(tx, unmarked)}
             return DeletedFiles(
                 len(marked),
                 marked=sorted({did for did, _ in marked}),
                 remaining=sorted(unmarked | (now.going - self._going - self._plan.choice.spared.keys())),
-                kept_by=sorted({lock.rule_id for lock in stored_files.locks_of(tx, unmarked)}),
+                kept_by=sorted(locking - self._expired),
+                expired=sorted(locking & self._expired),
+                transfers=deletion_plan.open_transfers(tx, self._plan.choice),
                 undeletable=stored_files.undeletable(tx, replicas),
                 newly_spared=newly_spared,
                 stopped=stopped,
@@ -107,11 +116,14 @@ class Deletion:
             for lock in locks:
                 if _did_in(lock) not in self._going:
                     _protect(tx, rules[lock.rule_id], lock)
-            for rule_id in rules:
-                late.rule.delete_rule(rule_id, delete_parent=True, session=tx.session)
+            busy = {(transfer.did, transfer.rse_id) for transfer in transfers.submitted(tx, dids)}
+            transferring = {lock.rule_id for lock in locks if (_did_in(lock), lock.rse_id) in busy}
+            _end_rules(tx, rules, transferring)
             # A subscription would give a new DID a rule, which takes the tombstone away.
             tx.connection.execute(update(_DID).where(_among(_DID, part), _DID.is_new).values(is_new=None))
-            return self._mark(tx, dids)
+            marked = self._mark(tx, dids)
+        self._expired |= transferring
+        return marked
 
     def _mark(self, tx: RucioTransaction, dids: set[Did]) -> set[tuple[Did, str]]:
         marked: set[tuple[Did, str]] = set()
@@ -121,6 +133,17 @@ class Deletion:
                 rows = tx.connection.execute(free.where(_among(_REPLICA, some)).values(tombstone=OBSOLETE))
                 marked.update((_did_in(row), rse_id) for row in rows)
         return marked
+
+
+def _end_rules(tx: RucioTransaction, rules: Mapping[str, Any], transferring: set[str]) -> None:
+    """Leaves the rules with submitted transfers to the judge, since Rucio calls FTS when it deletes
+    one. This process may have no certificate for FTS, and holds the write lock."""
+    for rule_id in rules.keys() - transferring:
+        late.rule.delete_rule(rule_id, delete_parent=True, session=tx.session)
+    # These come last: the end of a rule takes the lifetime from the rule that was moved to it.
+    for rule_id in transferring:
+        rules[rule_id].expires_at = utc_now()
+        late.rule.delete_rule(rule_id, purge_replicas=True, soft=True, delete_parent=True, session=tx.session)
 
 
 def _protect(tx: RucioTransaction, rule: Any, lock: Any) -> None:

@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
+from nsync.clocks import wall_ms
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Key, Replica, did_of
@@ -24,8 +25,10 @@ from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.scope_names import KEPT_SCOPE
 from nsync.rucio_bridge import twins
-from nsync.rucio_bridge.withdrawal import own_content, stored_files
+from nsync.rucio_bridge.withdrawal import own_content, stored_files, transfers
 from nsync.rucio_bridge.withdrawal.stored_files import DidRule, StoredReplica
+from nsync.rucio_bridge.withdrawal.transfers import Transfer
+from nsync.store import withdrawn
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.queries import chunks
 
@@ -78,6 +81,8 @@ class DeletionPlan(NamedTuple):
     """The RSEs that cannot delete one of them, each with the reason."""
     elsewhere: list[str]
     """The other instances that have bytes of these files."""
+    transfers: list[Transfer]
+    """The transfers that can bring the bytes back, or may have done so."""
 
 
 def plan(tx: RucioTransaction, named: Collection[Did]) -> DeletionPlan:
@@ -104,7 +109,18 @@ def plan(tx: RucioTransaction, named: Collection[Did]) -> DeletionPlan:
         replicas=[replica for replica in replicas if replica.is_own],
         undeletable=stored_files.undeletable(tx, replicas),
         elsewhere=sorted({rse.instance for rse in rses} - {tx.me.name}),
+        transfers=open_transfers(tx, choice),
     )
+
+
+def open_transfers(tx: RucioTransaction, choice: DeletionChoice) -> list[Transfer]:
+    """Returns the transfers of the files that go, and of those that the reaper has erased since an
+    earlier run."""
+    since_ms = {did: withdrawn.since_ms(tx.connection, did) for did in withdrawn.among(tx.connection, choice.named)}
+    former = {link.child for link in own_content.links_ever(tx, since_ms)}
+    former.update(*(own_content.content_since(tx, did, ms) for did, ms in since_ms.items()))
+    files = choice.going | (former - tx.rows.read_states(former).keys())
+    return transfers.submitted(tx, files) + transfers.forgotten(tx, files, min(since_ms.values(), default=wall_ms()))
 
 
 def choose(tx: RucioTransaction, dids: Collection[Did]) -> DeletionChoice:

@@ -1,0 +1,120 @@
+"""Tests that a withdrawal and its undo do no more and no less than they say (R7.10)."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from nsync.core.namespace.keys import Did
+from nsync.core.namespace.ops import Retract
+from nsync.errors import ConfigError
+from nsync.store import withdrawn
+from nsync.store.catalogue import withdrawals
+from tests.support.bridge import deleting
+from tests.support.bridge.curating import signed
+from tests.support.bridge.deletion_worlds import PRIVATE, build, parse
+from tests.support.bridge.taking_back import taking, withdraw
+from tests.support.databases.instances import settle
+
+D, F1 = Did(PRIVATE, "d"), Did(PRIVATE, "f1")
+
+
+def world(instances, text):
+    build(*instances[:2], parse(text))
+    return instances[0]
+
+
+def listed(at):
+    return {Did(*row) for row in at.query("SELECT scope, name FROM nsync_withdrawn")}
+
+
+def reasons(at):
+    with at.bridge.database.reading() as tx:
+        return {did.name: stated.reason for did, stated in withdrawals.in_effect(tx.catalogue).items()}
+
+
+# ---- what leaves
+
+
+def test_a_withdrawn_collection_holds_no_content_back(federation):
+    atlas = world(federation, "atlas:f; atlas:d > f; atlas:d2 > f")
+    for name in ("d", "d2"):
+        taking(atlas, Did("atlas", name)).withdraw("", with_content=True)
+        assert (Did("atlas", "f") in atlas.catalogue()) == (name == "d")
+
+
+def test_the_plan_knows_what_stays_shared_of_the_spared_content(federation):
+    atlas = world(
+        federation,
+        "f1; f2, PUBLIC; f3; f4; cms:f5; d > f1 f2 f3 f4 f5, PUBLIC; d2 > f3, PUBLIC; d3 > f4",
+    )
+    atlas.edit("UPDATE dids_opendata SET state = 'S' WHERE name = 'd'")
+    before = set(atlas.catalogue())
+    leaving = json.loads(deleting.delete(atlas, D).stdout)["deleted"]["leaving"]
+    gone = {str(did) for did in before.difference(atlas.catalogue()) if isinstance(did, Did)}
+    assert set(leaving) == gone == {f"{PRIVATE}:{name}" for name in ("d", "f1", "f4")}
+
+
+def test_an_unsent_file_of_a_shared_scope_can_be_withdrawn(federation):
+    atlas = federation[0]
+    atlas.add_files("atlas", ["secret"])
+    withdraw(atlas, Did("atlas", "secret"))
+    settle(federation[:2])
+    assert "secret" not in signed(federation[1])
+
+
+def test_a_deletion_refuses_a_name_that_has_no_row(federation):
+    done = deleting.delete(federation[0], F1)
+    assert (done.returncode, "shows no" in done.stderr) == (1, True)
+
+
+def test_an_instance_that_may_not_sign_changes_nothing(federation, monkeypatch):
+    atlas = world(federation, "f1, PUBLIC")
+    monkeypatch.setattr(atlas.bridge.publisher, "may_sign", lambda: False)
+    with pytest.raises(ConfigError, match="may not sign"):
+        withdraw(atlas, F1)
+    assert listed(atlas) == set()
+
+
+def test_a_sidecar_keeps_a_file_that_its_own_shared_dataset_contains(federation, monkeypatch):
+    atlas = world(federation, "f1; d > f1, PUBLIC; cms:d2 > f1")
+    monkeypatch.setattr("nsync.rucio_bridge.withdrawal.withdrawing.is_sidecar", lambda: True)
+    with pytest.raises(ConfigError, match=f"{F1} is in {D}, and"):
+        withdraw(atlas, F1)
+    assert listed(atlas) == set()
+    taking(atlas, F1, D).withdraw("", with_content=False)
+    assert (listed(atlas), atlas.query("SELECT name, state FROM dids_opendata")) == ({F1, D}, [("d", "S")])
+
+
+# ---- reasons
+
+
+def test_a_reason_stays_until_another_is_given_and_is_not_signed_twice(federation):
+    atlas = world(federation, "atlas:f; atlas:d > f")
+    record = taking(atlas, Did("atlas", "d"))
+    record.withdraw("first", with_content=False)
+    record.withdraw("", with_content=True)
+    assert reasons(atlas) == {"d": "first", "f": "first"}
+    frames = atlas.frames()
+    record.withdraw("first", with_content=True)
+    assert atlas.frames() == frames
+    record.withdraw("second", with_content=False)
+    assert reasons(atlas)["d"] == "second"
+
+
+# ---- what a log may end
+
+
+@pytest.mark.parametrize("was_undone", [False, True])
+def test_a_log_ends_no_withdrawal_that_it_has_not_stated(federation, was_undone):
+    atlas = world(federation, "f1, PUBLIC")
+    if was_undone:
+        withdraw(atlas, F1)
+        withdraw(atlas, F1, undo=True)
+    atlas.now_ms += 60_000
+    with atlas.bridge.database.writing() as tx:  # as releases did that had no such statement
+        withdrawn.add(tx.connection, F1, atlas.now_ms)
+    atlas.publish(Retract(withdrawals.key(F1)))
+    settle(federation[:2])
+    assert listed(atlas) == {F1}
