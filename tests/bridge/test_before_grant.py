@@ -244,3 +244,15 @@ def test_a_dataset_that_was_erased_before_the_grant_keeps_its_values_at_its_home
     grant(pair)
     assert (campaign(atlas), RECORD in atlas.catalogue()) == ("theirs", True)
     assert str(RECORD) in listed(cms)
+
+
+def test_later_acts_are_published_unless_they_name_what_was_made_before(pair):
+    atlas, cms = pair
+    grant(pair)
+    cms.set_open_data(SCOPE, "e", doi="10.5072/LATER.1")
+    atlas.add_did(SCOPE, "open")
+    settle(pair)
+    foreign_links.attach(cms, Did(SCOPE, "open"), [Did(SCOPE, "local.skim"), Did(SCOPE, "d.f1")])
+    run(pair)
+    assert ("LATER.1" in signed(cms), atlas.children(SCOPE, "open")) == (True, {"d.f1"})
+    assert {text for text in listed(cms) if text.endswith("in atlas:open")} == {"atlas:local.skim in atlas:open"}

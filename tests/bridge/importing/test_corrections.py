@@ -13,7 +13,7 @@ from nsync.importing.writer.items import ImportedDid, ImportedFile
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.capture.captured_tables import CORRECTED
 from nsync.rucio_bridge.drain import new_files
-from nsync.store import schema
+from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from tests.support.bridge.foreign_links import make_public
 from tests.support.bridge.importing import ImportSite
@@ -128,4 +128,17 @@ def test_a_withdrawal_of_the_operator_outlasts_a_correction_that_is_not_yet_stat
     site.write(corrected(site, "second", "first"))
     assert reasons(site)["first"] == "secret"
     withdraw(site.home, Did(site.scope, "first"), undo=True)
+    site.settle()
+
+
+def test_a_correction_spares_an_unsent_record_and_ends_no_unstated_withdrawal(site: ImportSite) -> None:
+    site.write(site.dataset("d", "old", "secret"))
+    site.settle()
+    with site.home.bridge.database.writing() as tx:  # as releases did that had no such statement
+        withdrawn.add(tx.connection, site.did("secret"), site.home.now_ms)
+    site.write(site.dataset("e", "old"))
+    site.write(corrected(site, "old", "new"))
+    site.write(corrected(site, "new", "secret"))
+    assert site.column(site.home, "nsync_withdrawn", "since_ms").keys() == {"secret"}
+    withdraw(site.home, site.did("secret"), undo=True)
     site.settle()

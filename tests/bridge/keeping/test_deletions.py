@@ -114,7 +114,7 @@ def test_what_becomes_open_data_between_two_parts_stays(federation, monkeypatch,
 @pytest.mark.parametrize("is_locked_first", [True, False])
 def test_a_locked_rule_is_neither_promised_to_end_nor_ended(federation, is_locked_first):
     def lock():
-        atlas.edit("UPDATE rules SET locked = true")
+        atlas.edit("UPDATE rules SET locked = true", "UPDATE replicas SET tombstone = '1970-01-01 00:00:00'")
 
     atlas = world(federation, "f1; d > f1")
     rule_id = atlas.add_rule(*D.names)
@@ -123,7 +123,7 @@ def test_a_locked_rule_is_neither_promised_to_end_nor_ended(federation, is_locke
     done = delete(atlas, D, during_question=lock)
     answer, question = json.loads(done.stdout)["deleted"], done.stderr.partition("the withdrawal stands")[0]
     assert (answer["rules"], "these rules keep" in question) == (([], True) if is_locked_first else ([rule_id], False))
-    assert (done.returncode, answer["kept_by"], answer["replicas"]) == (1, [rule_id], 0)
+    assert (done.returncode, answer["kept_by"], answer["replicas"], answer["undeletable"]) == (1, [rule_id], 0, [])
     assert when_idle(atlas).stored == {F1}
 
 
@@ -137,7 +137,8 @@ def test_the_rule_of_a_spared_file_lasts_as_long_as_either_did(federation, its_o
         atlas.edit("UPDATE rules SET expires_at = :at WHERE name = :name", name=name, at=year and f"{year}-01-01 00:00")
     if the_datasets == "moved":
         atlas.edit("UPDATE rules SET child_rule_id = (SELECT id FROM rules WHERE name = 'f2') WHERE name = 'd'")
-    assert delete(atlas, D).returncode == 0
+    done = delete(atlas, D)
+    assert (done.returncode, "these rules keep" in done.stderr) == (0, False)
     ((expires_at,),) = atlas.query("SELECT expires_at FROM rules")
     assert (expires_at and int(expires_at[:4])) == expected
 
@@ -148,10 +149,17 @@ def test_a_file_that_is_spared_no_longer_is_no_failure(federation):
     assert (done.returncode, when_idle(atlas).stored) == (0, {F2})
 
 
-def test_a_copy_of_another_members_archive_is_in_the_way(federation):
-    atlas = world(federation, "atlas:f; cms:z > f, ruled")
-    done = delete(atlas, "atlas:f")
-    assert (done.returncode, done.stdout, "atlas:f is also in cms:z.zip" in done.stderr) == (1, "", True)
+def test_a_replica_that_comes_during_the_question_is_not_marked(federation):
+    atlas = world(federation, "f1; f2, packed; z > f2; d > f1 f2 z")
+    done = delete(atlas, D, during_question=lambda: atlas.add_files(PRIVATE, [F2.name]))
+    assert (done.returncode, json.loads(done.stdout)["deleted"]["marked"]) == (1, [str(F1), str(ZIP)])
+
+
+def test_subscriptions_pass_over_what_goes_and_nothing_else(federation):
+    atlas = world(federation, "f1; f2; d > f1 f2; group:d9 > f2")
+    atlas.edit("UPDATE dids SET is_new = true")
+    assert delete(atlas, D).returncode == 0
+    assert sorted(atlas.query("SELECT name FROM dids WHERE is_new")) == [("d9",), ("f2",)]
 
 
 def test_the_advice_continues_in_a_dataset_that_the_reaper_has_detached(federation):
@@ -168,6 +176,7 @@ def test_a_spared_member_on_tape_gets_a_rule_like_the_one_that_has_ended(either)
     atlas.edit("UPDATE rses SET rse_type = 'TAPE' WHERE rse = 'DISK'")
     assert (delete(atlas, D).returncode, when_idle(atlas).stored) == (0, {F1})
     assert atlas.query("SELECT name, locked, expires_at FROM rules") == [("f1", False, None)]
+    assert atlas.query("SELECT constituent FROM dids WHERE name = 'f1'") == [(True,)]
 
 
 def test_a_rule_that_waits_for_the_judge_is_no_protection(federation):

@@ -9,6 +9,8 @@ import pytest
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Retract
 from nsync.errors import ConfigError
+from nsync.instance.dialogue import Dialogue
+from nsync.rucio_bridge.withdrawal import unsent, withdrawing
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from tests.support.bridge import deleting
@@ -44,10 +46,32 @@ def test_a_withdrawn_collection_holds_no_content_back(federation):
         assert (Did("atlas", "f") in atlas.catalogue()) == (name == "d")
 
 
+def test_content_leaves_below_a_container_that_stays_unless_it_has_another_home(federation):
+    atlas = world(federation, "atlas:f1; cms:f2; atlas:d > f1 f2; atlas:c > d")
+    record = taking(atlas, Did("atlas", "d"))
+    record.withdraw("", with_content=True)
+    assert {did.name for did in listed(atlas)} == {"d", "f1"}
+    assert record.staying() == {Did("cms", "f2"): "belongs to another home"}
+
+
+def test_content_that_a_node_shares_at_the_last_moment_gets_its_statement(federation, monkeypatch):
+    atlas = world(federation, "atlas:f; atlas:d > f")
+    monkeypatch.setattr(unsent, "shared_among", lambda *_: [])
+    hold_back = withdrawing.hold_back
+
+    def checked(*arguments):
+        hold_back(*arguments)
+        assert listed(atlas) == set()
+
+    monkeypatch.setattr(withdrawing, "hold_back", checked)
+    taking(atlas, Did("atlas", "d")).withdraw("", with_content=True)
+    assert reasons(atlas).keys() == {"d", "f"}
+
+
 def test_the_plan_knows_what_stays_shared_of_the_spared_content(federation):
     atlas = world(
         federation,
-        "f1; f2, PUBLIC; f3; f4; cms:f5; d > f1 f2 f3 f4 f5, PUBLIC; d2 > f3, PUBLIC; d3 > f4",
+        "f1; f2, PUBLIC; f3; f4; atlas:f5; d > f1 f2 f3 f4 f5, PUBLIC; d2 > f3, PUBLIC; d3 > f4 f5",
     )
     atlas.edit("UPDATE dids_opendata SET state = 'S' WHERE name = 'd'")
     before = set(atlas.catalogue())
@@ -64,16 +88,21 @@ def test_an_unsent_file_of_a_shared_scope_can_be_withdrawn(federation):
     assert "secret" not in signed(federation[1])
 
 
-def test_a_deletion_refuses_a_name_that_has_no_row(federation):
-    done = deleting.delete(federation[0], F1)
-    assert (done.returncode, "shows no" in done.stderr) == (1, True)
+def test_a_wrong_name_is_refused_before_anything_is_changed(federation):
+    atlas = world(federation, "f1, SUSPENDED; d; f2, PUBLIC; cms:f3")
+    for done in (deleting.delete(atlas, f"{PRIVATE}:typo"), deleting.withdraw(atlas, D)):
+        assert (done.returncode, "shows no" in done.stderr) == (1, True)
+    assert "only the home" in deleting.withdraw(atlas, F1, "cms:f3").stderr
+    assert (listed(atlas), withdraw(atlas, F1).open_here) == (set(), ())
+    assert "is not withdrawn" in deleting.withdraw(atlas, "--undo", F1, D).stderr
+    assert listed(atlas) == {F1}
 
 
-def test_an_instance_that_may_not_sign_changes_nothing(federation, monkeypatch):
-    atlas = world(federation, "f1, PUBLIC")
-    monkeypatch.setattr(atlas.bridge.publisher, "may_sign", lambda: False)
+def test_an_instance_that_may_no_longer_sign_changes_nothing(federation, monkeypatch):
+    atlas, dialogue = world(federation, "f1, PUBLIC"), Dialogue()
+    dialogue.warn = lambda _: monkeypatch.setattr(atlas.bridge.publisher, "may_sign", lambda: False)
     with pytest.raises(ConfigError, match="may not sign"):
-        withdraw(atlas, F1)
+        taking(atlas, F1, dialogue=dialogue).withdraw("a reason brings a warning", with_content=False)
     assert listed(atlas) == set()
 
 

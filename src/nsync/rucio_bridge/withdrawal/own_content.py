@@ -152,7 +152,7 @@ def _other_versions(tx: RucioTransaction, roots: Collection[Did]) -> dict[Did, s
     named = {mark_in(root.name): root for root in roots}
     datasets = {link.parent for link in attachments_ever(tx, roots)}
     versions = {link.child for link in _history(tx, datasets) if mark_in(link.child.name) in named}
-    existing = tx.rows.read_states(versions.difference(roots))
+    existing = tx.rows.read_states(versions)
     return {did: f"is another version of {named[mark_in(did.name)]}" for did in existing}
 
 
