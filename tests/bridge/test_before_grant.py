@@ -7,8 +7,10 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import text
 
 from nsync.core.charter.verbs import VERB_SETS
-from nsync.core.namespace.keys import Did, Scope
+from nsync.core.namespace.keys import Attribute, Did, Scope
+from nsync.core.namespace.ops import Retract
 from nsync.rucio_bridge import operations
+from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drift import new_grants
 from nsync.rucio_bridge.dry_run import dry_run
 from nsync.store.sql import lock_waits
@@ -244,6 +246,10 @@ def test_a_dataset_that_was_erased_before_the_grant_keeps_its_values_at_its_home
     grant(pair)
     assert (campaign(atlas), RECORD in atlas.catalogue()) == ("theirs", True)
     assert str(RECORD) in listed(cms)
+    # The row is missing, so each field that the home states later would count as removed too.
+    later = [Retract(Attribute(RECORD, "project"))]
+    with cms.bridge.database.reading() as tx:
+        assert BeforeGrant(tx).left_out_of(later) == []
 
 
 def test_later_acts_are_published_unless_they_name_what_was_made_before(pair):

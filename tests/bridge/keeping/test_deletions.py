@@ -200,7 +200,7 @@ def test_the_bytes_at_a_grantee_are_named(federation, was_withdrawn):
         settle(federation)
     done = delete(atlas, dataset)
     assert (done.returncode, json.loads(done.stdout)["deleted"]["elsewhere"]) == (0, ["cms"])
-    assert "also lie at cms" in done.stderr
+    assert ("also lie at cms" in done.stderr, "going from" in done.stderr) == (True, False)
 
 
 def test_a_dataset_is_named_that_loses_the_replica_of_a_grantee_until_the_undo(federation):

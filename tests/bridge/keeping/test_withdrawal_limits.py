@@ -6,17 +6,17 @@ import json
 
 import pytest
 
+from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Retract
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.withdrawal import unsent, withdrawing
-from nsync.store import withdrawn
+from nsync.rucio_bridge.withdrawal import own_content, unsent, withdrawing
 from nsync.store.catalogue import withdrawals
-from tests.support.bridge import deleting
+from tests.support.bridge import deleting, foreign_links
 from tests.support.bridge.curating import signed
 from tests.support.bridge.deletion_worlds import PRIVATE, build, parse
-from tests.support.bridge.taking_back import taking, withdraw
+from tests.support.bridge.taking_back import publish, taking, withdraw
 from tests.support.databases.instances import settle
 
 D, F1 = Did(PRIVATE, "d"), Did(PRIVATE, "f1")
@@ -80,6 +80,30 @@ def test_the_plan_knows_what_stays_shared_of_the_spared_content(federation):
     assert set(leaving) == gone == {f"{PRIVATE}:{name}" for name in ("d", "f1", "f4")}
 
 
+def test_the_content_of_a_private_dataset_leaves_without_its_name(federation):
+    atlas = world(federation, "atlas:f; dsecret > f")
+    assert deleting.delete(atlas, f"{PRIVATE}:dsecret").returncode == 0
+    assert (reasons(atlas), "dsecret" in signed(atlas)) == ({"f": ""}, False)
+
+
+def test_private_twins_neither_add_content_nor_hold_it_back(federation):
+    pair = atlas, cms = federation[:2]
+    world(federation, "f0; f2; f3; f4; d > f0; d9 > f2")
+    foreign_links.grant(atlas, "cms", PRIVATE, (*VERB_SETS["write"], *VERB_SETS["publish"]))
+    settle(pair)
+    cms.bridge.update_grants(["cms"], cms.now_ms)
+    cms.add_scope(PRIVATE)
+    f1, f2, f3, f4 = files = [Did(PRIVATE, f"f{number}") for number in range(1, 5)]
+    cms.add_files(PRIVATE, [file.name for file in files], adler32="00000002")
+    publish(cms, D, files)
+    publish(cms, Did(PRIVATE, "d2"), [f3])
+    foreign_links.make_public(cms, f4)
+    settle(pair)
+    with atlas.bridge.database.reading() as tx:
+        own, needed = own_content.own_content(tx, [D])
+    assert (own, needed) == ({f1: D, f2: D}, {f3: f"is also in {PRIVATE}:d2", f4: "is open data itself"})
+
+
 def test_an_unsent_file_of_a_shared_scope_can_be_withdrawn(federation):
     atlas = federation[0]
     atlas.add_files("atlas", ["secret"])
@@ -135,15 +159,11 @@ def test_a_reason_stays_until_another_is_given_and_is_not_signed_twice(federatio
 # ---- what a log may end
 
 
-@pytest.mark.parametrize("was_undone", [False, True])
-def test_a_log_ends_no_withdrawal_that_it_has_not_stated(federation, was_undone):
+def test_the_undo_of_an_earlier_withdrawal_ends_no_later_one(federation):
     atlas = world(federation, "f1, PUBLIC")
-    if was_undone:
-        withdraw(atlas, F1)
-        withdraw(atlas, F1, undo=True)
+    withdraw(atlas, F1)
+    atlas.edit("UPDATE nsync_withdrawn SET since_ms = since_ms + 30000")  # withdrawn anew, and not stated
     atlas.now_ms += 60_000
-    with atlas.bridge.database.writing() as tx:  # as releases did that had no such statement
-        withdrawn.add(tx.connection, F1, atlas.now_ms)
     atlas.publish(Retract(withdrawals.key(F1)))
     settle(federation[:2])
-    assert listed(atlas) == {F1}
+    assert (reasons(atlas), listed(atlas)) == ({}, {F1})
