@@ -11,7 +11,7 @@ from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Retract
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.withdrawal import own_content, unsent, withdrawing
+from nsync.rucio_bridge.withdrawal import own_content, own_withdrawals, unsent, withdrawing
 from nsync.store.catalogue import withdrawals
 from tests.support.bridge import deleting, foreign_links
 from tests.support.bridge.curating import signed
@@ -165,5 +165,7 @@ def test_the_undo_of_an_earlier_withdrawal_ends_no_later_one(federation):
     atlas.edit("UPDATE nsync_withdrawn SET since_ms = since_ms + 30000")  # withdrawn anew, and not stated
     atlas.now_ms += 60_000
     atlas.publish(Retract(withdrawals.key(F1)))
-    settle(federation[:2])
+    with atlas.bridge.database.writing_rucio() as tx:  # as if that had come from another instance of the home
+        tx.catalogue.changed_withdrawals.add(F1)
+        own_withdrawals.follow_logs(tx)
     assert (reasons(atlas), listed(atlas)) == ({}, {F1})
