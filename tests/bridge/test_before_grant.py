@@ -7,8 +7,10 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import text
 
 from nsync.core.charter.verbs import VERB_SETS
-from nsync.core.namespace.keys import Did, Scope
+from nsync.core.namespace.keys import Attribute, Did, Scope
+from nsync.core.namespace.ops import Retract
 from nsync.rucio_bridge import operations
+from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drift import new_grants
 from nsync.rucio_bridge.dry_run import dry_run
 from nsync.store.sql import lock_waits
@@ -233,3 +235,30 @@ def test_a_grant_compares_only_its_scope_and_only_once(federation):
             run(pair)
     _, beside_few, beside_many = costs
     assert beside_many < 1.1 * beside_few
+
+
+def test_a_dataset_that_was_erased_before_the_grant_keeps_its_values_at_its_home(federation):
+    atlas, cms = pair = federation[:2]
+    atlas.add_did(*RECORD.names)
+    set_meta(atlas, RECORD, {"campaign": "theirs"})
+    settle(pair)
+    cms.delete_did(*RECORD.names)
+    grant(pair)
+    assert (campaign(atlas), RECORD in atlas.catalogue()) == ("theirs", True)
+    assert str(RECORD) in listed(cms)
+    # The row is missing, so each field that the home states later would count as removed too.
+    later = [Retract(Attribute(RECORD, "project"))]
+    with cms.bridge.database.reading() as tx:
+        assert BeforeGrant(tx).left_out_of(later) == []
+
+
+def test_later_acts_are_published_unless_they_name_what_was_made_before(pair):
+    atlas, cms = pair
+    grant(pair)
+    cms.set_open_data(SCOPE, "e", doi="10.5072/LATER.1")
+    atlas.add_did(SCOPE, "open")
+    settle(pair)
+    foreign_links.attach(cms, Did(SCOPE, "open"), [Did(SCOPE, "local.skim"), Did(SCOPE, "d.f1")])
+    run(pair)
+    assert ("LATER.1" in signed(cms), atlas.children(SCOPE, "open")) == (True, {"d.f1"})
+    assert {text for text in listed(cms) if text.endswith("in atlas:open")} == {"atlas:local.skim in atlas:open"}
