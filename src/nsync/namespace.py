@@ -9,6 +9,7 @@ Namespace.of_sidecar(url)                            from another host, to read
 
 from __future__ import annotations
 
+import logging
 import math
 import re
 import warnings
@@ -27,7 +28,7 @@ from nsync.clocks import in_thread, wall_ms
 from nsync.core.catalogue.entries import Conflict, DidEntry, RseEntry
 from nsync.core.catalogue.explain import Explanation
 from nsync.core.catalogue.opendata import unique_name
-from nsync.core.charter.charter import Charter, organisation_of
+from nsync.core.charter.charter import Charter, organisation_of, redactions_in
 from nsync.core.charter.invitation import Invitation
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import JSON_PREFIX
@@ -378,6 +379,8 @@ class Namespace:
             )
         me, _ = self._database.signer()
         with self._database.writing() as tx:
+            if redactions_in(tx.charter).approved:
+                logging.getLogger(__name__).warning("%s", founding.NEEDS_RELEASE)
             return str(founding.invite(tx.connection, me))
 
     def proposals(self) -> dict[str, str]:
@@ -388,8 +391,9 @@ class Namespace:
         with self._database.reading() as tx:
             return joining.open_proposals(tx)
 
-    def approve(self, proposal: str) -> None:
-        """Signs one of the `proposals` with the root key. The gossip sends it. Raises
+    def approve(self, proposal: str, *, stall_older: bool = False) -> None:
+        """Signs one of the `proposals` with the root key. The gossip sends it. A redaction is first
+        checked against the logs here; `stall_older` accepts that it may stall older nodes. Raises
         ConfigError."""
         from nsync.library import joining
 
@@ -400,7 +404,7 @@ class Namespace:
         me, _ = self._database.signer()
         self._database.require_original(self._proxy)
         with self._database.writing() as tx:
-            joining.approve(tx, self._files, me.organisation, proposal)
+            joining.approve(tx, self._files, me.name, proposal, stall_older)
         self._database.wake_gossip()
 
     def rotate_key(self, **gossip: Any) -> None:

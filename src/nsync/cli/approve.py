@@ -1,5 +1,5 @@
-"""`nsync approve`: signs what other organisations ask for: to join, to leave, or to change their
-entry."""
+"""`nsync approve`: signs what other organisations ask for: to join, to leave, to change their
+entry, or to redact old values."""
 
 from __future__ import annotations
 
@@ -11,8 +11,7 @@ import click
 from nsync.cli import library, param_types
 from nsync.cli.options import examples
 from nsync.cli.output import Terminal, as_json
-from nsync.cli.signing import print_states, signs_charter
-from nsync.core.charter import amendments
+from nsync.cli.signing import print_states, signs_charter, stall_older_option
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.requests import Request
 from nsync.federation.signing import Signing
@@ -27,20 +26,29 @@ from nsync.federation.signing import Signing
     help="Sign exactly the request with this id. Needed if a name fits several requests, or if the request"
     " makes further changes.",
 )
+@stall_older_option
 @signs_charter
 def approve(
-    organisations: Sequence[str], proposal: Optional[str], signing: Signing, terminal: Terminal, json_: bool
+    organisations: Sequence[str],
+    proposal: Optional[str],
+    stall_older: bool,
+    signing: Signing,
+    terminal: Terminal,
+    json_: bool,
 ) -> None:
-    """Approve the requests of ORGANISATIONS: to join the federation, to leave it, or to get other
-    prefixes or root keys.
+    """Approve the requests of ORGANISATIONS: to join the federation, to leave it, to get other
+    prefixes or root keys, or to redact old values.
 
     Shows what you sign, and asks. More than half of the members must approve. Without a name, it
     lists the pending requests, each with its id and all that it changes.
 
+    A redaction is signed only if the logs here prove that it removes nothing but old values of that
+    organisation. Without --proposal, its other requests come first.
+
     Exit codes: 0 done, 1 failed.
     """
     if organisations:
-        print_states(library.approval.approve(organisations, signing, terminal, proposal), json_)
+        print_states(library.approval.approve(organisations, signing, terminal, proposal, stall_older), json_)
     elif proposal is not None:
         raise click.UsageError("--proposal needs the name of the organisation; 'nsync approve' lists both")
     else:
@@ -51,7 +59,7 @@ def _print_waiting(known: KnownDocuments, waiting: Sequence[Request], json_: boo
     if json_:
         as_json([{**entry, **_content(request)} for request in waiting for entry in request.entries.values()])
         return
-    missing = {proposal.document.hash: "; ".join(proposal.missing) for proposal in amendments.open_proposals(known)}
+    missing = {proposal.document.hash: "; ".join(proposal.missing) for proposal in known.proposals}
     for request in waiting:
         click.echo(request.text())
         if request.document.hash in missing:

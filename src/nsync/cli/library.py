@@ -37,6 +37,7 @@ if TYPE_CHECKING:
         key_rotation,
         leaving,
         membership,
+        redacting,
         retirement,
         revocations,
         root_keys,

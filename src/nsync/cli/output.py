@@ -87,7 +87,7 @@ class Terminal(Dialogue):
     """Prints what a procedure says, and asks the operator once. With `yes` it does not ask."""
 
     def __init__(self, yes: bool = False) -> None:
-        self._yes = self._has_agreed = yes
+        self.yes = self._has_agreed = yes
 
     def note(self, text: str) -> None:
         click.echo(text, err=True)
@@ -104,14 +104,14 @@ class Terminal(Dialogue):
     def offer(self, question: str) -> Optional[bool]:
         """Asks only at a terminal. Answers that come through a pipe are meant for `confirm`."""
         is_there = sys.stdin is not None and sys.stdin.isatty()
-        return click.confirm(question, err=True) if is_there and not self._yes else None
+        return click.confirm(question, err=True) if is_there and not self.yes else None
 
 
 class AskingOnStderr(Terminal):
     """Asks only at a terminal, and leaves stdout to the answer of the command."""
 
     def confirm(self, question: str) -> None:
-        answer = self._yes or self.offer(question)
+        answer = self.yes or self.offer(question)
         if answer is None:
             raise ConfigError("nothing is changed, since there is no terminal to ask for confirmation; add --yes")
         if not answer:

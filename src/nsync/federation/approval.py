@@ -1,4 +1,5 @@
-"""Signs changes of the charter: an organisation joins, leaves, is expelled, or changes its entry.
+"""Signs changes of the charter: an organisation joins, leaves, is expelled, changes its entry, or
+redacts old values.
 
 Each takes effect when more than half of the members have signed it.
 """
@@ -12,7 +13,7 @@ from nsync.clocks import wall_ms
 from nsync.core.charter import amendments, requests
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
-from nsync.federation import proposals, revocations, stored
+from nsync.federation import proposals, redaction_votes, revocations, stored
 from nsync.federation.signing import Signing, check_competing, sign
 from nsync.federation.stored import DocumentState
 from nsync.instance import config, names
@@ -29,25 +30,33 @@ def pending() -> tuple[KnownDocuments, list[requests.Request]]:
 
 
 def approve(
-    organisations: Sequence[str], signing: Signing, dialogue: Dialogue, proposal: Optional[str] = None
+    organisations: Sequence[str],
+    signing: Signing,
+    dialogue: Dialogue,
+    proposal: Optional[str] = None,
+    stall_older: bool = False,
 ) -> list[DocumentState]:
     """Signs what `organisations` have asked for. `proposal` is the id of a request. It is needed
-    if a name fits several, or if the request has other changes too. Raises ConfigError."""
+    if a name fits several, or if the request has other changes too. `stall_older` accepts that a
+    redaction may stall older nodes. Raises ConfigError."""
     settings = config.read()
     known, waiting = pending()
-    to_approve = _without_departed(known, organisations, dialogue)
+    to_approve = _without_departed(known, waiting, organisations, dialogue)
     if not to_approve:
         return []
 
     # This may be a version that others have signed already, and that has only some of the changes.
     charter = requests.to_sign(known, waiting, to_approve, proposal)
-    changed = amendments.changed_in(charter, known)
+    order = known.new_order(charter)
+    changed = amendments.changed_in(charter, known) if order is None else {order.home}
     left_out = sorted(set(to_approve) - changed)
     for name in left_out:
         dialogue.warn(f"the version that others have signed lacks {name}; approve it when that one is in effect")
 
     with get_engine().connect() as connection:
         proposals.review(connection, known, charter, dialogue)
+        if order is not None:
+            redaction_votes.review(connection, known, charter, settings.me.name, stall_older, dialogue)
     check_competing(known, [charter], settings.me.organisation, signing, dialogue)
     signed = sign(known, [charter], signing, settings.root_key, dialogue)
     (state,) = stored.states(stored.save(get_engine(), signed, settings.key_file, checked=known), [charter])
@@ -61,12 +70,15 @@ def approve(
     return states
 
 
-def _without_departed(known: KnownDocuments, organisations: Sequence[str], dialogue: Dialogue) -> list[str]:
+def _without_departed(
+    known: KnownDocuments, waiting: Sequence[requests.Request], organisations: Sequence[str], dialogue: Dialogue
+) -> list[str]:
     """Returns each of `organisations` once, except those that have left. Reports these."""
+    with_lost_order = {request.order.home for request in waiting if request.order is not None}
     remaining: list[str] = []
     for name in organisations:
         member = known.member(name)
-        if member is not None and member.has_left:
+        if member is not None and member.has_left and name not in with_lost_order:
             dialogue.note(f"{name} has left already")
         elif name not in remaining:
             remaining.append(name)

@@ -127,6 +127,8 @@ def check_competing(
         if _has_signed_before(known, document, organisation):  # the command is only repeated
             continue
         for competitor in splits.competing(known, document):
+            if _gives_way(known, competitor, document):
+                continue
             signed_by = requests.signers(known, competitor.signatures)
             concerned = ", ".join(sorted(amendments.changed_in(competitor, known))) or "another change"
             text = f"{' and '.join(signed_by)} signed another {amendments.title(competitor)}, for {concerned}"
@@ -141,6 +143,15 @@ def check_competing(
                     " one is in effect, and run this again. If it will never be, agree with all members that nobody"
                     " signs it any more, and add --sign-both"
                 )
+
+
+def _gives_way(known: KnownDocuments, competitor: Document, document: Document) -> bool:
+    """Tells whether `competitor` is a redaction that `document` replaces, or that loses against it
+    at every node and is then approved again (R5.10)."""
+    order, own = known.new_order(competitor), known.new_order(document)
+    if order is None or splits.changes_members(known, competitor):
+        return False
+    return document.hash < competitor.hash if own is None else own.home == order.home and own.number > order.number
 
 
 def _has_signed_before(known: KnownDocuments, document: Document, organisation: str) -> bool:
@@ -188,7 +199,8 @@ def _sign_here(
     """Shows documents as a whole, says what they change, and signs them if the operator agrees.
     Every signature of a root key under a charter is made here."""
     for document in made:
-        dialogue.note(f"{amendments.title(document)}:\n{amendments.changes(document, known)}")
+        if known.new_order(document) is None:  # else the list of values must stay beside the question
+            dialogue.note(f"{amendments.title(document)}:\n{amendments.changes(document, known)}")
         known, _ = known.with_documents([document], verify)
     for document in made:  # last, so that the description stands beside the question
         if document.kind == CHARTER and document.body["version"] > 1:

@@ -27,6 +27,7 @@ from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.feed import FeedCursor
 from nsync.store.logs import progress
 from nsync.store.peers import peer_table
+from nsync.store.redaction import blanking
 from nsync.store.sql import named_values
 from nsync.store.transaction import Transaction
 
@@ -98,7 +99,12 @@ def status_report(tx: Transaction) -> PeerStatusReport:
     count = tx.connection.execute(public.where(did.scope == _RECORD.scope, did.name == _RECORD.name)).scalar_one()
     is_busy = progress.has_work(tx.connection, tx.branches) or _cursor(tx) != feed.newest(tx.connection)
     return PeerStatusReport(
-        heads_digest(tx.stored_heads()), pending=1 if is_busy else 0, uncompared=count, incomplete=0, examples=()
+        heads_digest(tx.stored_heads()),
+        pending=1 if is_busy else 0,
+        uncompared=count,
+        incomplete=0,
+        examples=(),
+        redacted=blanking.reported(tx.connection, tx.branches),
     )
 
 

@@ -23,7 +23,7 @@ from nsync.core.charter.documents import Document
 from nsync.core.charter.invitation import Invitation
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
-from nsync.federation import founding, proposals
+from nsync.federation import founding, proposals, redaction_votes
 from nsync.federation.admission import Admission
 from nsync.federation.branch_ends import applied_ends
 from nsync.federation.instance_files import InstanceFiles
@@ -294,8 +294,8 @@ class _Refusing(Dialogue):
         raise ConfigError(f"nothing is signed: {text}")
 
 
-def approve(tx: Transaction, files: InstanceFiles, organisation: str, proposal: str) -> None:
-    """Signs a proposal with the root key. Raises ConfigError."""
+def approve(tx: Transaction, files: InstanceFiles, me: str, proposal: str, stall_older: bool = False) -> None:
+    """Signs a proposal with the root key, at the instance `me`. Raises ConfigError."""
     known = stored.known(tx.connection)
     if proposal in {charter.hex() for charter in known.charter_chain()}:  # the others' votes were enough
         return
@@ -304,7 +304,9 @@ def approve(tx: Transaction, files: InstanceFiles, organisation: str, proposal: 
         raise ConfigError(f"proposal={proposal!r} is not open, or has changed; proposals() lists those that are open")
     charter = chosen.document
     proposals.review(tx.connection, known, charter, _Refusing())
-    check_competing(known, [charter], organisation, Signing(), Dialogue())
+    if chosen.order is not None:
+        redaction_votes.review(tx.connection, known, charter, me, stall_older, Dialogue())
+    check_competing(known, [charter], organisation_of(me), Signing(), Dialogue())
     _sign_and_store(tx.connection, files, [charter])
 
 

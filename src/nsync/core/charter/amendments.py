@@ -7,6 +7,7 @@ import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Optional
 
+from nsync.core.charter import redactions
 from nsync.core.charter.charter import AuthorId, Place, author_id
 from nsync.core.charter.documents import CHARTER, MANIFEST, Document, new_manifest
 from nsync.core.charter.known_documents import KnownDocuments
@@ -17,6 +18,10 @@ from nsync.errors import ConfigError
 
 Ends = Mapping[AuthorId, Sequence[Place]]
 """Stands for the last valid positions on the branches of each author's log."""
+
+COPIED_ORDER_BYTES_MAX = 2 << 10
+"""Up to which size an order of redaction is copied into the next version. Older releases copy any
+field, and their votes count only for the same document. A copy has no effect, and takes room."""
 
 
 def charter_with(known: KnownDocuments, entries: Iterable[ListedEntry]) -> Document:
@@ -32,6 +37,8 @@ def charter_with(known: KnownDocuments, entries: Iterable[ListedEntry]) -> Docum
         "previous": before.hash.hex(),
         "organisations": list(organisations.values()),
     }
+    if len(json.dumps(body.get(redactions.FIELD))) > COPIED_ORDER_BYTES_MAX:
+        del body[redactions.FIELD]
     return Document(CHARTER, body, {})
 
 
@@ -166,4 +173,9 @@ def changes(document: Document, known: KnownDocuments) -> str:
 
 
 def _lines(document: Optional[Document]) -> list[str]:
-    return [] if document is None else json.dumps(document.body, indent=1, sort_keys=True).splitlines()
+    if document is None:
+        return []
+    body = dict(document.body)
+    if (order := document.order) is not None:  # its hashes tell a person nothing
+        body[redactions.FIELD] = f"order {order.number} of {order.home}"
+    return json.dumps(body, indent=1, sort_keys=True).splitlines()

@@ -9,10 +9,11 @@ homes and instances.
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache, partial
 from typing import Callable, NamedTuple, NewType, Optional
 
+from nsync.core.charter.redactions import Redactions
 from nsync.core.namespace.keys import Key, scope_of
 
 AuthorId = NewType("AuthorId", bytes)
@@ -157,6 +158,7 @@ class Charter:
     """The members, including those that have left."""
     hash: bytes = b""
     """The hash of all that it says. Two nodes with an equal hash use the same charter."""
+    _redactions: Redactions = field(default=Redactions(), compare=False, repr=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "_by_author", {key.author: i for i in self.instances for key in i.keys})
@@ -169,7 +171,7 @@ class Charter:
 
     def __reduce__(self) -> tuple[type[Charter], tuple[object, ...]]:
         """Gives `pickle` the fields, without the caches."""
-        return Charter, (self.name, self.version, self.federation, self.organisations, self.hash)
+        return Charter, (self.name, self.version, self.federation, self.organisations, self.hash, self._redactions)
 
     @cached_property
     def instances(self) -> tuple[Instance, ...]:
@@ -227,6 +229,12 @@ class Charter:
         """Tells whether `scope` belongs to the organisation of `instance`."""
         home = self.home(scope)
         return home is not None and home.name == instance.organisation
+
+
+def redactions_in(charter: Charter) -> Redactions:
+    """Returns the values that a charter removes from the logs (R5.10). It is no method, since those
+    of `Charter` are public."""
+    return charter._redactions
 
 
 def _home(organisations: tuple[Organisation, ...], scope: str) -> Optional[Organisation]:

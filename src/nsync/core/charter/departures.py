@@ -81,10 +81,11 @@ def to_sign(known: KnownDocuments, own: ListedEntry, earlier: Sequence[ListedEnt
 
 
 def has_voted(known: KnownDocuments, organisation: str) -> bool:
-    """Tells whether an organisation has signed a proposal for the next version."""
+    """Tells whether an organisation has signed a proposal for the next version. A redaction does
+    not count, since it gives way (`open_orders`)."""
     current = known.charter_chain()[-1].hex()
     following = (proposal for proposal in known.proposals if proposal.document.body.get("previous") == current)
-    return any(organisation not in proposal.asked for proposal in following)
+    return any(organisation not in vote.asked and known.new_order(vote.document) is None for vote in following)
 
 
 def is_needed(known: KnownDocuments, organisation: str) -> bool:

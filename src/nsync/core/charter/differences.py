@@ -12,10 +12,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, Optional
 
+from nsync.core.charter import redactions
 from nsync.core.charter.documents import Document
 from nsync.core.charter.prefixes import ListedEntry, entries_of
 from nsync.core.charter.roots import HEIR, STOLEN
-from nsync.wording import quoted
+from nsync.wording import counted, quoted
 
 _OF_EACH_VERSION = ("version", "previous", "federation", "organisations")
 """The fields of a charter that name its position in the line, and the one that has the entries."""
@@ -56,6 +57,9 @@ def between(before: Document, after: Document) -> list[CharterDifference]:
             differences.append(CharterDifference(name, ["be erased from the charter"]))
 
     general_clauses = list(_clauses(_outside_entries(before), _outside_entries(after), {}))
+    if (order := after.order) is not None and order != before.order:
+        segments = counted(len(order.redactions), "segment")
+        general_clauses.append(f"REDACT old values of {quoted(order.home)} for ever, in {segments} of the logs")
     keeps_order = list(new)[: len(old)] == list(old)  # newcomers are appended
     if not keeps_order:
         general_clauses.append(f"list the organisations in the order {', '.join(new)}")
@@ -70,7 +74,9 @@ def is_same(entry: ListedEntry, other: ListedEntry) -> bool:
 
 
 def _outside_entries(charter: Document) -> dict[str, Any]:
-    return {field: value for field, value in charter.body.items() if field not in _OF_EACH_VERSION}
+    """Leaves out an order of redaction, which stays in effect if a later version lacks it."""
+    described = _OF_EACH_VERSION if charter.order is None else (*_OF_EACH_VERSION, redactions.FIELD)
+    return {field: value for field, value in charter.body.items() if field not in described}
 
 
 def _admission(entry: ListedEntry) -> list[str]:

@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, NamedTuple, Optional, Protocol
 
+from nsync.core.charter import redactions
 from nsync.core.charter.charter import (
     ID_BYTES,
     FederationId,
@@ -91,7 +92,12 @@ class Document:
     @cached_property
     def hash(self) -> bytes:
         """Returns the hash by which other documents name this one."""
-        return hashlib.blake2b(self.signed, digest_size=ID_BYTES, person=b"nsync charter").digest()
+        return document_hasher(self.signed).digest()
+
+    @cached_property
+    def order(self) -> Optional[redactions.Order]:
+        """Returns the order of redaction that a charter has; None if it has none (R5.10)."""
+        return redactions.read_order(self.body.get(redactions.FIELD)) if self.kind == CHARTER else None
 
     def plain(self) -> dict[str, Any]:
         """Returns the document as the JSON value that a file holds."""
@@ -149,6 +155,11 @@ class ManifestBody(NamedTuple):
     def authors(self) -> set[bytes]:
         """Returns the author ids of all keys that it names."""
         return {key.author for instance in self.instances for key in instance.keys}
+
+
+def document_hasher(signed: bytes) -> hashlib.blake2b:
+    """Returns the state of `Document.hash` after these bytes."""
+    return hashlib.blake2b(signed, digest_size=ID_BYTES, person=b"nsync charter")
 
 
 def digest(data: bytes) -> bytes:

@@ -48,6 +48,7 @@ from nsync.core.charter.documents import (
 )
 from nsync.core.charter.lines import Anchor, CharterLines
 from nsync.core.charter.quorum import Proposal, Quorum, has_signed, roots_of
+from nsync.core.charter.redactions import Order, Redactions
 from nsync.errors import ConfigError
 
 NO_CHARTER = (
@@ -256,11 +257,17 @@ class KnownDocuments:
     def _check_room_for_proposal(self, document: Document) -> None:
         proposals_by_root: Counter[bytes] = Counter()
         for proposal in self.proposals:
-            proposals_by_root.update(proposal.document.signatures.keys())
+            if self._share_of(proposal.document) == self._share_of(document):
+                proposals_by_root.update(proposal.document.signatures.keys())
         if all(proposals_by_root[root] >= PROPOSALS_MAX for root in document.signatures):
             raise ConfigError(
                 f"{document.kind}: those who signed it already have {PROPOSALS_MAX} proposals here that lack signatures"
             )
+
+    def _share_of(self, proposal: Document) -> Optional[str]:
+        """Names the room that a proposal takes. Redactions have their own after each version, so
+        that they never hold up a change of the members."""
+        return None if self.new_order(proposal) is None else str(proposal.body["previous"])
 
     def _check_room_for_manifest(self, document: Document, body: ManifestBody, needed: NeededAuthors) -> None:
         used_bytes = min(self._manifest_bytes_of(root) for root in document.signatures)
@@ -397,7 +404,23 @@ class KnownDocuments:
             replace(organisation, instances=self._instances(organisation, body, counted_hashes, counted_authors))
             for organisation in listed
         )
-        return Charter(body.name, body.version, body.federation, organisations, _content_hash(body, organisations))
+        redactions = self.redactions()
+        content_hash = _content_hash(body, organisations, redactions)
+        return Charter(body.name, body.version, body.federation, organisations, content_hash, redactions)
+
+    def redactions(self) -> Redactions:
+        """Returns what the orders of redaction in all valid versions say together (R5.10)."""
+        orders = {version: order for version in self._charters if (order := self._documents[version].order)}
+        of_line = [orders.pop(version) for version in self.charter_chain() if version in orders] if orders else []
+        return Redactions.of(of_line, orders.values())
+
+    def new_order(self, document: Document) -> Optional[Order]:
+        """Returns the order of redaction in a version, unless it is only copied from the version
+        before. That one must be known."""
+        if document.order is None or document.body["version"] == 1:
+            return None
+        before = self._documents[bytes.fromhex(document.body["previous"])]
+        return None if document.order == before.order else document.order
 
     def _outsiders(self, charter: CharterBody) -> list[Organisation]:
         """Returns the organisations that only a competing charter lists. What they sign is void,
@@ -501,13 +524,13 @@ def _verified_signatures(
     return signatures
 
 
-def _content_hash(charter: CharterBody, organisations: Iterable[Organisation]) -> bytes:
+def _content_hash(charter: CharterBody, organisations: Iterable[Organisation], redactions: Redactions) -> bytes:
     """Returns the value of `Charter.hash`."""
     content = []
     for organisation in organisations:
         # The order of a set differs between processes, so the root keys are listed apart.
         content.append((charter.version, replace(organisation, roots=frozenset()), sorted(organisation.roots)))
-    return digest(repr(content).encode())
+    return digest(repr(content).encode() + redactions.digest)
 
 
 def trial_charter(keys: Mapping[str, KeyHolder], urls: Optional[Mapping[str, str]] = None) -> Charter:

@@ -4,6 +4,7 @@
     a proposal for the next version     that proposal
     a proposal that was overtaken       the next version, with those of its changes that are open
     a request to join                   the next version, with the newcomer
+    an order of redaction               the next version, with that order alone (`open_orders`)
 
 The hash of the document is the id of the request. So a request that changes gets another id, and
 two with the same content are one.
@@ -16,10 +17,11 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, Optional
 
-from nsync.core.charter import amendments, departures, differences, prefixes, roots
+from nsync.core.charter import amendments, departures, differences, open_orders, prefixes, roots
 from nsync.core.charter.documents import CHARTER, Document, charter_body, check_succession, config_error_if_malformed
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.prefixes import ListedEntry, entries_of
+from nsync.core.charter.redactions import FIELD, Order
 from nsync.core.charter.votes import Votes
 from nsync.errors import ConfigError
 from nsync.wording import choices, quoted
@@ -53,6 +55,8 @@ class Request(NamedTuple):
     """Where the node of a newcomer will answer, if it has asked at this node."""
     obstacle: Optional[str] = None
     """Says why it cannot be approved."""
+    order: Optional[Order] = None
+    """The redaction that it orders. Then `entries` has the home, whose entry does not change."""
 
     @property
     def id(self) -> str:
@@ -75,7 +79,8 @@ class Request(NamedTuple):
 
 
 def waiting(known: KnownDocuments, joining: Iterable[JoinRequest] = ()) -> list[Request]:
-    """Returns each distinct request once: the open proposals, and then those who are `joining`."""
+    """Returns each distinct request once: the open proposals, then those who are `joining`, and
+    last the redactions."""
     proposals = _open_charters(known)
     documents = {proposal.hash: proposal for proposal in proposals if _is_next(known, proposal)}
     # `setdefault` lets a stored proposal win over an equal one made here, which has no signatures.
@@ -89,7 +94,15 @@ def waiting(known: KnownDocuments, joining: Iterable[JoinRequest] = ()) -> list[
         documents.setdefault(admitting.hash, admitting)
         applicants[admitting.hash] = applicant
     signed = _signed_entries(known)
-    return [_request(known, document, signed, applicants.get(hash_)) for hash_, document in documents.items()]
+    changes = [_request(known, document, signed, applicants.get(hash_)) for hash_, document in documents.items()]
+    return [*changes, *(_redaction_request(known, order) for order in open_orders.waiting(known))]
+
+
+def _redaction_request(known: KnownDocuments, order: Order) -> Request:
+    document = open_orders.version_with(known, order)
+    entries = {order.home: entries_of(document)[order.home]}
+    description = _description(known, document, (), [order.home])
+    return Request(document, entries, signers(known, document.signatures), description, order=order)
 
 
 class _SignedEntry(NamedTuple):
@@ -204,6 +217,8 @@ def check_version(known: KnownDocuments, charter: Document) -> None:
     current, after = known.current_document(), charter_body(charter)
     before, entries = charter_body(current), entries_of(charter)
     check_succession(before, after)
+    if charter.order is not None and charter.body[FIELD] != current.body.get(FIELD):
+        raise ConfigError("it also orders a redaction, which needs a version of its own")
     changed = {difference.organisation for difference in differences.between(current, charter)}
     for member in after.organisations:
         if member.name not in changed:
@@ -264,6 +279,13 @@ def to_sign(known: KnownDocuments, requests: Sequence[Request], names: Sequence[
     fitting = [request for request in requests if not request.entries.keys().isdisjoint(names)]
     if id_ is not None:
         return _chosen_by_id(fitting, names, id_)
+
+    # A redaction has a version of its own, and waits for all other changes. Of several, all members
+    # choose the same one.
+    if all(request.order is not None for request in fitting):
+        return min(fitting, key=lambda request: -len(request.document.signatures)).document
+    fitting = [request for request in fitting if request.order is None]
+    names = [name for name in names if any(name in request.entries for request in fitting)]
 
     # Without an id, the names must determine all that is signed.
     entries = [_only_entry(fitting, name) for name in names]

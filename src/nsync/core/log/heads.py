@@ -135,6 +135,8 @@ class PeerStatusReport(NamedTuple):
     is told only of its own logs. Programs, and nodes up to 0.5.0, send none."""
     unwritten: bool = False
     """Whether any applied change is parked or postponed, also one that `parked` does not name."""
+    redacted: str = ""
+    """The digest of the redactions in its charter, in hex, if it has carried all of them out."""
 
     def for_caller(self, caller: Instance) -> PeerStatusReport:
         """Returns the report as one peer gets it, so that it does not grow with the federation."""

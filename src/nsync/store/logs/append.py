@@ -14,7 +14,7 @@ from typing import Optional
 
 from sqlalchemy import Connection, func, insert, select
 
-from nsync.core.charter.charter import Charter, Verify, organisation_of
+from nsync.core.charter.charter import Charter, Verify, organisation_of, redactions_in
 from nsync.core.log.admission import admit, check_segment
 from nsync.core.log.branches import BRANCHES_MAX, Branch, LogPosition, path_to
 from nsync.core.log.heads import Receipt, Refusal, RefusalCode
@@ -55,7 +55,7 @@ def decode_batch(frames: Sequence[bytes], charter: Charter, verify: Verify) -> t
     segments, refusals = [], []
     for frame in frames:
         try:
-            segment = decode_frame(frame)
+            segment = decode_frame(frame, redactions_in(charter).in_effect)
             check_segment(segment, charter, verify)
             segments.append(segment)
         except RejectedSegment as error:

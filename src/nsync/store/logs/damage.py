@@ -20,7 +20,7 @@ from sqlalchemy.orm import aliased
 from nsync.core.charter.charter import Charter, Place, Verify
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.heads import BEGINNING
-from nsync.core.log.segment import EMPTY, Header, Segment, Tip, body_hash, decode_header, header_hash
+from nsync.core.log.segment import EMPTY, Header, Segment, Tip, decode_header, header_hash
 from nsync.core.namespace.ops import count_ops
 from nsync.errors import DamagedSegment, RejectedSegment
 from nsync.store import schema
@@ -214,6 +214,7 @@ class _BranchCheck:
 
     def __init__(self, connection: Connection, branches: Branches, branch: BranchRow, verify: Verify) -> None:
         self._connection, self._branches, self._branch, self._verify = connection, branches.by_id, branch, verify
+        self._charter = branches.charter
         key = branches.charter.key_of(branch.author)
         self._key = key.key if key is not None else b""
         self._ops = self._read_ops()
@@ -262,7 +263,7 @@ class _BranchCheck:
             raise RejectedSegment(read_log.WRONG_HEADER)
         ops = self._ops_of(header)
         segment = Segment(header, row.header, row.signature, tuple(op.raw for op in ops))
-        if body_hash(segment.ops) != header.body:
+        if not read_log.are_signed(self._charter, header, segment.ops):
             missing = header.n - sum(map(count_ops, segment.ops))
             raise RejectedSegment(f"{missing} of its ops are missing" if missing else read_log.WRONG_OPS)
         stamps = {(op.stamp_ms, op.stamp_logical) for op in ops}

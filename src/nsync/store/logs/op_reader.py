@@ -146,15 +146,16 @@ class OpReader:
 
     def _cache(self, position: LogPosition, op: DecodedOp) -> None:
         if self._bytes + op.size > OPS_BYTES_MAX:
-            self._forget()
+            self.forget()
         self._bytes += op.size
         self._ops[position] = op
 
     def _make_room(self, count: int) -> None:
         if len(self._ops) + count > CACHED_OPS_MAX:
-            self._forget()
+            self.forget()
 
-    def _forget(self) -> None:
+    def forget(self) -> None:
+        """Forgets the cached ops."""
         self._ops.clear()
         self._bytes = 0
 

@@ -18,10 +18,10 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import BigInteger, Connection, Row, bindparam, cast, literal_column, select
 
-from nsync.core.charter.charter import Place, Verify
+from nsync.core.charter.charter import Charter, Place, Verify, redactions_in
 from nsync.core.log.branches import BranchPath, LogPosition, path_to
 from nsync.core.log.heads import BEGINNING, Head, StoredSegment
-from nsync.core.log.segment import Header, body_hash, decode_header, header_hash
+from nsync.core.log.segment import Header, body_hash, decode_header, encode_header, header_hash
 from nsync.core.namespace import codec
 from nsync.errors import DamagedSegment
 from nsync.store import schema
@@ -130,7 +130,7 @@ def segments_after(
         if answer and size + row.size > bytes_max:
             break
         size += row.size
-        ops = signed_ops(connection, row.branch, header)
+        ops = signed_ops(connection, branches.charter, row.branch, header)
         key = branches.charter.key_of(header.author) if verify is not None else None
         if verify is not None and key is not None and not verify(key.key, "segment", row.header, row.signature):
             raise DamagedSegment(header.author, row.branch, header.first, header.last, WRONG_HEADER)
@@ -152,11 +152,18 @@ def ops_of(connection: Connection, branch: int, first: int, last: int) -> tuple[
     return tuple(direct.scalars(connection, _OPS, {"branch": branch, "first": first, "last": last}))
 
 
-def signed_ops(connection: Connection, branch: int, header: Header) -> tuple[bytes, ...]:
+def are_signed(charter: Charter, header: Header, ops: Sequence[bytes]) -> bool:
+    """Tells whether stored ops are those that a header signs, or what an approved redaction has
+    left of them (R5.10)."""
+    body = body_hash(ops)
+    return body == header.body or (header_hash(encode_header(header)), body) in redactions_in(charter).approved
+
+
+def signed_ops(connection: Connection, charter: Charter, branch: int, header: Header) -> tuple[bytes, ...]:
     """Returns the ops of a segment of `branch`. Raises DamagedSegment if they are not the ones that
     its header signs."""
     ops = ops_of(connection, branch, header.first, header.last)
-    if body_hash(ops) != header.body:
+    if not are_signed(charter, header, ops):
         raise DamagedSegment(header.author, branch, header.first, header.last, WRONG_OPS)
     return ops
 
@@ -171,7 +178,7 @@ class OpsAhead:
         self._read: dict[int, tuple[int, tuple[bytes, ...]]] = {}
         """For each branch a seq, and the ops from there on."""
 
-    def signed_ops(self, branch: int, header: Header) -> tuple[bytes, ...]:
+    def signed_ops(self, charter: Charter, branch: int, header: Header) -> tuple[bytes, ...]:
         """Does what the function `signed_ops` does."""
         first, ops = self._read.get(branch, (header.first, ()))
         if not first <= header.first <= header.last < first + len(ops):
@@ -179,7 +186,7 @@ class OpsAhead:
             self._read[branch] = first, ops
         its_ops = ops[header.first - first : header.last - first + 1]
         # The slice is wrong if there is a sheet, which has one row for many numbers.
-        return its_ops if body_hash(its_ops) == header.body else signed_ops(self._connection, branch, header)
+        return its_ops if body_hash(its_ops) == header.body else signed_ops(self._connection, charter, branch, header)
 
 
 def _segments(

@@ -1,0 +1,86 @@
+"""The command `nsync did redact`."""
+
+from __future__ import annotations
+
+from shlex import quote
+from typing import TYPE_CHECKING, Any, Optional
+
+import click
+
+from nsync import exit_codes
+from nsync.cli import library, param_types
+from nsync.cli.options import examples
+from nsync.cli.output import AskingOnStderr, Terminal, as_json
+from nsync.cli.signing import print_states, signs_charter, stall_older_option, states_json
+from nsync.federation.signing import Signing
+from nsync.wording import counted
+
+if TYPE_CHECKING:
+    from nsync.federation.redacting import RedactionReport
+
+
+@click.command(
+    short_help="Remove old values of own DIDs from the logs of all members.",
+    epilog=examples("nsync did redact --dry-run atlas.open:run1", "nsync did redact atlas.open:run1"),
+)
+@click.argument("dids", type=param_types.DID_OR_DOI, nargs=-1, required=True)
+@click.option("--with-content", is_flag=True, help="Include your own DIDs that are or were in these collections.")
+@click.option("--dry-run", is_flag=True, help="Only list the old values, and sign nothing.")
+@stall_older_option
+@signs_charter
+def redact(
+    dids: tuple[str, ...],
+    with_content: bool,
+    dry_run: bool,
+    stall_older: bool,
+    signing: Signing,
+    terminal: Terminal,
+    json_: bool,
+) -> None:
+    """Remove the old open-data documents and JSON values of DIDS (SCOPE:NAME or a DOI) from the
+    logs of all members. This cannot be undone.
+
+    First correct or delete the value in your Rucio: a value that is shown is never removed. Of a
+    withdrawn or erased DID, all values are old. Names, columns, checksums and reasons stay in the
+    logs, and your own rows are not changed.
+
+    The command lists the fields, and asks. More than half of the members must then agree with
+    'nsync approve'. 'nsync did status' shows who has removed the values.
+
+    Exit codes: 0 done, 1 failed, 4 a concurrent value stays in the logs.
+    """
+    named = [library.did_report.did_in(did) for did in dids]
+    dialogue = AskingOnStderr(terminal.yes)
+    plan, states = library.redacting.redact(named, with_content, dry_run, stall_older, signing, dialogue)
+    if json_:
+        listed = {name: value for name, value in plan._asdict().items() if name != "order"}
+        as_json({**listed, "fields": [field._asdict() for field in plan.fields], "signed": states_json(states)})
+    elif plan.order is None:
+        click.echo("there is no further old value to remove; a value that is shown must be corrected in Rucio first")
+    elif dry_run:
+        click.echo("nothing is signed; run this again without --dry-run")
+    else:
+        print_states(states, json_=False)
+        if not all(state.is_in_effect for state in states):
+            click.echo(f"your node notifies the members, and they run: nsync approve {plan.order.home}")
+        for field in plan.fields[:1]:
+            click.echo(f"to see who has removed the values, run: nsync did status {quote(field.did)}")
+    if plan.concurrent:
+        raise SystemExit(exit_codes.ATTENTION)
+
+
+def report_json(report: Optional[RedactionReport]) -> Optional[dict[str, Any]]:
+    """Returns the field `redaction` of `nsync did status --json`."""
+    if report is None:
+        return None
+    return {**report._asdict(), "instances": {name: state._asdict() for name, state in report.instances.items()}}
+
+
+def print_report(report: Optional[RedactionReport]) -> None:
+    """Prints the lines of `nsync did status` about a redaction."""
+    if report is not None and report.waiting:
+        click.echo(f"the redaction of {counted(report.waiting, 'old value')} waits for votes; see 'nsync approve'")
+    if report is not None and report.redacted:
+        click.echo(f"the redaction of {counted(report.redacted, 'old value')} is approved:")
+        for name, (state, why) in sorted(report.instances.items()):
+            click.echo(f"  {name}  {state}: {why}" if why else f"  {name}  {state}")

@@ -1,0 +1,94 @@
+"""Checks an order of redaction before a command or a program signs it (R5.10)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from typing import NamedTuple
+
+from sqlalchemy import Connection
+
+from nsync.core.catalogue.entries import time_of
+from nsync.core.charter import open_orders
+from nsync.core.charter.documents import Document
+from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.redactions import RELEASE_NEEDED, Order
+from nsync.errors import ConfigError
+from nsync.instance.dialogue import Dialogue
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.logs.branches import Branches
+from nsync.store.redaction import orders, peers
+from nsync.store.redaction.old_values import OldValue
+from nsync.wording import counted, quoted
+
+FIELDS_SHOWN_MAX, TIMES_SHOWN_MAX = 50, 5
+"""How many fields a list for people names, and how many times of each."""
+
+
+class OldField(NamedTuple):
+    """A document or JSON key with old values."""
+
+    did: str
+    field: str
+    stated: Sequence[str]
+    """The time at which each value was stated, the oldest first."""
+
+
+def catalogue_of(connection: Connection, known: KnownDocuments) -> Catalogue:
+    """Returns the statements as the newest documents judge them. The node may not have put these
+    in effect yet."""
+    return Catalogue(connection, Branches(connection, known.charter()))
+
+
+def review(
+    connection: Connection, known: KnownDocuments, version: Document, me: str, stall_older: bool, dialogue: Dialogue
+) -> None:
+    """Lists what the order in `version` removes. Raises ConfigError unless it fits into the
+    charter, is right by the logs here, and stalls no older node. `stall_older` accepts the last."""
+    assert version.order is not None
+    catalogue = catalogue_of(connection, known)
+    open_orders.require_room(known, version)
+    dialogue.note(_listing(version.order.home, old_fields(orders.check(catalogue, version.order))))
+    _check_peers(catalogue, version.order, me, stall_older, dialogue)
+
+
+def _listing(home: str, fields: Sequence[OldField]) -> str:
+    lines = [f"These old values of {home} are removed from the logs of all members, for ever:"]
+    for did, field, stated in islice(fields, FIELDS_SHOWN_MAX):
+        more = f" and {len(stated) - TIMES_SHOWN_MAX} more" if len(stated) > TIMES_SHOWN_MAX else ""
+        lines.append(f"{quoted(did)}  {quoted(field)}  stated {', '.join(stated[:TIMES_SHOWN_MAX])}{more}")
+    if len(fields) > FIELDS_SHOWN_MAX:
+        lines.append(f"and {counted(len(fields) - FIELDS_SHOWN_MAX, 'further field')}")
+    return "\n  ".join(lines) if fields else "The values are removed here already. New members need this vote."
+
+
+def old_fields(values: Iterable[OldValue]) -> list[OldField]:
+    """Groups values by their fields. The parts of a large value are left out."""
+    stamps = defaultdict(list)
+    for value in values:
+        if value.field:
+            stamps[str(value.at.did), value.field].append(value.stamp)
+    return [OldField(did, field, list(map(time_of, sorted(its)))) for (did, field), its in sorted(stamps.items())]
+
+
+def _check_peers(catalogue: Catalogue, order: Order, me: str, stall_older: bool, dialogue: Dialogue) -> None:
+    """Raises ConfigError if an order may stall an older node, unless the operator accepts that."""
+    records = peers.records(catalogue, me)
+    unsure = [peer for peer in records if peer.version is None or peers.is_older(peer)]
+    if at_risk := [peer.name for peer in peers.lacking(catalogue, unsure, order.redactions, in_doubt=True)]:
+        risk = (
+            f"it is not known that {', '.join(at_risk)} can redact, or has all segments concerned. A node before"
+            f" nsync {RELEASE_NEEDED} refuses a redacted segment. It waits there, with all logs that have seen the"
+            " segment, and MISSES LATER SUSPENSIONS until it is upgraded"
+        )
+        if not stall_older:
+            raise ConfigError(
+                f"the redaction is not signed: {risk}. Wait until 'nsync peer list' shows it as upgraded or up to date,"
+                " or accept this with --stall-older (in a program: stall_older=True)"
+            )
+        dialogue.warn(risk)
+    if older := [peer.name for peer in records if peers.is_older(peer)]:
+        dialogue.warn(
+            f"until an upgrade to nsync {RELEASE_NEEDED}, {' and '.join(older)} cannot vote, and keeps the values"
+        )

@@ -1,0 +1,8 @@
+"""Removes old values from the logs, when a majority of the members has approved that (R5.10).
+
+old_values     which values may go
+orders         makes an order, and checks it before a vote
+blanking       carries the orders out
+fingerprints   lets a home recognise a removed value in its own rows
+peers          who has carried them out, and whom an order would stall
+"""
