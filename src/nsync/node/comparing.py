@@ -30,6 +30,7 @@ from nsync.rucio_bridge.waiting import parked
 from nsync.store import backlog, comparisons, schema
 from nsync.store.logs import progress
 from nsync.store.parked_codes import POLICIES, BatchKind
+from nsync.store.redaction import blanking
 from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import reading
 from nsync.store.transaction import Transaction
@@ -231,6 +232,7 @@ def status_report_of(
         parked_codes=tuple((cause.changeset, cause.code.value) for cause in causes if POLICIES[cause.code].is_public),
         reached=tuple((author.hex(), applied.get(author, 0)) for author in authors),
         unwritten=bool(connection.scalar(_ANY_PARKED) or backlog.load(connection).waiting_scopes),
+        redacted=blanking.reported(connection, log.branches),
     )
 
 

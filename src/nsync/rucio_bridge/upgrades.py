@@ -21,8 +21,10 @@ from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import imported_marks, read_only, released_rows
 from nsync.rucio_bridge.sums import table as sums
 from nsync.rucio_bridge.waiting.parked import Batch
+from nsync.store import documents
 from nsync.store.catalogue import rules_version
 from nsync.store.records import index as record_index
+from nsync.store.redaction import blanking
 
 
 class UpgradeMoment(Enum):
@@ -53,6 +55,12 @@ def _mark_foreign_rses(tx: RucioTransaction, _is_polled: bool) -> bool:
     return False
 
 
+def _has_unread(connection: Connection) -> bool:
+    """Tells whether an earlier nsync has stored statements or redactions that it could not read."""
+    is_outdated = rules_version.is_outdated(connection) or record_index.must_be_filled(connection)
+    return is_outdated or blanking.is_due(connection, documents.in_effect(connection))
+
+
 UPGRADES = (
     Upgrade(  # first, since the others may write parked batches
         "late rows",
@@ -72,7 +80,7 @@ UPGRADES = (
     Upgrade(
         "newer rules",
         UpgradeMoment.AFTER_PUBLISHING,
-        is_needed=lambda connection: rules_version.is_outdated(connection) or record_index.must_be_filled(connection),
+        is_needed=_has_unread,
         list_changes=lambda tx, _: tx.upgrade() > 0 or bool(tx.catalogue.changed_withdrawals),
     ),
     Upgrade(

@@ -14,7 +14,7 @@ from typing import Optional
 
 from sqlalchemy import Connection
 
-from nsync.core.charter.charter import ID_BYTES, Charter
+from nsync.core.charter.charter import ID_BYTES, Charter, redactions_in
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments, NeededAuthors
 from nsync.core.charter.lines import Anchor
@@ -93,6 +93,20 @@ def hash_in_effect(connection: Connection) -> Optional[bytes]:
     """Returns the hash of the charter by which the logs are judged."""
     hashes = named_values.read(connection, _HASHES)
     return None if hashes is None else hashes[:ID_BYTES]
+
+
+def is_in_effect(connection: Connection, charter: Charter) -> bool:
+    """Tells whether the logs are judged by `charter`, or by no stored one."""
+    if hash_in_effect(connection) in (None, charter.hash):
+        return True
+    stored = in_effect(connection)  # the hash that an older release has stored leaves out redactions
+    return stored is not None and stored.hash == charter.hash and bool(redactions_in(stored).in_effect)
+
+
+def renew_hash(connection: Connection) -> None:
+    """Replaces the hash that an older release has stored for a charter with redactions."""
+    if (charter := in_effect(connection)) is not None and (hashes := named_values.read(connection, _HASHES)):
+        named_values.write(connection, _HASHES, charter.hash + hashes[ID_BYTES:])
 
 
 def has_newer(connection: Connection) -> bool:

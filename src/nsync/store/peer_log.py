@@ -17,7 +17,7 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, Engine
 
-from nsync.core.charter.charter import Charter, Place, Verify
+from nsync.core.charter.charter import Charter, Place, Verify, redactions_in
 from nsync.core.charter.documents import decode
 from nsync.core.log.heads import Head, Receipt, Refusal, RefusalCode, StoredSegment, refusal_lines
 from nsync.core.log.segment import Segment
@@ -164,11 +164,14 @@ class PeerLog:
 
     def receive(self, frames: Sequence[bytes], sender: str) -> Receipt:
         """Verifies `frames` and stores the new segments. They are durable when this returns."""
+        redactions = redactions_in(self.charter)
         segments, refused = self._verified(frames)
         failpoint("receive-verified")
         received = Receipt(0, ())
         if segments:
             with self._writing() as tx:
+                if redactions_in(tx.charter).digest != redactions.digest:  # another thread has adopted them
+                    segments, refused = decode_batch(frames, tx.charter, self._verify)
                 received = tx.store(segments)
                 failpoint("receive-before-commit")
             failpoint("receive-after-commit")
@@ -197,5 +200,5 @@ class PeerLog:
 def require_charter(connection: Connection, charter: Charter) -> None:
     """Raises CharterChanged if another charter is in effect in the database now. This process would
     write by the rules of the old one."""
-    if documents.hash_in_effect(connection) not in (None, charter.hash):
+    if not documents.is_in_effect(connection, charter):
         raise CharterChanged("another charter or manifest is in effect in this database now; start again with it")

@@ -157,7 +157,7 @@ def _void_changesets(branches: Branches, ends: Sequence[LogPosition]) -> list[_C
 
 def _ops(tx: Transaction, changeset: _Changeset) -> Iterator[bytes]:
     for branch, header in changeset:
-        yield from read.signed_ops(tx.connection, branch, header)
+        yield from read.signed_ops(tx.connection, tx.charter, branch, header)
 
 
 def _seen_by(tx: Transaction, changeset: _Changeset) -> list[LogPosition]:

@@ -35,7 +35,7 @@ from nsync.core.namespace.ops import encode_revoke
 from nsync.crdt.clock import AHEAD_MS_MAX, Stamp, next_stamp
 from nsync.errors import RejectedSegment, during
 from nsync.failpoints import failpoint
-from nsync.store import feed, schema
+from nsync.store import documents, feed, schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.acknowledgements import requested_closes
 from nsync.store.catalogue.catalogue import Catalogue
@@ -46,6 +46,7 @@ from nsync.store.logs.deps import ChangesetEnd, dependable, note_early
 from nsync.store.logs.stamps import signing_ms
 from nsync.store.logs.waiting import StoredChangeset, WaitingChangesets, has_seen
 from nsync.store.records import index as record_index
+from nsync.store.redaction import blanking
 from nsync.store.update.rebuild import rebuild
 from nsync.store.update.updater import Updater, adopt
 
@@ -262,12 +263,17 @@ class Transaction:
         if rules_version.is_outdated(self.connection):
             Updater(self.catalogue).update({})
             feed.add_changes(self.catalogue, "an upgrade of nsync")
+        if blanking.is_due(self.connection, self.charter):
+            blanking.carry_out(self.catalogue)
+            documents.renew_hash(self.connection)
+            feed.add_changes(self.catalogue, "a redaction")
         return len(self.catalogue.changes)
 
     def adopt(self, charter: Charter) -> int:
         """Changes to a new version of the charter. Returns how many entries change by it
         (`Catalogue.changes`)."""
         adopt(self.catalogue, charter)
+        blanking.carry_out(self.catalogue)
         feed.add_changes(self.catalogue, f"charter version {charter.version}")
         return len(self.catalogue.changes)
 

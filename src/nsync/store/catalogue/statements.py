@@ -352,6 +352,11 @@ class Statements:
             )
         ]
 
+    def ever_about(self, dids: Collection[Did]) -> set[LogPosition]:
+        """Returns all applied ops that may be about `dids` themselves, or about their fields."""
+        rows = self._index_rows("a.branch, a.seq", "a.node = s.x", [(self.hashes.node(did), 0) for did in dids])
+        return {LogPosition(*row) for row in rows} | self.of_packed(dids)
+
     def at(self, index_keys: Collection[IndexKey]) -> set[LogPosition]:
         """Returns the positions of the ops that are listed under `index_keys`."""
         return {LogPosition(*row) for row in self._index_rows("a.branch, a.seq", _AT_KEY, index_keys)}

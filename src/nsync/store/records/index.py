@@ -70,6 +70,12 @@ def clear(connection: Connection) -> None:
     connection.execute(delete(schema.named_value).where(schema.named_value.c.name == _UNINDEXED))
 
 
+def drop_deleted_words(connection: Connection) -> None:
+    """Removes the words of earlier values from SQLite's tables, which keep them for a while."""
+    if connection.dialect.name == "sqlite":
+        connection.exec_driver_sql(f"INSERT INTO {WORDS} ({WORDS}) VALUES ('optimize')")  # noqa: S608 - a constant
+
+
 def is_behind(connection: Connection) -> bool:
     """Tells whether the index lacks records, because the tables were upgraded."""
     return named_values.read(connection, _UNINDEXED) is not None

@@ -53,7 +53,7 @@ class Updater:
         for (branch, header), positions in zip(changeset.segments, deps):
             newly_seen = self.branches.extend_past(branch.id, header.first, positions)
             self._affected.add_seen(branch, newly_seen)
-            ops = self._signed_ops(branch.id, header)
+            ops = self._signed_ops(self.branches.charter, branch.id, header)
             with collector_paused():
                 indexer.index_segment(branch, header, ops)
             ends_part = header.commit or indexer.statement_count >= PART_STATEMENTS

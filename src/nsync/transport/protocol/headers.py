@@ -31,7 +31,7 @@ _VERSION = re.compile(r"[0-9][0-9A-Za-z.+!_-]{0,63}")
 _DIGEST = re.compile(r"[0-9a-f]{32}")
 _CAUSE = re.compile(r"[0-9A-Za-z._-]{1,64}")
 _SHORT_DIGEST = re.compile(r"[0-9a-f]{16}")
-_OPTIONAL = ("parked", "parked_codes", "withdrawn", "reached", "unwritten")
+_OPTIONAL = ("parked", "parked_codes", "withdrawn", "reached", "unwritten", "redacted")
 _COUNTS = ("pending", "uncompared", "incomplete")
 
 
@@ -99,6 +99,7 @@ def decode_status_report(text: str) -> Optional[PeerStatusReport]:
         withdrawn=_holdings_in(fields.get("withdrawn")),
         reached=tuple(map(tuple, fields.get("reached", ()))),
         unwritten=bool(fields.get("unwritten")),
+        redacted=fields["redacted"] if _matches(_DIGEST, fields.get("redacted")) else "",
     )
 
 
