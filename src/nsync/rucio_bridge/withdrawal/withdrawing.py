@@ -22,7 +22,7 @@ from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
 from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.waiting import parked
-from nsync.rucio_bridge.withdrawal import undone_state, withdrawal_parts
+from nsync.rucio_bridge.withdrawal import redacted_rows, undone_state, withdrawal_parts
 from nsync.rucio_bridge.withdrawal.own_content import shared_among
 from nsync.rucio_bridge.withdrawal.unsent import hold_back, is_withdrawable, release_content
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartPlan
@@ -66,6 +66,7 @@ def check(
                 _require_right(tx, publisher, did)
                 if is_undo:
                     _require_withdrawn(tx, did)
+                    redacted_rows.require_corrected(tx, did)
                 else:
                     _require_known(tx, did, even_private)
             except ConfigError as error:
