@@ -67,6 +67,8 @@ class ChangedFields:
         self._has_unwritten = not query_cache.is_known_empty(tx.connection, schema.unwritten)
         self._later: dict[Fact, set[str]] = {}
         """The changed fields among _LATER, for each DID that had a row."""
+        self._documents_before: dict[Fact, Optional[str]] = {}
+        """The replaced documents with private keys. They may be redacted (R5.10)."""
         self.unpublished_suspensions: set[Did] = set()
         """The DIDs that stay SUSPENDED, and whose rows the next drain must read."""
         self.unpublished: Collection[Fact] = ()
@@ -78,6 +80,9 @@ class ChangedFields:
             targets = {fact: self._repairs(entry, rows.get(fact)) for fact, entry in part.items()}
         else:
             targets = self._with_only_changed_fields(part, rows)
+        for did, was in part.before.items() if self._tx.private.patterns else ():
+            if isinstance(was, DidEntry) and self._tx.private.in_document(was.opendata_meta):
+                self._documents_before[did] = was.opendata_meta
         kept = self._with_private_values(targets, rows)
         self._log_private(part, targets, kept)
         written = istape.as_written(self._tx.rows, kept)
@@ -133,6 +138,7 @@ class ChangedFields:
         if not private:
             return {}
         stated = stated_private_keys(self._tx, did)
+        stated += self._tx.private.in_document(self._documents_before.get(did)).items()
         return {key: value for key, value in private.items() if (key, value) not in stated}
 
     def _log_private(self, part: ChangedEntries, targets: RowTargets, kept: RowTargets) -> None:
