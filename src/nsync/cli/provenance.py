@@ -8,7 +8,7 @@ from typing import Optional
 
 import click
 
-from nsync.cli import library, param_types, texts
+from nsync.cli import library, param_types, redact, texts
 from nsync.cli.did import confirm, hide, kept, list_, release, unhide, withheld
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
@@ -93,22 +93,25 @@ def did_status(did: str, limit: int, json_: bool) -> None:
     (signed)" counts those for which a signature of that instance proves it. The lines below the
     table say whether DID is suspended, whether it is complete here, why each change waits, and
     what to do next. A --limit above 1000 also lets that much content be compared row by row.
+    After 'nsync did redact', they also say who has removed the old values.
 
     Exit codes: 0 done, 1 failed, or there are no statements.
     """
     report = library.did_report.status(library.did_report.did_in(did), limit)
+    redaction = library.redacting.report(report.did)
     if json_:
-        as_json(report.as_json())
+        as_json({**report.as_json(), "redaction": redact.report_json(redaction)})
         return
     texts.did_table(report).print(texts.did_title(report))
     for line in texts.did_lines(report):
         click.echo(line)
+    redact.print_report(redaction)
     if report.cut:
         click.echo(f"older changesets are left out (--limit, now {limit} ops)")
 
 
 @click.group(
-    commands=[list_, did_status, withheld, hide, unhide, withdraw, withdrawn, kept, release, confirm],
+    commands=[list_, did_status, withheld, hide, unhide, withdraw, withdrawn, redact.redact, kept, release, confirm],
     epilog=examples("nsync did list --home atlas", "nsync did status atlas.open:run1"),
 )
 def did() -> None:

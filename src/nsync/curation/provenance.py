@@ -36,8 +36,12 @@ from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END
 from nsync.store.catalogue.withdrawals import is_reason
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.progress import believed_heads
+from nsync.store.redaction import orders
 
 _ABOUT, _SEGMENT = schema.about.c, schema.segment.c
+
+REDACTED = "redacted"
+"""Stands for a value that was removed from the logs."""
 
 
 class StatementReport(NamedTuple):
@@ -108,6 +112,8 @@ def statement_reports(state: Catalogue, history: DidHistory) -> list[StatementRe
     for key in history.keys:
         for (statement, _), line in zip(state.history(key), state.explain(key).lines):  # both have the same order
             if statement.position in by_position:
+                if _is_redacted(state, statement.position, key):
+                    line = line._replace(said=REDACTED)
                 words = _in_words(key, statement.slot, line)
                 report = StatementReport(
                     line.author, line.seq, line.time, key, line.said, line.outcome, line.standing, words
@@ -117,6 +123,12 @@ def statement_reports(state: Catalogue, history: DidHistory) -> list[StatementRe
     for of_op in by_position.values():
         reports += sorted(of_op, key=lambda report: str(report.about))
     return reports
+
+
+def _is_redacted(state: Catalogue, position: LogPosition, key: Key) -> bool:
+    if not isinstance(key, Attribute):
+        return False
+    return orders.is_redacted(state, position, {key, Attribute(key.fact, large_values.large_field(key.field))})
 
 
 def _in_words(key: Key, slot: Slot, line: StatementLine) -> str:

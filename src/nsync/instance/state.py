@@ -8,6 +8,7 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Connection
 
 from nsync import exit_codes
+from nsync.core.charter import open_orders
 from nsync.core.charter.amendments import open_proposals, title
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, PeerStatusReport, heads_digest
@@ -173,9 +174,12 @@ def _read_nodes(connection: Connection, now_ms: int) -> _Nodes:
 
 def _missing_signatures(connection: Connection, organisation: str) -> list[str]:
     """Says who has yet to sign each open proposal that does not wait for `organisation`."""
+    known = documents.known(connection)
+    redactions = {open_orders.version_with(known, order).hash for order in open_orders.waiting(known)}
+    proposals = [*open_proposals(known), *(one for one in known.proposals if one.document.hash in redactions)]
     return [
         f"{title(proposal.document)} still needs the signature of {' or '.join(proposal.asked)}"
-        for proposal in open_proposals(documents.known(connection))
+        for proposal in proposals
         if organisation not in proposal.asked
     ]
 

@@ -55,7 +55,7 @@ class PeerReport(NamedTuple):
             **{
                 name: value
                 for name, value in status_report._asdict().items()
-                if name not in ("parked_codes", "withdrawn", "reached", "unwritten")
+                if name not in ("parked_codes", "withdrawn", "reached", "unwritten", "redacted")
             },
             "applied": status_report.applied.hex(),
             "examples": [{"did": did, "cause": cause} for did, cause in status_report.examples],

@@ -268,7 +268,10 @@ def approvals(subject: Subject) -> Iterator[Fault]:
         if request.obstacle is not None:
             continue
         what, askers = title(request.document), " and ".join(request.entries)
-        if not request.proposers:
+        if request.order is not None:
+            if organisation not in request.proposers and not subject.has_left:
+                yield Fault(f"{what} needs the signature of {organisation}, to redact old values of {askers}")
+        elif not request.proposers:
             yield Fault(f"{askers} asks to join the federation")
         elif request.document.hash in awaiting_us or (organisation not in request.proposers and not subject.has_left):
             yield Fault(f"{what} needs the signature of {organisation}, for {askers}")
