@@ -22,6 +22,7 @@ from tests.planted.guest_faults import GUEST_FAULTS
 from tests.planted.keeping_faults import KEEPING_FAULTS
 from tests.planted.log_faults import LOG_FAULTS
 from tests.planted.public_faults import PUBLIC_FAULTS
+from tests.planted.redaction_faults import REDACTION_FAULTS
 from tests.planted.sharing_faults import GRANTEE_FAULTS, SHARING_FAULTS
 from tests.planted.storage_faults import STORAGE_FAULTS
 from tests.planted.twin_faults import TWIN_FAULTS
@@ -43,6 +44,7 @@ ALL = [
     *VERIFY_FAULTS,
     *PUBLIC_FAULTS,
     *FOLLOWER_FAULTS,
+    *REDACTION_FAULTS,
 ]
 FAULT_BY_TEST = {fault.caught_by: fault for fault in ALL}
 TIME_OUTS = (TimedOut, TimeoutError, asyncio.TimeoutError, subprocess.TimeoutExpired)
@@ -92,7 +94,7 @@ def is_caught(test: Callable[[], None]) -> bool:
 
 @pytest.mark.parametrize(
     "fault",
-    sampled([*DELETION_FAULTS[:3], *GRANTEE_FAULTS, *PRIVATE_VALUE_FAULTS, *TWIN_FAULTS], ALL),
+    sampled([*DELETION_FAULTS[:3], *GRANTEE_FAULTS, *PRIVATE_VALUE_FAULTS, *TWIN_FAULTS, *REDACTION_FAULTS], ALL),
     ids=lambda fault: f"{fault.name} -> {fault.caught_by}",
 )
 def test_a_planted_fault_is_caught(

@@ -27,6 +27,7 @@ WITHOUT_A_COMMAND = {
     *("unshared-metadata", "absent-scope", "pooler", "open-redirect", "peer-stalled", "unknown-state"),
     "unguarded-server",
     "overlapping-rse",
+    "redaction",
 }
 WITH_PIP = {"mixed-releases"}
 """Its command installs packages, so tests/integration/library/test_installation.py runs it."""

@@ -1,0 +1,143 @@
+"""Tests what a redaction does to the rows of Rucio at the home and at peers (R5.10)."""
+
+from __future__ import annotations
+
+import pytest
+
+from nsync.core.charter import open_orders
+from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
+from nsync.federation import redacting, redaction_votes
+from nsync.store import documents
+from tests.support.bridge.curating import delete_meta, keep_private, keys_of, record_of, set_meta, set_open_data
+from tests.support.bridge.kept_copies import mirror
+from tests.support.bridge.restoring import adopt, machines  # noqa: F401 - a fixture
+from tests.support.bridge.taking_back import withdraw
+from tests.support.charters import signed
+from tests.support.databases.instances import everything, settle
+from tests.support.fixed_keys import ROOTS, charter_document, known
+
+pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either", ["postgresql"], indirect=True)]
+
+RECORD = Did("atlas.private", "d")
+FILES = [Did(RECORD.scope, f"d.f{number}") for number in range(3)]
+ADDRESS = "zq7person"
+
+
+@pytest.fixture
+def pair(either):
+    """Provides atlas and cms, with the address in a large document and in a key of each DID."""
+    atlas, _ = pair = either[:2]
+    adopt(pair, charter_document())
+    atlas.publish_dataset(*RECORD.names)
+    settle(pair)
+    set_open_data(atlas, RECORD, meta={"title": f"by {ADDRESS}", "abstract": "y " * 40_000})
+    for did in (RECORD, *FILES):
+        set_meta(atlas, did, {"contact": ADDRESS})
+    settle(pair)
+    return pair
+
+
+def tables_with_address(at):
+    return {table for table, rows in everything(at).items() if ADDRESS in repr(rows).lower()}
+
+
+def plan(at):
+    with at.bridge.database.reading() as tx:
+        before = documents.known(tx.connection)
+        return redacting.plan_of(tx, redaction_votes.catalogue_of(tx.connection, before), before, [RECORD], True)
+
+
+def with_order(at, voters=("atlas", "cms")):
+    """Returns all documents, with the next order and these votes."""
+    with at.engine.connect() as connection:
+        before = documents.known(connection)
+    version = open_orders.version_with(before, plan(at).order)
+    return known([signed(version, [ROOTS[name] for name in voters])], before).text()
+
+
+def correct(atlas):
+    set_open_data(atlas, RECORD, meta={"title": "right"})
+    for did in (RECORD, *FILES):
+        delete_meta(atlas, did, "contact")
+
+
+def test_a_restored_home_does_not_publish_again_what_its_backup_had_signed(pair, machines):  # noqa: F811
+    atlas, cms = pair
+    backup = machines.back_up(atlas)
+    correct(atlas)
+    with pytest.raises(ConfigError, match="not published yet"):
+        plan(atlas)
+    settle(pair)
+    adopt(pair, approved := with_order(atlas))
+    assert tables_with_address(atlas) == tables_with_address(cms) == set()
+
+    restored = machines.start(backup, atlas)
+    assert {"nsync_op", "did_meta", "dids_opendata_meta"} <= tables_with_address(restored)
+    adopt([restored], approved)
+    assert tables_with_address(restored) == set()
+    settle([restored, cms])
+    for at in (restored, cms):
+        assert tables_with_address(at) == set()
+        assert (record_of(at, RECORD)["meta"], keys_of(at, FILES[0])) == ({"title": "right"}, {})
+
+
+def test_a_member_that_has_parked_the_record_loses_the_value_too(pair):
+    atlas, cms = pair
+    cms.bridge.hide(RECORD, cms.now_ms)
+    assert RECORD in cms.parked()
+    correct(atlas)
+    atlas.work()
+    adopt(pair, with_order(atlas))
+    assert tables_with_address(cms) == set()
+    cms.bridge.unhide(RECORD)
+    settle(pair)
+    cms.bridge.retry_parked(cms.now_ms)
+    assert record_of(cms, RECORD)["meta"] == {"title": "right"}
+
+
+def test_a_member_that_was_away_does_not_take_a_private_key_for_its_own(pair):
+    atlas, cms = pair
+    keep_private(cms, "title")
+    cms.work()
+    set_open_data(atlas, RECORD, meta={"abstract": "right"})
+    atlas.work()
+    adopt(pair, with_order(atlas))
+    settle(pair)
+    assert record_of(cms, RECORD)["meta"] == {"abstract": "right"}
+
+
+def test_the_rows_of_a_withdrawn_record_stay_and_an_undo_waits_for_their_correction(pair):
+    atlas, cms = pair
+    withdraw(atlas, RECORD)
+    settle(pair)
+    assert len(plan(atlas).in_rows) == 2 + len(FILES)
+    for voters in (["atlas"], ["atlas", "cms"]):
+        adopt(pair, with_order(atlas, voters))
+        with pytest.raises(ConfigError, match=r"would publish redacted values again.*d\.f2.*opendata_meta"):
+            withdraw(atlas, RECORD, undo=True)
+    assert tables_with_address(atlas) == {"did_meta", "dids_opendata_meta"}
+    assert tables_with_address(cms) == set()
+    assert plan(atlas).order is None
+
+    correct(atlas)
+    assert withdraw(atlas, RECORD, undo=True).shared
+    settle(pair)
+    assert tables_with_address(atlas) == tables_with_address(cms) == set()
+    assert record_of(cms, RECORD)["meta"] == {"title": "right"}
+
+
+def test_the_withdrawal_that_is_advised_for_an_erased_record_clears_the_holders_rows(pair):
+    atlas, cms = pair
+    mirror(cms, RECORD)
+    settle(pair)
+    atlas.delete_did(*RECORD.names)
+    settle(pair)
+    assert plan(atlas).erased == [str(RECORD)]
+    adopt(pair, with_order(atlas))
+    assert tables_with_address(cms) == {"dids_opendata_meta"}
+    withdraw(atlas, RECORD)
+    settle(pair)
+    cms.bridge.retry_parked(cms.now_ms)
+    assert tables_with_address(cms) == set()
+    assert plan(atlas).erased == []

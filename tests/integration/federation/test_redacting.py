@@ -1,0 +1,146 @@
+"""Tests `nsync did redact` and the vote on it, with the real commands (R5.10)."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.ops import Assert, Grant, encode_grant
+from nsync.errors import ConfigError
+from nsync.federation.instance_files import InstanceFiles
+from nsync.library import joining
+from nsync.peer_record import PeerRecord
+from nsync.store.peers import peer_table
+from nsync.store.sql.transactions import writing
+from nsync.store.transaction import Transaction
+from tests.compatibility.observed import json_lines
+from tests.support.databases.instances import everything, settle
+from tests.support.federation_commands import root_of
+from tests.support.json_page import undocumented
+from tests.support.nodes import nsync
+from tests.support.voting_members import bed  # noqa: F401 - a fixture
+
+RUN1, RUN2 = Did("atlas.open", "run1"), Did("atlas.open", "run2")
+
+
+def set_contact(site, did, value):
+    """Signs the value without a row, since Rucio has no JSON metadata on SQLite."""
+    site.publish(Assert(Attribute(did, "json.contact"), json.dumps(value)))
+
+
+@pytest.fixture
+def members(bed):  # noqa: F811
+    """Provides three members, and two records of atlas whose key `contact` was corrected."""
+    bed.atlas.add_scope(RUN1.scope)
+    for did in (RUN1, RUN2):
+        bed.atlas.publish_dataset(*did.names, files=1)
+        bed.atlas.work()
+        for value in (f"person-of-{did.name}", "desk"):
+            set_contact(bed.atlas, did, value)
+    settle(bed.sites)
+    return bed
+
+
+def let_all_be_upgraded(members):
+    for site in members.sites:
+        with writing(site.engine) as connection:
+            peer_table.save(connection, [PeerRecord(peer.name, version="0.8.0") for peer in members.sites])
+
+
+def carry_out(members):
+    for site in members.sites:
+        site.bridge.adopt(members.known(site).text(), site.now_ms)
+
+
+def holders(members):
+    return [site.name for site in members.sites if "person-of" in repr(everything(site))]
+
+
+def answer(site, command, *words, code=0):
+    done = nsync(site, *command.split(), *words, "--json")
+    assert done.returncode == code, done.stderr
+    assert undocumented(json_lines(command, json.loads(done.stdout))) == []
+    return json.loads(done.stdout)
+
+
+def test_the_home_proposes_and_a_majority_approves_also_offline(members, tmp_path):
+    atlas, cms, first = members.atlas, members.cms, members.known(members.atlas).digest
+    assert "belongs to atlas" in members.says(cms, "did", "redact", str(RUN1), code=1)
+    assert "--stall-older" in members.says(atlas, "did", "redact", str(RUN1), code=1)
+    let_all_be_upgraded(members)
+    listed = answer(atlas, "did redact", str(RUN1), "--dry-run")
+    assert [(one["did"], one["field"], len(one["stated"])) for one in listed["fields"]] == [
+        (str(RUN1), "json.contact", 1)
+    ]
+    assert "add --yes" in nsync(atlas, "did", "redact", str(RUN1)).stderr
+    assert members.known(atlas).digest == first
+
+    # The second order includes the first, and a repetition signs the same one.
+    for did in (RUN1, RUN2, RUN2):
+        assert "nsync approve atlas" in members.says(atlas, "did", "redact", str(did))
+    assert len(members.known(cms).proposals) == 2
+    assert "person-of" not in members.known(cms).text()
+    assert answer(atlas, "did status", str(RUN1))["redaction"] == {"redacted": 0, "waiting": 1, "instances": {}}
+    assert "approval" in [problem["code"] for problem in answer(cms, "status", code=4)["problems"]]
+
+    file = tmp_path / "vote.json"
+    said = members.says(cms, "approve", "atlas", "--export", file)
+    assert all(f"{did}  json.contact" in said for did in (RUN1, RUN2))
+    assert "REDACT old values of atlas" in members.says(cms, "charter", "sign", file, "--root", root_of(cms))
+    assert "is in effect" in members.says(cms, "approve", "atlas", "--import", file)
+    assert holders(members) == ["atlas", "cms", "belle2"]
+    assert "no further old value" in members.says(atlas, "did", "redact", str(RUN1))
+    carry_out(members)
+    assert holders(members) == []
+
+    said = [one["said"] for one in answer(cms, "log", str(RUN1))["statements"] if "contact" in one["about"]]
+    assert said == ["redacted", '"desk"']
+    states = answer(atlas, "did status", str(RUN2))["redaction"]["instances"]
+    assert {name: one["state"] for name, one in states.items()} == {
+        "atlas": "done",
+        "cms": "cannot tell",
+        "belle2": "cannot tell",
+    }
+    assert "needs nsync 0.8.0" in nsync(atlas, "invite").stdout
+
+
+def test_a_program_votes_and_a_change_of_root_keys_comes_first(members):
+    atlas, cms, belle2 = members.sites
+    members.says(atlas, "did", "redact", str(RUN1), str(RUN2), "--stall-older")
+    members.roots(atlas, root_of(atlas), members.spare)
+    assert "REDACT" not in members.says(cms, "approve", "atlas")
+    assert len(members.known(cms).member("atlas").roots) == 2
+    carry_out(members)
+
+    for site in (cms, belle2):
+        files = InstanceFiles(site.home / "rucio.cfg", site.home / "nsync.key")
+        with writing(site.engine) as connection:
+            tx = Transaction(connection, site.bridge.charter)
+            ((id_, text),) = joining.open_proposals(tx).items()
+            assert "REDACT old values of atlas" in text
+            with pytest.raises(ConfigError, match="MISSES LATER SUSPENSIONS"):
+                joining.approve(tx, files, site.name, id_)
+            joining.approve(tx, files, site.name, id_, stall_older=True)
+        members.spread(members.known(site))
+    carry_out(members)
+    assert holders(members) == []
+
+
+def test_a_concurrent_value_is_named_and_needs_attention(members):
+    atlas, key = members.atlas, Attribute(RUN1, "json.contact")
+    let_all_be_upgraded(members)
+    atlas.bridge.publish_ops([encode_grant(Grant("cms", RUN1.scope, "", ("meta",), None))], atlas.now_ms)
+    settle(members.sites)
+    set_contact(members.cms, RUN1, "person-of-cms")
+    set_contact(atlas, RUN1, "office")
+    settle(members.sites)
+    assert answer(atlas, "did redact", str(RUN1), "--dry-run", code=4)["concurrent"] == [str(key)]
+    set_contact(atlas, RUN1, "new office")
+    settle(members.sites)
+    assert answer(atlas, "did redact", str(RUN1), str(RUN2), "--yes")["concurrent"] == []
+    members.spread(members.known(atlas))
+    members.says(members.cms, "approve", "atlas")
+    carry_out(members)
+    assert holders(members) == []
