@@ -33,7 +33,7 @@ def test_a_released_node_waits_at_a_redacted_segment_until_its_upgrade(
 
         def states():
             instances = atlas.json("did", "status", "atlas:held")["redaction"]["instances"]
-            return [instances[site.name]["state"] for site in sites]
+            return [instances[site.name]["state"] for site in sites if instances]
 
         def stalled():
             return [one["text"].split()[0] for one in cms.json("status")["problems"] if one["code"] == "redaction"]
