@@ -290,6 +290,16 @@ def test_a_second_order_for_a_segment_includes_the_first():
         assert late.marks() == atlas.marks() == set()
 
 
+def test_a_second_order_is_carried_out_although_it_leaves_the_same_ops_as_the_first():
+    with RedactingFederation() as federation:
+        atlas = federation.atlas
+        for _ in range(2):
+            atlas.state(D1, KEY)
+            retract(atlas, Attribute(D1, KEY))
+            federation.approve(atlas.order(D1))
+        assert atlas.marks() == federation.cms.marks() == set()
+
+
 def test_a_relay_can_change_nothing_else_of_a_redacted_segment():
     with RedactingFederation() as federation:
         atlas, mark, staying = federation.atlas, federation.new_mark(), federation.new_mark()

@@ -48,6 +48,11 @@ class Redaction(NamedTuple):
         return cls(segment, first, tuple(ranges), body)
 
     @property
+    def id(self) -> bytes:
+        """Returns what tells it from all others. Several segments can get the same body."""
+        return self.segment + self.body
+
+    @property
     def masks(self) -> dict[int, int]:
         """Returns the mask of each op, by its seq."""
         return {seq: mask for low, high, mask in self.ranges for seq in range(low, high + 1)}

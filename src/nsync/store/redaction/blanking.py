@@ -37,7 +37,7 @@ _SET_OP = update(schema.op).where(_OP.branch == bindparam("at_branch"), _OP.seq 
 
 
 class Progress(NamedTuple):
-    """The redactions that this database has worked on, by the hashes of their bodies."""
+    """The redactions that this database has worked on, by their ids."""
 
     done: Collection[bytes] = ()
     failed: Collection[bytes] = ()
@@ -55,7 +55,7 @@ def is_due(connection: Connection, charter: Optional[Charter]) -> bool:
     if charter is None or not redactions_in(charter).in_effect:
         return False
     done, failed = progress(connection)
-    return any(one.body not in done and one.body not in failed for one in redactions_in(charter).in_effect.values())
+    return any(one.id not in done and one.id not in failed for one in redactions_in(charter).in_effect.values())
 
 
 def reported(connection: Connection, branches: Branches) -> str:
@@ -65,7 +65,7 @@ def reported(connection: Connection, branches: Branches) -> str:
     if not redactions.in_effect or any(branch.damaged is not None for branch in branches.by_id.values()):
         return ""
     done = progress(connection).done
-    return redactions.digest.hex() if all(one.body in done for one in redactions.in_effect.values()) else ""
+    return redactions.digest.hex() if all(one.id in done for one in redactions.in_effect.values()) else ""
 
 
 def carry_out(catalogue: Catalogue) -> None:
@@ -76,7 +76,7 @@ def carry_out(catalogue: Catalogue) -> None:
     if not redactions and not any(before):
         return
     failed, of_withdrawn = set(), set()
-    for redaction, row in orders.stored(catalogue, [one for one in redactions if one.body not in before.done]):
+    for redaction, row in orders.stored(catalogue, [one for one in redactions if one.id not in before.done]):
         try:
             segment = _blanked(catalogue, redaction, row)
         except DamagedSegment as error:
@@ -85,14 +85,14 @@ def carry_out(catalogue: Catalogue) -> None:
             continue
         if body_hash(segment.ops) != redaction.body:
             LOG.error("%s is not redacted: the order in the charter does not fit its ops", segment)
-            failed.add(redaction.body)
+            failed.add(redaction.id)
             continue
         values = _values_in(catalogue, redaction, row)
         of_withdrawn |= _of_own_withdrawn(catalogue, values)
         if values:
             _replace(catalogue, row.branch, segment, values)
     fingerprints.store(connection, of_withdrawn)
-    done = {redaction.body for redaction in redactions} - failed
+    done = {redaction.id for redaction in redactions} - failed
     if done.difference(before.done):
         record_index.drop_deleted_words(connection)
     named_values.write(connection, _NAME, codec.pack((sorted(done), sorted(failed))))
