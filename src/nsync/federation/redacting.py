@@ -23,7 +23,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import snapshot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
-from nsync.rucio_bridge.drift import UNHEARD, UNPUBLISHED, Comparison
+from nsync.rucio_bridge.drift import UNHEARD, UNPUBLISHED, WITHHELD, Comparison
 from nsync.rucio_bridge.withdrawal import redacted_rows
 from nsync.store import documents
 from nsync.store.catalogue import withdrawals
@@ -124,10 +124,12 @@ def _require_published(tx: RucioTransaction, dids: Collection[Did]) -> None:
     would stay behind unnoticed."""
     for some in chunks(sorted(dids)):
         for difference in Comparison(tx).differences_of(some):
-            is_concerned = not difference.field or blanks.is_json(difference.field)
-            if is_concerned and difference.standing in (UNHEARD, UNPUBLISHED):
+            is_value = blanks.is_json(difference.field)
+            waits = difference.standing in (UNHEARD, UNPUBLISHED) and (is_value or not difference.field)
+            is_withheld = difference.standing == WITHHELD and is_value and difference.catalogue is not None
+            if waits or is_withheld:
                 raise ConfigError(
-                    f"nothing is signed: a change of {difference.fact} is not published yet; {difference.resolve}."
+                    f"nothing is signed: a change of {difference.fact} is not published yet: {difference.resolve}."
                     " Then run this again"
                 )
 

@@ -82,6 +82,14 @@ def test_a_restored_home_does_not_publish_again_what_its_backup_had_signed(pair,
         assert (record_of(at, RECORD)["meta"], keys_of(at, FILES[0])) == ({"title": "right"}, {})
 
 
+def test_a_correction_that_is_withheld_is_not_passed_over(pair):
+    atlas, _ = pair
+    set_meta(atlas, RECORD, {"contact": "y" * (2 << 20)})
+    settle(pair)
+    with pytest.raises(ConfigError, match="not published yet"):
+        plan(atlas)
+
+
 def test_a_member_that_has_parked_the_record_loses_the_value_too(pair):
     atlas, cms = pair
     cms.bridge.hide(RECORD, cms.now_ms)

@@ -1,6 +1,16 @@
 """Compares Rucio's rows with the catalogue, and repairs other instances' data on request."""
 
-from nsync.rucio_bridge.drift.compare import DRIFT, EXTRA, OUTRULED, STANDINGS, Comparison, Difference
+from nsync.rucio_bridge.drift.compare import (
+    DRIFT,
+    EXTRA,
+    OUTRULED,
+    STANDINGS,
+    UNHEARD,
+    UNPUBLISHED,
+    WITHHELD,
+    Comparison,
+    Difference,
+)
 from nsync.rucio_bridge.drift.repair import FACTS_MAX, RepairResult, bystanders_of
 
 __all__ = [
@@ -9,6 +19,9 @@ __all__ = [
     "FACTS_MAX",
     "OUTRULED",
     "STANDINGS",
+    "UNHEARD",
+    "UNPUBLISHED",
+    "WITHHELD",
     "Comparison",
     "Difference",
     "RepairResult",
