@@ -204,7 +204,6 @@ def test_a_member_that_lacks_the_correction_shows_the_value_no_longer():
 
 
 def test_a_program_carries_an_order_out_when_it_opens_its_database(tmp_path):
-    """SQLite's search index must lose the words too."""
     with RedactingFederation() as federation:
         atlas, before = federation.atlas, federation.atlas.known.charter()
         mark = atlas.state(D1, DOCUMENT)
@@ -220,6 +219,16 @@ def test_a_program_carries_an_order_out_when_it_opens_its_database(tmp_path):
         assert all(
             form not in dump for form in (mark, mark.encode().hex().upper(), mark.lower().encode().hex().upper())
         )
+
+
+def test_the_search_index_of_sqlite_loses_the_words_of_a_value():
+    with RedactingFederation() as federation:
+        atlas = federation.atlas
+        atlas.publish(encode_op([Assert(Attribute(D1, DOCUMENT), '{"title":"zq7person"}')]))
+        atlas.state(D1, DOCUMENT)
+        federation.approve(atlas.order(D1))
+        with atlas.engine.connect() as connection:
+            assert "zq7person" not in repr(connection.exec_driver_sql("SELECT block FROM nsync_words_data").all())
 
 
 def forged(federation, mark, body=None):
