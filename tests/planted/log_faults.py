@@ -24,8 +24,8 @@ from nsync.store.logs import append, damage, read, waiting
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.waiting import WaitingChangesets
 from nsync.store.transaction import Transaction
+from nsync.store.update import updater
 from nsync.store.update.deriver import Deriver
-from nsync.store.update.updater import Updater
 from nsync.transport import peer_state
 from nsync.transport.http import tls
 from nsync.transport.http.request_checks import RequestChecks
@@ -53,10 +53,10 @@ def _as_when_it_was_heard(original: Original) -> Original:
 
 
 def _commits_after(original: Original) -> Original:
-    def advance(self: Updater, *args: Any) -> None:
-        original(self, *args)
-        self.connection.exec_driver_sql("COMMIT")
-        self.connection.exec_driver_sql("BEGIN IMMEDIATE")
+    def advance(branches: Any, *args: Any) -> None:
+        original(branches, *args)
+        branches._connection.exec_driver_sql("COMMIT")
+        branches._connection.exec_driver_sql("BEGIN IMMEDIATE")
 
     return advance
 
@@ -151,7 +151,7 @@ LOG_FAULTS = (
     # ---- the store
     Fault(
         "the head of a log is committed before the catalogue",
-        wrapped(Updater, "_advance", _commits_after),
+        wrapped(updater, "advance", _commits_after),
         f"{STORIES}[nothing acknowledged is lost and nothing torn by crashes]",
     ),
     Fault(

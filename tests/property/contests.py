@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from itertools import permutations
 from typing import Any
 
+from nsync.core.log.segment import Segment
 from nsync.core.namespace import fields, large_values
 from nsync.core.namespace.keys import Attribute, Constituent, Identity, Key, Replica, Rse, Scope
 from nsync.core.namespace.ops import Assert, Grant, Retract, Statement, encode_grant, encode_op
@@ -19,7 +20,7 @@ from tests.property.histories import LARGE
 from tests.support.fixed_keys import GRANTS, NAMES, Writer
 from tests.support.stores.memory_federation import SHARED, did, exists, is_in
 
-ROUNDS = 4
+ROUNDS, CHANGESETS = 4, 40
 DOIS = ("10.5072/CMS.1", "10.5072/cms.1", "10.5072/ATLAS.1")
 CONTENTS = (Identity("F", 1), Identity("F", 1, bytes(4)), Identity("F", 1, b"\1" * 4), Identity("F", 2))
 REPLICA = Replica(did("f3"), Rse("atlas", "DISK"))
@@ -55,17 +56,9 @@ SUBJECTS: list[dict[Key, tuple[Any, ...]]] = [
 def contest(seed: int) -> Iterator[list[Writer]]:
     """Yields the writers after each round, and at the end when they have everything. They are the
     home, a clone of it, a grantee with the verb `remove`, and one without."""
-    rng = random.Random(seed)
-    writers = [Writer(name) for name in (*NAMES, "atlas")]
-    home = writers[0]
-    home.publish([*GRANTS, encode_grant(Grant("cms", SHARED, "", ("remove",), None))])
-    home.say(
-        Assert(Scope(SHARED), True), Assert(REPLICA.rse, True), *map(exists, ("c1", "c2", "c3", "d1", "d2", "f1", "f2"))
-    )
-    for writer in writers:
-        writer.fetch(home)
+    rng, writers = random.Random(seed), _writers()
     subjects = [SUBJECTS[seed % len(SUBJECTS)], *rng.sample(SUBJECTS, 2)]
-    start_ms = home.now_ms
+    start_ms = writers[0].now_ms
     for number in range(1, ROUNDS + 1):
         for writer in writers:
             writer.now_ms = start_ms + 10 * number + rng.randrange(3)  # many stamps are equal
@@ -76,6 +69,36 @@ def contest(seed: int) -> Iterator[list[Writer]]:
     for writer, other in permutations(writers, 2):
         writer.fetch(other)
     yield writers
+
+
+def long_contest(seed: int) -> list[Segment]:
+    """Returns the segments of many small changesets. In every second contest the grantees only
+    assert, so the home seldom has anything to acknowledge."""
+    rng, writers = random.Random(seed), _writers()
+    subjects = [SUBJECTS[seed % len(SUBJECTS)], *rng.sample(SUBJECTS, 2)]
+    for _ in range(CHANGESETS):
+        writer = rng.choice([writers[0], *writers])
+        writer.now_ms += rng.randrange(20)
+        statements = list(_statements(rng.choice(subjects), rng))
+        if seed % 2 and writer.name != "atlas":
+            statements = [statement for statement in statements if isinstance(statement, Assert)]
+        if statements:
+            writer.publish([encode_op([statement]) for statement in statements])
+        if rng.random() < 0.5:
+            writer.fetch(rng.choice(writers))
+    return list({segment.hash: segment for writer in writers for segment in writer.log}.values())
+
+
+def _writers() -> list[Writer]:
+    writers = [Writer(name) for name in (*NAMES, "atlas")]
+    home = writers[0]
+    home.publish([*GRANTS, encode_grant(Grant("cms", SHARED, "", ("remove",), None))])
+    home.say(
+        Assert(Scope(SHARED), True), Assert(REPLICA.rse, True), *map(exists, ("c1", "c2", "c3", "d1", "d2", "f1", "f2"))
+    )
+    for writer in writers:
+        writer.fetch(home)
+    return writers
 
 
 def _statements(subject: dict[Key, tuple[Any, ...]], rng: random.Random) -> Iterator[Statement]:

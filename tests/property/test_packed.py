@@ -23,6 +23,7 @@ from nsync.store.update import deriver
 from tests.property.stories import UNOWNED, play
 from tests.support.plugins.repetitions import times
 from tests.support.stores.against_reference import check, check_rebuilt, deliver, expected
+from tests.support.stores.both_ways import compare_both_ways
 from tests.support.stores.database import disposed, memory_engine
 
 D1, F1, F3 = (Did("atlas", name) for name in ("d1", "f1", "f3"))
@@ -155,6 +156,13 @@ def test_new_files_of_a_sheet_are_shown_by_the_rules(steps: Sequence[Step]) -> N
         for way, story in product((check, check_rebuilt), (steps, [says("atlas", [Assert(RSE, True)]), *steps])):
             with disposed(memory_engine()) as engine:
                 way(engine, story, random.Random(seed))
+
+
+@pytest.mark.parametrize("steps", STORIES.values(), ids=STORIES)
+def test_sheets_end_the_same_in_groups(steps: Sequence[Step]) -> None:
+    story = play([says("atlas", [Assert(RSE, True)]), *steps])
+    for seed in range(times(1, 10)):
+        compare_both_ways(story.segments, story.charters[-1], random.Random(seed))
 
 
 def test_the_batches_of_a_large_changeset_may_come_in_any_order(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,6 +22,7 @@ from nsync.store.update import rebuild, run_check
 from tests.property.stories import play
 from tests.support.plugins.repetitions import times
 from tests.support.stores.against_reference import check, deliver
+from tests.support.stores.both_ways import compare_both_ways
 from tests.support.stores.database import contents, disposed, memory_engine
 
 Step = tuple[Any, ...]
@@ -129,6 +130,14 @@ def check_also_rebuilt(engine: Engine, steps: Sequence[Step], rng: random.Random
 def test_runs_are_shown_by_the_rules_and_leave_files_packed(steps: Sequence[Step], packed: Sequence[str]) -> None:
     with disposed(memory_engine()) as engine:
         check_also_rebuilt(engine, [*START, *steps], random.Random(0))
+        assert packed_names(engine) == list(packed)
+
+
+@pytest.mark.parametrize(("steps", "packed"), STORIES.values(), ids=STORIES)
+def test_runs_end_the_same_between_groups(steps: Sequence[Step], packed: Sequence[str]) -> None:
+    story = play([*START, *steps])
+    with disposed(memory_engine()) as engine:
+        compare_both_ways(story.segments, story.charters[-1], random.Random(0), engine)
         assert packed_names(engine) == list(packed)
 
 

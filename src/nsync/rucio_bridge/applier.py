@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from typing import Optional
 
 from nsync.core.namespace.keys import Attachment, Constituent, Fact, Replica
@@ -99,10 +99,9 @@ class Applier:
         if _has_local_row(tx, net.put()):
             raise NoNetResult("this Rucio has a row with the name of a fact that has come and gone")
         self._writer.write_net(tx, Batch.of(tx, merged[-1]), now_ms)
-        for applied in merged:
-            unseen_changes.follow_up(tx, applied)
-        for author in {applied.author for applied in merged}:
-            retries.forget(tx.connection, author)
+        for of_branch in _joined_by_branch(merged):
+            unseen_changes.follow_up(tx, of_branch)
+            retries.forget(tx.connection, of_branch.author)
         failpoint("apply-rows-written")
 
     def apply_one(self, tx: RucioTransaction, now_ms: int) -> Optional[Applied]:
@@ -160,6 +159,14 @@ class Applier:
         unseen_changes.follow_up(tx, applied)
         failpoint("apply-rows-written")
         return applied
+
+
+def _joined_by_branch(changesets: Iterable[Applied]) -> Collection[Applied]:
+    """Returns for each branch its first changeset, extended to the end of its last one."""
+    by_branch: dict[int, Applied] = {}
+    for applied in changesets:
+        by_branch[applied.branch] = by_branch.get(applied.branch, applied)._replace(last=applied.last)
+    return by_branch.values()
 
 
 def _has_local_row(tx: RucioTransaction, facts: Collection[Fact]) -> bool:

@@ -46,6 +46,7 @@ from nsync.store.logs.deps import ChangesetEnd, dependable, note_early
 from nsync.store.logs.stamps import signing_ms
 from nsync.store.logs.waiting import StoredChangeset, WaitingChangesets, has_seen
 from nsync.store.records import index as record_index
+from nsync.store.update.group import GroupUpdater
 from nsync.store.update.rebuild import rebuild
 from nsync.store.update.updater import Updater, adopt
 
@@ -77,7 +78,7 @@ class Transaction:
         self.branches = Branches(connection, charter)
         self._waiting = WaitingChangesets(connection, self.branches)
         self._catalogue: Optional[Catalogue] = None
-        self._ops_ahead: Optional[read.OpsAhead] = None
+        self._in_groups: Optional[GroupUpdater] = None
         self._feed_rows: Optional[list[feed.FeedRow]] = None
         self.applying: Optional[bytes] = None
         """The author of the changeset that is being applied, for the caller to use after an
@@ -204,7 +205,10 @@ class Transaction:
 
     def _apply(self, changeset: StoredChangeset, deps: Sequence[list[LogPosition]], catalogue: bool = True) -> Applied:
         self.catalogue.changes.clear()
-        void = Updater(self.catalogue, self._ops_ahead).apply(changeset, deps, catalogue)
+        if self._in_groups is None:
+            void = Updater(self.catalogue).apply(changeset, deps, catalogue)
+        else:
+            void = self._in_groups.apply(changeset, deps)
         failpoint("log-catalogue-shown")
         first, last = _span(changeset)
         applied = Applied(
@@ -220,15 +224,17 @@ class Transaction:
 
     @contextmanager
     def applying_several(self) -> Iterator[None]:
-        """Saves round trips for small changesets: reads their ops ahead, and writes the heads and
-        the feed at the end of the block. After an error, the caller must roll back."""
-        self._ops_ahead, self._feed_rows = read.OpsAhead(self.connection), []
+        """Lets `apply_next` work in groups (`update.group`). The catalogue, the heads and the feed
+        are whole only at the end of the block, so within it the caller may read nothing but
+        `Catalogue.changes`. After an error, the caller must roll back."""
+        self._in_groups, self._feed_rows = GroupUpdater(self.catalogue), []
         try:
             with self.branches.saving_at_end():
                 yield
+                self._in_groups.end_group()
             feed.append(self.connection, self._feed_rows)
         finally:
-            self._ops_ahead = self._feed_rows = None
+            self._in_groups = self._feed_rows = None
 
     def name_of(self, applied: Applied) -> str:
         """Returns the name of a changeset in texts and in the parked table."""

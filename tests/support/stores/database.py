@@ -87,6 +87,14 @@ def apply_all(engine: Engine, now_ms: int = 1 << 44, charter: Charter = CHARTER)
         found.append(applied)
 
 
+def apply_in_groups(engine: Engine, charter: Charter = CHARTER) -> list[Applied]:
+    """Applies all that waits in one transaction, as a node does that is behind."""
+    with writing(engine) as connection:
+        log = Transaction(connection, charter)
+        with log.applying_several():
+            return list(iter(lambda: log.apply_next(1 << 44), None))
+
+
 def all_entries(catalogue: Catalogue) -> dict[Fact, Entry]:
     """Returns all that a catalogue shows."""
     return {fact: entry for page in catalogue.pages(None, 5000) for fact, entry in page.items()}

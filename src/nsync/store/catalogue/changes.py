@@ -24,7 +24,7 @@ from sqlalchemy import Connection, text
 from nsync.core.catalogue.entries import Entry, entry_from_wire
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import codec, fields
-from nsync.core.namespace.keys import Fact, key_of
+from nsync.core.namespace.keys import Did, Fact, key_of
 from nsync.core.namespace.runs import RunTopic
 from nsync.errors import ConfigError
 from nsync.store.catalogue.entries import ChangedFact
@@ -126,6 +126,8 @@ class Changes:
         are in no list."""
         self.runs: list[ChangedRun] = []
         """What runs have changed of packed files. These facts are in no list either."""
+        self.withdrawals: set[Did] = set()
+        """The DIDs whose withdrawal may have begun or ended. No entry shows that."""
         self.is_exact = True
         """Whether each fact is listed once for each change of its entry, and never otherwise."""
 
@@ -225,7 +227,7 @@ class Changes:
 
     def clear(self) -> None:
         """Empties all lists."""
-        self.sheets, self.runs, self.is_exact = [], [], True
+        self.sheets, self.runs, self.withdrawals, self.is_exact = [], [], set(), True
         self._counts, self._last, self._full, self._cached = {}, {}, {}, {}
         if "_file" in vars(self):
             self._file.truncate(0)

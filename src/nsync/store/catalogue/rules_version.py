@@ -36,6 +36,11 @@ def mark_behind(connection: Connection) -> None:
     named_values.write(connection, RULES_VERSION, b"behind")
 
 
+def is_current(connection: Connection) -> bool:
+    """Tells whether the catalogue is derived by these rules."""
+    return named_values.read(connection, RULES_VERSION) == _CURRENT
+
+
 def needs_rebuild(connection: Connection) -> bool:
     """Tells whether the catalogue must be rebuilt before it can be updated."""
     return named_values.read(connection, RULES_VERSION) not in (None, _CURRENT, *_EARLIER)

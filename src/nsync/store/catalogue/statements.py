@@ -31,8 +31,8 @@ from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END, IndexKey, NameH
 from nsync.store.catalogue.run_index import RunIndex
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.op_reader import CACHED_OPS_MAX, RETRACT, DecodedOp, OpReader
-from nsync.store.sql.bound_rows import BoundQuery
-from nsync.store.sql.queries import chunks, using_indexes
+from nsync.store.sql.bound_rows import BoundQuery, KeyedSql
+from nsync.store.sql.queries import CHUNK, chunks, using_indexes
 from nsync.store.sql.watch import BY_KEY
 
 _ABOUT = schema.about.c
@@ -88,15 +88,15 @@ class Statements:
         """Returns the effective slots of each key that has any. If the same instance has answered
         one on another branch, it is left out."""
         keys = set(keys)
-        ends = self._ends(_AT_KEY, list(map(self.hashes.about, keys)), map(anchor_of, keys))
+        ends = self._ends_of_keys(keys)
         slots, _ = self._newest_slots(ends, keys.__contains__)
         return slots
 
     def about(self, dids: Collection[Did]) -> dict[Did, DidStatements]:
         """Returns the valid statements about each DID, and about what is indexed under it."""
         by_did: dict[Any, dict[Key, Sequence[Slot]]] = {did: {} for did in dids}
-        nodes = [(node | ITSELF, node | LINK) for node in map(self.hashes.node, by_did)]
-        ends = self._ends("a.node IN (s.x, s.y)", nodes, by_did)
+        nodes = [(node | kind, 0, _KEY_MAX) for node in map(self.hashes.node, by_did) for kind in (ITSELF, LINK)]
+        ends = self._ends(nodes, by_did)
         newest, oldest = self._newest_slots(ends, lambda key: anchor_of(key) in by_did)
         for key, slots in newest.items():
             by_did[anchor_of(key)][key] = slots
@@ -112,14 +112,16 @@ class Statements:
             return () if slots[0].retract else slots
         first = [self._first(did, LogPosition(*position), newest=False) for position in sorted(oldest.items())]
         claims = [slot for slot in first if slot is not None]
-        return earliest_per_instance(claims, self._branches, self._same) if len(claims) > 1 else claims
+        return earliest_per_instance(claims, self._branches, self.same) if len(claims) > 1 else claims
 
-    def _ends(self, match: str, index_keys: Sequence[tuple[int, int]], anchors: Iterable[Any]) -> set[LogPosition]:
-        """Returns the newest op of each branch under these index keys. For a fact itself,
+    def _ends_of_keys(self, keys: Collection[Key]) -> set[LogPosition]:
+        return self._ends([(node, key, key) for node, key in map(self.hashes.about, keys)], map(anchor_of, keys))
+
+    def _ends(self, spans: Collection[_KeySpan], anchors: Iterable[Any]) -> set[LogPosition]:
+        """Returns the newest op of each branch under each index key in `spans`. For a fact itself,
         the oldest one too. `anchors` has the DIDs that the index keys are about: packed files are
         not in the index."""
-        columns = "DISTINCT a.branch, max(a.seq), CASE a.key WHEN 0 THEN min(a.seq) ELSE max(a.seq) END"
-        rows = self._index_rows(columns, match, index_keys, "GROUP BY a.node, a.key, a.branch")
+        rows = self._rows(_ENDS, spans)
         indexed = {LogPosition(branch, seq) for branch, newest, oldest in rows for seq in {newest, oldest}}
         return indexed | self.of_packed(anchors)
 
@@ -158,10 +160,10 @@ class Statements:
         # One instance may have several branches or keys, and may have answered itself on another.
         for key, slots in slots_by_key.items():
             if len(slots) > 1:
-                slots_by_key[key] = latest_per_instance(slots, branches, self._same)
+                slots_by_key[key] = latest_per_instance(slots, branches, self.same)
         return slots_by_key, least_seqs
 
-    def _same(self, one: Slot, other: Slot) -> bool:
+    def same(self, one: Slot, other: Slot) -> bool:
         """Tells whether one instance made both statements."""
         name = self._branches.charter.name_of
         return one.dot.author == other.dot.author or name(one.dot.author) == name(other.dot.author)
@@ -229,7 +231,7 @@ class Statements:
     def newest_on(self, branches: Collection[Optional[int]], keys: Collection[Key]) -> dict[Key, Slot]:
         """Returns the newest statement about each of `keys` on some branches, valid or not."""
         keys = set(keys)
-        ends = self._ends(_AT_KEY, list(map(self.hashes.about, keys)), map(anchor_of, keys))
+        ends = self._ends_of_keys(keys)
         newest: dict[Key, Slot] = {}
         for position, op in self.ops(position for position in ends if position.branch in branches):
             for key in map(key_of, keys.intersection(op.values)):
@@ -287,9 +289,8 @@ class Statements:
     def last_links_to(self, dids: Collection[Did]) -> dict[Did, list[LogPosition]]:
         """Returns for each of `dids` with links the last op of each branch that states one."""
         nodes = {did: self.hashes.node(did, OTHER_END) for did in dids}
-        columns, index_keys = "a.node, a.branch, max(a.seq + a.key)", [(node, 0) for node in nodes.values()]
         by_node: dict[int, list[LogPosition]] = {}
-        for node, branch, seq in self._index_rows(columns, "a.node = s.x", index_keys, "GROUP BY a.node, a.branch"):
+        for node, branch, seq in self._rows(_LAST_LINKS, [(node, 0, _KEY_MAX) for node in nodes.values()]):
             by_node.setdefault(node, []).append(LogPosition(branch, seq))
         return {did: by_node[node] for did, node in nodes.items() if node in by_node}
 
@@ -366,14 +367,17 @@ class Statements:
     def _index_rows(
         self, columns: str, match: str, index_keys: Collection[tuple[int, int]], end: str = ""
     ) -> list[Any]:
-        """Reads the index rows `a` of `index_keys`. PostgreSQL's statistics may be from a time when
-        all rows had the same few nodes, and then it would read the whole index for each index
-        key."""
-        if not index_keys:
+        """Reads the index rows `a` of `index_keys`."""
+        return self._rows(_index_query(columns, match, end), index_keys)
+
+    def _rows(self, query: BoundQuery, bound_rows: Collection[tuple[int, ...]]) -> list[Any]:
+        """Runs a query of the index. PostgreSQL's statistics may be from a time when all rows had
+        the same few nodes, and then it would read the whole index for each bound row."""
+        if not bound_rows:
             return []
-        query, rows = _index_query(columns, match, end), list[Any]()
+        rows = list[Any]()
         with using_indexes(self._connection):  # once for all chunks
-            for chunk in chunks(sorted(set(index_keys))):
+            for chunk in chunks(sorted(set(bound_rows)), _BOUND_ROWS_MAX):
                 rows += query.rows(self._connection, chunk)
         return rows
 
@@ -386,6 +390,48 @@ def _index_query(columns: str, match: str, end: str) -> BoundQuery:
         sets_planner=False,
     )
 
+
+def _newest_rows(sql: KeyedSql) -> str:
+    """Spells the table `newest`: the last row of each key and branch in the bound spans. It goes
+    backwards from one to the next, so it reads none of the older rows between them."""
+    order = "ORDER BY a.key DESC, a.branch DESC, a.seq DESC LIMIT 1"
+
+    def before(source: str, alias: str, bound: str) -> str:
+        rows = f"FROM nsync_about a WHERE a.node = {alias}.node AND (a.key, a.branch) < ({bound}) {order}"
+        if sql.is_postgresql:
+            join = f"CROSS JOIN LATERAL (SELECT a.key, a.branch, a.seq {rows}) f"
+        else:
+            is_found = f"(f.node, f.key, f.branch, f.seq) = (SELECT a.node, a.key, a.branch, a.seq {rows})"
+            join = f"CROSS JOIN nsync_about f ON {is_found}"
+        columns = f"{alias}.node, {alias}.low, f.key, f.branch, f.seq"
+        return f"SELECT {columns} FROM {source} {join} WHERE f.key >= {alias}.low"  # noqa: S608 - constants
+
+    last, earlier = before(sql.rows, "s", f"s.high, {_BRANCH_MAX}"), before("newest n", "n", "n.key, n.branch")
+    return f"WITH RECURSIVE newest (node, low, key, branch, seq) AS ({last} UNION ALL {earlier})"
+
+
+_KeySpan = tuple[int, int, int]
+"""Stands for a node of the index, and the least and the greatest of some of its keys."""
+_KEY_MAX, _BRANCH_MAX = (1 << 63) - 1, (1 << 31) - 1
+_BOUND_ROWS_MAX = 2 * CHUNK
+"""How many rows are bound to one query of the index. A DID has two nodes."""
+_SPANS = ("node bigint", "low bigint", "high bigint")
+_OLDEST = (
+    "SELECT a.seq FROM nsync_about a WHERE a.node = n.node AND a.key = 0 AND a.branch = n.branch ORDER BY a.seq LIMIT 1"
+)
+_ENDS = BoundQuery(
+    _SPANS,
+    lambda sql: (
+        f"{_newest_rows(sql)} SELECT n.branch, n.seq, CASE n.key WHEN 0 THEN ({_OLDEST}) ELSE n.seq END"  # noqa: S608
+        f" FROM newest n {BY_KEY}"
+    ),
+    sets_planner=False,
+)
+_LAST_LINKS = BoundQuery(
+    _SPANS,
+    lambda sql: f"{_newest_rows(sql)} SELECT node, branch, max(seq + key) FROM newest GROUP BY node, branch {BY_KEY}",  # noqa: S608
+    sets_planner=False,
+)
 
 _EDGES = (fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
 _AT_KEY = "a.node = s.x AND a.key = s.y"

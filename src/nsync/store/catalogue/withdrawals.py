@@ -67,6 +67,7 @@ def note_changed(catalogue: Catalogue, changed_keys: Iterable[Any]) -> None:
     dids = _dids_in(changed_keys)
     if not dids:
         return
+    catalogue.changes.withdrawals.update(dids)
     catalogue.changed_withdrawals.update(dids)
     dots = {slot.dot for slots in catalogue.slots(list(map(key, dids))).values() for slot in slots}
     rows = [(*_common_key(catalogue), dot.branch, dot.seq) for dot in dots]

@@ -27,6 +27,9 @@ PART_OPS = 4096
 CountedLogs = Mapping[bytes, Mapping[int, int]]
 """How far each branch of each log is valid, by author (`Branches.counted_until`)."""
 
+NewlySeen = Mapping[int, tuple[int, int]]
+"""What a segment sees in addition, by branch (`Branches.extend_past`)."""
+
 _DECIDER = schema.decider.c
 
 
@@ -52,7 +55,7 @@ class AffectedKeys:
         )
         self._seen_runs: list[LogPosition] = []
 
-    def add_seen(self, branch: BranchRow, grown: Mapping[int, tuple[int, int]]) -> None:
+    def add_seen(self, branch: BranchRow, grown: NewlySeen) -> None:
         """Adds the keys of statements that the author of `branch` decides about and sees only now.
         They may become valid, or change their order. Ops of runs wait for `add_seen_runs`."""
         for other, (before, now) in grown.items():

@@ -22,7 +22,7 @@ from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.acknowledgements import decider_rows
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.logs import read
-from nsync.store.logs.branches import BranchRow
+from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.logs.waiting import StoredChangeset
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.gc_pause import collector_paused
@@ -42,7 +42,7 @@ class Updater:
         self._signed_ops = partial(read.signed_ops, catalogue.connection) if ahead is None else ahead.signed_ops
         self.catalogue, self.connection, self.branches = catalogue, catalogue.connection, catalogue.branches
         self.deriver = Deriver(catalogue)
-        self._affected = AffectedKeys(self.deriver)
+        self.affected = AffectedKeys(self.deriver)
 
     def apply(self, changeset: StoredChangeset, deps: Sequence[list[LogPosition]], derives: bool) -> int:
         """Applies `changeset`, whose segments have these `deps`. Returns how many of its statements
@@ -52,7 +52,7 @@ class Updater:
         valid_before, indexer = counted_logs(self.branches), Indexer(self.catalogue, deriver)
         for (branch, header), positions in zip(changeset.segments, deps):
             newly_seen = self.branches.extend_past(branch.id, header.first, positions)
-            self._affected.add_seen(branch, newly_seen)
+            self.affected.add_seen(branch, newly_seen)
             ops = self._signed_ops(branch.id, header)
             with collector_paused():
                 indexer.index_segment(branch, header, ops)
@@ -60,7 +60,7 @@ class Updater:
             if ends_part:
                 failpoint("log-slots-joined")
             # The head moves before the rules run, since they know only what is applied.
-            self._advance(branch, header)
+            advance(self.branches, branch, header)
             if not ends_part:
                 continue
             failpoint("log-head-advanced")
@@ -76,7 +76,7 @@ class Updater:
         """Derives what `indexer` has read. Runs come last: whether one needs the rules depends on
         what the other statements have left packed and shown."""
         self.update(valid_before, indexer.revocations)
-        self._affected.add_seen_runs()
+        self.affected.add_seen_runs()
         indexer.index_runs()
         if self.deriver.changed_keys:
             self.deriver.run()
@@ -87,13 +87,15 @@ class Updater:
         self.deriver.changed_keys |= rules_version.outdated_keys(self.connection, self.catalogue.statements)
         self.catalogue.renew_rulings()
         for position in revocations:
-            self._affected.add_revoked(position)
-        self._affected.add_recounted(before)
+            self.affected.add_revoked(position)
+        self.affected.add_recounted(before)
         self.deriver.run()
 
-    def _advance(self, branch: BranchRow, header: Header) -> None:
-        stamp = {"applied_stamp_ms": header.stamp.ms, "applied_stamp_logical": header.stamp.logical}
-        self.branches.change(branch.id, applied=header.last, applied_hash=header_hash(encode_header(header)), **stamp)
+
+def advance(branches: Branches, branch: BranchRow, header: Header) -> None:
+    """Moves the head of a branch to the end of a segment."""
+    stamp = {"applied_stamp_ms": header.stamp.ms, "applied_stamp_logical": header.stamp.logical}
+    branches.change(branch.id, applied=header.last, applied_hash=header_hash(encode_header(header)), **stamp)
 
 
 # ---- a new version of the charter
