@@ -19,7 +19,9 @@ from tests.support.bridge.foreign_links import collection, container, files, mak
 from tests.support.bridge.taking_back import change, withdraw
 from tests.support.databases.instances import REFUSALS, settle
 from tests.support.databases.prepared import SHARED, copied
+from tests.support.fixed_keys import CHARTER
 from tests.support.plugins.repetitions import seeds
+from tests.support.stores.both_ways import facts_in_feed
 
 pytestmark = pytest.mark.usefixtures("untimed_turns")
 
@@ -116,7 +118,9 @@ def result(at):
         "links": sorted(at.query("SELECT scope, name, child_name FROM contents WHERE scope LIKE 'atlas%'")),
         "kept": sorted(at.query("SELECT scope, name, changeset FROM nsync_kept_file")),
         "parked": sorted(at.query("SELECT scope, name, batch, code FROM nsync_parked"), key=repr),
+        "catalogue": at.catalogue(),
         "conflicts": at.conflicts(),
+        "feed": {name: facts for name, facts in facts_in_feed(at.engine, CHARTER) if not name.startswith("cms")},
     }
 
 

@@ -26,6 +26,7 @@ from nsync.store.logs.waiting import WaitingChangesets
 from nsync.store.transaction import Transaction
 from nsync.store.update import updater
 from nsync.store.update.deriver import Deriver
+from nsync.store.update.pending import PendingState
 from nsync.transport import peer_state
 from nsync.transport.http import tls
 from nsync.transport.http.request_checks import RequestChecks
@@ -34,6 +35,7 @@ from nsync.transport.protocol.request_signature import RequestVerifier
 from tests.planted.faults import Fault, _nothing_waits, function, method, wrapped
 
 PACKED = "property.test_packed::test_new_files_of_a_sheet_are_shown_by_the_rules"
+GROUPS = "property.test_groups::test_the_feed_gives_what_each_changeset_of_a_group_has_changed"
 PEERS, DAMAGED = "unit.transport.test_peer_state", "integration.transport.test_damaged_segments"
 STORIES = "simulation.test_stories::test_beside_faults_of_one_kind"
 STORE, ORDERS = "simulation.test_store", "simulation.test_interleavings"
@@ -153,6 +155,16 @@ LOG_FAULTS = (
         "the head of a log is committed before the catalogue",
         wrapped(updater, "advance", _commits_after),
         f"{STORIES}[nothing acknowledged is lost and nothing torn by crashes]",
+    ),
+    Fault(
+        "a group forgets the attachments that a close accepts",
+        method(PendingState, "late_attachments", lambda *_: ()),
+        f"{GROUPS}[a close accepts a late file]",
+    ),
+    Fault(
+        "a group forgets who else claims a name",
+        method(PendingState, "claimants", lambda *_: ()),
+        f"{GROUPS}[a record id passes to its second claimant]",
     ),
     Fault(
         "the last segment of a batch is acknowledged, but not stored",

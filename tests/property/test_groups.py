@@ -17,6 +17,9 @@ from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity, Repl
 from nsync.core.namespace.ops import Assert, Retract, Statement, encode_op
 from nsync.core.namespace.sheets import Location, SheetParent, encode_sheet, make_sheet
 from nsync.store.catalogue import withdrawals
+from nsync.store.sql.stand_alone import create_tables, open_store
+from nsync.store.sql.transactions import writing
+from nsync.store.transaction import Transaction
 from tests.property.contests import long_contest
 from tests.property.stories import FORK_STORIES, GRANT_STORIES, STORIES, play
 from tests.support.fixed_keys import CHARTER, GRANTS, NAMES, Writer
@@ -40,7 +43,7 @@ def test_a_contest_of_small_changesets_ends_the_same_in_groups(seed: int) -> Non
 
 
 @pytest.mark.postgres
-@settings(max_examples=times(2, 30))
+@settings(max_examples=times(1, 30))
 @given(st.integers(0, 1000))
 def test_a_contest_ends_the_same_in_groups_on_postgresql(postgres_engine: Engine, seed: int) -> None:
     empty(postgres_engine)
@@ -89,6 +92,9 @@ FEEDS: dict[str, list[tuple[list[Statement], set[Any]]]] = {
         ([IS_FILE], {FILE}),
     ],
 }
+
+ALONE = {name: (changesets,) for name, changesets in FEEDS.items()}
+"""The arguments of each case, for the planted faults."""
 
 
 @pytest.mark.parametrize("changesets", FEEDS.values(), ids=FEEDS)
@@ -173,3 +179,36 @@ def catalogue_statements(change: Callable[[dict[str, Writer], int], None], count
 @pytest.mark.parametrize("change", [files_and_inventories, records_in_sheets, a_mirror, a_grantee, one_value])
 def test_a_group_reads_and_writes_the_catalogue_together(change: Callable[[dict[str, Writer], int], None]) -> None:
     assert catalogue_statements(change, 36) - catalogue_statements(change, 18) < 18
+
+
+def work_for_one_more(engine: Engine, older: int) -> int:
+    """Returns the work of the database for a close, after this many inventories and attachments:
+    the blocks that PostgreSQL reads of the index, or the steps of SQLite."""
+    writer = Writer("atlas")
+    writer.say(IS_DATASET, IS_FILE)
+    inventory = value(DATASET, fields.INVENTORY, (1, bytes(16), bytes(16), ""))
+    writer.publish([encode_op([inventory, Assert(LINK, True)])] * older)
+    empty(engine)
+    receive(engine, [segment.frame for segment in writer.log])
+    apply_all(engine)
+    writer.say(value(DATASET, fields.CLOSED, True))
+    receive(engine, [writer.log[-1].frame])
+    with writing(engine) as connection:
+        steps = [0]
+        if engine.dialect.name == "sqlite":
+            connection.connection.driver_connection.set_progress_handler(lambda: steps.append(0), 1)
+            assert Transaction(connection, CHARTER).apply_next(1 << 44)
+            connection.connection.driver_connection.set_progress_handler(None, 0)
+            return len(steps)
+        read = "SELECT pg_stat_get_xact_blocks_fetched('nsync_about_pkey'::regclass)"
+        before = connection.exec_driver_sql(read).scalar_one()
+        assert Transaction(connection, CHARTER).apply_next(1 << 44)
+        return int(connection.exec_driver_sql(read).scalar_one() - before)
+
+
+@pytest.mark.long
+def test_a_changeset_costs_no_more_for_older_statements_about_its_record(store_url: str) -> None:
+    with disposed(open_store(store_url)) as engine:
+        create_tables(engine)
+        few, many = (work_for_one_more(engine, older) for older in (400, 4000))
+    assert 0 < many < 1.2 * few

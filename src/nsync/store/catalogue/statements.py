@@ -397,7 +397,7 @@ def _newest_rows(sql: KeyedSql) -> str:
     order = "ORDER BY a.key DESC, a.branch DESC, a.seq DESC LIMIT 1"
 
     def before(source: str, alias: str, bound: str) -> str:
-        rows = f"FROM nsync_about a WHERE a.node = {alias}.node AND (a.key, a.branch) < ({bound}) {order}"
+        rows = f"FROM nsync_about a WHERE a.node = {alias}.node AND (a.key, a.branch) <= ({bound}) {order}"
         if sql.is_postgresql:
             join = f"CROSS JOIN LATERAL (SELECT a.key, a.branch, a.seq {rows}) f"
         else:
@@ -406,7 +406,8 @@ def _newest_rows(sql: KeyedSql) -> str:
         columns = f"{alias}.node, {alias}.low, f.key, f.branch, f.seq"
         return f"SELECT {columns} FROM {source} {join} WHERE f.key >= {alias}.low"  # noqa: S608 - constants
 
-    last, earlier = before(sql.rows, "s", f"s.high, {_BRANCH_MAX}"), before("newest n", "n", "n.key, n.branch")
+    # With `<`, SQLite would begin at the equal rows and pass over each.
+    last, earlier = before(sql.rows, "s", f"s.high, {_BRANCH_MAX}"), before("newest n", "n", "n.key, n.branch - 1")
     return f"WITH RECURSIVE newest (node, low, key, branch, seq) AS ({last} UNION ALL {earlier})"
 
 

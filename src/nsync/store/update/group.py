@@ -8,7 +8,7 @@ group ends. That is before each changeset which needs them, and which `Updater` 
     it has several segments, or its key is revoked
     it grants or revokes, or acknowledges a statement that has waited for that
     it has a run, or a statement about a withdrawal
-    it has a sheet of files that are known already, or are not shown as stated
+    it has a sheet that is large, has a known file, or is not shown as stated
     it concerns many older links
 
 A *sheet* has the ops about many new files, in columns. A *run* makes one kind of change to many
@@ -61,9 +61,9 @@ AHEAD_TIMES = 4
 that ends early has read little in vain."""
 AHEAD_OPS_MAX, AHEAD_STATEMENTS_MAX = 256, 2048
 """For how many ops and statements they are read ahead at most."""
-SHEET_FILES_MAX = 256
-"""How many files a sheet in a group may have. The rules decide about each, and `Updater` asks them
-only about one."""
+SHEET_FILES_MAX = 40
+"""How many files a sheet in a group may have. The rules decide about each. `Updater` asks them only
+about one, and is faster from there on."""
 SEEN_OPS_MAX = 256
 """How many ops of others a changeset in a group may acknowledge."""
 

@@ -63,6 +63,7 @@ class PendingState:
         facts.update([end for fact in facts for end in ends_of(fact)])
         dids = [fact for fact in facts if isinstance(fact, Did)]
         self.about(dids)
+        self.slots([key for key, _ in statements])
         self.entries(facts)
         names = (claimed_name(key, value) for key, value in statements if value is not None)
         self.claimants({*filter(None, names), *(self._claimants.keys() - self._read_names)})
@@ -82,7 +83,7 @@ class PendingState:
                 self._links[end].setdefault(key, set()).add(slot.dot)  # type: ignore[arg-type]  # it is a link
             if not is_valid:
                 continue
-            slots = self._slots[anchor] if isinstance(anchor, Did) else self._other_slots
+            slots = self._slots_under(anchor)
             slots[key] = self._with_newest(slots.get(key, ()), slot)
             self._note_name(key, slot)
             if isinstance(key, Did) and not slot.retract:
@@ -167,8 +168,10 @@ class PendingState:
         if unread := [key for key in keys if not isinstance(anchors[key], Did) and key not in self._other_slots]:
             stored = self._catalogue.slots(unread)
             self._other_slots.update((key, stored.get(key, ())) for key in unread)
-        found = ((key, self._slots.get(anchor, self._other_slots).get(key)) for key, anchor in anchors.items())  # type: ignore[arg-type]
-        return {key: slots for key, slots in found if slots}
+        return {key: slots for key, anchor in anchors.items() if (slots := self._slots_under(anchor).get(key))}
+
+    def _slots_under(self, anchor: Fact) -> dict[Key, Sequence[Slot]]:
+        return self._slots[anchor] if isinstance(anchor, Did) else self._other_slots
 
     def entries(self, facts: Collection[Fact]) -> Mapping[Fact, Entry]:
         if unread := [fact for fact in facts if fact not in self._shown]:
