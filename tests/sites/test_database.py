@@ -13,6 +13,7 @@ from sqlalchemy import create_engine
 from sqlalchemy.pool import NullPool
 
 from nsync.store.sql.stand_alone import open_store
+from nsync.store.sql.transactions import reading
 from nsync.testbed.site import disk_protocol
 from tests.sites.site import ANY_STATE, OWNER, ROLE, add_roles, client_program, configure, url, wait_for
 from tests.support.databases.instances import ROOT
@@ -80,6 +81,16 @@ def test_a_pooler_is_told_from_a_direct_connection(new_site):
                     connection.commit()
             assert bool(one.exec_driver_sql("SELECT count(*) FROM pg_prepared_statements").scalar()) == prepares
         engine.dispose()
+
+
+def test_a_reader_leaves_nothing_prepared_behind_a_pooler_also_with_the_engine_of_a_program(new_site):
+    site = new_site("ska")
+    engine = create_engine(f"postgresql+psycopg://{ROLE}@127.0.0.1:{site.pooler_port}/{site.database}")
+    for number in range(12):
+        with reading(engine) as connection:
+            assert connection.exec_driver_sql("SELECT %s + 1", (number,)).scalar() == number + 1
+            assert not connection.exec_driver_sql("SELECT count(*) FROM pg_prepared_statements").scalar()
+    engine.dispose()
 
 
 @pytest.mark.long

@@ -26,7 +26,7 @@ from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.own_connection import OwnConnection
 from nsync.store.sql.queries import using_indexes
 from nsync.store.sql.stand_alone import create_tables, open_store
-from nsync.store.sql.transactions import begin_writing, writing
+from nsync.store.sql.transactions import begin_writing, reading, writing
 from nsync.store.transaction import Transaction
 from tests.support.stores.database import disposed
 
@@ -140,6 +140,20 @@ def test_the_session_of_the_writer_prepares_more_than_a_hundred_statements(engin
         (prepared,) = direct.scalars(connection, "SELECT count(*) FROM pg_prepared_statements")
     writers.close()
     assert prepared >= 150
+
+
+def test_a_reader_keeps_its_prepared_statements_and_nothing_that_it_wrote(engine: Engine) -> None:
+    sessions = set()
+    engine.dispose()  # so that the pool has one connection
+    for _ in range(7):
+        with reading(engine) as connection:
+            assert direct.scalars(connection, "SELECT count(*) FROM files") == [20]
+            connection.exec_driver_sql("DELETE FROM files")
+            sessions.add(connection.exec_driver_sql("SELECT pg_backend_pid()").scalar())
+    with reading(engine) as connection:
+        prepared = connection.exec_driver_sql("SELECT statement FROM pg_prepared_statements").scalars().all()
+    assert len(sessions) == 1
+    assert "SELECT count(*) FROM files" in prepared
 
 
 def test_a_guid_is_copied_as_its_bytes(engine: Engine) -> None:

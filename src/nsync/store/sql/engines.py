@@ -189,11 +189,23 @@ def is_pooled(connection: Connection | ConnectionPoolEntry) -> bool:
     return bool(connection.info.get(_IS_POOLED))
 
 
+def is_direct(connection: Connection) -> bool:
+    """Tells whether psycopg has a session of PostgreSQL for itself, whoever has made the engine.
+    Call it within a transaction. It raises the errors of the driver."""
+    if _IS_POOLED not in connection.info:
+        connection.info[_IS_POOLED] = _has_other_session(connection.connection.driver_connection)
+    return not is_pooled(connection)
+
+
+def _has_other_session(driver: Any) -> bool:
+    (session,) = driver.execute("SELECT pg_backend_pid()", prepare=False).fetchone()
+    return bool(session != driver.info.backend_pid)
+
+
 def _detect_pooler(driver: Any, entry: ConnectionPoolEntry) -> None:
     """Finds a pooler by the process number that it makes up when a client connects, and then lets
     the connection prepare no statements."""
-    (session,) = driver.execute("SELECT pg_backend_pid()", prepare=False).fetchone()
+    entry.info[_IS_POOLED] = _has_other_session(driver)
     driver.rollback()
-    entry.info[_IS_POOLED] = session != driver.info.backend_pid
     if entry.info[_IS_POOLED]:
         driver.prepare_threshold = None

@@ -1,8 +1,8 @@
 """Reserves one connection to PostgreSQL for the thread that writes Rucio's rows.
 
 A session prepares a statement after it has run it five times, and loses them all at a ROLLBACK. The
-connections of a pool take turns, and readers end with a ROLLBACK. So there a writer would have each
-of its statements parsed and planned anew.
+connections of a pool take turns, and the statements of readers displace those of a writer. So there
+a writer would have many of its statements parsed and planned anew.
 
 A new session may lead to a new server, whose sequences have restarted. So they are checked before
 the first transaction of each session, and after a duplicate key.

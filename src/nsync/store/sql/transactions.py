@@ -45,10 +45,10 @@ from sqlalchemy.exc import OperationalError
 
 from nsync.errors import ConfigError, NsyncError
 from nsync.store import schema
-from nsync.store.sql import lock_waits, watch
+from nsync.store.sql import engines, lock_waits, watch
 from nsync.store.sql.lock_waits import is_lock_timeout as is_lock_timeout
 from nsync.store.sql.stand_alone import WRITE_LOCK_WAIT_S_MAX, thread_lock
-from nsync.store.sql.watch import BY_INDEX, WriterWatch
+from nsync.store.sql.watch import BY_INDEX, USUAL, WriterWatch
 
 IDLE_TRANSACTION_S_MAX = 20
 """After how many idle seconds PostgreSQL ends a session that holds the write lock, because its node
@@ -71,8 +71,11 @@ JIT is off: for a table that was just filled, PostgreSQL expects a long query, a
 for a query of 2 ms. With the usual 4 MB of memory, the names of 50 000 files would be sorted on
 disk. A transaction begins with searches by keys, so the planner is set for these (`watch`).
 """
+_READ_SETTINGS = f"SET LOCAL jit = off; {USUAL.sql(frozenset())}"
+"""The settings of a reading transaction. JIT compiles for a second to compare 100 files. Only a
+search by keys may use a cached plan, since others need one for their values (`watch`)."""
 PLAN_AGE_S_MAX = 30
-"""After how many seconds a writer lets its session make all plans anew. PostgreSQL keeps a
+"""After how many seconds a session makes all its plans anew. PostgreSQL keeps a
 plan until the next ANALYZE, also if its table was empty then and is large now."""
 _PLANNED_AT = "nsync planned at"
 _IF_THERE = "DO $$ BEGIN IF to_regclass('{table}') IS NOT NULL THEN {lock}; END IF; END $$"
@@ -166,9 +169,7 @@ def _take_write_lock(connection: Connection, snapshot: bool, wait_ms: Optional[i
     if not snapshot:
         settings += "; SET TRANSACTION ISOLATION LEVEL READ COMMITTED"
     statements = _TAKE.format(settings=settings, lock=lock, key=LOCK_KEY, limit=lock_waits.limit(wait_ms))
-    if time.monotonic() - connection.info.setdefault(_PLANNED_AT, time.monotonic()) > PLAN_AGE_S_MAX:
-        connection.info[_PLANNED_AT] = time.monotonic()
-        statements += "; DISCARD PLANS"  # after the lock, since it takes the snapshot
+    statements += _discarding_old_plans(connection)  # after the lock, since it takes the snapshot
     with connection.exec_driver_sql(statements) as result:
         ((isolation,),) = result.cursor.fetchall()
         result.cursor.nextset()
@@ -205,11 +206,32 @@ def reading(engine: Engine) -> Iterator[Connection]:
             connection.exec_driver_sql("BEGIN")
         else:
             connection.execution_options(isolation_level="REPEATABLE READ")
-            connection.exec_driver_sql("SET LOCAL jit = off")  # it compiles for a second to compare 100 files
+            connection.exec_driver_sql(_READ_SETTINGS + _discarding_old_plans(connection))
         try:
             yield connection
+            _end_keeping_prepared(connection)
         finally:
             connection.rollback()
+
+
+def _end_keeping_prepared(connection: Connection) -> None:
+    """Rolls back past psycopg, which would drop all prepared statements. It must drop them behind a
+    pooler, which hands the session to others."""
+    if connection.dialect.driver != "psycopg" or connection.invalidated:
+        return
+    driver: Any = connection.connection.driver_connection
+    with suppress(driver.Error):  # the usual rollback follows
+        if engines.is_direct(connection):
+            with driver.lock:
+                driver.pgconn.exec_(b"ROLLBACK")
+
+
+def _discarding_old_plans(connection: Connection) -> str:
+    """Returns a statement to be appended, if the session has kept its plans long enough."""
+    if time.monotonic() - connection.info.setdefault(_PLANNED_AT, time.monotonic()) <= PLAN_AGE_S_MAX:
+        return ""
+    connection.info[_PLANNED_AT] = time.monotonic()
+    return "; DISCARD PLANS"
 
 
 @contextmanager
