@@ -41,6 +41,7 @@ def small_sheets() -> Iterator[None]:
         patch.setattr(new_files, "COUNTED_FILES_MIN", 2)
         patch.setattr(runs, "STATEMENTS_MIN", 2)
         patch.setattr(summing, "LINKS_MAX", 2)
+        patch.setattr(summing, "PIECE_LINKS_MAX", 1)
         yield
 
 

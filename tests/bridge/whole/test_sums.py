@@ -188,7 +188,7 @@ def check(at):
         assert summed_count(files_in(ranges)) == plain_count(at, content[did])
         sizes = [sums.links for sums in ranges]
         assert max(sizes) <= summing.LINKS_MAX
-        assert all(a + b > summing.LINKS_MAX for a, b in zip(sizes, sizes[1:]))
+        assert len(sizes) <= 2 * sum(sizes) // summing.LINKS_MAX + 2 + summing.LINKS_MAX // summing.PIECE_LINKS_MAX
     everything = sorted({file for files in content.values() for file in files})
     assert summed_count(distinct_files(stored)) == plain_count(at, everything)
     assert listed(at, list(content), 3) == everything
@@ -245,6 +245,38 @@ def test_files_in_sheets_and_runs_mark_their_ranges(federation):
     settle_and_compare(pair)
     check(atlas)
     check(cms)
+
+
+def test_only_the_range_of_the_last_small_change_is_in_pieces(federation, monkeypatch):
+    monkeypatch.setattr(summing, "LINKS_MAX", 8)
+    monkeypatch.setattr(summing, "PIECE_LINKS_MAX", 2)
+    atlas, cms = pair = federation[:2]
+    storage.add_rse(atlas, storage.protocol("https"))
+    atlas.publish_dataset(*D.names, files=16)
+    names, first_in, read = sorted(atlas.children(*D.names)), ContentReader.first_in, []
+
+    def noting(*arguments):
+        content = first_in(*arguments)
+        read.extend(map(len, content))
+        return content
+
+    def sizes():
+        read.clear()
+        assert causes(pair, D) == ["", ""]
+        with cms.bridge.database.reading() as tx:
+            return [summed.sums.links for summed in Sums(tx).as_stored([D])[D]]
+
+    def sizes_after_a_value(number):
+        set_meta(atlas, Did("atlas", names[number]), {"campaign": "c"})
+        return sizes()
+
+    monkeypatch.setattr(ContentReader, "first_in", noting)
+    assert sizes() == [8, 8]
+    assert sizes_after_a_value(0) == [2, 2, 2, 2, 8]
+    assert (sizes_after_a_value(5), read) == ([2, 2, 2, 2, 8], [2, 2])
+    assert sizes_after_a_value(15) == [8, 2, 2, 2, 2]
+    storage.copy(atlas, names[:8])
+    assert sizes() == [8, 8]
 
 
 # ---- what renews all sums

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import math
 import time
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import NamedTuple, Optional, Protocol
@@ -19,7 +20,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import Names, names_of
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.sums import table
-from nsync.rucio_bridge.sums.content import ChildDid, ContentReader
+from nsync.rucio_bridge.sums.content import ChildDid, ContentReader, Span
 from nsync.rucio_bridge.sums.table import SummedRange
 from nsync.rucio_bridge.sums.values import (
     NOT_PUBLIC,
@@ -38,7 +39,11 @@ from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
 
 LINKS_MAX = 1000
-"""How many DIDs a range has at most. Two neighbours together have more."""
+"""How many DIDs a range has at most. Two neighbours together have more, except around the last
+small change."""
+PIECE_LINKS_MAX = 125
+"""How many DIDs the pieces have into which a small change cuts its range, so that the next one
+nearby reads less. All ranges cannot be that small: a change reads the sums of all of them."""
 SPANS_AT_ONCE = {fields.DATASET: 16, fields.FILE: 16, fields.CONTAINER: 2}
 """How many ranges one statement reads, by the type of their parents. Collections have documents,
 which take far more memory than a file."""
@@ -65,6 +70,13 @@ class Renewed(NamedTuple):
     """All ranges of each parent of which any was read."""
     unshared: Collection[Did]
     """The parents that are marked, and were not read since they are not shared."""
+
+
+class _Reread(NamedTuple):
+    """What has become of a range."""
+
+    ranges: Sequence[SummedRange]
+    is_small_change: bool
 
 
 class Sums:
@@ -169,19 +181,19 @@ class Sums:
 
     def _renew(self, outdated: Sequence[SummedRange], parent_type: str, way: Optional[str]) -> None:
         """Replaces ranges by those that their rows make now. Then it joins small neighbours."""
-        pieces = self._read_in_pieces(outdated, parent_type, way)
-        for parent in {summed.span.parent for summed in outdated}:
-            ranges = []
-            for old in self._ranges[parent]:
-                ranges += pieces.get((parent, old.span.end), [old])
-            self._ranges[parent] = list(_joining_small(ranges))
+        counts = Counter(summed.span.parent for summed in outdated)
+        # Only the node stores what it reads.
+        changed_alone = {did for did, count in counts.items() if count == 1 and self._digester is not None}
+        read = self._read_all(outdated, parent_type, way, changed_alone)
+        for parent in counts:
+            self._ranges[parent] = _replaced(self._ranges[parent], read[parent])
 
-    def _read_in_pieces(
-        self, outdated: Sequence[SummedRange], parent_type: str, way: Optional[str]
-    ) -> dict[tuple[Did, Optional[Names]], list[SummedRange]]:
-        """Reads ranges, and splits those that have grown beyond LINKS_MAX. Returns the pieces of
+    def _read_all(
+        self, outdated: Sequence[SummedRange], parent_type: str, way: Optional[str], changed_alone: Collection[Did]
+    ) -> dict[Did, dict[Optional[Names], _Reread]]:
+        """Reads ranges, and splits those that have grown beyond LINKS_MAX. Returns the result for
         each by its parent and its end, since what is left to read of a range has the same end."""
-        pieces: dict[tuple[Did, Optional[Names]], list[SummedRange]] = {}
+        read: dict[Did, dict[Optional[Names], _Reread]] = defaultdict(dict)
         unread = list(outdated)
         while unread:
             if time.monotonic() > self._ends_s:
@@ -190,37 +202,58 @@ class Sums:
                 )
             count = SPANS_AT_ONCE[parent_type]
             some, unread = unread[:count], unread[count:]
-            for summed, piece in zip(some, self._read(some, parent_type, way)):
-                pieces.setdefault((summed.span.parent, summed.span.end), []).append(piece)
-                if piece.span.end is not None and piece.span.end != summed.span.end:
-                    rest = summed.span._replace(start=piece.span.end)
-                    unread.append(summed._replace(span=rest))
-        return pieces
+            for old, new in zip(some, self._read(some, parent_type, way, changed_alone)):
+                parent, end = old.span.parent, new.ranges[-1].span.end
+                earlier = read[parent].get(old.span.end)
+                read[parent][old.span.end] = new if earlier is None else _Reread([*earlier.ranges, *new.ranges], False)
+                if end is not None and end != old.span.end:
+                    unread.append(old._replace(span=old.span._replace(start=end)))
+        return read
 
     @collector_paused()
-    def _read(self, outdated: Sequence[SummedRange], parent_type: str, way: Optional[str]) -> list[SummedRange]:
+    def _read(
+        self,
+        outdated: Sequence[SummedRange],
+        parent_type: str,
+        way: Optional[str],
+        changed_alone: Collection[Did],
+    ) -> list[_Reread]:
         """Reads the first LINKS_MAX DIDs of each range."""
-        reader = ContentReader(self.tx, with_entries=self._digester is not None)
-        read = reader.first_in([summed.span for summed in outdated], parent_type, LINKS_MAX + 1)
-        pieces = []
-        for summed, children in zip(outdated, read):
-            span = summed.span
-            if len(children) > LINKS_MAX:  # one more was read, and the next piece begins with it
+        reader, read = ContentReader(self.tx, with_entries=self._digester is not None), []
+        for old, children in zip(outdated, reader.first_in([old.span for old in outdated], parent_type, LINKS_MAX + 1)):
+            span, is_whole = old.span, len(children) <= LINKS_MAX
+            if not is_whole:  # one more was read, and the next range begins with it
                 span = span._replace(end=names_of(children.pop().did))
             children = self._counted(span.parent, children)
-            dids, placements = [child.did for child in children], self._placements(children)
-            sums = RangeSums(
-                links=len(children),
-                bounds=(min(dids), max(dids)) if dids else None,
-                placements=placements,
-                inner={child.did: child.did_type for child in children if child.is_parent},
-                digests=self._digests(summed, parent_type, children, way),
-                prefixes=self._prefixes_for(placements),
-                publishers=self._publishers_for(span.parent, placements),
-                has_hidden_links=any(child.hidden_in for child in children),
-            )
-            pieces.append(SummedRange(span, sums, is_valid=True, versions=summed.versions))
-        return pieces
+            is_small_change = is_whole and span.parent in changed_alone and self._differs_little(old, children)
+            pieces = _cut(span, children) if is_small_change else [(span, children)]
+            ranges = [self._summed(old._replace(span=span), parent_type, some, way) for span, some in pieces]
+            read.append(_Reread(ranges, is_small_change))
+        return read
+
+    def _differs_little(self, old: SummedRange, children: Sequence[ChildDid]) -> bool:
+        """Tells whether a change has marked a range, and has added, removed or moved few DIDs."""
+        if old.sums is None or old.is_valid or abs(old.sums.links - len(children)) > PIECE_LINKS_MAX:
+            return False
+        before = Counter({placement: amount.files for placement, amount in old.sums.placements.items()})
+        now = Counter({placement: amount.files for placement, amount in self._placements(children).items()})
+        return sum((now - before).values()) <= PIECE_LINKS_MAX
+
+    def _summed(
+        self, old: SummedRange, parent_type: str, children: Sequence[ChildDid], way: Optional[str]
+    ) -> SummedRange:
+        dids, placements = [child.did for child in children], self._placements(children)
+        sums = RangeSums(
+            links=len(children),
+            bounds=(min(dids), max(dids)) if dids else None,
+            placements=placements,
+            inner={child.did: child.did_type for child in children if child.is_parent},
+            digests=self._digests(old, parent_type, children, way),
+            prefixes=self._prefixes_for(placements),
+            publishers=self._publishers_for(old.span.parent, placements),
+            has_hidden_links=any(child.hidden_in for child in children),
+        )
+        return SummedRange(old.span, sums, is_valid=True, versions=old.versions)
 
     def _counted(self, parent: Did, children: list[ChildDid]) -> list[ChildDid]:
         """Returns the children of a range that are summed up."""
@@ -274,8 +307,32 @@ class Sums:
         return tuple((scope, repr(self._inheritance.publish_grants(scope))) for scope in scopes)
 
 
+def _cut(span: Span, children: Sequence[ChildDid]) -> list[tuple[Span, Sequence[ChildDid]]]:
+    """Cuts a range into pieces, each with its children."""
+    parts = list(chunks(children, PIECE_LINKS_MAX)) or [()]
+    cuts = [names_of(part[0].did) for part in parts[1:]]
+    ends: list[Optional[Names]] = [*cuts, span.end]
+    return [(Span(span.parent, start, end), part) for start, end, part in zip([span.start, *cuts], ends, parts)]
+
+
+def _replaced(ranges: Sequence[SummedRange], read: Mapping[Optional[Names], _Reread]) -> list[SummedRange]:
+    """Returns the ranges of a parent with those that were read, which are given by their old ends.
+    Pieces stay until a change cuts another range or is not small, so a parent has few."""
+    for index, old in enumerate(ranges):
+        new = read.get(old.span.end)
+        if new is not None and new.is_small_change:  # and so the only one
+            before, after = ranges[:index], ranges[index + 1 :]
+            if len(new.ranges) == 1:
+                return [*before, *new.ranges, *after]
+            return [*_joining_small(before), *new.ranges, *_joining_small(after)]
+    parts = (read[old.span.end].ranges if old.span.end in read else [old] for old in ranges)
+    return list(_joining_small([summed for part in parts for summed in part]))
+
+
 def _joining_small(ranges: Sequence[SummedRange]) -> Iterator[SummedRange]:
     """Joins neighbouring ranges as long as they have at most LINKS_MAX DIDs together."""
+    if not ranges:
+        return
     last, *following = ranges
     for summed in following:
         assert last.sums is not None and summed.sums is not None, "all ranges of a parent are renewed together"
