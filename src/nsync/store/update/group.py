@@ -35,7 +35,7 @@ from nsync.core.namespace.ops import STATEMENTS_KIND, count_ops, stored_op
 from nsync.core.namespace.runs import common_topic
 from nsync.core.namespace.sheets import SHEET_KIND, Sheet, read_sheet
 from nsync.crdt.clock import Stamp
-from nsync.store import due, schema
+from nsync.store import schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.acknowledgements import decider_rows
 from nsync.store.catalogue.catalogue import Catalogue
@@ -281,8 +281,7 @@ class _Group:
         bulk_insert(self._connection, schema.about.name, INDEX_COLUMNS, sorted(self._index_rows), is_plain=True)
         deciders = [(home, branch, seq) for (home, branch), seqs in self._decided.items() for seq in seqs]
         bulk_insert(self._connection, schema.decider.name, ("home", "branch", "seq"), deciders)
-        due.recount_checked(self._connection, self._keys)
-        Deriver(catalogue).write(self._state.result(files))
+        Deriver(catalogue).store(self._keys, self._state.result(files))
 
 
 def _decoded(branch: int, seq: int, stamp: Stamp, raw_ops: Iterable[bytes]) -> Iterator[_Op]:
