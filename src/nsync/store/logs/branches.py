@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from functools import cached_property, partial
 from typing import Any, NamedTuple, Optional, Union
 
-from sqlalchemy import Connection, bindparam, func, insert, select, update
+from sqlalchemy import Connection, bindparam, func, select, update
 
 from nsync.core.charter.charter import Charter, Instance, Organisation, Place
 from nsync.core.charter.permissions import RecordedGrant
@@ -31,6 +31,7 @@ from nsync.store import schema
 from nsync.store.logs import grants
 from nsync.store.logs.grants import GrantingBranch, HomeGrants
 from nsync.store.sql import direct, named_values, query_cache
+from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.watch import BY_KEY
 
 STEP_QUERIES_MAX = 3
@@ -54,7 +55,7 @@ _LAST_SEEN = (
 _PAST = select(_BRANCH.id, _LAST_SEEN.scalar_subquery()).suffix_with(BY_KEY)
 _SEGMENTS = frozenset({schema.segment.name})
 _SEGMENT_WITH = (
-    select(_SEGMENT.last, _SEGMENT.hash, _SEGMENT.header, _SEGMENT.commits)
+    select(schema.segment)
     .where(_SEGMENT.branch == bindparam("branch"), _SEGMENT.first <= bindparam("seq"))
     .order_by(_SEGMENT.first.desc())
     .limit(1)
@@ -128,6 +129,10 @@ class Branches:
         """Whether this transaction has applied a grant."""
         self._unsaved: Optional[dict[int, dict[str, Any]]] = None
         """The changed columns of each branch, within `saving_at_end`."""
+        self._unsaved_steps: list[tuple[int, int, int, int]] = []
+        self._recent_pasts: dict[int, list[tuple[int, dict[int, int]]]] = {}
+        """For each branch whose past has grown within that block, seqs with the past from there
+        on."""
 
     def forget(self) -> None:
         """Forgets what was read, so that it is read again."""
@@ -163,13 +168,14 @@ class Branches:
 
     @contextmanager
     def saving_at_end(self) -> Iterator[None]:
-        """Writes each branch that changes in this block once, at its end. Only `by_id` has the
-        changes until then. After an error, the caller must roll back."""
+        """Writes each branch that changes in this block once, at its end, and so the steps. Only
+        this object has the changes until then. After an error, the caller must roll back."""
         unsaved = self._unsaved = {}
         try:
             yield
+            self._save_steps()
         finally:
-            self._unsaved = None
+            self._unsaved, self._unsaved_steps, self._recent_pasts = None, [], {}
         for branch, columns in unsaved.items():
             direct.run(self._connection, _CHANGE, {"at": branch, **columns})
 
@@ -221,6 +227,11 @@ class Branches:
             (_SEGMENT_WITH, position),
             lambda: direct.first(self._connection, _SEGMENT_WITH, position._asdict()),
         )
+
+    def remember_segment(self, row: Any) -> None:
+        """Lets `segment_with` know a row of `nsync_segment`, for deps that name its end."""
+        question = (_SEGMENT_WITH, LogPosition(row.branch, row.last))
+        query_cache.once(self._connection, _SEGMENTS, question, lambda: row)
 
     def dot(self, position: LogPosition) -> Dot:
         """Returns the dot of the op at `position`."""
@@ -293,6 +304,8 @@ class Branches:
     def _has_seen(self, part: LogPosition, position: LogPosition) -> bool:
         if part.branch == position.branch:
             return position.seq <= part.seq
+        if (past := self._recent_past(part)) is not None:
+            return position.seq <= past.get(position.branch, 0)
         if part not in self._pasts:
             step = self._cached_step(part.branch, position)
             if step is None and self._step_queries[part] < STEP_QUERIES_MAX:
@@ -329,6 +342,7 @@ class Branches:
         return steps[at] if at < len(steps) and steps[at].after < position.seq else None
 
     def _read_step(self, branch: int, position: LogPosition) -> _Step:
+        self._save_steps()
         asked = {"branch": branch, "other": position.branch, "seq": position.seq}
         ((last, before, seen_at),) = direct.tuples(self._connection, _STEP_OF, asked)
         step = _Step(last or OPEN, before or 0, seen_at)
@@ -340,12 +354,22 @@ class Branches:
         before it is not listed."""
         last_seqs: dict[int, int] = {}
         for part in path_to(self.by_id, position):
-            # Later steps change nothing about an op that is applied.
-            tables = _SEGMENTS if part.seq <= self.by_id[part.branch].applied else _STEPS
-            seen = query_cache.once(self._connection, tables, (_PAST, part), partial(self._read_past, part))
-            for other, seq in seen.items():
+            for other, seq in self._past_on_branch(part).items():
                 last_seqs[other] = max(seq, last_seqs.get(other, 0))
         return last_seqs
+
+    def _past_on_branch(self, part: LogPosition) -> dict[int, int]:
+        if (recent := self._recent_past(part)) is not None:
+            return recent
+        # Later steps change nothing about an op that is applied.
+        tables = _SEGMENTS if part.seq <= self.by_id[part.branch].applied else _STEPS
+        return query_cache.once(self._connection, tables, (_PAST, part), partial(self._read_past, part))
+
+    def _recent_past(self, part: LogPosition) -> Optional[dict[int, int]]:
+        """Returns the past of an op, unless the stored steps say all about it."""
+        pasts = self._recent_pasts.get(part.branch, ())
+        count = bisect_left(pasts, (part.seq + 1,))
+        return pasts[count - 1][1] if count else None
 
     def _read_past(self, part: LogPosition) -> dict[int, int]:
         rows = direct.tuples(self._connection, _PAST, part._asdict())
@@ -383,12 +407,19 @@ class Branches:
             other: (before.get(other, 0), seq) for other, seq in sorted(seen.items()) if seq > before.get(other, 0)
         }
         if grown:
-            rows = [
-                {"branch": branch, "other": other, "position": first, "seq": seq} for other, (_, seq) in grown.items()
-            ]
-            self._connection.execute(insert(schema.step), rows)
+            now = {other: seq for other, (_, seq) in grown.items()}
+            self._unsaved_steps += [(branch, other, first, seq) for other, seq in now.items()]
+            if self._unsaved is None:
+                self._save_steps()
+            else:
+                past = {**self._past_on_branch(LogPosition(branch, first - 1)), **now}
+                self._recent_pasts.setdefault(branch, []).append((first, past))
             self._forget_steps()
         return grown
+
+    def _save_steps(self) -> None:
+        rows, self._unsaved_steps = self._unsaved_steps, []
+        bulk_insert(self._connection, schema.step.name, ("branch", "other", "position", "seq"), rows, is_plain=True)
 
     def use_charter(self, charter: Charter) -> None:
         """Changes to another charter, which may have revoked keys."""

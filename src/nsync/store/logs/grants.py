@@ -19,7 +19,7 @@ from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.ops import Grant, decode_op
 from nsync.crdt import Dot
 from nsync.store import schema
-from nsync.store.sql import direct
+from nsync.store.sql import direct, query_cache
 from nsync.store.sql.watch import BY_KEY
 
 _BRANCH, _SEGMENT, _OP = schema.branch.c, schema.segment.c, schema.op.c
@@ -36,6 +36,7 @@ def _newest_in(table: Table) -> Select[Any]:
     return select(_BRANCH.id, seq.correlate(schema.branch).scalar_subquery().label("seq"))
 
 
+_GRANTS = frozenset({schema.grant.name, schema.revocation.name})
 _ENDS = union_all(_newest_in(schema.grant), _newest_in(schema.revocation)).subquery()
 _NEWEST = select(_ENDS, _segment_hash(_ENDS.c.id, _ENDS.c.seq)).where(_ENDS.c.seq.is_not(None)).suffix_with(BY_KEY)
 
@@ -77,7 +78,8 @@ _LAST_READ: WeakKeyDictionary[Engine, dict[str, HomeGrants]] = WeakKeyDictionary
 def newest(connection: Connection) -> dict[int, tuple[int, bytes]]:
     """Returns the seq of the newest grant or revocation of each branch that has one, and the hash
     of its segment."""
-    return {branch: (seq, segment) for branch, seq, segment in sorted(map(tuple, direct.tuples(connection, _NEWEST)))}
+    rows = query_cache.once(connection, _GRANTS, _NEWEST, lambda: direct.tuples(connection, _NEWEST))
+    return {branch: (seq, segment) for branch, seq, segment in sorted(map(tuple, rows))}
 
 
 def seqs_in(connection: Connection, branch: int, first: int, last: int) -> Sequence[int]:

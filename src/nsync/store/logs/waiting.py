@@ -104,6 +104,7 @@ class WaitingChangesets:
             lambda row: row.last <= until and not (is_damaged and row.first >= branch.damaged), self._rows(branch)
         )
         for row, header in read.check_rows(rows, branch.author, (LogPosition(branch.id, branch.last),), branch.applied):
+            self.branches.remember_segment(row)
             yield header, row.commits
 
     def _rows(self, branch: BranchRow) -> Iterator[Row[Any]]:
