@@ -3,7 +3,8 @@
 A file that came in a sheet is packed while its op there, and the runs after it, say all that is
 shown of it. It has one row, with the position of that op, and neither entries nor rows in the
 index. Whoever asks for them gets them from the ops (`Statements`, `Catalogue.entries`). As soon as
-the rules change one of its entries, the file is unpacked, and is like any other one.
+the rules change one of its entries, the file is unpacked, and is like any other one. If it
+leaves the namespace, a later sheet may pack it again (`returning`).
 """
 
 from __future__ import annotations
@@ -126,6 +127,14 @@ class DidNames:
         files = {"names": "\n".join(names), "seqs": ",".join([str(seqs[name]) for name in names])}
         values = {**files, "scope": scope, "branch": branch, "first": names[0], "last": names[-1]}
         return self.connection.execute(_PACK, values).rowcount
+
+    def pack_again(self, branch: int, seqs: Mapping[Did, int]) -> None:
+        """Packs hidden files, each given with the number of its op in a new sheet."""
+        for condition in among_dids(self.connection, schema.did, seqs):
+            self.connection.execute(delete(schema.did).where(condition))
+        for scope in {did.scope for did in seqs}:
+            self._add_files(branch, scope, {did.name: seq for did, seq in seqs.items() if did.scope == scope})
+        self._forget()
 
     def unpack(self, dids: Collection[Did]) -> None:
         """Notes that `dids` are not packed any more."""

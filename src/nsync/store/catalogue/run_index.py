@@ -87,6 +87,8 @@ class RunIndex:
         """Returns what runs have said about these packed files of one scope, the oldest op
         first."""
         waits = self.positions(files.values(), about)
+        blocks = self.blocks(files.values())
+        listed = {name: blocks[branch, seq // BLOCK_FILES] for name, (branch, seq) in files.items()} if waits else {}
         run_ops, stamps = [], {}
         for position, op in self._reader.ops(waits):
             topic = topic_of(next(iter(op.values)))
@@ -94,7 +96,9 @@ class RunIndex:
             if topic.scope != scope:
                 continue
             # An op is listed for a whole block, so it may be only about neighbours of these files.
-            values = {name: value for name, value in topic.by_name(op.values).items() if name in files}
+            # And it says nothing about a file that has since returned in another block.
+            stated = topic.by_name(op.values)
+            values = {name: value for name, value in stated.items() if position in listed.get(name, ())}
             if values:
                 run_ops.append(RunOp(position, topic, values, waits[position]))
                 stamps[position] = op.stamp
@@ -119,15 +123,36 @@ class RunIndex:
 
     def stated_singly(self, topic: RunTopic, names: Collection[str]) -> set[str]:
         """Returns the files of which a statement outside of sheets and runs is about the file
-        itself, about one of its fields, or about its replica at the RSE of `topic`."""
+        itself, about one of its fields, or about its replica at the RSE of `topic`. If a file has
+        returned in a sheet, what that has replaced does not count (`returning`)."""
         nodes = dict(zip(self.hashes.of_files(topic.scope, names), names))
         if topic.rse is None:
-            return {nodes[node] for node, _, _, _ in self._rows(nodes, ITSELF, ITSELF)}
-        rse = self.hashes.node(topic.rse)
-        # The keys of the replica and of its state, as `NameHashes.about` makes them.
-        keys = (rse, rse ^ self.hashes.node(fields.STATE.encode()))
-        rows = self._rows(nodes, ITSELF, LINK)
-        return {nodes[node & ~LINK] for node, key, *_ in rows if node in nodes or (node & LINK and key in keys)}
+            key_of_topic = None if topic.column is None else self.hashes.node(topic.column.encode())
+            state, rows = None, self._rows(nodes, ITSELF, ITSELF)
+        else:  # the keys of the replica and of its state, as `NameHashes.about` makes them
+            key_of_topic = self.hashes.node(topic.rse)
+            state = key_of_topic ^ self.hashes.node(fields.STATE.encode())
+            rows = [
+                (node, key, branch, seq)
+                for node, key, branch, seq in self._rows(nodes, ITSELF, LINK)
+                if node in nodes or (node & LINK and key in (key_of_topic, state))
+            ]
+        sheets = self.packed(topic.scope, {nodes[node & ~LINK] for node, *_ in rows}) if rows else {}
+        stated = set()
+        for node, key, branch, seq in rows:
+            name = nodes[node & ~LINK]
+            position = sheets.get(name)
+            if position is None or position.branch != branch or position.seq < seq or key == state:
+                stated.add(name)
+            elif key == key_of_topic and not self._sheet_states(position, topic):
+                stated.add(name)  # a run need not have seen this Retract
+        return stated
+
+    def _sheet_states(self, position: LogPosition, topic: RunTopic) -> bool:
+        sheet = self._reader.sheet_with(position).sheet
+        if topic.rse is None:
+            return topic.column in sheet.same or topic.column in sheet.columns
+        return any(location.key == topic.rse for location in sheet.locations)
 
     def packed(self, scope: str, names: Collection[str]) -> dict[str, LogPosition]:
         """Returns the packed files among `names`, each with the position of its op in a sheet."""

@@ -15,7 +15,7 @@ from nsync.core.charter.permissions import VOID
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import Header
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import key_of
+from nsync.core.namespace.keys import Did, anchor_of, key_of
 from nsync.core.namespace.ops import (
     GRANT_KIND,
     REVOKE_KIND,
@@ -25,6 +25,7 @@ from nsync.core.namespace.ops import (
 )
 from nsync.core.namespace.sheets import SHEET_KIND, Sheet, read_sheet
 from nsync.store import schema
+from nsync.store.catalogue import returning
 from nsync.store.catalogue.acknowledgements import decider_rows
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.changes import SheetFiles
@@ -124,14 +125,36 @@ class Indexer:
 
     def _pack(self, branch: int, sheets: Mapping[int, Sheet], instance: str) -> set[int]:
         """Packs the files of the sheets of one segment. Returns the numbers of the ops that are
-        indexed one by one: about files that are known already, or about which others may decide."""
+        indexed one by one: their files are not like new ones, or others may decide about them."""
         to_pack, single_seqs = {}, set[int]()
         for first, sheet in sheets.items():
             if any(who_decides(self.catalogue.charter, sheet.statements(0), instance)):
                 single_seqs.update(range(first, first + len(sheet.names)))
             else:
                 to_pack[first] = sheet
-        return single_seqs | self.catalogue.names.pack(branch, to_pack)
+        known = self.catalogue.names.pack(branch, to_pack)
+        return single_seqs | (known - self._pack_again(branch, to_pack, known))
+
+    def _pack_again(self, branch: int, sheets: Mapping[int, Sheet], known: Collection[int]) -> set[int]:
+        """Packs the files of the ops `known` that return like new ones. Returns the numbers of
+        these ops."""
+        if not known or self._deriver is None:  # without a deriver, the entries may be outdated
+            return set()
+        files, positions = {}, {}
+        # The last sheet comes first, so that of two ops about one file the earlier one stays.
+        for first, sheet in sorted(sheets.items(), reverse=True):
+            for index, name in enumerate(sheet.names):
+                if first + index in known:
+                    did = Did(sheet.scope, name)
+                    files[did], positions[did] = (sheet, index), LogPosition(branch, first + index)
+        # Right after its former sheet, a file would share a block with that, and so get its runs.
+        for _, key, _ in self.catalogue.packed.in_runs(positions, waiting_too=True):
+            files.pop(Did(*anchor_of(key)[1:]), None)
+        returned = returning.like_new(self.catalogue, branch, files)
+        seqs = {did: positions[did].seq for did in returned}
+        self.catalogue.names.pack_again(branch, seqs)
+        self._deriver.changed_keys.update(*returned.values())
+        return set(seqs.values())
 
     def _index_sheet(
         self, stored: StoredSheet, single_seqs: Collection[int], index_rows: IndexRows
