@@ -198,9 +198,7 @@ def is_next_full(connection: Connection, now_ms: int) -> bool:
 
 def pending(connection: Connection) -> list[str]:
     """Describes the requested audits, and how far they are."""
-    lines = []
-    for kind, count in withdrawal_parts.remaining(connection).items():
-        lines.append(f"{withdrawal_parts.DESCRIPTIONS[kind]} (parts to do: {count})")
+    lines = withdrawal_parts.describe(connection)
     for mark in connection.execute(_AUDITS.order_by(schema.audit.c.id)):
         progress = _progress_of(mark)
         scope = "" if mark.scope is None else f" (scope {mark.scope})"

@@ -23,6 +23,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.inventory import is_compared
+from nsync.core.catalogue.opendata import UNIQUE_FIELDS
 from nsync.core.namespace import codec, fields, keys
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Replica, did_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
@@ -55,7 +56,7 @@ from nsync.store.withheld import NO_FIELD, TWIN, UNKNOWN_STATE, Withheld
 
 LOG = logging.getLogger(__name__)
 
-_NEWEST = select(func.max(schema.outbox.c.id)).suffix_with(BY_KEY)
+_ENDS = select(*(select(end(schema.outbox.c.id)).scalar_subquery() for end in (func.min, func.max))).suffix_with(BY_KEY)
 _PUBLISHED = delete(schema.outbox).where(schema.outbox.c.id <= bindparam("until")).prefix_with(BY_KEY)
 
 
@@ -109,9 +110,12 @@ class Drain:
     def drain(self, named_by: NamedBy = NamedBy.CAPTURE) -> Optional[Drained]:
         """Returns ops for all that has changed; None if the outbox is empty. Call `forget` once
         they are in the log."""
-        until = _newest_id(self.session) or 0
-        if not until and not self._plan.hidden_links:
+        ids = _outbox_ids(self.session)
+        if not ids and not self._plan.hidden_links:
             return None
+        until = max(ids[-1:], default=0)
+        if self._plan.links_max is not None and len(ids) > self._plan.links_max:
+            self.sharing.set_aside_erased(until, self._plan.links_max)
 
         # Runs and sheets take their files first. Only the rest is read fact by fact.
         runs = RunFinder(self.tx, self._names)
@@ -148,12 +152,14 @@ class Drain:
         captured, with_content = FactSet(), set[Fact]()
         open_scopes = () if self._only_takes_back else self.sharing.scopes
         for rows in new_files.take_captured(until, open_scopes, self.sharing.sharing_attached):
+            rows = self.sharing.parts.rest_of(rows)
             with_content |= facts_in(self.tx, ((DID, *names) for kind, *names in rows if kind == CLOSURE))
             captured.update(facts_in(self.tx, rows))
             self._corrected.update(corrections.files_in(rows))
         captured.update(with_content | new_files.parents)
         shared = self.sharing.shared(captured, named_dids(with_content))
         self.sharing.add_leaving(shared, is_audit=named_by is not NamedBy.CAPTURE)
+        self.sharing.add_changed_content(shared, runs.changed_files())
         # Runs come after what leaves: they give up each file that is compared one by one anyway.
         runs.finish(shared)
         # Last, since only now is it certain what is not shared.
@@ -205,10 +211,10 @@ class Drain:
         }
         not_yet_public = self._postpone_open_data(rows)
         # A large collection that leaves is only suspended, until its content has left (ADR 38).
-        not_compared = self.sharing.emptying | (unshared.private - unshared.leaving)
+        not_compared = self.sharing.parts.emptying | (unshared.private - unshared.leaving)
         compared = [fact for fact in facts if fact not in not_compared]
         decision = self._maker.about(compared, rows, shown, unshared)
-        statements = decision.statements + self._suspensions_of_emptying(shown)
+        statements = decision.statements + self._hide_emptying(shown, {*unshared_rows, *private_rows})
         if self._only_takes_back:
             statements = [statement for statement in statements if takes_back(statement, shown)]
         statements = with_citations_as_before(self.tx, statements, rows, shown)
@@ -249,10 +255,18 @@ class Drain:
         published = (Withheld(fact, NO_FIELD, TWIN, reason) for fact in self.sharing.published_twins(rows))
         return [*published, *self.sharing.before_grant.listed(rows).values()]
 
-    def _suspensions_of_emptying(self, shown: Mapping[Fact, Entry]) -> list[Statement]:
-        """Suspends the PUBLIC collections among `shown` whose content is leaving in parts."""
-        public = [did for did in self.sharing.emptying if is_public(shown.get(did))]
-        return [Assert(Attribute(did, fields.OPENDATA), fields.SUSPENDED) for did in public]
+    def _hide_emptying(self, shown: Mapping[Fact, Entry], with_rows: Collection[Fact]) -> list[Statement]:
+        """Suspends the PUBLIC collections among `shown` whose content is leaving in parts. Erased
+        ones also give up their DOIs and record ids, which Rucio lets other DIDs take at once."""
+        statements: list[Statement] = []
+        for did in sorted(self.sharing.parts.emptying.intersection(shown)):
+            if is_public(shown[did]):
+                statements.append(Assert(Attribute(did, fields.OPENDATA), fields.SUSPENDED))
+            if did not in with_rows:
+                self._note_erased(did, shown[did])
+                names = (field for field in UNIQUE_FIELDS if getattr(shown[did], field) is not None)
+                statements += [Retract(Attribute(did, field)) for field in names]
+        return statements
 
     def _split_by_file(
         self, statements: Sequence[Statement], entries: Mapping[Fact, Entry]
@@ -290,10 +304,14 @@ class Drain:
         if detached := [key for key in retracted if isinstance(key, Attachment)]:
             losses.note_detached(self.tx, detached)
         for key in retracted:
-            if isinstance(key, Did) and is_public(shown.get(key)) and key not in staying:
-                LOG.warning("%s was PUBLIC and is gone from this Rucio, so it leaves the shared namespace", key)
-                if is_compared(shown[key]):
-                    self.erased.add(key)
+            if isinstance(key, Did) and key in shown and key not in staying:
+                self._note_erased(key, shown[key])
+
+    def _note_erased(self, did: Did, entry: Entry) -> None:
+        if is_public(entry):
+            LOG.warning("%s was PUBLIC and is gone from this Rucio, so it leaves the shared namespace", did)
+            if is_compared(entry):
+                self.erased.add(did)
 
     def _outdated_inventories(self) -> list[Statement]:
         """Retracts the inventories of collections whose content this changeset changes. Otherwise
@@ -307,12 +325,11 @@ class Drain:
 
 def outbox_is_empty(session: Session) -> bool:
     """Tells whether nothing waits to be published. It takes no lock."""
-    return _newest_id(session) is None
+    return not _outbox_ids(session)
 
 
-def _newest_id(session: Session) -> Optional[int]:
+def _outbox_ids(session: Session) -> range:
+    """Returns the ids from the oldest row of the outbox to the newest."""
     connection = session.connection()  # by the triggers, a write of any table may add rows
-    newest: list[Optional[int]] = query_cache.once(
-        connection, None, _NEWEST, lambda: direct.scalars(connection, _NEWEST)
-    )
-    return newest[0]
+    ((oldest, newest),) = query_cache.once(connection, None, _ENDS, lambda: direct.tuples(connection, _ENDS))
+    return range(0) if newest is None else range(oldest, newest + 1)

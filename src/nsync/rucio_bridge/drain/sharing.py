@@ -9,6 +9,7 @@ rows, and this one rule is applied below each name (R7.2, R7.10).
     stays     A DID that has entered needs no reason to stay.
     leaves    It leaves if it is erased or withdrawn. An own DID also leaves if it loses a parent or
               its state, unless its scope, its own state or another shared parent holds it.
+              Much content leaves later, in parts, if readers lose it now (`leaving_parts`).
     twins     The row of a twin (R7.27) is not compared, and its links do not count. Only an equal
               file can enter, and not by the links of others. It is then no twin any more.
 
@@ -23,7 +24,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cached_property
-from itertools import chain, islice
+from itertools import chain
 from typing import NamedTuple, Optional, Union
 
 from sqlalchemy import select
@@ -33,7 +34,6 @@ from nsync.core.catalogue.readings import open_data_key
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import (
     Attachment,
-    Attribute,
     Constituent,
     Did,
     Fact,
@@ -51,14 +51,16 @@ from nsync.rucio_access.tables.did_rows import DidState
 from nsync.rucio_bridge import twins
 from nsync.rucio_bridge.drain import granted_removals
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant
+from nsync.rucio_bridge.drain.leaving_parts import LeavingParts
 from nsync.rucio_bridge.drain.new_files import NewFiles, SharedParents
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
+from nsync.rucio_bridge.drain.stated import StatedFacts, in_parts
 from nsync.rucio_bridge.waiting import parked, waiting_states
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import WHOLE, PartPlan
 from nsync.store import schema, withdrawn, withheld
 from nsync.store.inheritance import PUBLISH, ContentLink, children_by_parent, reached_from
-from nsync.store.sql import direct, fact_set
+from nsync.store.sql import direct
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes
@@ -105,10 +107,10 @@ class Sharing:
         """The open data that were erased, and whose names other DIDs have now."""
         self.made_anew: dict[Did, twins.Twin] = {}
         """The twins that are not parked yet, since they have replaced the rows of shared DIDs."""
-        self.emptying = withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.EMPTIED) - set(plan.emptied)
-        """The collections that stay shown until their content has left (ADR 38)."""
+        self.parts = LeavingParts(tx, plan)
+        self._stated = StatedFacts(tx)
         self._entering = FactSet()
-        self._leaving = FactSet([*self.emptying, *plan.emptied, *map(did_of, plan.hidden_links)])
+        self._leaving = FactSet([*plan.emptied, *map(did_of, plan.hidden_links)])
 
     def shared(self, named: FactSet, whole: Collection[Did] = ()) -> FactSet:
         """Returns the facts to compare: what is shared of `named`, of all that enters with them,
@@ -199,7 +201,7 @@ class Sharing:
             links = links_among(part)
             public_parents = self._public(set(map(did_of, links)))
             links = [link for link in links if did_of(link) in public_parents]
-            attached = self._counting(links_among(self._rows.read(set(links) - self._shown(links))))
+            attached = self._counting(links_among(self._rows.read(set(links) - self._stated.shown(links))))
             # What was public already has shared its content then.
             public_children = self._public({link.child for link in attached})
             new_links.update(link for link in attached if link.child not in public_children)
@@ -231,13 +233,13 @@ class Sharing:
         """Names what the rows or the logs have in shown DIDs, at any depth. So it also finds what
         was deleted without a trigger."""
         for dids, below in _levels(FactSet(whole)):
-            shown = self._attachable(dids & self._shown(dids)).difference(self._plan.without_content)
-            named.update(self._stated_about(shown))
+            shown = self._attachable(dids & self._stated.shown(dids)).difference(self._plan.without_content)
+            named.update(self._stated.about(shown))
             unread = shown - self._entering.among(shown)
             if self.sheets is not None:
                 self.sheets.take_content(unread, takes_new=False)
                 shown -= self.sheets.unchanged(shown)
-            for links in chain(self._content_rows(unread), self._stated_content(shown)):
+            for links in chain(self._content_rows(unread), self._stated.content(shown)):
                 rest = links if self.sheets is None else self.sheets.without_taken(links, packed_too=True)
                 named.update(rest)
                 below.update(map(child_of, rest))
@@ -245,14 +247,14 @@ class Sharing:
     def _public(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids` that are public by the rows, and were so in the same way before
         this drain. What becomes public only now lies below one of the roots."""
-        known = dids & (self._shown(dids) | self.returning)
+        known = dids & (self._stated.shown(dids) | self.returning)
         links = self._rows.links_above(known)
         ancestors = known.union(map(did_of, links))
         records = self._public_rows(self._stated_public(ancestors))
         if not records:
             return set()
         admitted = self._admitted(ancestors)
-        counting = self._counting([link for link in links_among(self._shown(links)) if link.child in admitted])
+        counting = self._counting([link for link in links_among(self._stated.shown(links)) if link.child in admitted])
         return known & reached_from(records, children_by_parent(counting))
 
     def _public_rows(self, dids: set[Did]) -> set[Did]:
@@ -279,7 +281,7 @@ class Sharing:
         """Returns the links that count, of some that have rows."""
         passing = self._tx.inheritance.passing(links)
         if found := self._twins(named_dids(passing)):
-            of_others = self._shown([link for link in passing if link.child in found])
+            of_others = self._stated.shown([link for link in passing if link.child in found])
             passing = {link for link in passing if did_of(link) not in found and link not in of_others}
         return passing.difference(self._late(links), self._parked(links), self.before_grant.whole(links))
 
@@ -325,13 +327,13 @@ class Sharing:
         """Returns those of `dids` that have entered, now or before."""
         in_scopes = {did for did in dids if did.scope in self.scopes}
         others = dids - (in_scopes - self._parked(in_scopes))
-        return dids - (others - self._shown(others) - self._entering.among(others))
+        return dids - (others - self._stated.shown(others) - self._entering.among(others))
 
     def _is_shared(self, fact: Fact, shared: set[Did]) -> bool:
         if isinstance(fact, Scope):
             return fact.scope in self.scopes
         if isinstance(fact, Rse):
-            return bool(self._shown([fact]))  # a new RSE is stated with its first replica
+            return bool(self._stated.shown([fact]))  # a new RSE is stated with its first replica
         if isinstance(fact, Replica):
             return fact.did in shared and fact.rse.instance == self._tx.me.name
         return shared.issuperset(ends_of(fact) or [fact])
@@ -373,7 +375,11 @@ class Sharing:
         and f2 stays, because another record has it too.
         """
         dropped = FactSet([*self._plan.hidden_links, *self._plan.emptied])
-        candidates = FactSet(link.child for link in self._plan.hidden_links)
+        # A part may also name links that had gone long before. Their children lose nothing now.
+        with_rows = self._rows.read(self._plan.hidden_links).keys() if self._plan.hidden_links else set()
+        candidates = FactSet(map(child_of, {*with_rows, *self._stated.among(set(self._plan.hidden_links) - with_rows)}))
+        staying = self._end_emptying(facts)
+        self.parts.request(self.parts.set_aside, self.parts.set_aside)
         for part in facts.parts():
             dids = {fact for fact in part if isinstance(fact, Did) and self._is_own(fact)}
             entries = self._catalogue.entries(dids)  # once, since most may be packed files
@@ -386,22 +392,35 @@ class Sharing:
             candidates.update(
                 map(child_of, self._detached([link for link in links_among(part) if self._may_leave(link.child)]))
             )
-            for links in self._links_in_doubt(dids, dids.intersection(entries)):
+            shown = dids.intersection(entries)
+            erased = shown - self._rows.read_states(shown).keys()
+            of_erased = self.parts.content_of_erased(erased - self._leaving.among(erased))
+            for links in chain(self._links_in_doubt(dids, shown, staying), of_erased):
                 detached = self._detached(links)
                 dropped.update(detached)
                 candidates.update(map(child_of, detached))
         candidates.update(self.recreated)
         facts.update(chain.from_iterable(dropped.parts()))
+        self._hide_emptying(facts)
+        self._leave(candidates, facts)
 
+    def _leave(self, candidates: FactSet, facts: FactSet) -> None:
+        """Lets those `candidates` leave that nothing holds, with their content, and adds all that
+        to `facts`."""
         while candidates:  # from the top down; a child is judged again for each parent that leaves
             level, candidates = candidates, FactSet()
             for part in level.parts():
-                shown = set(part) & self._shown(part)
+                shown = set(part) & self._stated.shown(part)
                 leaving = set(self._leaving.add_new(self.withdrawn(shown) | self._not_held(shown)))
-                facts.update(leaving.union(self._stated_about(leaving)))
+                facts.update(leaving.union(self._stated.about(leaving)))
                 with_rows = leaving - self._twins(leaving).keys()
-                later = with_rows if self._postpones_content(with_rows) else set()
-                for links in chain(self._rows.content_of(with_rows - later), self._stated_content(leaving - later)):
+                content = self.parts.if_room(chain.from_iterable(self._rows.content_of(with_rows)))
+                if content is None:
+                    collections = withdrawal_parts.holding_more(self._tx.session, with_rows - self.recreated, 0)
+                    self.parts.request(with_rows, self.parts.can_be_hidden(collections))
+                    self._hide_emptying(facts)
+                    leaving -= with_rows
+                for links in chain(in_parts(content or ()), self._stated.content(leaving)):
                     facts.update(links)
                     candidates.update(
                         link.child for link in set(links) - self._late(links) if self._may_leave(link.child)
@@ -414,17 +433,16 @@ class Sharing:
         lacking = {did for did, row in rows.items() if row.opendata is None}
         return lacking.difference(self._parked(lacking), waiting_states.among(self._tx.connection, lacking))
 
-    def _links_in_doubt(self, dids: set[Did], shown: set[Did]) -> Iterator[list[ContentLink]]:
+    def _links_in_doubt(self, dids: set[Did], shown: set[Did], staying: set[Did]) -> Iterator[list[ContentLink]]:
         """Yields the stated links that may have lost their rows unnoticed: those that a close of
-        `dids` would accept, those that their return would show, and the content of erased ones."""
+        `dids` would accept, those that their return would show, and those in `staying` ones."""
         returning = self._admitted(dids.intersection(self._catalogue.names.without_new(dids - shown)))
-        erased = shown - self._rows.read_states(shown).keys()
-        yield [*self._catalogue.tables.attachment_conflicts(shown), *links_among(self._stated_about(returning))]
-        yield from self._stated_content(erased | returning.difference(self._plan.without_content))
+        yield [*self._catalogue.tables.attachment_conflicts(shown), *self._stated.parent_links(returning)]
+        yield from self._stated.content((dids & staying) | returning.difference(self._plan.without_content))
 
     def _detached(self, links: Collection[ContentLink]) -> set[Fact]:
         """Returns the stated links that have had a row here, and that this instance may retract."""
-        gone = self._stated(set(links).difference(self._rows.read(links)))
+        gone = self._stated.among(set(links).difference(self._rows.read(links)))
         gone = gone.difference(parked.among(self._tx.session, gone, had_row=(False,)), self.before_grant.whole(gone))
         gone = gone.difference(granted_removals.doubtful(self._tx, gone))
         return gone.intersection(
@@ -439,32 +457,77 @@ class Sharing:
         dids -= {did for did, row in self._rows.read_states(dids - private).items() if row.opendata is not None}
         holding = self._counting(links_among(self._rows.links_of(dids - private)))
         if self._has_parked:  # a stated link also holds while its row waits
-            stated = self._parked(self._stated_about(dids)) | self._stated_about(private)
+            stated = self._parked(self._stated.about(dids)) | self._stated.about(private)
             holding |= self._tx.inheritance.passing(links_among(stated))
         parents = set(map(did_of, holding))
         parents = self._shared(parents) - self._out(parents)
         return dids - {link.child for link in holding if did_of(link) in parents}
-
-    def _postpones_content(self, leaving: set[Did]) -> bool:
-        """If `leaving` contain too much for one changeset, requests that their content leaves later
-        in parts (ADR 38). Tells whether it did."""
-        session, links_max = self._tx.session, self._plan.links_max
-        if links_max is None or not withdrawal_parts.is_large(session, leaving, links_max):
-            return False
-        withdrawal_parts.request(session, withdrawal_parts.LEAVES, leaving, links_max)
-        for did in sorted(withdrawal_parts.holding_more(session, leaving, links_max)):
-            # Only open data can be suspended meanwhile. Any other collection leaves at once if
-            # readers can reach it through that of another organisation.
-            if shown_records(self._tx, {did}) or all(self._is_own(did_of(fact)) for fact in self._stated_about({did})):
-                withdrawal_parts.request_last(self._tx.connection, withdrawal_parts.EMPTIED, did)
-                self.emptying.add(did)
-        return True
 
     def _may_leave(self, did: Did) -> bool:
         return did.scope not in self.scopes and self._is_own(did)
 
     def _out(self, dids: set[Did]) -> set[Did]:
         return self._leaving.among(dids) | self.withdrawn(dids)
+
+    # ---- what leaves in parts
+
+    def set_aside_erased(self, until: int, links_max: int) -> None:
+        """Finds the collections that Rucio has erased with much content. Call it first, so that
+        their links in the outbox are not compared one by one.
+
+        Rucio erases a collection that has a parent in two rounds. The first leaves its row, without
+        parent and content. A record is not suspended for that, since it may yet stay.
+        """
+        counts = {did: count for did, count in self.parts.without_content(until).items() if self._is_own(did)}
+        if sum(counts.values()) <= links_max:
+            return
+        shown = set(counts) & self._stated.shown(counts)
+        erased = shown - self._rows.read_states(shown).keys()
+        orphans = self._not_held(shown - erased)
+        orphans -= {link.child for link in links_among(self._rows.links_of(orphans))}
+        detached = set(map(child_of, self._detached(self._stated.parent_links(orphans))))
+        leaving = self.parts.can_be_hidden(erased | (orphans & (detached | self.parts.emptying)))
+        if sum(counts[did] for did in leaving) > links_max:
+            self.parts.set_aside = leaving
+
+    def _hide_emptying(self, facts: FactSet) -> None:
+        """Adds to `facts` the collections that have begun to empty, with their links."""
+        begun = self.parts.take_begun()
+        self._leaving.update(begun)
+        facts.update(begun.union(self._stated.about(begun)))
+
+    def _end_emptying(self, facts: FactSet) -> set[Did]:
+        """Returns the emptying collections that have entered again, or were erased and made again.
+        They are judged like any other, so that nothing waits for their parts. The others leave."""
+        named = facts.among(self.parts.emptying)
+        named -= self._out(named)
+        with_rows = set(self._rows.read_states(named)) if named else set()
+        staying = self._entering.among(with_rows) | shown_records(self._tx, with_rows)
+        staying.update(did for did in with_rows if did.scope in self.scopes)
+        self.parts.cancel(staying)
+        self._leaving.update(self.parts.emptying)
+        return staying
+
+    def add_changed_content(self, facts: FactSet, in_runs: Iterable[Did]) -> None:
+        """Lets the DIDs leave now that wait for a part, and that users have changed: as a whole
+        they would have left, and their changes would be private. Call it after `add_leaving`."""
+        if not self.parts.unfinished or self._plan.hidden_links:
+            return
+        self._leaving.update(self.parts.unfinished - self._shared(self.parts.unfinished))  # these have left at once
+        changed = FactSet(filter(self._may_leave, in_runs))
+        for part in facts.parts():
+            may_wait = [fact for fact in part if any(map(self._may_leave, named_dids([fact])))]
+            changed.update(filter(self._may_leave, named_dids(self.parts.cannot_wait(may_wait))))
+        for part in changed.parts():
+            links, level, seen = set[ContentLink](), set(part), set(part)
+            while level := level - self._out(level) - self._entering.among(level):
+                links.update(self._stated.parent_links(level))
+                level = set(filter(self._may_leave, map(did_of, links))) - seen
+                seen |= level
+            while parents := self._leaving.among(set(map(did_of, links))):  # from the top down
+                lost = {link for link in links if did_of(link) in parents}
+                links -= lost
+                self._leave(FactSet(map(child_of, lost)), facts)
 
     # ---- what the rule reads
 
@@ -490,35 +553,6 @@ class Sharing:
 
     def _attachable(self, dids: set[Did]) -> set[Did]:
         return {did for did in dids if self._may("attach", did)}
-
-    def _shown(self, facts: Collection[Fact]) -> set[Fact]:
-        return set(self._catalogue.entries(facts)) if facts else set()
-
-    def _stated(self, facts: Collection[Fact]) -> set[Fact]:
-        """Returns the facts that are shown, or were signed from the rows here. Another hidden link
-        has never had a row, so that its absence says nothing."""
-        shown = self._shown(facts)
-        return shown | self._tx.signed_here(set(facts) - shown)
-
-    def _stated_in_rows(self, facts: Collection[Fact]) -> set[Fact]:
-        """Returns the stated facts without hidden links in foreign collections, whose rows nsync
-        itself deletes."""
-        foreign = {fact for fact in facts if not self._is_own(did_of(fact))}
-        return self._shown(foreign) | self._stated(set(facts) - foreign)
-
-    def _stated_about(self, dids: set[Did]) -> set[Fact]:
-        """Returns what is stated of `dids`, of their replicas, and of their links to their
-        parents."""
-        if not dids:
-            return set()
-        keys = (key for about in self._catalogue.about(dids).values() for key in about.slots)
-        return self._stated_in_rows([key for key in keys if not isinstance(key, Attribute)])
-
-    def _stated_content(self, dids: set[Did]) -> Iterator[list[ContentLink]]:
-        """Yields in parts the stated links from `dids` to their content."""
-        links = iter(self._catalogue.links_to(dids))
-        while part := list(islice(links, fact_set.PART_FACTS)):
-            yield links_among(self._stated_in_rows(part))
 
     def _content_rows(self, dids: set[Did]) -> Iterator[list[ContentLink]]:
         """Yields in parts the links in Rucio from `dids` to what no sheet has taken."""

@@ -68,6 +68,12 @@ class RunFinder:
             elif (rse := self._tx.rows.rses([group.rse_id]).get(group.rse_id)) is not None:
                 self._take_replicas(outbox, group, rse.fact)
 
+    def changed_files(self) -> Iterator[Did]:
+        """Yields the files for which a run would state a new value."""
+        for topic, compressed in self._changes:
+            names, new_values = codec.load(zstandard.decompress(compressed))
+            yield from (Did(topic.scope, name) for name, value in zip(names, new_values) if value is not None)
+
     def finish(self, shared: FactSet) -> None:
         """Makes the ops of all runs. `shared` has what the drain compares fact by fact. A file that
         is there already is taken out of its runs, and its fact is added there instead. So is a fact

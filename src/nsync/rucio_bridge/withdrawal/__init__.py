@@ -3,7 +3,7 @@
 withdrawing         lists and states withdrawals, and undoes them
 own_content         what leaves the namespace with a collection
 unsent              what is withdrawn before it has left this Rucio
-withdrawal_parts    what remains to be published of a large withdrawal
+withdrawal_parts    what remains to be published of a large withdrawal or erasure
 corrections         the withdrawals of an import
 own_withdrawals     the withdrawals that an instance of the home learns from the logs
 deletion_plan       what a deletion takes and spares, and what is in its way

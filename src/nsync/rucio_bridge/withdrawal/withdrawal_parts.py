@@ -9,18 +9,20 @@ Each part is a mark in nsync_audit. So it survives a kill, `status` shows it, an
 between other changes. `roots` names the collections, and `place` the links to their content. The
 links are stored because users may detach them, or erase the collection, before their turn.
 
+What Rucio erases or detaches leaves by the same parts (`drain.leaving_parts`).
+
 A part only names links. The drain decides by the rows of its own moment what is shared.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from enum import Enum
 from itertools import islice
-from typing import NamedTuple, Optional
+from typing import NamedTuple, Optional, TypeVar
 
-from sqlalchemy import Connection, delete, func, insert, select
+from sqlalchemy import Connection, delete, func, insert, select, update
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields
@@ -52,10 +54,13 @@ DESCRIPTIONS = {
     RETURNS: "withdrawn content returns",
     PUBLIC_AGAIN: "a collection becomes public again after its content",
 }
+REMOVED_LEAVES = "erased or detached content leaves"
+"""The description of LEAVES where nothing is withdrawn."""
 
 ROWS_PER_LINK = 8
 """For how many rows of an audit one link counts. Its file goes fact by fact, and not in a sheet."""
 
+T = TypeVar("T")
 
 _MARK = schema.audit.c
 _LINK_TYPES: dict[int, type[ContentLink]] = {fields.ATTACHMENT: Attachment, fields.CONSTITUENT: Constituent}
@@ -72,6 +77,7 @@ class WithdrawalPart(NamedTuple):
     kind: PartKind
     collections: set[Did]
     links: list[ContentLink]
+    description: str
 
 
 class PartPlan(NamedTuple):
@@ -92,6 +98,8 @@ class PartPlan(NamedTuple):
     """What the changeset states beside the rows: the withdrawal itself, or its end."""
     shared_anyway: Collection[Did] = ()
     """The DIDs that are shared with their content although nothing PUBLIC holds them."""
+    description: str = DESCRIPTIONS[LEAVES]
+    """What `status` says about the content that this drain leaves to later parts."""
 
 
 WHOLE = PartPlan()
@@ -112,20 +120,26 @@ def is_large(session: Session, dids: Collection[Did], links_max: int) -> bool:
 def request(session: Session, kind: PartKind, dids: Collection[Did], links_max: int) -> None:
     """Adds parts for what `dids` hold directly. A collection among that counts with its own links,
     since the rules derive all of them when it comes or goes."""
-    links: list[ContentLink] = []
-    size = 0
-    for link, content_size in _content(session, dids):
-        if links and size + 1 + content_size > links_max:
-            add(session.connection(), kind, set(map(did_of, links)), links)
-            links, size = [], 0
-        links.append(link)
-        size += 1 + content_size
-    if links:
+    for links in grouped(_content(session, dids), links_max):
         add(session.connection(), kind, set(map(did_of, links)), links)
 
 
+def grouped(items: Iterable[tuple[T, int]], links_max: int) -> Iterator[list[T]]:
+    """Groups links or collections into parts. Each is given with the number of links in it."""
+    part: list[T] = []
+    size = 0
+    for item, content_size in items:
+        if part and size + 1 + content_size > links_max:
+            yield part
+            part, size = [], 0
+        part.append(item)
+        size += 1 + content_size
+    if part:
+        yield part
+
+
 def holding_more(session: Session, dids: Collection[Did], links_max: int) -> set[Did]:
-    """Returns the collections among `dids` that have more than one part of attachments."""
+    """Returns the collections among `dids` that have more than `links_max` attachments."""
     beyond = f"(SELECT 1 {_IN_DID} LIMIT 1 OFFSET {links_max})"
     rows = look_up(session, f"d.scope, d.name, {beyond}", "dids d", ("d.scope", "d.name"), list(map(names_of, dids)))
     return {Did(external(scope), name) for scope, name, has_more in rows if has_more}
@@ -136,12 +150,29 @@ def request_last(connection: Connection, kind: PartKind, did: Did) -> None:
     add(connection, kind, [did], [])
 
 
+def cancel_last(connection: Connection, dids: set[Did]) -> None:
+    """Takes `dids` out of the parts of the kind EMPTIED."""
+    for mark in connection.execute(select(_MARK.id, _MARK.roots).where(_MARK.kind == EMPTIED.value)).all():
+        roots = _dids_in(mark.roots)
+        if roots <= dids:
+            connection.execute(delete(schema.audit).where(_MARK.id == mark.id))
+        elif roots & dids:
+            connection.execute(update(schema.audit).where(_MARK.id == mark.id).values(roots=_stored(roots - dids)))
+
+
 def waiting_for(connection: Connection, kind: PartKind) -> set[Did]:
     """Returns the DIDs that wait for such a last part."""
-    if query_cache.is_known_empty(connection, schema.audit):
-        return set()
-    marks = connection.execute(select(_MARK.roots).where(_MARK.kind == kind.value)).scalars()
-    return {did for roots in marks for did in _dids_in(roots)}
+    return collections_of(connection, kind)[kind]
+
+
+def collections_of(connection: Connection, *kinds: PartKind) -> dict[PartKind, set[Did]]:
+    """Returns for each of `kinds` the collections of its waiting parts."""
+    collections: dict[PartKind, set[Did]] = {kind: set() for kind in kinds}
+    if not query_cache.is_known_empty(connection, schema.audit):
+        marks = select(_MARK.kind, _MARK.roots).where(_MARK.kind.in_([kind.value for kind in kinds]))
+        for kind, roots in connection.execute(marks):
+            collections[PartKind(kind)] |= _dids_in(roots)
+    return collections
 
 
 def remaining(connection: Connection) -> dict[PartKind, int]:
@@ -149,6 +180,14 @@ def remaining(connection: Connection) -> dict[PartKind, int]:
     query = select(_MARK.kind, func.count()).where(_MARK.kind.in_(STORED_KINDS)).group_by(_MARK.kind)
     counts = {PartKind(kind): count for kind, count in connection.execute(query)}
     return {kind: counts[kind] for kind in PartKind if kind in counts}
+
+
+def describe(connection: Connection) -> list[str]:
+    """Says what waits, and how many parts it has, in the order of the kinds."""
+    columns = (_MARK.kind, _MARK.reason)
+    query = select(*columns, func.count()).where(_MARK.kind.in_(STORED_KINDS)).group_by(*columns)
+    rows = sorted(connection.execute(query), key=lambda row: (STORED_KINDS.index(row.kind), row.reason))
+    return [f"{reason} (parts to do: {count})" for _, reason, count in rows]
 
 
 def next_part(connection: Connection) -> Optional[WithdrawalPart]:
@@ -161,7 +200,7 @@ def next_part(connection: Connection) -> Optional[WithdrawalPart]:
         _LINK_TYPES[link_type](Did(scope, name), Did(child_scope, child_name))
         for link_type, scope, name, child_scope, child_name in json.loads(mark.place)
     ]
-    return WithdrawalPart(mark.id, kind, _dids_in(mark.roots), links)
+    return WithdrawalPart(mark.id, kind, _dids_in(mark.roots), links, mark.reason)
 
 
 def finish(connection: Connection, part: WithdrawalPart) -> None:
@@ -169,11 +208,21 @@ def finish(connection: Connection, part: WithdrawalPart) -> None:
     connection.execute(delete(schema.audit).where(_MARK.id == part.id))
 
 
-def add(connection: Connection, kind: PartKind, collections: Collection[Did], links: Sequence[ContentLink]) -> None:
+def add(
+    connection: Connection,
+    kind: PartKind,
+    collections: Collection[Did],
+    links: Sequence[ContentLink],
+    description: Optional[str] = None,
+) -> None:
     """Adds one part."""
-    roots = json.dumps(sorted(map(names_of, collections)))
-    mark = {"kind": kind.value, "reason": DESCRIPTIONS[kind], "roots": roots, "place": json.dumps(links)}
+    reason = description or DESCRIPTIONS[kind]
+    mark = {"kind": kind.value, "reason": reason, "roots": _stored(collections), "place": json.dumps(links)}
     connection.execute(insert(schema.audit).values(mark))
+
+
+def _stored(dids: Collection[Did]) -> str:
+    return json.dumps(sorted(map(names_of, dids)))
 
 
 def _dids_in(roots: str) -> set[Did]:
