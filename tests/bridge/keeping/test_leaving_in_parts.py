@@ -10,17 +10,24 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.drain.sharing import Sharing
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
+from nsync.signing import verify
 from nsync.store.catalogue import withdrawals
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed
 from tests.support.bridge.kept_copies import deleted, kept, mirror
-from tests.support.bridge.storage import restart
 from tests.support.bridge.taking_back import audited, change, publish
-from tests.support.databases.instances import common_rows, settle
+from tests.support.databases.instances import EXPRESSION, common_rows, settle
+from tests.support.fixed_keys import KEYS
+from tests.support.histories.members import template_for
+from tests.support.histories.search import Search
+from tests.support.histories.verdicts import require_none
+from tests.support.histories.worlds import WORLDS
+from tests.support.plugins.repetitions import sampled, times
 from tests.support.scenarios import bulk_histories as bulk
 
 LONG = pytest.mark.long
@@ -39,6 +46,12 @@ def collect(at, did, children, did_type=DIDType.DATASET):
 
 def flat(at):
     publish(at, RECORD, FILES)
+
+
+def protected(at):
+    """The erasure ends the rule, so all replicas get tombstones and are captured too."""
+    flat(at)
+    at.add_rule(*RECORD.names)
 
 
 def nested(at):
@@ -82,6 +95,12 @@ def first_changeset(atlas, cms):
     settle_peer(atlas, cms)
 
 
+def replace_node(at):
+    """Starts a new node, as after a kill."""
+    at.bridge = Bridge(at.engine, at.bridge.charter, at.bridge.me, KEYS[at.name].sign, verify, EXPRESSION)
+    at.bridge.publisher.links_max = LINKS_MAX
+
+
 def settle_peer(atlas, cms):
     cms.fetch(atlas)
     cms.work()
@@ -114,7 +133,7 @@ def differences(at):
 @pytest.mark.parametrize(
     ("shape", "act", "left"),
     [
-        pytest.param(flat, erase(RECORD), set(), id="erased record"),
+        pytest.param(protected, erase(RECORD), set(), id="erased record"),
         pytest.param(nested, erase(DATA), {"record", "inner"}, id="expired dataset"),
         pytest.param(nested, detach_inner, {"record"}, id="detached container"),
         pytest.param(nested, erase(RECORD), set(), id="erased container", marks=LONG),
@@ -136,8 +155,7 @@ def test_readers_lose_all_at_once_and_no_changeset_takes_more_than_a_part(either
         assert "record" not in left or states(cms) == {"record": "P"}
         assert own_rows(atlas) == rows
         assert differences(atlas) == []
-        restart(atlas)  # nothing is kept in memory between two parts
-        atlas.bridge.publisher.links_max = LINKS_MAX
+        replace_node(atlas)
         atlas.bridge.work(atlas.now_ms)
         settle_peer(atlas, cms)
         before, files = files, NAMES & cms.names(SCOPE)
@@ -324,3 +342,12 @@ def test_an_erased_dataset_of_a_shared_scope_loses_its_links_in_parts_and_can_be
     assert common_rows(*pair)
     with atlas.bridge.database.reading() as tx:
         assert withdrawal_parts.remaining(tx.connection) == {}
+
+
+@pytest.mark.parametrize("is_bulk", sampled([True], [False, True]))
+@pytest.mark.parametrize("world", sampled(["container"], ["container", "two", "shared-container", "mixed", "archive"]))
+def test_random_walks_with_the_smallest_parts_end_as_the_model_says(world, is_bulk, request, monkeypatch):
+    start = f"{WORLDS[world].start}, attach d1 f2" if world == "container" else WORLDS[world].start
+    monkeypatch.setitem(WORLDS, world, WORLDS[world]._replace(start=start, has_parts=True))
+    with Search(world, template_for(WORLDS[world], request), is_bulk) as search:
+        require_none(map(search.walk, range(times(3, 14))))
