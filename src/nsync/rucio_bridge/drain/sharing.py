@@ -514,10 +514,10 @@ class Sharing:
         if not self.parts.unfinished or self._plan.hidden_links:
             return
         self._leaving.update(self.parts.unfinished - self._shared(self.parts.unfinished))  # these have left at once
-        changed = FactSet(filter(self._may_leave, in_runs))
+        changed = FactSet(did for did in in_runs if self._may_leave(did))
         for part in facts.parts():
             may_wait = [fact for fact in part if any(map(self._may_leave, named_dids([fact])))]
-            changed.update(filter(self._may_leave, named_dids(self.parts.cannot_wait(may_wait))))
+            changed.update(did for did in named_dids(self.parts.cannot_wait(may_wait)) if self._may_leave(did))
         for part in changed.parts():
             links, level, seen = set[ContentLink](), set(part), set(part)
             while level := level - self._out(level) - self._entering.among(level):
