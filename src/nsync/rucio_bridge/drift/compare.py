@@ -292,6 +292,8 @@ class Comparison:
     ) -> Iterator[Difference]:
         """Yields the differences in `pairs` with their standings, and counts them. `shared` is
         given for rows that the catalogue does not show, and has those that a drain would share."""
+        if emptying := self.sharing.parts.emptying:  # later parts retract these (ADR 38)
+            pairs = {fact: pair for fact, pair in pairs.items() if emptying.isdisjoint(named_dids([fact]))}
         if not pairs:
             return
         reported = self._without_parked(pairs, counts_them=shared is None)

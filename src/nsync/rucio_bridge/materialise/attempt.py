@@ -46,6 +46,7 @@ from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
 from nsync.rucio_bridge.runs import writing
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.waiting import waiting_rules, waiting_states
+from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.store import withdrawn
 from nsync.store.catalogue.changes import PART_FACTS, ChangedEntries
 from nsync.store.parked_codes import Reason, ReasonCode
@@ -240,6 +241,10 @@ class Attempt:
         if kind not in _COMPARED_IN_SQL or (self.is_captured and kind == fields.ATTACHMENT):
             actual = self._read(part.keys() - private.keys())
             targets = self.changed.targets(part, actual)
+        if kind == fields.DID and (rowless := (targets.keys() & part.before.keys()) - actual.keys()):
+            # An erased collection is shown until its content has left, and gets no row again.
+            erased = rowless & withdrawal_parts.waiting_for(self.tx.connection, withdrawal_parts.EMPTIED)
+            targets = {fact: entry for fact, entry in targets.items() if entry is None or fact not in erased}
         if private:
             targets = {fact: entry for fact, entry in targets.items() if fact not in private}
         return targets, actual
