@@ -89,7 +89,7 @@ class GroupUpdater:
             seen, deps = catalogue.branches.extend_past(branch.id, header.first, deps[0]), [[]]
             self._group = group = self._group or _Group(catalogue)
             try:
-                ops = self._ops_ahead.signed_ops(self.branches.charter, branch.id, header)
+                ops = self._ops_ahead.signed_ops(catalogue.charter, branch.id, header)
                 void_count = group.apply(branch, header, ops, seen)
             except NotInMemory:
                 pass
