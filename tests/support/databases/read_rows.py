@@ -21,7 +21,7 @@ def counting(instance, tables=OF_RUCIO, query=READ):
 
     def note(connection, _cursor=None, statement=None, *_):
         # A streamed result is read after its statement. So each is counted when the next begins.
-        if connection not in last and "FROM" not in (statement or ""):
+        if connection not in last and "FROM" not in (statement or "").split(";")[0]:
             return  # a query would take the snapshot too early
         driver = connection.connection.dbapi_connection
         (read,) = driver.execute(query, [relations]).fetchone()

@@ -387,10 +387,10 @@ class Waits:
             rows = self._connection.execute(select(schema.unwritten).where(schema.unwritten.c.reason.is_not(None)))
             facts.update(map(did_of, within(self._tx, extent, [did_of(key_in(row)) for row in rows])))
         for did, reasons in changed_fields.fields_of(self._connection, facts).items():
-            if reason := reasons.get(fields.OPENDATA):
-                yield self._for_node(Cause.POSTPONED, reason, did)
-            if (reason := reasons.get(fields.RECORD)) and did not in extent.above:
-                yield Wait(Cause.POSTPONED, reason, "give the local DID another record id", "nsync diff", did)
+            if of_state := reasons.get(fields.OPENDATA):
+                yield self._for_node(Cause.POSTPONED, of_state, did)
+            if (of_record := reasons.get(fields.RECORD)) and did not in extent.above:
+                yield Wait(Cause.POSTPONED, of_record, "give the local DID another record id", "nsync diff", did)
 
     # ---- the node
 
