@@ -7,8 +7,8 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import text
 
 from nsync.core.charter.verbs import VERB_SETS
-from nsync.core.namespace.keys import Attribute, Did, Scope
-from nsync.core.namespace.ops import Retract
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Scope
+from nsync.core.namespace.ops import Assert, Retract
 from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drift import new_grants
@@ -17,6 +17,8 @@ from nsync.store.sql import lock_waits
 from tests.support import released
 from tests.support.bridge import foreign_links
 from tests.support.bridge.curating import set_meta, signed, status, withheld_at
+from tests.support.bridge.kept_copies import mirror
+from tests.support.bridge.taking_back import change, withdraw
 from tests.support.call_counts import calls
 from tests.support.databases.instances import settle
 from tests.support.databases.polled import ask_for_audit
@@ -94,6 +96,7 @@ def test_the_past_stays_local_and_delays_nothing(either):
         "atlas:local.skim",
         *(f"{child} in atlas:d" for child in ("atlas:d.f0", "atlas:local.skim", "cms.private:local.own")),
     }
+    assert len(withheld_at(cms)) == len(listed(cms))
     assert "before-grant" in {note.code for note in status(cms, pair).notes}
     assert foreign_links.public_files(cms, RECORD) == {Did(SCOPE, "d.f1"), Did(SCOPE, "d.f2")}
 
@@ -102,6 +105,7 @@ def test_the_past_stays_local_and_delays_nothing(either):
     run(pair)
     assert atlas.query("SELECT name, campaign FROM dids WHERE project = 'later'") == [("d", "theirs")]
     assert "local." not in signed(atlas)
+    assert "project atlas:local.skim" not in listed(cms), "the file is listed as a whole"
     set_meta(cms, RECORD, {"campaign": "anew"})
     settle(pair)
     assert campaign(atlas) == "anew"
@@ -153,6 +157,9 @@ def test_shared_scopes_releases_only_the_dids_that_were_made_here(pair, is_liste
         grant(pair, shared=[SCOPE])
     else:
         grant(pair)
+        cms.bridge.share(["cms"])
+        settle(pair)
+        assert "local.skim" not in atlas.names(SCOPE)
         cms.bridge.share([SCOPE])
         settle(pair)
     assert "local.skim" in atlas.names(SCOPE)
@@ -262,3 +269,105 @@ def test_later_acts_are_published_unless_they_name_what_was_made_before(pair):
     run(pair)
     assert ("LATER.1" in signed(cms), atlas.children(SCOPE, "open")) == (True, {"d.f1"})
     assert {text for text in listed(cms) if text.endswith("in atlas:open")} == {"atlas:local.skim in atlas:open"}
+    # A large drain has the link and its file in different parts. A retraction shows nothing new.
+    link = Attachment(Did(SCOPE, "e"), Did(SCOPE, "local.skim"))
+    with cms.bridge.database.reading() as tx:
+        assert BeforeGrant(tx).left_out_of([Assert(link, True), Retract(link)]) == [Retract(link)]
+
+
+EARLIER_CHANGES = {
+    "a field is set": "UPDATE dids SET campaign = 'local' WHERE name = 'f'",
+    "a field is unset": "UPDATE dids SET campaign = NULL WHERE name = 'f'",
+    "another size": "UPDATE dids SET bytes = 11 WHERE name = 'f'",
+}
+
+
+@pytest.mark.parametrize("earlier", EARLIER_CHANGES)
+def test_one_earlier_change_holds_back_no_later_publication(federation, earlier):
+    atlas, cms = pair = federation[:2]
+    (file,) = foreign_links.files(atlas, SCOPE, "f")
+    set_meta(atlas, file, {"campaign": "theirs"})
+    settle(pair)
+    cms.edit(EARLIER_CHANGES[earlier])
+    grant(pair)
+    foreign_links.make_public(cms, file)
+    cms.set_open_data(*file.names, doi="10.5072/LATER.1")
+    cms.bridge.work(cms.now_ms)  # one changeset, so that no reader gets the record without its DOI
+    atlas.fetch(cms)
+    atlas.work()
+    assert atlas.query("SELECT campaign, bytes FROM dids WHERE name = 'f'") == [("theirs", 10)]
+    assert atlas.query("SELECT doi FROM dids_opendata_doi") == [("10.5072/LATER.1",)]
+
+
+def test_a_leftover_keeps_only_its_earlier_values_to_itself_when_it_returns(federation):
+    atlas, cms = pair = federation[:2]
+    atlas.publish_dataset(*RECORD.names, files=1)
+    settle(pair)
+    mirror(cms, RECORD)
+    withdraw(atlas, RECORD)
+    settle(pair)
+    set_meta(cms, RECORD, {"campaign": "local"})
+    grant(pair)
+    cms.bridge.share([SCOPE])  # this releases only what was made here
+    withdraw(atlas, RECORD, undo=True)
+    settle(pair)
+    set_meta(cms, RECORD, {"project": "later"})
+    run(pair)
+    assert atlas.query("SELECT campaign, project FROM dids WHERE name = 'd'") == [(None, "later")]
+
+
+def test_the_values_of_a_file_stay_local_when_the_home_shares_the_same_file(pair):
+    atlas, cms = pair
+    set_meta(cms, Did(SCOPE, "local.skim"), {"campaign": "local"})
+    grant(pair)
+    atlas.add_files(SCOPE, ["local.skim"])
+    run(pair)
+    assert atlas.query("SELECT campaign FROM dids WHERE name = 'local.skim'") == [(None,)]
+    assert "campaign atlas:local.skim" in listed(cms)
+
+
+def test_the_erasure_of_a_private_twin_is_not_listed_and_lets_the_shared_did_in(federation):
+    atlas, cms = pair = federation[:2]
+    cms.add_did(*RECORD.names)
+    atlas.add_did(*RECORD.names)
+    set_meta(atlas, RECORD, {"campaign": "theirs"})
+    grant(pair)
+    cms.delete_did(*RECORD.names)
+    settle(pair)
+    assert str(RECORD) not in listed(cms)
+    run(pair)
+    assert (campaign(atlas), campaign(cms), listed(cms)) == ("theirs", "theirs", set())
+
+
+def test_a_private_twin_stays_local_when_the_shared_did_has_gone(federation):
+    atlas, cms = pair = federation[:2]
+    foreign_links.collection(cms, RECORD, foreign_links.files(cms, "cms.private", "local.own"))
+    set_meta(cms, RECORD, {"campaign": "local"})
+    atlas.add_did(*RECORD.names)
+    grant(pair)
+    atlas.delete_did(*RECORD.names)
+    run(pair)
+    assert (atlas.names(SCOPE), "local" in signed(cms).replace("localhost", "")) == (set(), False)
+
+
+def test_an_own_file_that_was_detached_between_two_grants_stays_at_the_home(federation):
+    atlas, cms = pair = federation[:2]
+    atlas.publish_dataset(*RECORD.names, files=1)
+    grant(pair)
+    change(cms, RECORD, attach=(own := foreign_links.files(cms, "cms.private", "own")))
+    settle(pair)
+    foreign_links.revoke(atlas, SCOPE)
+    run(pair)
+    change(cms, RECORD, detach=own)
+    grant(pair)
+    change(cms, RECORD)
+    run(pair)
+    assert atlas.children(*RECORD.names) == {"d.f0", "own"}
+
+
+def test_a_dataset_is_released_with_its_links_to_shared_files(pair):
+    atlas, cms = pair
+    made = foreign_links.collection(cms, Did(SCOPE, "local.set"), [Did(SCOPE, "d.f1")])
+    grant(pair)
+    release(pair, made)
+    assert atlas.children(*made.names) == {"d.f1"}

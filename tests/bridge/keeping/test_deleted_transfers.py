@@ -10,6 +10,7 @@ from rucio.core import rse, rule, transfer
 
 from nsync.core.namespace.keys import Did
 from nsync.curation import listings, withdrawn_data
+from nsync.rucio_bridge.withdrawal import deleting
 from tests.support import cli
 from tests.support.bridge import storage
 from tests.support.bridge.curating import key
@@ -94,6 +95,19 @@ def test_a_transfer_that_ends_before_the_judge_comes_is_deleted_like_any_copy(fe
     assert submitted.destination not in listed(atlas, monkeypatch)
 
 
+def test_a_rule_that_the_judge_has_ended_meanwhile_is_not_said_to_wait(federation, monkeypatch):
+    atlas, _ = copying(federation, "f1; d > f1")
+    (submitted,) = daemons.submitter(atlas)
+    delete_part = deleting.Deletion._delete_part
+
+    def after_the_judge(deletion, part):
+        daemons.judge_cleaner(atlas)
+        return delete_part(deletion, part)
+
+    monkeypatch.setattr(deleting.Deletion, "_delete_part", after_the_judge)
+    assert deleted(delete(atlas, D)) == (1, [], [submitted.destination])
+
+
 def test_a_transfer_that_is_submitted_during_the_question_counts(federation, cancelled):
     atlas, rule_id = copying(federation, "f1; d > f1")
     submitted = []
@@ -118,3 +132,13 @@ def test_a_moved_rule_with_a_transfer_expires_too(federation):
     atlas.edit("UPDATE rules SET child_rule_id = NULL WHERE rse_expression = 'DISK'")
     assert (deleted(delete(atlas, D))[:2], successor in rules(atlas)) == ((1, [rule_id]), False)
     assert (when_idle(atlas).stored, rules(atlas)) == (set(), [])
+
+
+def test_a_rule_with_a_transfer_that_was_moved_to_a_locked_one_stops_nothing(federation):
+    atlas, rule_id = copying(federation, "f1; d > f1")
+    assert daemons.submitter(atlas)
+    successor = atlas.add_rule(*D.names)
+    atlas.edit("UPDATE rules SET child_rule_id = :id WHERE rse_expression = 'SE'", id=successor)
+    atlas.edit("UPDATE rules SET locked = true WHERE rse_expression = 'DISK'")
+    done = delete(atlas, D)
+    assert (deleted(done)[:2], json.loads(done.stdout)["deleted"]["kept_by"]) == ((1, [rule_id]), [successor])

@@ -7,6 +7,9 @@ import re
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.withdrawal import deletion_plan
 from tests.support.bridge.deletion_worlds import build, parse
+from tests.support.bridge.foreign_links import collection, files
+from tests.support.bridge.taking_back import withdraw
+from tests.support.databases.instances import settle
 
 OUTSIDE = "is stored outside its archive"
 PLANS = {
@@ -19,6 +22,8 @@ PLANS = {
     "f1, SUSPENDED; f2; d > f1 f2, named": {"going": "d f2", "f1": "is open data itself"},
     "f1; f2; d1 > f1 f2; c > d1, named; d2 > f1": {"going": "c d1 f2", "f1": "is also in d2"},
     "f; cms:d > f; c > d, named": {"going": "c", "d": deletion_plan.NOT_OWN},
+    "f1, DRAFT; d1 > f1, DRAFT; c > d1, named": {"going": "c d1 f1"},
+    "f; d1 > f, named; d2 > f, DRAFT": {"going": "d1", "f": "is also in d2"},
     "f, SUSPENDED, named": {"going": "f"},
     "f, PUBLIC, named": {"going": "f", "public": "f"},
     "f, named; d > f": {"going": "f", "in the way": "d", "affected": "d"},
@@ -27,24 +32,60 @@ PLANS = {
 }
 """The DIDs that go or are concerned, and the reason of each that is spared."""
 
+SPARED = "atlas:d > f, named; group:d9 > f"
+LOSSES = {
+    "atlas:f, named; cms:z > f, ruled, named": {"leaving": "f", "elsewhere": "cms"},
+    "atlas:f, withdrawn, named; cms:z > f; cms:d > z": {"affected": "d z"},
+    "atlas.shared:f, copied, withdrawn, named": {"elsewhere": "cms"},
+    "atlas.shared:f, copied, dropped, withdrawn, named": {},
+    "atlas:f; atlas:d > f, named; atlas:d3 > f; cms:d2 > f": {"leaving": "d"},
+    f"atlas:f; {SPARED}; cms:d2 > f; cms:c > d2": {"leaving": "d f", "affected": "c d2"},
+    f"atlas:f, cached; {SPARED}": {"leaving": "d f"},
+    f"atlas.shared:f, copied; {SPARED}": {"leaving": "d f"},
+    f"atlas.shared:f, copied, cached; {SPARED}": {"leaving": "d f", "affected": "d9 f"},
+    "atlas:f; atlas.shared:z > f, copied, cached, named": {"leaving": "f z", "elsewhere": "cms"},
+    "atlas:f, packed; atlas.shared:z > f, copied, cached; atlas:d > z, named; group:d9 > f": {
+        "leaving": "d f z",
+        "affected": "d9 f z",
+    },
+}
+"""What leaves the namespace, what loses by that, and who else has bytes. A file is `copied` to
+cms, which may have `dropped` it again. The reaper may take a `cached` one at atlas."""
+
 
 def short(text):
     """Takes the scopes and the suffixes of their world from the DIDs in a text."""
     return re.sub(r"\S+:(\w+?)_\d+(\.zip)?", r"\1", str(text))
 
 
-def test_each_reason_spares_or_refuses(federation):
-    atlas, cms, _ = federation
-    worlds = {text: parse(text, f"_{number}") for number, text in enumerate(PLANS)}
+def named(lists):
+    return {name: " ".join(sorted(map(short, dids))) for name, dids in lists.items() if dids}
+
+
+def plans(atlas, cms, texts):
+    """Makes all worlds, and yields each with the plan for its named DIDs."""
+    worlds = {text: parse(text, f"_{number}") for number, text in enumerate(texts)}
     nodes = [node for its in worlds.values() for node in its]
     build(atlas, cms, nodes)
-    for node in nodes:
-        if "cached" in node.traits:
-            atlas.edit("UPDATE replicas SET tombstone = created_at WHERE name = :name", name=node.did.name)
-
-    for text, expected in PLANS.items():
+    cache = "UPDATE replicas SET tombstone = created_at WHERE name = :name AND path IS NULL"
+    acts = {
+        "copied": lambda did: cms.add_files(did.scope, [did.name]),
+        "dropped": lambda did: cms.delete_replicas(did.scope, [did.name]),
+        "withdrawn": lambda did: withdraw(atlas, did),
+        "cached": lambda did: atlas.edit(cache, name=did.name),
+    }
+    for trait, act in acts.items():
+        for node in nodes:
+            if trait in node.traits:
+                act(node.did)
+        settle([atlas, cms])
+    for text, its in worlds.items():
         with atlas.bridge.database.reading() as tx:
-            plan = deletion_plan.plan(tx, [node.did for node in worlds[text] if "named" in node.traits])
+            yield text, deletion_plan.plan(tx, [node.did for node in its if "named" in node.traits])
+
+
+def test_each_reason_spares_or_refuses(federation):
+    for text, plan in plans(*federation[:2], PLANS):
         lists = {
             "going": plan.choice.going,
             "public": plan.choice.public,
@@ -52,8 +93,26 @@ def test_each_reason_spares_or_refuses(federation):
             "affected": plan.affected,
             "elsewhere": plan.elsewhere,
         }
-        found = {name: " ".join(sorted(map(short, dids))) for name, dids in lists.items() if dids}
-        assert found | {short(did): short(why) for did, why in plan.choice.spared.items()} == expected, text
+        assert named(lists) | {short(did): short(why) for did, why in plan.choice.spared.items()} == PLANS[text], text
+
+
+def test_the_plan_names_who_loses_by_the_withdrawal(federation):
+    for text, plan in plans(*federation[:2], LOSSES):
+        lists = {"leaving": plan.leaving, "affected": plan.affected, "elsewhere": plan.elsewhere}
+        assert named(lists) == LOSSES[text], text
+
+
+def test_the_plan_names_who_loses_a_file_that_an_upload_has_replaced(federation):
+    pair = atlas, cms = federation[:2]
+    (replaced,) = files(atlas, "atlas", "d--a")
+    record = collection(atlas, Did("atlas", "d"), [replaced])
+    settle(pair)
+    theirs = collection(cms, Did("cms", "theirs"), [replaced])
+    atlas.detach(*record.names, [replaced.names])
+    settle(pair)
+    with atlas.bridge.database.reading() as tx:
+        plan = deletion_plan.plan(tx, [record])
+    assert (plan.choice.going, plan.leaving, plan.affected) == ({record}, {record, replaced}, [theirs])
 
 
 def test_only_a_file_of_the_same_true_name_is_another_version(federation):

@@ -7,7 +7,10 @@ import shlex
 from pathlib import Path
 
 import pytest
-from rucio.core import rule
+from rucio.common.types import InternalAccount
+from rucio.core import account, replica, rse, rule
+from rucio.core import did as core_did
+from rucio.db.sqla.constants import AccountType
 
 from nsync.core.namespace.keys import Did
 from nsync.curation import withdrawn_data
@@ -49,8 +52,8 @@ def test_no_more_is_done_than_the_question_has_shown(federation, case):
 
 @pytest.mark.parametrize(
     "rest",
-    ["f2, ruled; d2 > f2", "f2; d2 > f2, ruled", "f2, packed; z > f2; d2 > z, ruled"],
-    ids=["file", "rule", "zip"],
+    ["f2, ruled; d2 > f2", "f2; d2 > f2, ruled", "f2, packed; z > f2; d2 > z, ruled", "f2; d2 > f2"],
+    ids=["file", "rule", "zip", "no rule"],
 )
 def test_each_part_checks_again(either, monkeypatch, rest):
     atlas = world(either, f"f1; d1 > f1, ruled; {rest}; c > d1 d2, SUSPENDED; group:d9")
@@ -155,6 +158,33 @@ def test_a_replica_that_comes_during_the_question_is_not_marked(federation):
     assert (done.returncode, json.loads(done.stdout)["deleted"]["marked"]) == (1, [str(F1), str(ZIP)])
 
 
+def test_a_copy_at_another_rse_that_comes_during_the_question_is_not_marked(federation):
+    def copy():
+        with atlas.session() as session:
+            row = {**key(F1), "bytes": 10, "adler32": "00000001"}
+            replica.add_replicas(rse.get_rse_id("YOUR_RSE", session=session), [row], ROOT, session=session)
+
+    atlas = world(federation, "f1; d > f1")
+    assert delete(atlas, D, during_question=copy).returncode == 1
+    assert atlas.query("SELECT count(*) FROM replicas WHERE tombstone < '1971-01-01'") == [(1,)]
+
+
+def test_the_replica_of_an_archive_at_its_home_is_no_failure(federation):
+    atlas = world(federation, "atlas:f; cms:z > f, ruled")
+    assert (delete(atlas, "atlas:f", "cms:z.zip").returncode, when_idle(atlas).stored) == (0, set())
+
+
+def test_a_spared_file_gets_its_rule_without_quota_and_at_an_rse_that_takes_no_writes(federation):
+    atlas = world(federation, "f1; f2; d > f1 f2, ruled; group:d9 > f2")
+    with atlas.session() as session:
+        account.add_account(alice := InternalAccount("alice"), AccountType.USER, "alice@example.org", session=session)
+    atlas.edit("UPDATE rules SET account = :name", name=alice.internal)
+    atlas.edit("UPDATE rses SET availability_write = false", "UPDATE rules SET expires_at = '2090-01-01 00:00:00'")
+    assert (delete(atlas, D).returncode, when_idle(atlas).stored) == (0, {F2})
+    assert atlas.query("SELECT name, substr(expires_at, 1, 4) FROM rules") == [("f2", "2090")]
+    assert atlas.query("SELECT name FROM dids WHERE constituent") == []
+
+
 def test_subscriptions_pass_over_what_goes_and_nothing_else(federation):
     atlas = world(federation, "f1; f2; d > f1 f2; group:d9 > f2")
     atlas.edit("UPDATE dids SET is_new = true")
@@ -225,7 +255,8 @@ def test_a_member_that_may_publish_a_file_does_not_hold_it_back(federation):
     publish(cms, Did("cms", "theirs"), [file])
     settle(federation)
     assert "stays shared, since it is also in cms:theirs" in withdraw(atlas, "--with-content", "atlas.shared:d").stdout
-    assert "cms:theirs loses" in delete(atlas, "atlas.shared:d").stderr
+    done = delete(atlas, "atlas.shared:d")
+    assert ("cms:theirs loses" in done.stderr, json.loads(done.stdout)["deleted"]["leaving"]) == (True, [str(file)])
     assert (file in atlas.catalogue(), when_idle(atlas).stored) == (False, set())
 
 
@@ -254,6 +285,22 @@ def test_a_plain_withdrawal_names_the_archives_that_still_offer_the_bytes(federa
 def test_a_withdrawal_names_the_shared_member_that_loses_its_archive(federation):
     atlas = world(federation, "f1, packed; z > f1; d > z, PUBLIC; d2 > f1, PUBLIC")
     assert f"no longer read {F1} from the archive {ZIP}" in withdraw(atlas, D).stderr
+
+
+def test_an_own_archive_is_in_the_way_that_a_grantee_has_filled_during_the_withdrawal(federation):
+    atlas, cms = world(federation, "atlas.shared:f; atlas.shared:z"), federation[1]
+    file, archive = Did("atlas.shared", "f"), Did("atlas.shared", "z.zip")
+    with cms.session() as session:
+        member = {**key(file), "bytes": 10, "adler32": "00000001"}
+        core_did.attach_dids(**key(archive), dids=[member], account=ROOT, session=session)
+    cms.work()
+    withdraw(atlas, file)
+    settle(federation)
+    refusal = delete(atlas, file)
+    assert (refusal.returncode, f"is also in {archive}" in refusal.stderr) == (1, True)
+    *_, advice = advice_in(refusal.stderr)
+    assert (delete(atlas, *shlex.split(advice)[3:]).returncode, when_idle(atlas).stored) == (0, set())
+    assert delete(atlas, file).returncode == 0, "an archive that has gone is in nobody's way"
 
 
 def test_of_other_scopes_only_an_archive_of_a_named_file_can_be_named(federation):

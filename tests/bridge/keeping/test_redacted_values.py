@@ -5,14 +5,17 @@ from __future__ import annotations
 import pytest
 
 from nsync.core.charter import open_orders
+from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.federation import redacting, redaction_votes
+from nsync.rucio_access.tables import private_values
+from nsync.rucio_bridge.operations import withdrawing
 from nsync.store import documents
 from tests.support.bridge.curating import delete_meta, keep_private, keys_of, record_of, set_meta, set_open_data
 from tests.support.bridge.kept_copies import mirror
 from tests.support.bridge.restoring import adopt, machines  # noqa: F401 - a fixture
-from tests.support.bridge.taking_back import withdraw
+from tests.support.bridge.taking_back import change, taking, withdraw
 from tests.support.charters import signed
 from tests.support.databases.instances import everything, settle
 from tests.support.fixed_keys import ROOTS, charter_document, known
@@ -90,6 +93,20 @@ def test_a_correction_that_is_withheld_is_not_passed_over(pair):
         plan(atlas)
 
 
+def test_the_plan_names_the_old_values_that_an_import_keeps(pair):
+    atlas, _ = pair
+    with atlas.bridge.database.reading() as tx:
+        rows = tx.rows.read(FILES[:2])
+    stated = {FILES[0]: rows[FILES[0]].stated(), FILES[1]: dict.fromkeys(rows[FILES[1]].stated())}
+    part = "INSERT INTO nsync_imported_part VALUES (:scope, :name, 1, true, true, now(), :stated)"
+    for did, values in stated.items():
+        atlas.edit(part, scope=did.scope, name=did.name, stated=codec.pack(sorted(values.items())))
+    correct(atlas)
+    settle(pair)
+    (field,), in_rows = plan(atlas).imported, plan(atlas).in_rows
+    assert (field.endswith(f"contact of {FILES[0]}"), in_rows) == (True, [])
+
+
 def test_a_member_that_has_parked_the_record_loses_the_value_too(pair):
     atlas, cms = pair
     cms.bridge.hide(RECORD, cms.now_ms)
@@ -133,6 +150,29 @@ def test_the_rows_of_a_withdrawn_record_stay_and_an_undo_waits_for_their_correct
     settle(pair)
     assert tables_with_address(atlas) == tables_with_address(cms) == set()
     assert record_of(cms, RECORD)["meta"] == {"title": "right"}
+
+
+def test_an_undo_waits_for_the_content_that_was_detached_meanwhile(pair):
+    atlas, cms = pair
+    atlas.bridge.share([RECORD.scope])
+    settle(pair)
+    taking(atlas, RECORD).withdraw("", with_content=True)
+    settle(pair)
+    adopt(pair, with_order(atlas))
+    set_open_data(atlas, RECORD, meta={"title": "right"})
+    for did in (RECORD, *FILES[1:]):
+        delete_meta(atlas, did, "contact")
+    change(atlas, RECORD, detach=FILES[:1])
+    with pytest.raises(ConfigError, match=r"would publish redacted values again.*d\.f0"):
+        withdraw(atlas, RECORD, undo=True)
+    with pytest.raises(ConfigError, match="would publish redacted values again"):
+        withdrawing.undo(atlas.bridge.database, atlas.bridge.publisher, RECORD, atlas.now_ms)
+
+    with atlas.bridge.database.writing_rucio() as tx:  # a private value need not be corrected
+        private_values.store(tx.connection, ["contact"], False)
+    assert withdraw(atlas, RECORD, undo=True).shared
+    settle(pair)
+    assert tables_with_address(cms) == set()
 
 
 def test_the_withdrawal_that_is_advised_for_an_erased_record_clears_the_holders_rows(pair):

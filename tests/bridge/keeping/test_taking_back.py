@@ -15,7 +15,7 @@ from nsync.rucio_bridge.drift.compare import Comparison
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed, withheld_at
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
 from tests.support.bridge.storage import restart
-from tests.support.bridge.taking_back import audited, change, publish, withdraw
+from tests.support.bridge.taking_back import audited, change, publish, taking, withdraw
 from tests.support.databases.instances import settle
 
 SCOPE = "atlas.private"
@@ -306,6 +306,39 @@ def test_a_suspension_passes_the_parts_of_a_withdrawal_and_no_part_is_offered(pu
     assert withheld_at(atlas) == []
     assert own_rows(atlas)[:3] == rows[:3]
     assert differences(atlas) == differences(cms) == []
+
+
+def test_an_undo_during_the_parts_of_a_withdrawal_offers_no_half_record(federation):
+    pair = atlas, cms = federation[:2]
+    atlas.publish_dataset(*D.names)
+    settle(pair)
+    only_begin(atlas, D)
+    while len(cms.children(*D.names)) > 1:
+        step(atlas, cms)
+    only_begin(atlas, D, undo=True)
+    cms.fetch(atlas)
+    cms.work()
+    assert offered(cms) == set()
+    assert withdraw(atlas, D, undo=True).shared
+    settle(pair)
+    assert (cms.names(SCOPE), offered(cms)) == (ALL, {D, F0, F1})
+
+
+def test_an_undo_that_is_run_again_does_only_the_remaining_parts(federation):
+    pair = atlas, cms = federation[:2]
+    atlas.publish_dataset(*D.names)
+    atlas.publish_dataset("atlas", "e", files=1)
+    settle(pair)
+    taking(atlas, Did("atlas", "e")).withdraw("", with_content=True)
+    withdraw(atlas, D)
+    only_begin(atlas, D, undo=True)
+    change(atlas, D, attach=[Did("atlas", "e.f0")])  # too late to return with the record
+    parts = waiting(atlas)
+    only_begin(atlas, D, undo=True)
+    assert waiting(atlas) == parts
+    assert withdraw(atlas, D, undo=True).shared
+    settle(pair)
+    assert (cms.names(SCOPE), cms.names("atlas")) == (ALL, set())
 
 
 def test_a_withdrawal_that_an_old_node_began_after_the_upgrade_of_the_tables_ends(published):

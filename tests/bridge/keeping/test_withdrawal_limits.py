@@ -11,12 +11,12 @@ from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Retract
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.withdrawal import own_content, own_withdrawals, unsent, withdrawing
+from nsync.rucio_bridge.withdrawal import own_content, own_withdrawals, unsent, withdrawal_parts, withdrawing
 from nsync.store.catalogue import withdrawals
 from tests.support.bridge import deleting, foreign_links
-from tests.support.bridge.curating import signed
+from tests.support.bridge.curating import keep_private, set_open_data, signed
 from tests.support.bridge.deletion_worlds import PRIVATE, build, parse
-from tests.support.bridge.taking_back import publish, taking, withdraw
+from tests.support.bridge.taking_back import change, publish, taking, withdraw
 from tests.support.databases.instances import settle
 
 D, F1 = Did(PRIVATE, "d"), Did(PRIVATE, "f1")
@@ -34,6 +34,38 @@ def listed(at):
 def reasons(at):
     with at.bridge.database.reading() as tx:
         return {did.name: stated.reason for did, stated in withdrawals.in_effect(tx.catalogue).items()}
+
+
+def states(at):
+    return dict(at.query("SELECT name, state FROM dids_opendata"))
+
+
+def undo(at, did):
+    """Returns whether the DID is shared again, and the notes of the command."""
+    notes, dialogue = [], Dialogue()
+    dialogue.note = notes.append
+    return taking(at, did, dialogue=dialogue).undo()[did].shared, "\n".join(notes)
+
+
+def learn(at, statement):
+    """Lets an instance follow a statement, as if that came from another instance of the home."""
+    at.publish(statement)
+    with at.bridge.database.writing_rucio() as tx:
+        tx.catalogue.changed_withdrawals.add(statement.key.fact)
+        own_withdrawals.follow_logs(tx)
+
+
+def let_cms_publish(atlas, cms):
+    foreign_links.grant(atlas, "cms", PRIVATE, (*VERB_SETS["write"], *VERB_SETS["publish"]))
+    settle([atlas, cms])
+    cms.bridge.update_grants(["cms"], cms.now_ms)
+    cms.add_scope(PRIVATE)
+
+
+@pytest.fixture
+def sidecar(monkeypatch):
+    """Makes each instance a sidecar that has inherited all its rows."""
+    monkeypatch.setattr(withdrawing, "is_sidecar", lambda: True)
 
 
 # ---- what leaves
@@ -71,8 +103,10 @@ def test_content_that_a_node_shares_at_the_last_moment_gets_its_statement(federa
 def test_the_plan_knows_what_stays_shared_of_the_spared_content(federation):
     atlas = world(
         federation,
-        "f1; f2, PUBLIC; f3; f4; atlas:f5; d > f1 f2 f3 f4 f5, PUBLIC; d2 > f3, PUBLIC; d3 > f4 f5",
+        "f1; f2, PUBLIC; f3; f4; atlas:f5; cms:f6; d > f1 f2 f3 f4 f5 f6, PUBLIC; d2 > f3, PUBLIC; d3 > f4 f5",
     )
+    foreign_links.grant(federation[1], "atlas", "cms", VERB_SETS["publish"])  # so d passes its state on to f6
+    settle(federation[:2])
     atlas.edit("UPDATE dids_opendata SET state = 'S' WHERE name = 'd'")
     before = set(atlas.catalogue())
     leaving = json.loads(deleting.delete(atlas, D).stdout)["deleted"]["leaving"]
@@ -88,11 +122,9 @@ def test_the_content_of_a_private_dataset_leaves_without_its_name(federation):
 
 def test_private_twins_neither_add_content_nor_hold_it_back(federation):
     pair = atlas, cms = federation[:2]
-    world(federation, "f0; f2; f3; f4; d > f0; d9 > f2")
-    foreign_links.grant(atlas, "cms", PRIVATE, (*VERB_SETS["write"], *VERB_SETS["publish"]))
-    settle(pair)
-    cms.bridge.update_grants(["cms"], cms.now_ms)
-    cms.add_scope(PRIVATE)
+    world(federation, "f0; f2; f3; f4; f5; d > f0 f5; d9 > f2")
+    atlas.detach(*D.names, [(PRIVATE, "f5")])
+    let_cms_publish(atlas, cms)
     f1, f2, f3, f4 = files = [Did(PRIVATE, f"f{number}") for number in range(1, 5)]
     cms.add_files(PRIVATE, [file.name for file in files], adler32="00000002")
     publish(cms, D, files)
@@ -101,6 +133,7 @@ def test_private_twins_neither_add_content_nor_hold_it_back(federation):
     settle(pair)
     with atlas.bridge.database.reading() as tx:
         own, needed = own_content.own_content(tx, [D])
+        assert own_content.content_since(tx, D, 0) == set()
     assert (own, needed) == ({f1: D, f2: D}, {f3: f"is also in {PRIVATE}:d2", f4: "is open data itself"})
 
 
@@ -130,14 +163,168 @@ def test_an_instance_that_may_no_longer_sign_changes_nothing(federation, monkeyp
     assert listed(atlas) == set()
 
 
-def test_a_sidecar_keeps_a_file_that_its_own_shared_dataset_contains(federation, monkeypatch):
-    atlas = world(federation, "f1; d > f1, PUBLIC; cms:d2 > f1")
-    monkeypatch.setattr("nsync.rucio_bridge.withdrawal.withdrawing.is_sidecar", lambda: True)
+def test_a_sidecar_keeps_a_file_that_its_own_shared_dataset_contains(federation, sidecar):
+    atlas, top = world(federation, "f1; d > f1, PUBLIC; c > d, PUBLIC; cms:d2 > f1; d3 > f1"), Did(PRIVATE, "c")
     with pytest.raises(ConfigError, match=f"{F1} is in {D}, and"):
         withdraw(atlas, F1)
     assert listed(atlas) == set()
-    taking(atlas, F1, D).withdraw("", with_content=False)
-    assert (listed(atlas), atlas.query("SELECT name, state FROM dids_opendata")) == ({F1, D}, [("d", "S")])
+    taking(atlas, F1, D, top).withdraw("", with_content=False)
+    assert (listed(atlas), states(atlas)) == ({F1, D, top}, {"c": "S", "d": "S"})
+
+
+def test_a_sidecar_leaves_the_state_of_an_imported_record_to_its_source(federation, sidecar):
+    atlas = world(federation, "f1; d > f1, PUBLIC")
+    atlas.edit(f"INSERT INTO nsync_imported_part VALUES ('{PRIVATE}', 'd', 1, true, false, '2020-01-01', x'')")
+    withdraw(atlas, D)
+    assert states(atlas) == {"d": "P"}
+
+
+def test_a_dataset_counts_with_its_files_for_the_size_of_a_part(federation):
+    atlas = world(federation, "f1; f2; d1; d2 > f1 f2; d3; d4; c > d1 d2 d3 d4")
+    with atlas.bridge.database.writing_rucio() as tx:
+        withdrawal_parts.request(tx.session, withdrawal_parts.RETURNS, [Did(PRIVATE, "c")], links_max=3)
+        parts = []
+        while part := withdrawal_parts.next_part(tx.connection):
+            parts.append([link.child.name for link in part.links])
+            withdrawal_parts.finish(tx.connection, part)
+    assert parts == [["d1"], ["d2"], ["d3", "d4"]]
+
+
+# ---- what returns
+
+
+@pytest.mark.parametrize("names", [("d", "f"), ("f", "d")], ids=" before ".join)
+def test_one_undo_can_name_a_collection_and_its_content(federation, names):
+    atlas = world(federation, "atlas:f; atlas:d > f")
+    taking(atlas, Did("atlas", "d")).withdraw("", with_content=True)
+    results = taking(atlas, *(Did("atlas", name) for name in names)).undo()
+    assert ([result.shared for result in results.values()], listed(atlas)) == ([True, True], set())
+
+
+def test_an_undo_ends_the_withdrawal_of_detached_content_and_none_of_another_home(federation):
+    pair = atlas, cms = world(federation, "atlas:f1; cms:f2; atlas:d > f1 f2, ruled; cms:d2 > f2"), federation[1]
+    dataset = Did("atlas", "d")
+    for at, did in ((cms, Did("cms", "d2")), (atlas, dataset)):
+        taking(at, did).withdraw("", with_content=True)
+        settle(pair)
+    atlas.detach(*dataset.names, [("atlas", "f1")])
+    assert undo(atlas, dataset) == (True, "")
+    settle(pair)
+    assert (cms.names("atlas"), reasons(cms).keys()) == ({"d", "f1"}, {"d2", "f2"})
+    assert repr(Retract(withdrawals.key(Did("cms", "f2")))) not in signed(atlas)
+
+
+def test_a_large_record_that_was_reopened_returns_at_once_and_without_its_late_file(federation):
+    pair = atlas, cms = world(federation, "f1; f2; f3; d > f1 f2, PUBLIC"), federation[1]
+    withdraw(atlas, D)
+    atlas.set_open(*D.names, True)
+    atlas.attach(*D.names, [(PRIVATE, "f3")])
+    atlas.bridge.publisher.links_max = 1
+    assert undo(atlas, D) == (True, ""), "in parts, readers would get it without all its files"
+    settle(pair)
+    assert (cms.children(*D.names), states(cms), "f3" in signed(cms)) == ({"f1", "f2"}, {"d": "P"}, False)
+
+
+def test_an_undo_waits_for_a_mistyped_option(federation):
+    atlas = world(federation, "f1, PUBLIC")
+    withdraw(atlas, F1)
+    keep_private(atlas, misread={"private_metadata": "private_metdata"})
+    with pytest.raises(ConfigError, match="nothing is shared again"):
+        undo(atlas, F1)
+    assert listed(atlas) == {F1}
+
+
+@pytest.mark.parametrize("links_max", [1000, 1], ids=["whole", "in parts"])
+@pytest.mark.parametrize("state", ["PUBLIC", "SUSPENDED"])
+def test_a_sidecar_shares_an_inherited_record_again_in_its_last_state(federation, sidecar, state, links_max):
+    pair = atlas, cms = world(federation, "f1; f2; d > f1 f2, PUBLIC"), federation[1]
+    atlas.edit("UPDATE dids_opendata SET state = :state", state=state[0])
+    settle(pair)
+    atlas.bridge.publisher.links_max = links_max
+    for _ in range(2):  # the clock stands, so the second withdrawal has the time of the first undo
+        withdraw(atlas, D)
+        is_shared, notes = undo(atlas, D)
+        assert (is_shared, f"--state public {D}" in notes) == (True, state == "SUSPENDED")
+    settle(pair)
+    assert (states(atlas), states(cms), cms.children(*D.names)) == ({"d": state[0]}, {"d": state[0]}, {"f1", "f2"})
+
+
+def test_a_sidecar_restores_a_publication_that_has_the_time_of_the_withdrawal(federation, sidecar):
+    atlas = world(federation, "d, closed")
+    foreign_links.make_public(atlas, D)
+    atlas.bridge.work(atlas.now_ms)
+    withdraw(atlas, D)
+    assert (undo(atlas, D), states(atlas)) == ((True, ""), {"d": "P"})
+
+
+def test_a_sidecar_does_not_lift_what_a_curator_has_suspended_after_the_withdrawal(federation, sidecar):
+    pair = atlas, cms = world(federation, "atlas.shared:d, PUBLIC"), federation[1]
+    withdraw(atlas, record := Did("atlas.shared", "d"))
+    cms.now_ms = atlas.now_ms
+    foreign_links.suspend(cms, record)
+    cms.work()
+    settle(pair)
+    assert (undo(atlas, record)[0], states(atlas)) == (True, {"d": "S"})
+
+
+def test_a_sidecar_shares_one_file_again_that_was_withdrawn_as_content(federation, sidecar):
+    atlas, dataset = world(federation, "atlas:f; atlas:d > f"), Did("atlas", "d")
+    taking(atlas, dataset).withdraw("", with_content=True)
+    atlas.bridge.share([])  # only the old instance has shared the scope
+    assert (undo(atlas, Did("atlas", "f"))[0], listed(atlas)) == (True, {dataset})
+
+
+def test_an_undo_at_a_sidecar_shares_and_names_nothing_that_was_never_shared(federation, sidecar):
+    atlas = world(federation, "f1; dsecret > f1, SUSPENDED")
+    withdraw(atlas, secret := Did(PRIVATE, "dsecret"))
+    assert (undo(atlas, secret)[0], "dsecret" in signed(atlas), states(atlas)) == (False, False, {"dsecret": "S"})
+
+
+def test_a_sidecar_refuses_an_undo_for_which_it_has_no_rows(federation, sidecar):
+    atlas = world(federation, "d, PUBLIC")
+    withdraw(atlas, D)
+    atlas.delete_did(*D.names)
+    with pytest.raises(ConfigError, match="has no rows of"):
+        undo(atlas, D)
+    assert (listed(atlas), reasons(atlas).keys()) == ({D}, {"d"})
+
+
+def test_a_sidecar_does_not_lift_a_state_that_it_does_not_know(federation, sidecar):
+    atlas = world(federation, "f1; d > f1, PUBLIC")
+    withdraw(atlas, D)
+    with atlas.engine.begin() as connection:
+        connection.exec_driver_sql("PRAGMA ignore_check_constraints = true")
+        connection.exec_driver_sql("UPDATE dids_opendata SET state = 'E'")
+    undo(atlas, D)
+    assert states(atlas) == {"d": "E"}
+
+
+TOMBSTONES = {
+    "no tombstone": ("f1; d > f1, PUBLIC", {"title": "Muons"}, set()),
+    "a draft": ("f1; d > f1, DRAFT; c > d, PUBLIC", {"tombstone": "wrong"}, set()),
+    "never shared": ("d, SUSPENDED", {"tombstone": "wrong"}, set()),
+    "a new file that is withdrawn": ("f1; f2, SUSPENDED; d > f1, PUBLIC", {"tombstone": "wrong"}, {"d", "f1"}),
+}
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("either", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("case", TOMBSTONES)
+def test_only_a_suspended_record_that_was_shared_returns_for_its_tombstone(either, case):
+    text, document, expected = TOMBSTONES[case]
+    pair = atlas, cms = world(either, text), either[1]
+    withdraw(atlas, D)
+    set_open_data(atlas, D, meta=document)
+    if case == "a draft":
+        change(atlas, Did(PRIVATE, "c"), detach=[D])
+    else:
+        atlas.edit("UPDATE dids_opendata SET state = 'S'")
+    if expected:
+        withdraw(atlas, Did(PRIVATE, "f2"))
+        change(atlas, D, attach=[Did(PRIVATE, "f2")])
+    undo(atlas, D)
+    settle(pair)
+    assert cms.names(PRIVATE) - {"c"} == expected
 
 
 # ---- reasons
@@ -164,8 +351,25 @@ def test_the_undo_of_an_earlier_withdrawal_ends_no_later_one(federation):
     withdraw(atlas, F1)
     atlas.edit("UPDATE nsync_withdrawn SET since_ms = since_ms + 30000")  # withdrawn anew, and not stated
     atlas.now_ms += 60_000
-    atlas.publish(Retract(withdrawals.key(F1)))
-    with atlas.bridge.database.writing_rucio() as tx:  # as if that had come from another instance of the home
-        tx.catalogue.changed_withdrawals.add(F1)
-        own_withdrawals.follow_logs(tx)
+    learn(atlas, Retract(withdrawals.key(F1)))
     assert (reasons(atlas), listed(atlas)) == ({}, {F1})
+
+
+def test_a_withdrawal_from_a_log_suspends_only_open_data_and_no_private_twin(federation):
+    pair = atlas, cms = world(federation, "f0; d > f0, closed; atlas:f; d2, closed"), federation[1]
+    let_cms_publish(atlas, cms)
+    foreign_links.make_public(atlas, D)
+    twin = Did(PRIVATE, "d2")
+    publish(cms, twin, foreign_links.files(cms, PRIVATE, "f1"))
+    settle(pair)
+    foreign_links.make_public(atlas, twin)
+    for did in (D, Did("atlas", "f"), twin):
+        learn(atlas, withdrawals.statement(did, "", is_finished=True))
+    assert (len(listed(atlas)), states(atlas)) == (3, {"d": "S", "d2": "P"})
+
+
+def test_only_the_home_lists_a_withdrawal(federation):
+    pair = atlas, cms = world(federation, "f1, PUBLIC"), federation[1]
+    withdraw(atlas, F1)
+    settle(pair)
+    assert (listed(atlas), listed(cms)) == ({F1}, set())

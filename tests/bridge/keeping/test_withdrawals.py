@@ -109,6 +109,29 @@ def test_a_restored_home_detaches_a_withdrawn_file_and_follows_an_undo(federatio
     assert deleted(again) == set()
 
 
+def test_an_undo_at_a_restored_home_brings_back_nothing_that_had_left_before(federation, machines):
+    atlas, cms, _ = federation
+    atlas.publish_dataset(*D.names)
+    settle([atlas, cms])
+    backup = machines.back_up(atlas)
+    change(atlas, D, detach=[F0, F1])
+    settle([atlas, cms])
+    for did in (F1, D):
+        withdraw(atlas, did)
+    settle([atlas, cms])
+    pair = again, _ = machines.start(backup, atlas), cms
+    settle(pair)
+    again.bridge.retry_parked(again.now_ms)
+    again.edit("UPDATE dids_opendata SET state = 'P'")
+    for did in (F1, D):
+        withdraw(again, did, undo=True)
+    audited(pair)
+    assert cms.names(SCOPE) == {"d", "d.f2"}
+    publish(again, E, [F1])
+    settle(pair)
+    assert cms.children(*E.names) == {"d.f1"}, "its own undo has released it"
+
+
 @pytest.mark.parametrize("is_in_backup", [False, True])
 def test_a_restored_home_suspends_what_an_earlier_release_has_withdrawn(federation, machines, is_in_backup):
     """A state that the backup lacks waits as SUSPENDED, and never becomes PUBLIC (R7.21)."""
@@ -131,31 +154,54 @@ def test_a_restored_home_suspends_what_an_earlier_release_has_withdrawn(federati
     assert stated(cms) == {D: "said later"}
 
 
-def test_an_heir_learns_what_its_predecessor_has_withdrawn(federation, template_database, tmp_path):
-    atlas, cms, _ = federation
-    atlas.publish_dataset(*D.names)
-    atlas.work()
-    withdraw(atlas, D)
-    settle([atlas, cms])
+@pytest.fixture
+def heir(template_database, tmp_path):
+    (tmp_path / "heir").mkdir()
+    with closing(Instance(template_database, tmp_path / "heir", "belle2", durable=False)) as made:
+        made.name = "atlas-heir"
+        yield made
+
+
+def with_heir():
+    """Returns the documents in which atlas has a second instance."""
     instances = [
         {"name": name, "url": f"https://{name}.example.org", "keys": [key_entry(CHARTER.federation, name, key)]}
         for name, key in (("atlas", KEYS["atlas"]), ("atlas-heir", NEXT_KEY))
     ]
     second = manifest(CHARTER.federation, "atlas", 2, instances)
-    (tmp_path / "heir").mkdir()
-    with closing(Instance(template_database, tmp_path / "heir", "belle2", durable=False)) as heir:
-        heir.name = "atlas-heir"
-        adopt([cms, heir], known([second], KnownDocuments.read(charter_document(), verify)).text())
-        settle([heir, cms])
-        assert listed(heir) == {D}
-        assert states(heir) == {}
-        heir.publish_dataset(*D.names)  # as a repeated import would
-        settle([heir, cms])
-        assert cms.names(SCOPE) == set()
-        assert withdraw(heir, D, undo=True).shared
-        settle([heir, cms])
-        assert states(cms) == {"d": "P"}
-        assert stated(cms) == {}
+    return known([second], KnownDocuments.read(charter_document(), verify)).text()
+
+
+def test_an_heir_learns_what_its_predecessor_has_withdrawn(federation, heir):
+    atlas, cms, _ = federation
+    atlas.publish_dataset(*D.names)
+    atlas.work()
+    withdraw(atlas, D)
+    settle([atlas, cms])
+    adopt([cms, heir], with_heir())
+    settle([heir, cms])
+    assert listed(heir) == {D}
+    assert states(heir) == {}
+    heir.publish_dataset(*D.names)  # as a repeated import would
+    settle([heir, cms])
+    assert cms.names(SCOPE) == set()
+    assert withdraw(heir, D, undo=True).shared
+    settle([heir, cms])
+    assert states(cms) == {"d": "P"}
+    assert stated(cms) == {}
+
+
+def test_a_sidecar_does_not_publish_what_another_instance_has_suspended_and_withdrawn(federation, heir, monkeypatch):
+    pair = atlas, _ = federation[0], heir
+    atlas.publish_dataset(*D.names)
+    adopt(pair, with_heir())
+    settle(pair)
+    heir.edit("UPDATE dids_opendata SET state = 'S'")  # the withdrawal signs no waiting change
+    withdraw(heir, D)
+    settle(pair)
+    monkeypatch.setattr("nsync.rucio_bridge.withdrawal.withdrawing.is_sidecar", lambda: True)
+    withdraw(atlas, D, undo=True)
+    assert states(atlas) == {"d": "S"}
 
 
 def test_what_was_never_shared_is_not_named_and_no_grantee_changes_the_list(federation):

@@ -12,7 +12,7 @@ from hashlib import blake2b
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attribute, Did, Fact, Key, Replica, ends_of, fact_of, scope_of
+from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_of, scope_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.private_values import OF_DRAFTS
@@ -87,7 +87,7 @@ class BeforeGrant:
         """Returns what stays listed of `facts`, with the later links to DIDs that stay local."""
         listed = self.listed(facts)
         made = {row.fact for row in listed.values() if row.digest == _MADE}
-        links = [fact for fact in rows if fact not in listed and not isinstance(fact, Replica)] if made else []
+        links = [fact for fact in rows if fact not in listed] if made else []
         to_made = [link for link in links if not made.isdisjoint(ends_of(link)[1:]) and ends_of(link)[0] not in made]
         reason = "it contains a DID that was made here before a grant permitted that"
         return [*listed.values(), *(withheld_for(link, BEFORE_GRANT, reason) for link in to_made)]

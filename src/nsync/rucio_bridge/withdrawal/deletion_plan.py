@@ -158,14 +158,16 @@ def objections(tx: RucioTransaction, choice: DeletionChoice, dids: Collection[Di
     found = [f"{need.did} {need.reason}" for need in _unmet(_needs(tx, links, choice.going), choice.going)]
     concerned = choice.going & {*dids, *(end for link in links for end in (did_of(link), link.child))}
     for did, state in sorted(tx.rows.read_states(concerned).items()):
-        if state.opendata == fields.PUBLIC or (state.opendata and did not in choice.named):
+        if state.opendata == fields.PUBLIC or (state.opendata == fields.SUSPENDED and did not in choice.named):
             found.append(f"{did} is open data in the state {state.opendata}")
     return found
 
 
 def links_above(tx: RucioTransaction, dids: set[Did]) -> set[ContentLink]:
-    """Returns the links above `dids`, with the hidden ones in the archives of other members."""
-    hidden = tx.inheritance.of_other_members(key for key in _hidden(tx, dids) if isinstance(key, Constituent))
+    """Returns the links above `dids`, with the hidden ones in the archives that this Rucio has."""
+    stated = {key for key in _hidden(tx, dids) if isinstance(key, Constituent)}
+    archives = tx.rows.read_states({link.archive for link in stated})
+    hidden = {link for link in stated if link.archive in archives}
     return tx.rows.links_above(dids.union(map(did_of, hidden))) | hidden
 
 
@@ -235,7 +237,7 @@ def _leaving(tx: RucioTransaction, choice: DeletionChoice) -> set[Did]:
     """What goes must leave, even if another member may publish it. What is spared leaves as in any
     withdrawal."""
     roots = sorted(did for did in choice.named if tx.charter.is_home(tx.me, did.scope))
-    return own_content.leaving_with(tx, roots, choice.going - choice.named)
+    return own_content.leaving_with(tx, roots, choice.going)
 
 
 def _affected(tx: RucioTransaction, choice: DeletionChoice, only_leaving: set[Did]) -> list[Did]:
@@ -244,5 +246,5 @@ def _affected(tx: RucioTransaction, choice: DeletionChoice, only_leaving: set[Di
     detaching = map(did_of, tx.inheritance.of_other_members(link for link in links if link.child in only_leaving))
     remote = {replica.did for replica in stored_files.replicas_of(tx, only_leaving) if not replica.is_own}
     unreadable = remote - stored_files.safely_stored(tx, remote)
-    members = children_by_parent(link for link in links if isinstance(link, Constituent))
+    members = children_by_parent(links)  # only those of archives can be reached from files
     return sorted(above({*choice.going, *detaching, *reached_from(unreadable, members)}, links) - choice.going)

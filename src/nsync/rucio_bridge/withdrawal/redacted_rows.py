@@ -42,12 +42,12 @@ def _among(did: Did, row: Mapping[str, Any], values: set[bytes]) -> Iterator[Att
             yield Attribute(did, field)
 
 
-def require_corrected(tx: RucioTransaction, root: Did) -> None:
+def require_corrected(tx: RucioTransaction, returning: Collection[Did]) -> None:
     """Raises ConfigError if the undo of a withdrawal would publish a value again that is redacted,
     or whose redaction waits for votes."""
     waiting = orders.values_in(tx.catalogue, open_orders.waiting(documents.known(tx.connection)))
     values = fingerprints.stored(tx.connection).union(value.fingerprint for value in waiting)
-    if values and (fields := sorted(map(str, with_values(tx, tx.rows.with_content(root), values)))):
+    if values and (fields := sorted(map(str, with_values(tx, returning, values)))):
         raise ConfigError(
             f"the undo would publish redacted values again: {some_of(fields, FIELDS_NAMED_MAX)}. First change or remove"
             " them in Rucio: a document with 'rucio opendata did update --meta', and a key with 'rucio did metadata"

@@ -43,7 +43,7 @@ def restore(tx: RucioTransaction, did: Did, is_inherited: bool, note: Callable[[
         opendata.make_public(tx.session, [did])
         return False
     else:
-        returns = row.opendata != fields.PUBLIC and withdrawals.was_shared(tx.catalogue, did)
+        returns = withdrawals.was_shared(tx.catalogue, did)
     if is_suspended:
         command = f"rucio opendata did update --state public {quote(str(did))}"
         note(f"{did} stays SUSPENDED; to publish it again, its curator runs: {command}")
@@ -75,8 +75,8 @@ def _shows_tombstone(tx: RucioTransaction, did: Did, note: Callable[[str], None]
     if not withdrawals.was_shared(tx.catalogue, did):
         return False
     for links in chunks(tx.rows.links_in(tx.rows.with_content(did))):
-        slots, shown = tx.catalogue.slots(links), tx.catalogue.entries(links)
-        unstated = {link.child for link in links if not slots.get(link) and link not in shown}
+        slots = tx.catalogue.slots(links)
+        unstated = {link.child for link in links if not slots.get(link)}
         if new := unstated - withdrawn.among(tx.connection, unstated):
             note(
                 f"the tombstone of {did} does not return, since {some_of(sorted(map(str, new)))} would be shared with"

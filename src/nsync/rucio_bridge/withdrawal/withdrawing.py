@@ -66,7 +66,7 @@ def check(
                 _require_right(tx, publisher, did)
                 if is_undo:
                     _require_withdrawn(tx, did)
-                    redacted_rows.require_corrected(tx, did)
+                    redacted_rows.require_corrected(tx, tx.rows.with_content(did).union(_returning_with(tx, did)))
                 else:
                     _require_known(tx, did, even_private)
             except ConfigError as error:
@@ -169,6 +169,17 @@ def _list_content(
     return statements
 
 
+def _returning_with(tx: RucioTransaction, root: Did) -> list[Did]:
+    """Returns the content that was withdrawn with `root`, even if it is detached by now."""
+    within = {did: stated.within for did, stated in withdrawals.in_effect(tx.catalogue).items() if stated.within}
+    if not within or not withdrawn.among(tx.connection, [root]):
+        return []
+    # A file of two collections that were withdrawn together names only one of them.
+    its_content = tx.rows.with_content(root) - {root}
+    own = [did for did in within if tx.charter.is_home(tx.me, did.scope)]
+    return sorted(did for did in own if within[did] == root or did in its_content)
+
+
 def _undo_content(database: RucioDatabase, publisher: Publisher, root: Did, now_ms: int, tell: Tell) -> None:
     """Ends the withdrawals of the content that has left with `root`."""
 
@@ -180,14 +191,8 @@ def _undo_content(database: RucioDatabase, publisher: Publisher, root: Did, now_
         publisher.publish(tx, now_ms, plan=PartPlan(statements=[Retract(withdrawals.key(did)) for did in dids]))
 
     with database.reading() as tx:
-        within = {did: stated.within for did, stated in withdrawals.in_effect(tx.catalogue).items() if stated.within}
-        if not within or not withdrawn.among(tx.connection, [root]):
-            return
-        # A file of two collections that were withdrawn together names only one of them.
-        its_content = tx.rows.with_content(root) - {root}
-        own = [did for did in within if tx.charter.is_home(tx.me, did.scope)]
-        content = [did for did in own if within[did] == root or did in its_content]
-    for dids in _counted_down(sorted(content), publisher.links_max, tell):
+        content = _returning_with(tx, root)
+    for dids in _counted_down(content, publisher.links_max, tell):
         _run(database, publisher, root, now_ms, partial(begin, dids), tell)
 
 
@@ -199,20 +204,19 @@ def _counted_down(dids: Sequence[Did], size: int, tell: Tell) -> Iterator[Sequen
 
 
 def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info) -> Withdrawn:
-    """Lets `did` be shared like any other DID again. Raises ConfigError."""
+    """Lets `did` be shared like any other DID again. Call `check` first. Raises ConfigError."""
     notes: list[str] = []
 
     def begin(tx: RucioTransaction) -> None:
         """Takes the DID off the list of withdrawn ones, and publishes it again: a large one in
         parts with its state last, and any other at once."""
         notes.clear()  # the transaction may be repeated
+        if not withdrawn.among(tx.connection, [did]):
+            return  # it has returned with its collection, or this undo goes on with an interrupted one
         statements = []
         if withdrawals.of(tx.catalogue, [did]):
             statements.append(Retract(withdrawals.key(did)))
             _release_restored_rows(tx, [did])
-        _require_withdrawn(tx, did)
-        if not withdrawn.among(tx.connection, [did]):
-            return  # an undo was interrupted, and this one goes on with it
         shared_anyway = [did] if undone_state.restore(tx, did, _is_inherited(tx, did), notes.append) else []
         withdrawn.remove(tx.connection, did)
         _capture(tx, [did])
