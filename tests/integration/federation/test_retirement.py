@@ -70,6 +70,21 @@ def admit(world, newcomer):
     world.instances += (newcomer,)
 
 
+def redact(world, heir, data, word):
+    """Lets the heir remove a value that the dead instance has signed."""
+
+    def holders():
+        logs = {at.name: world.query(at, "SELECT raw FROM nsync_op") for at in world.instances}
+        return [name for name, ops in logs.items() if any(word in bytes(raw) for (raw,) in ops)]
+
+    assert len(holders()) == len(world.instances)
+    heir.says("did", "redact", data.did, "--root", str(heir.home / "atlas.key"), "--yes")
+    for voter in world.instances[:2]:
+        world.wait(lambda voter=voter: "REDACT" in operate(voter, "approve"))
+        operate(voter, "approve", "atlas", "--yes")
+    world.wait(lambda: not holders(), holders)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("with_kills", [False, True])
 def test_data_outlive_their_home(world, with_kills, tmp_path):
@@ -95,6 +110,7 @@ def test_data_outlive_their_home(world, with_kills, tmp_path):
 
         curate(cms, data, "--meta", json.dumps({"title": "Collisions"}))
         world.wait(lambda: titles(world, data) == {"Collisions"})
+        redact(world, heir, data, b"Colisions")
         for state in ("suspended", "public"):
             curate(cms, data, "--state", state)
             world.wait_for_content(data, is_public=state == "public")
