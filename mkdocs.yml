@@ -73,6 +73,7 @@ nav:
           - operator/footprint.md
           - operator/installing.md
           - operator/configuration.md
+          - operator/network.md
           - operator/storage.md
           - operator/readers.md
           - operator/guests.md
@@ -108,7 +109,9 @@ nav:
       - reference/rest.md
   - Reference:
       - reference/commands.md
-      - operator/reference.md
+      - reference/options.md
+      - reference/problems.md
+      - reference/codes.md
       - reference/*.md
       - started/glossary.md
       - compatibility.md

@@ -185,7 +185,7 @@ def time(results: Results) -> Iterator[str]:
         ("`nsync diff` of ten million files", by_rate("diff_files_per_s"), "no, but it keeps a snapshot open"),
         ("`nsync bridge rebuild` of ten million new files", by_rate("rebuild_files_per_s"), "all the time"),
     ]
-    yield from table(("task", "takes about", "holds the [write lock](footprint.md#the-write-lock)"), tasks)
+    yield from table(("task", "takes about", "holds the [write lock](../reference/database.md#the-write-lock)"), tasks)
 
 
 def _duration(seconds: Optional[float]) -> str:

@@ -27,7 +27,7 @@ def made(root: Path) -> dict[str, str]:
     def replaced(block: re.Match[str]) -> str:
         return block[1] + "".join(f"{line}\n" for line in _lines(block[2], results)) + block[3]
 
-    paths = (PAGE, "README.md", "docs/README.md", "docs/operator/capacity.md")
+    paths = (PAGE, "README.md", "docs/operator/capacity.md")
     texts = {path: _BLOCK.sub(replaced, (root / path).read_text(encoding="utf-8")) for path in paths}
     if "life" in results:
         texts[PICTURE] = picture.draw([_line(name, row) for name, row in _workload_rows(results).items()])

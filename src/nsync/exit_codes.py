@@ -1,4 +1,4 @@
-"""Names the exit codes of all commands. Scripts rely on them (docs/operator/reference.md)."""
+"""Names the exit codes of all commands. Scripts rely on them (docs/reference/codes.md)."""
 
 OK = 0
 """The command succeeded, or found nothing wrong."""

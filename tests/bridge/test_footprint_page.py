@@ -1,4 +1,4 @@
-"""Compares docs/operator/footprint.md with a real installation, and with the source."""
+"""Compares the pages for the DBA with a real installation, and with the source."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ from tests.support.databases.prepared import POSTGRESQL, copied, single_instance
 from tests.support.documentation import ROOT
 from tests.support.programs.postgres import Server
 
-PAGE = (ROOT / "docs/operator/footprint.md").read_text(encoding="utf-8")
+PAGES = ("docs/operator/footprint.md", "docs/reference/database.md")
+PAGE = "\n".join((ROOT / page).read_text(encoding="utf-8") for page in PAGES)
 PROSE = " ".join(PAGE.split())
 
 OTHER_DATABASES = ("testbed", "follower", "sidecar")

@@ -373,7 +373,7 @@ def test_a_deletion_says_that_it_spares_a_twin(world, twin, root):
 
 
 def test_the_upgrade_notes_find_merged_dids_and_no_twins(prepared_postgresql, tmp_path):
-    page = (Path(__file__).parents[2] / "docs/operator/upgrading.md").read_text()
+    page = (Path(__file__).parents[2] / "CHANGELOG.md").read_text()
     (query,) = re.findall(r'psql -Atc "([^"]+)" \| sort \| comm', page)
     with twin_world(prepared_postgresql, tmp_path) as world:
         atlas = world.instances["atlas"]

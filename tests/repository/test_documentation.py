@@ -22,6 +22,9 @@ RULE = re.compile(r"\bR\d+\.\d+\b|\b(?:DESIGN|STYLE) \d+")
 TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 PATH = re.compile(r"`((?:src|tests|examples|docs|benchmarks|tools)/[\w./-]+)(?:::\w+)?`")
 
+TASK_PAGE_WORDS_MAX = 1200
+"""Six minutes of reading. Tables that people look things up in belong to docs/reference."""
+
 each_document = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
 
 
@@ -84,6 +87,13 @@ def test_every_file_and_test_that_is_named_exists(document: Path) -> None:
     text = document.read_text(encoding="utf-8")
     assert [path for path in PATH.findall(text) if not (ROOT / path).exists()] == []
     assert [name for path, name in TEST.findall(text) if name not in functions_in(ROOT / path)] == []
+
+
+def test_each_task_fits_one_page() -> None:
+    pages = [*ROOT.glob("docs/user/*.md"), *ROOT.glob("docs/operator/*.md")]
+    words = {page.name: len(page.read_text(encoding="utf-8").split()) for page in pages}
+    assert {name: count for name, count in words.items() if count > TASK_PAGE_WORDS_MAX} == {}
+    assert words
 
 
 def test_generated_sections_are_up_to_date() -> None:

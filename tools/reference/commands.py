@@ -4,13 +4,19 @@ from __future__ import annotations
 
 import re
 import textwrap
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 import click
 
 from nsync.cli.main import GROUPS, cli
-from tools.reference.markdown import fenced, inline, paragraphs, table
+from tools.reference.markdown import Row, Tables, fenced, inline, paragraphs, table
+
+COMMON_COMMANDS_MIN = 4
+"""An option that so many commands have with the same meaning is described once, at the top."""
+
+_USUAL_EXIT_CODES = re.compile(r"Exit codes: 0 done, 1 failed( \(the message [^)]*\))?(, 2 wrong usage)?\.")
 
 
 def visible(group: click.Group = cli, prefix: str = "") -> Iterator[tuple[str, click.Command]]:
@@ -44,21 +50,33 @@ def reference() -> str:
     for heading, group in GROUPS.items():
         rows = [(f"[`nsync {name}`]({anchor(name)})", inline(entry.help)) for name, entry in group.items()]
         blocks += [f"**{heading}**", table(["command", "purpose"], rows)]
+    uses = Counter(row for _, command in visible() for row in _option_rows(command))
+    common = [row for row, count in uses.items() if count >= COMMON_COMMANDS_MIN]
+    blocks += ["## Common options", table(["option", "meaning"], common)]
+    tables = Tables("option", "meaning")
     for name, command in visible():
-        blocks += _section(name, command)
+        blocks += _section(name, command, common, tables)
     return "\n\n".join(blocks)
 
 
-def _section(name: str, command: click.Command) -> Iterator[str]:
+def _section(name: str, command: click.Command, common: list[Row], tables: Tables) -> Iterator[str]:
     yield f"### nsync {name}" if " " in name else f"## nsync {name}"
-    yield fenced(f"Usage: nsync {name} {_usage(command)}".rstrip())
-    yield from paragraphs(command.help or "")
-    if options := _options(command):
-        yield table(["option", "meaning"], [(_spelling(option), _meaning(option)) for option in options])
+    yield fenced(f"nsync {name} {_usage(command)}".rstrip())
+    for paragraph in paragraphs(command.help or ""):
+        if not _USUAL_EXIT_CODES.fullmatch(paragraph):  # the introduction has them
+            yield paragraph
+    rows = _option_rows(command)
+    yield from tables.write([row for row in rows if row not in common], f"[`nsync {name}`]({anchor(name)})")
+    if spellings := [row[0] for row in rows if row in common]:
+        yield f"[Common options](#common-options): {', '.join(spellings)}."
     if command.epilog:
         heading, _, examples = command.epilog.removeprefix("\b\n").partition("\n")
         yield heading
         yield fenced(textwrap.dedent(examples), "sh")
+
+
+def _option_rows(command: click.Command) -> list[Row]:
+    return [(_spelling(option), _meaning(option)) for option in _options(command)]
 
 
 def _options(command: click.Command) -> list[click.Option]:

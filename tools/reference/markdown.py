@@ -5,13 +5,43 @@ from __future__ import annotations
 import inspect
 import re
 import textwrap
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 _CODE = re.compile(
     r"`([^`]+)`"
     r"|(?<!\w)'([^'\s][^']*)'(?!\w)"  # help texts quote commands and values
     r"|(?<![\w-])(--[a-z][a-z-]*|\w+://\S*[^\s.,;])"  # options and URLs
 )
+
+
+REPEATED_WORDS_MAX = 20
+"""Rows with more words than this are linked instead of repeated. For fewer, a jump costs more than it saves."""
+
+Row = tuple[str, ...]
+
+
+class Tables:
+    """Writes the tables of one page, and links to the rows that an earlier table has."""
+
+    def __init__(self, *headings: str) -> None:
+        self._headings = headings
+        self._first_place: dict[Row, str] = {}
+
+    def write(self, rows: Sequence[Row], place: str) -> Iterator[str]:
+        """Yields a table and the sentences after it. `place` is a link to the section that gets them."""
+        by_place: dict[str, list[Row]] = {}
+        for row in rows:
+            by_place.setdefault(self._first_place.setdefault(row, place), []).append(row)
+        linked = {
+            earlier: repeated
+            for earlier, repeated in by_place.items()
+            if earlier != place and sum(len(_row(row).split()) for row in repeated) > REPEATED_WORDS_MAX
+        }
+        if shown := [row for row in rows if self._first_place[row] not in linked]:
+            yield table(self._headings, shown)
+        for earlier, repeated in linked.items():
+            names = ", ".join(name for name, *_ in repeated)
+            yield f"{self._headings[0].capitalize()}s as for {earlier}: {names}."
 
 
 def table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -14,7 +14,7 @@ from importlib import import_module
 from typing import Any, Optional, Union, get_origin
 
 from tools.reference import source
-from tools.reference.markdown import fenced, inline, paragraphs, table, wrapped
+from tools.reference.markdown import Tables, fenced, inline, paragraphs, wrapped
 
 MODULES = ("nsync", "nsync.client", "nsync.daemon", "nsync.foreign", "nsync.crdt")
 SIGNATURE_COLUMNS_MAX = 84
@@ -28,22 +28,23 @@ _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 def reference() -> str:
     blocks = []
+    tables = Tables("attribute", "type", "meaning")
     for module in map(import_module, MODULES):
         blocks.append(f"## {module.__name__}")
         for name in module.__all__:
             value = getattr(module, name)
             if not inspect.ismodule(value):
-                blocks += [f"### `{name}`", *_describe(module.__name__, name, value)]
+                blocks += [f"### `{name}`", *_describe(module.__name__, name, value, tables)]
     return "\n\n".join(blocks)
 
 
-def _describe(module: str, name: str, value: object) -> Iterator[str]:
+def _describe(module: str, name: str, value: object, tables: Tables) -> Iterator[str]:
     if name == "__version__":
         yield "The release of nsync, as a string."
     elif get_origin(value) is not None or hasattr(value, "__supertype__"):
         yield from _alias(module, name)
     elif inspect.isclass(value):
-        yield from _class(value)
+        yield from _class(value, tables)
     else:
         yield from _function(_definition(value))
 
@@ -76,7 +77,7 @@ def _docstring(node: Union[Function, ast.ClassDef]) -> list[str]:
     return paragraphs(text)
 
 
-def _class(kind: type) -> Iterator[str]:
+def _class(kind: type, tables: Tables) -> Iterator[str]:
     own_classes = [base for base in reversed(kind.__mro__) if base.__module__.startswith("nsync")]
     body = [node for base in own_classes for node in _definition(base).body]
     methods = {node.name: node for node in body if isinstance(node, _FUNCTIONS) and not _is_setter(node)}
@@ -87,8 +88,8 @@ def _class(kind: type) -> Iterator[str]:
     elif constructor and HANDED_OUT not in " ".join(inspect.getdoc(kind).split()):
         yield fenced(_call(kind.__name__, constructor), "python")
     yield from _docstring(_definition(kind))
-    if attributes := [*_fields(body), *_instance_attributes(constructor), *_properties(methods)]:
-        yield table(["attribute", "type", "meaning"], attributes)
+    attributes = [*_fields(body), *_instance_attributes(constructor), *_properties(methods)]
+    yield from tables.write(attributes, f"[`{kind.__name__}`](#{kind.__name__.lower()})")
     if issubclass(kind, Enum):
         yield wrapped("One of " + ", ".join(f"`{member.name}`" for member in kind) + ".")
     for name, method in methods.items():

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import yaml
 
-from tools.reference.markdown import inline, paragraphs, table
+from tools.reference.markdown import Tables, inline, paragraphs, table
 
 DOCUMENT = Path(__file__).parents[2] / "docs/developer/openapi.yaml"
 
@@ -19,24 +20,41 @@ def reference() -> str:
     document = yaml.safe_load(DOCUMENT.read_text(encoding="utf-8"))
     components = document["components"]
     public, private = ["## Routes without a token"], ["## Routes with a token"]
+    routes = _Routes(components)
     for path, methods in document["paths"].items():
         shared = methods.pop("parameters", [])
         for method, operation in methods.items():
             blocks = private if operation.get("security", document["security"]) else public
-            blocks += [f"### {method.upper()} {path}", *_operation(operation, shared, components)]
+            blocks += routes.describe(f"{method.upper()} {path}", operation, shared)
     objects = ["## Objects"]
     for name, schema in components["schemas"].items():
         objects += [f"### {name}", *paragraphs(schema.get("description", "")), *_body(schema)]
     return "\n\n".join([*paragraphs(document["info"]["description"]), *public, *private, *objects])
 
 
-def _operation(operation: Node, shared: list[Node], components: Node) -> Iterator[str]:
-    yield from paragraphs(f"{operation['summary']} {operation.get('description', '')}")
-    parameters = [_resolved(parameter, components) for parameter in shared + operation.get("parameters", [])]
-    if parameters:
-        yield table(("parameter", "type", "meaning"), [_value(entry["name"], entry) for entry in parameters])
-    if "requestBody" in operation:
-        yield f"Request body: {_type(operation['requestBody']['content']['application/json']['schema'])}."
+class _Routes:
+    """Describes routes, and links to the parameters and responses that an earlier one has."""
+
+    def __init__(self, components: Node) -> None:
+        self._components = components
+        self._parameters = Tables("parameter", "type", "meaning")
+        self._first_with_responses: dict[tuple[str, ...], str] = {}
+
+    def describe(self, route: str, operation: Node, shared: list[Node]) -> Iterator[str]:
+        anchor = re.sub(r"[^\w ]", "", route.lower()).replace(" ", "-")
+        place = f"[`{route}`](#{anchor})"
+        yield f"### {route}"
+        yield from paragraphs(f"{operation['summary']} {operation.get('description', '')}")
+        parameters = [_resolved(entry, self._components) for entry in shared + operation.get("parameters", [])]
+        yield from self._parameters.write([_value(entry["name"], entry) for entry in parameters], place)
+        if "requestBody" in operation:
+            yield f"Request body: {_type(operation['requestBody']['content']['application/json']['schema'])}."
+        responses = tuple(_responses(operation, self._components))
+        first = self._first_with_responses.setdefault(responses, place)
+        yield from responses if first == place else [f"Response as for {first}."]
+
+
+def _responses(operation: Node, components: Node) -> Iterator[str]:
     for status, response in operation["responses"].items():
         if not status.startswith("2"):  # the introduction describes the errors
             continue

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Sequence
 
@@ -26,12 +27,17 @@ def exit_code_table() -> str:
 
 def _commands_with(code: int) -> str:
     names = sorted(name for name, command in commands.visible() if code in commands.exit_codes_of(command))
-    return ", ".join(f"[`{name}`](../reference/commands.md{commands.anchor(name)})" for name in names)
+    return ", ".join(f"[`{name}`](commands.md{commands.anchor(name)})" for name in names)
 
 
 def option_table() -> str:
-    rows = [(f"`{name}`", _default(option), option.meaning) for name, option in OPTIONS.items()]
+    rows = [(f"`{name}`", _default(option), _linked_from_reference(option.meaning)) for name, option in OPTIONS.items()]
     return table(["option", "default", "meaning"], rows)
+
+
+def _linked_from_reference(text: str) -> str:
+    """Adapts links to operators' pages, which the source names without their folder."""
+    return re.sub(r"\]\((\w+\.md)", r"](../operator/\1", text)
 
 
 def _default(option: ConfigOption) -> str:
@@ -49,7 +55,7 @@ def code_table(notes: bool) -> str:
             sys.exit(f"give the check {code} an `advice=` in src/nsync/monitoring/checks/table.py")
         if check.is_note == notes:
             mark = " †" if check.cost == Cost.SLOW else ""
-            rows.append((f"`{code}`{mark}", check.doctor or code, check.advice))
+            rows.append((f"`{code}`{mark}", check.doctor or code, _linked_from_reference(check.advice)))
     return table(["code", "name", "meaning" if notes else "meaning and fix"], rows)
 
 

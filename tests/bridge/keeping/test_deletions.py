@@ -278,8 +278,8 @@ def test_the_manual_finds_what_an_earlier_deletion_has_hit(either):
     )
     withdraw(atlas, "--with-content", D, "atlas:f3")
     atlas.delete_replicas(PRIVATE, [F1.name, ZIP.name])  # as 0.6.0 let the reaper do
-    page = (Path(__file__).parents[3] / "docs/operator/upgrading.md").read_text()
-    query = page.partition("## From 0.6.0")[2].partition("```sql")[2].partition("```")[0]
+    page = (Path(__file__).parents[3] / "CHANGELOG.md").read_text()
+    query = page.partition("### Finding damage by 0.6.0")[2].partition("```sql")[2].partition("```")[0]
     assert {(row[1], row[2], row[4]) for row in atlas.query(query)} == {
         ("d9", "has lost", "f1"),
         ("d2", "has lost", "f2"),

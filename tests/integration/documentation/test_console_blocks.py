@@ -38,7 +38,7 @@ REST_S_MAX = 180
 REPORTS = re.compile(r"nsync (status|doctor|copies|query|peer ping|conflict list|did (list|withheld|withdrawn))\b")
 """The commands that change nothing, and show what the background jobs of a node find out later."""
 ANSWERS = (0, 3, 4, 5)
-"""The exit codes with which a command has done what it should (docs/operator/reference.md)."""
+"""The exit codes with which a command has done what it should (docs/reference/codes.md)."""
 UNFINISHED = {
     "transfers": "SELECT 1 FROM requests",
     "replicas to copy or repair": "SELECT 1 FROM replicas WHERE state IN ('B', 'C')",

@@ -1,5 +1,5 @@
 """Tests what a running node does with documents and requests that no command would send
-(docs/operator/security.md)."""
+(docs/reference/threats.md)."""
 
 from __future__ import annotations
 

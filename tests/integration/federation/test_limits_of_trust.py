@@ -1,4 +1,4 @@
-"""Tests limits of docs/operator/security.md that need only documents and a store."""
+"""Tests limits of docs/reference/threats.md that need only documents and a store."""
 
 from __future__ import annotations
 

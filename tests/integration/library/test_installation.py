@@ -74,7 +74,7 @@ def documented() -> list[str]:
     """Returns the commands by which the README and the manual install nsync beside a server."""
     pages = [ROOT / "README.md", *sorted((ROOT / "docs" / "operator").glob("*.md")), ROOT / "docs/developer/testbed.md"]
     found = [one for page in pages for one in re.findall(r"`(pip install '?\.[^`]*)`", page.read_text())]
-    reference = (ROOT / "docs" / "operator" / "reference.md").read_text()
+    reference = (ROOT / "docs" / "reference" / "codes.md").read_text()
     (form,) = re.findall("pip install .*", (ROOT / "docs" / "operator" / "installing.md").read_text())
     extras = re.findall(r"^\|[^|]+\| `(\.\[.*?\])` \|", reference, re.M)
     assert {".[rucio]", ".[testbed]"} <= set(extras)

@@ -37,7 +37,7 @@ RECOVERY_S_MAX = 150
 ANSWER_S_MAX = 90
 """The same for one request."""
 RUCIOS_TIME_OUTS = "tcp_user_timeout=30000&keepalives_idle=10&keepalives_interval=5&keepalives_count=4"
-"""What docs/operator/monitoring.md advises for the URL of the database."""
+"""What docs/operator/databases.md advises for the URL of the database."""
 
 _PUBLISH = """
 import hashlib, pathlib, sys, zlib

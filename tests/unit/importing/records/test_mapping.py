@@ -117,7 +117,7 @@ def test_each_rule_about_a_record_is_noted(values, name, doi, record_id, rules):
 
 
 def test_the_manual_has_each_rule():
-    page = (ROOT / "docs/operator/reference.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/imports.md").read_text(encoding="utf-8")
     assert [code for code in mapping.RULES if f"| `{code}` |" not in page] == []
 
 
