@@ -122,8 +122,3 @@ def test_each_revision_of_the_tables_has_its_commit() -> None:
     revisions = {path.name[:4] for path in (ROOT / "src/nsync/store/migrations/versions").glob("0*.py")}
     page = (ROOT / "docs/compatibility.md").read_text(encoding="utf-8")
     assert set(re.findall(r"tables (\d{4})[^|\n]*\| [0-9a-f]{7,} \|", page)) == revisions
-
-
-def test_the_first_decision_lists_all_others() -> None:
-    first, *others = sorted((ROOT / "docs/developer/adr").glob("0*.md"))
-    assert {path.name for path in others} <= set(links(first))

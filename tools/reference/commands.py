@@ -48,8 +48,7 @@ def has_json(command: click.Command) -> bool:
 def reference() -> str:
     blocks = paragraphs(cli.help or "")
     for heading, group in GROUPS.items():
-        rows = [(f"[`nsync {name}`]({anchor(name)})", inline(entry.help)) for name, entry in group.items()]
-        blocks += [f"**{heading}**", table(["command", "purpose"], rows)]
+        blocks.append(f"**{heading}:** " + ", ".join(f"[`{name}`]({anchor(name)})" for name in group))
     uses = Counter(row for _, command in visible() for row in _option_rows(command))
     common = [row for row, count in uses.items() if count >= COMMON_COMMANDS_MIN]
     blocks += ["## Common options", table(["option", "meaning"], common)]
@@ -61,7 +60,9 @@ def reference() -> str:
 
 def _section(name: str, command: click.Command, common: list[Row], tables: Tables) -> Iterator[str]:
     yield f"### nsync {name}" if " " in name else f"## nsync {name}"
-    yield fenced(f"nsync {name} {_usage(command)}".rstrip())
+    is_group = isinstance(command, click.Group)  # its usage and examples are those of its commands
+    if not is_group:
+        yield fenced(f"nsync {name} {_usage(command)}".rstrip())
     for paragraph in paragraphs(command.help or ""):
         if not _USUAL_EXIT_CODES.fullmatch(paragraph):  # the introduction has them
             yield paragraph
@@ -69,10 +70,11 @@ def _section(name: str, command: click.Command, common: list[Row], tables: Table
     yield from tables.write([row for row in rows if row not in common], f"[`nsync {name}`]({anchor(name)})")
     if spellings := [row[0] for row in rows if row in common]:
         yield f"[Common options](#common-options): {', '.join(spellings)}."
-    if command.epilog:
+    if command.epilog and not is_group:
         heading, _, examples = command.epilog.removeprefix("\b\n").partition("\n")
-        yield heading
-        yield fenced(textwrap.dedent(examples), "sh")
+        if examples.strip() != f"nsync {name}":
+            yield heading
+            yield fenced(textwrap.dedent(examples), "sh")
 
 
 def _option_rows(command: click.Command) -> list[Row]:
@@ -86,8 +88,6 @@ def _options(command: click.Command) -> list[click.Option]:
 def _usage(command: click.Command) -> str:
     words = ["[OPTIONS]"] if _options(command) else []
     words += [_placeholder(argument) for argument in command.params if isinstance(argument, click.Argument)]
-    if isinstance(command, click.Group):
-        words.append("COMMAND")
     return " ".join(words)
 
 
