@@ -62,7 +62,7 @@ def _section(name: str, command: click.Command, common: list[Row], tables: Table
     yield f"### nsync {name}" if " " in name else f"## nsync {name}"
     is_group = isinstance(command, click.Group)  # its usage and examples are those of its commands
     if not is_group:
-        yield fenced(f"nsync {name} {_usage(command)}".rstrip())
+        yield fenced(f"Usage: nsync {name} {_usage(command)}".rstrip())
     for paragraph in paragraphs(command.help or ""):
         if not _USUAL_EXIT_CODES.fullmatch(paragraph):  # the introduction has them
             yield paragraph
@@ -71,9 +71,8 @@ def _section(name: str, command: click.Command, common: list[Row], tables: Table
     if spellings := [row[0] for row in rows if row in common]:
         yield f"[Common options](#common-options): {', '.join(spellings)}."
     if command.epilog and not is_group:
-        heading, _, examples = command.epilog.removeprefix("\b\n").partition("\n")
+        _, _, examples = command.epilog.removeprefix("\b\n").partition("\n")
         if examples.strip() != f"nsync {name}":
-            yield heading
             yield fenced(textwrap.dedent(examples), "sh")
 
 

@@ -13,9 +13,8 @@ _CODE = re.compile(
     r"|(?<![\w-])(--[a-z][a-z-]*|\w+://\S*[^\s.,;])"  # options and URLs
 )
 
-
 REPEATED_WORDS_MAX = 20
-"""Rows with more words than this are linked instead of repeated. For fewer, a jump costs more than it saves."""
+"""Several rows with more words than this are linked, and not repeated. Less is not worth a jump."""
 
 Row = tuple[str, ...]
 
@@ -28,14 +27,16 @@ class Tables:
         self._first_place: dict[Row, str] = {}
 
     def write(self, rows: Sequence[Row], place: str) -> Iterator[str]:
-        """Yields a table and the sentences after it. `place` is a link to the section that gets them."""
+        """Yields a table and the sentences after it. `place` is a link to their section."""
         by_place: dict[str, list[Row]] = {}
         for row in rows:
             by_place.setdefault(self._first_place.setdefault(row, place), []).append(row)
         linked = {
             earlier: repeated
             for earlier, repeated in by_place.items()
-            if earlier != place and sum(len(_row(row).split()) for row in repeated) > REPEATED_WORDS_MAX
+            if earlier != place
+            and len(repeated) > 1
+            and len(" ".join(map(_row, repeated)).split()) > REPEATED_WORDS_MAX
         }
         if shown := [row for row in rows if self._first_place[row] not in linked]:
             yield table(self._headings, shown)

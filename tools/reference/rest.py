@@ -19,17 +19,23 @@ Node = dict[str, Any]
 def reference() -> str:
     document = yaml.safe_load(DOCUMENT.read_text(encoding="utf-8"))
     components = document["components"]
-    public, private = ["## Routes without a token"], ["## Routes with a token"]
-    routes = _Routes(components)
+    public: list[tuple[str, Node, list[Node]]] = []
+    private: list[tuple[str, Node, list[Node]]] = []
     for path, methods in document["paths"].items():
         shared = methods.pop("parameters", [])
         for method, operation in methods.items():
-            blocks = private if operation.get("security", document["security"]) else public
-            blocks += routes.describe(f"{method.upper()} {path}", operation, shared)
+            group = private if operation.get("security", document["security"]) else public
+            group.append((f"{method.upper()} {path}", operation, shared))
+    blocks = paragraphs(document["info"]["description"])
+    routes = _Routes(components)
+    for heading, group in (("## Routes without a token", public), ("## Routes with a token", private)):
+        blocks.append(heading)
+        for route in group:
+            blocks += routes.describe(*route)
     objects = ["## Objects"]
     for name, schema in components["schemas"].items():
         objects += [f"### {name}", *paragraphs(schema.get("description", "")), *_body(schema)]
-    return "\n\n".join([*paragraphs(document["info"]["description"]), *public, *private, *objects])
+    return "\n\n".join([*blocks, *objects])
 
 
 class _Routes:
