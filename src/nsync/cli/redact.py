@@ -13,7 +13,7 @@ from nsync.cli.options import examples
 from nsync.cli.output import AskingOnStderr, Terminal, as_json
 from nsync.cli.signing import print_states, signs_charter, stall_older_option, states_json
 from nsync.federation.signing import Signing
-from nsync.wording import counted
+from nsync.wording import counted, quoted
 
 if TYPE_CHECKING:
     from nsync.federation.redacting import RedactionReport
@@ -53,7 +53,7 @@ def redact(
     dialogue = AskingOnStderr(terminal.yes)
     plan, states = library.redacting.redact(named, with_content, dry_run, stall_older, signing, dialogue)
     if json_:
-        listed = {name: value for name, value in plan._asdict().items() if name != "order"}
+        listed = {name: value for name, value in plan._asdict().items() if name not in ("order", "unchanged")}
         as_json({**listed, "fields": [field._asdict() for field in plan.fields], "signed": states_json(states)})
     elif plan.order is None:
         click.echo("there is no further old value to remove; a value that is shown must be corrected in Rucio first")
@@ -78,9 +78,15 @@ def report_json(report: Optional[RedactionReport]) -> Optional[dict[str, Any]]:
 
 def print_report(report: Optional[RedactionReport]) -> None:
     """Prints the lines of `nsync did status` about a redaction."""
-    if report is not None and report.waiting:
+    if report is None:
+        return
+    if report.waiting:
         click.echo(f"the redaction of {counted(report.waiting, 'old value')} waits for votes; see 'nsync approve'")
-    if report is not None and report.redacted:
+    if report.redacted:
         click.echo(f"the redaction of {counted(report.redacted, 'old value')} is approved:")
         for name, (state, why) in sorted(report.instances.items()):
             click.echo(f"  {name}  {state}: {why}" if why else f"  {name}  {state}")
+    for field in map(quoted, report.concurrent):
+        click.echo(f"a concurrent value of {field} STAYS in the logs; the home sets another value, and redacts again")
+    for field in map(quoted, report.in_rows):
+        click.echo(f"the row here still has a redacted value in {field}; change or remove it in Rucio")

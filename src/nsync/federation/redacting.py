@@ -50,6 +50,8 @@ class RedactionPlan(NamedTuple):
     """The fields to which the source of an import has last given one."""
     erased: Sequence[str]
     """The DIDs that have left without a withdrawal, so that holders keep their values."""
+    unchanged: Sequence[str]
+    """The named DIDs that have no old value left."""
     order: Optional[Order]
     """None if there is nothing to propose."""
 
@@ -100,9 +102,10 @@ def plan_of(
     return RedactionPlan(
         fields=redaction_votes.old_fields(values),
         concurrent=sorted(map(str, old_values.concurrent(catalogue, dids))),
-        in_rows=sorted(map(str, redacted_rows.with_values(tx, concerned, fingerprints))),
+        in_rows=sorted(map(str, redacted_rows.with_values(tx, concerned | dids, fingerprints))),
         imported=sorted(set(map(str, redacted_rows.imported(tx, concerned, fingerprints)))),
         erased=[str(did) for did in named if did in gone - withdrawals.covering(catalogue, gone).keys()],
+        unchanged=[] if with_content else [str(did) for did in named if did not in concerned],
         order=order,
     )
 
@@ -149,10 +152,12 @@ def _warnings(plan: RedactionPlan) -> Iterator[str]:
     if plan.concurrent:
         yield (
             f"a concurrent value STAYS in the logs, of {some_of(plan.concurrent, most)}."
-            " First set the field again in this Rucio, and then run this again"
+            " First give the field another value in this Rucio, and then run this again"
         )
     if plan.in_rows:
         yield f"your own rows keep their values, and still have an old one in {some_of(plan.in_rows, most)}"
+    if plan.unchanged and plan.order is not None:
+        yield f"nothing is removed of {some_of(plan.unchanged, most)}; a value that is shown must be corrected first"
     if plan.imported:
         yield f"an import keeps an old value of {some_of(plan.imported, most)}; correct its source, and import again"
     if plan.erased:
@@ -174,6 +179,10 @@ class RedactionReport(NamedTuple):
     """Of how many an order waits for votes."""
     instances: dict[str, RedactionState]
     """Empty unless an order is approved."""
+    concurrent: Sequence[str]
+    """The fields with a value that is not shown, and stays in the logs."""
+    in_rows: Sequence[str]
+    """The fields whose rows here still have a redacted value."""
 
 
 def report(did: Did) -> Optional[RedactionReport]:
@@ -188,7 +197,13 @@ def report(did: Did) -> Optional[RedactionReport]:
         unapproved = orders.naming(catalogue, waiting, did) - approved
         if not approved and not unapproved:
             return None
-        return RedactionReport(len(approved), len(unapproved), peers.states(catalogue, tx.me.name) if approved else {})
+        return RedactionReport(
+            redacted=len(approved),
+            waiting=len(unapproved),
+            instances=peers.states(catalogue, tx.me.name) if approved else {},
+            concurrent=sorted(key.field for key in old_values.concurrent(catalogue, [did])),
+            in_rows=sorted(key.field for key in redacted_rows.with_values(tx, [did], set())),
+        )
 
 
 def needed_to_join() -> Optional[str]:

@@ -8,11 +8,23 @@ from nsync.core.charter import open_orders
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.federation import redacting, redaction_votes
+from nsync.rucio_bridge import operations
+from nsync.rucio_bridge.drift import Comparison
+from nsync.rucio_bridge.withdrawal import redacted_rows
 from nsync.store import documents
-from tests.support.bridge.curating import delete_meta, keep_private, keys_of, record_of, set_meta, set_open_data
+from tests.support.bridge.curating import (
+    delete_meta,
+    keep_private,
+    keys_of,
+    record_of,
+    release_pattern,
+    set_meta,
+    set_open_data,
+    withheld_at,
+)
 from tests.support.bridge.kept_copies import mirror
 from tests.support.bridge.restoring import adopt, machines  # noqa: F401 - a fixture
-from tests.support.bridge.taking_back import withdraw
+from tests.support.bridge.taking_back import audited, change, publish, withdraw
 from tests.support.charters import signed
 from tests.support.databases.instances import everything, settle
 from tests.support.fixed_keys import ROOTS, charter_document, known
@@ -62,7 +74,7 @@ def correct(atlas):
         delete_meta(atlas, did, "contact")
 
 
-def test_a_restored_home_does_not_publish_again_what_its_backup_had_signed(pair, machines):  # noqa: F811
+def test_a_restored_home_does_not_publish_again_what_its_backup_had_signed(pair, machines, caplog):  # noqa: F811
     atlas, cms = pair
     backup = machines.back_up(atlas)
     correct(atlas)
@@ -76,6 +88,7 @@ def test_a_restored_home_does_not_publish_again_what_its_backup_had_signed(pair,
     assert {"nsync_op", "did_meta", "dids_opendata_meta"} <= tables_with_address(restored)
     adopt([restored], approved)
     assert tables_with_address(restored) == set()
+    assert f"redacted values become {{}} in the rows of {RECORD}" in caplog.text
     settle([restored, cms])
     for at in (restored, cms):
         assert tables_with_address(at) == set()
@@ -126,13 +139,52 @@ def test_the_rows_of_a_withdrawn_record_stay_and_an_undo_waits_for_their_correct
             withdraw(atlas, RECORD, undo=True)
     assert tables_with_address(atlas) == {"did_meta", "dids_opendata_meta"}
     assert tables_with_address(cms) == set()
-    assert plan(atlas).order is None
+    assert (plan(atlas).order, len(plan(atlas).in_rows)) == (None, 2 + len(FILES))
 
     correct(atlas)
     assert withdraw(atlas, RECORD, undo=True).shared
     settle(pair)
     assert tables_with_address(atlas) == tables_with_address(cms) == set()
     assert record_of(cms, RECORD)["meta"] == {"title": "right"}
+    set_meta(atlas, FILES[0], {"contact": ADDRESS})  # who sets a value again means it
+    settle(pair)
+    assert keys_of(cms, FILES[0]) == {"contact": ADDRESS}
+
+
+def test_a_detached_file_returns_without_its_redacted_value_until_that_is_allowed(pair):
+    atlas, cms = pair
+    change(atlas, RECORD, detach=FILES[:2])
+    settle(pair)
+    adopt(pair, with_order(atlas))
+    set_meta(atlas, FILES[1], {"contact": "desk"})
+    publish(atlas, Did(RECORD.scope, "v2"), FILES[:2])
+    settle(pair)
+    audited(pair)
+    assert [keys_of(cms, file) for file in FILES[:2]] == [{}, {"contact": "desk"}]
+    assert [(row.fact, row.field, row.code) for row in withheld_at(atlas)] == [(FILES[0], "json.contact", "redacted")]
+
+    with atlas.bridge.database.writing_rucio() as tx:
+        operations.release(tx, FILES[0])
+    settle(pair)
+    assert (keys_of(cms, FILES[0]), withheld_at(atlas)) == ({"contact": ADDRESS}, [])
+
+
+def test_a_key_that_became_private_is_named_and_does_not_return_with_its_release(pair):
+    atlas, cms = pair
+    keep_private(atlas, "contact", "title")
+    settle(pair)
+    assert len(plan(atlas).in_rows) == 2 + len(FILES)
+    adopt(pair, with_order(atlas))
+    with atlas.bridge.database.reading() as tx:
+        assert len(list(redacted_rows.with_values(tx, [RECORD], set()))) == 2
+        assert list(Comparison(tx).differences_of([RECORD, *FILES])) == []
+
+    keep_private(atlas)
+    for pattern in ("contact", "title"):
+        release_pattern(atlas, pattern)
+    settle(pair)
+    assert tables_with_address(cms) == set()
+    assert len(withheld_at(atlas)) == 2 + len(FILES)
 
 
 def test_the_withdrawal_that_is_advised_for_an_erased_record_clears_the_holders_rows(pair):

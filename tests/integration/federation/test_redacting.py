@@ -74,7 +74,9 @@ def test_the_home_proposes_and_a_majority_approves_also_offline(members, tmp_pat
     assert [(one["did"], one["field"], len(one["stated"])) for one in listed["fields"]] == [
         (str(RUN1), "json.contact", 1)
     ]
-    assert "add --yes" in nsync(atlas, "did", "redact", str(RUN1)).stderr
+    asked = nsync(atlas, "did", "redact", str(RUN1), f"{RUN1}.f0").stderr
+    assert "add --yes" in asked
+    assert f"nothing is removed of {RUN1}.f0" in asked
     assert members.known(atlas).digest == first
 
     # The second order includes the first, and a repetition signs the same one.
@@ -82,7 +84,13 @@ def test_the_home_proposes_and_a_majority_approves_also_offline(members, tmp_pat
         assert "nsync approve atlas" in members.says(atlas, "did", "redact", str(did))
     assert len(members.known(cms).proposals) == 2
     assert "person-of" not in members.known(cms).text()
-    assert answer(atlas, "did status", str(RUN1))["redaction"] == {"redacted": 0, "waiting": 1, "instances": {}}
+    assert answer(atlas, "did status", str(RUN1))["redaction"] == {
+        "redacted": 0,
+        "waiting": 1,
+        "instances": {},
+        "concurrent": [],
+        "in_rows": [],
+    }
     assert "approval" in [problem["code"] for problem in answer(cms, "status", code=4)["problems"]]
 
     file = tmp_path / "vote.json"
@@ -136,7 +144,8 @@ def test_a_concurrent_value_is_named_and_needs_attention(members):
     set_contact(members.cms, RUN1, "person-of-cms")
     set_contact(atlas, RUN1, "office")
     settle(members.sites)
-    assert answer(atlas, "did redact", str(RUN1), "--dry-run", code=4)["concurrent"] == [str(key)]
+    assert answer(atlas, "did redact", str(RUN1), "--yes", code=4)["concurrent"] == [str(key)]
+    assert answer(atlas, "did status", str(RUN1))["redaction"]["concurrent"] == [key.field]
     set_contact(atlas, RUN1, "new office")
     settle(members.sites)
     assert answer(atlas, "did redact", str(RUN1), str(RUN2), "--yes")["concurrent"] == []

@@ -34,7 +34,7 @@ from nsync.store.comparisons import Verdict
 from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import EXPRESSION, Instance, settle
-from tests.support.fixed_keys import CHARTER, KEYS, learn_documents
+from tests.support.fixed_keys import KEYS, learn_documents
 
 PUBLIC = OpenDataDIDState.PUBLIC
 LOCAL = {"account", "created_at", "updated_at", "closed_at", "is_new", "accessed_at", "access_cnt"}
@@ -171,9 +171,8 @@ def signed(at):
 
 
 def keep_private(at, *keys, misread=None):
-    at.bridge = Bridge(
-        at.engine, CHARTER, at.bridge.me, KEYS[at.name].sign, verify, EXPRESSION, private_metadata=keys, misread=misread
-    )
+    charter, me, sign = at.bridge.charter, at.bridge.me, KEYS[at.name].sign
+    at.bridge = Bridge(at.engine, charter, me, sign, verify, EXPRESSION, private_metadata=keys, misread=misread)
     at.bridge.share(["atlas.shared", at.name])
 
 

@@ -306,7 +306,10 @@ def _require_pending(requests: Sequence[Request], names: Sequence[str]) -> None:
     pending = dict.fromkeys(name for request in requests for name in request.entries)
     for name in names:
         if name not in pending:
-            raise ConfigError(f"{name} has no pending request. Pending: {choices(name, pending)}")
+            raise ConfigError(
+                f"{name} has no pending request. Pending: {choices(name, pending)}. A new one needs some seconds to"
+                " arrive, and one with a majority needs no further vote"
+            )
 
 
 def _chosen_by_id(fitting: Sequence[Request], names: Sequence[str], id_: str) -> Document:

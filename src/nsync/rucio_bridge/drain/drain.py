@@ -40,6 +40,7 @@ from nsync.rucio_bridge.drain.differences import takes_back
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
+from nsync.rucio_bridge.drain.redacted_values import RedactedValues
 from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList, as_forbidden, as_late, as_withdrawn
@@ -94,6 +95,7 @@ class Drain:
         self.sharing = Sharing(tx, plan, limit, admits=not only_takes_back)
         self._maker = StatementMaker(tx, self.sharing.scopes)
         self._withheld = WithheldList(tx.connection)
+        self._redacted = RedactedValues(tx)
         self._names = DrainedNames(tx.connection)
         self._restated = PublicAncestors(tx.session, counted_too=False)
         """The public collections whose inventory is outdated by this changeset."""
@@ -203,6 +205,7 @@ class Drain:
         # The drained names describe Rucio's rows as they are, so they come before `rows` is edited.
         self._names.add_facts(facts)
         self._names.add_public(rows)
+        self._redacted.forget_corrected(rows)
 
         unshared = self.sharing.unshared(facts, rows, shown)
         private_rows = {fact: rows.pop(fact) for fact in rows.keys() & unshared.private}

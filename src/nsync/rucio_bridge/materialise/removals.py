@@ -189,7 +189,8 @@ class Removal:
             elif isinstance(fact, Attachment) and fact.child in covering:
                 reasons[fact] = Reason(ReasonCode.LOCAL, f"{text}; detach it, since {covering[fact.child]}")
             else:
-                reasons[fact] = Reason(ReasonCode.LOCAL, f"{text}; 'nsync conflict publish' shares it again")
+                or_else = ", or detach it here too" if isinstance(fact, Attachment) else ""
+                reasons[fact] = Reason(ReasonCode.LOCAL, f"{text}; 'nsync conflict publish' shares it again{or_else}")
         return reasons
 
     def keep_records(self, gone: Collection[Did]) -> dict[Fact, Reason]:

@@ -3,6 +3,6 @@
 old_values     which values may go
 orders         makes an order, and checks it before a vote
 blanking       carries the orders out
-fingerprints   lets a home recognise a removed value in its own rows
+fingerprints   lets a member recognise a removed value in its own rows
 peers          who has carried them out, and whom an order would stall
 """

@@ -6,7 +6,7 @@ Segments that arrive later are blanked before they are stored (`core.log.segment
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Connection, bindparam, update
@@ -17,14 +17,14 @@ from nsync.core.log.segment import Segment, body_hash, decode_header, header_has
 from nsync.core.namespace import blanks, codec
 from nsync.core.namespace.keys import key_of
 from nsync.errors import DamagedSegment
-from nsync.store import documents, schema
-from nsync.store.catalogue import withdrawals
+from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.logs import damage, read
 from nsync.store.logs.append import SEGMENT_COLUMNS, rows_of
 from nsync.store.logs.branches import Branches
 from nsync.store.records import index as record_index
 from nsync.store.redaction import fingerprints, orders
+from nsync.store.redaction.fingerprints import ByDid
 from nsync.store.redaction.old_values import StatementAt
 from nsync.store.sql import named_values
 from nsync.store.update.deriver import Deriver
@@ -68,14 +68,15 @@ def reported(connection: Connection, branches: Branches) -> str:
     return redactions.digest.hex() if all(one.id in done for one in redactions.in_effect.values()) else ""
 
 
-def carry_out(catalogue: Catalogue) -> None:
+def carry_out(catalogue: Catalogue, staying_in_rows: Callable[[ByDid], ByDid]) -> None:
     """Removes the values that the charter names. Where one was still shown, because its correction
-    has not arrived, the DID comes to `catalogue.changes`."""
+    has not arrived, the DID comes to `catalogue.changes`. The fingerprints that `staying_in_rows`
+    chooses are stored."""
     connection, redactions = catalogue.connection, redactions_in(catalogue.charter).in_effect.values()
     before = progress(connection)
     if not redactions and not any(before):
         return
-    failed, of_withdrawn = set(), set()
+    failed, in_rows = set(), fingerprints.stored(connection)
     for redaction, row in orders.stored(catalogue, [one for one in redactions if one.id not in before.done]):
         try:
             segment = _blanked(catalogue, redaction, row)
@@ -87,11 +88,11 @@ def carry_out(catalogue: Catalogue) -> None:
             LOG.error("%s is not redacted: the order in the charter does not fit its ops", segment)
             failed.add(redaction.id)
             continue
-        values = _values_in(catalogue, redaction, row)
-        of_withdrawn |= _of_own_withdrawn(catalogue, values)
-        if values:
+        if values := _values_in(catalogue, redaction, row):
+            for did, staying in staying_in_rows(_fingerprints_of(values)).items():
+                in_rows.setdefault(did, set()).update(staying)
             _replace(catalogue, row.branch, segment, values)
-    fingerprints.store(connection, of_withdrawn)
+    fingerprints.store(connection, in_rows)
     done = {redaction.id for redaction in redactions} - failed
     if done.difference(before.done):
         record_index.drop_deleted_words(connection)
@@ -115,12 +116,11 @@ def _values_in(catalogue: Catalogue, redaction: Redaction, row: Any) -> dict[Sta
     return {at: value for at, value in named.items() if value is not None and blanks.blank(at.key, value) != value}
 
 
-def _of_own_withdrawn(catalogue: Catalogue, values: Mapping[StatementAt, Any]) -> set[bytes]:
-    """Returns the fingerprints of those `values` that an undo here could publish."""
-    anchor, home_of = documents.known(catalogue.connection).anchor, catalogue.charter.deciding_organisation
-    own = [at for at in values if anchor is not None and home_of(at.key) == anchor.organisation]
-    withdrawn = withdrawals.covering(catalogue, {at.did for at in own})
-    return {fingerprints.of(at.key, values[at]) for at in own if at.did in withdrawn}
+def _fingerprints_of(values: Mapping[StatementAt, Any]) -> ByDid:
+    by_did: ByDid = {}
+    for at, value in values.items():
+        by_did.setdefault(at.did, set()).add(fingerprints.of(at.key, value))
+    return by_did
 
 
 def _replace(catalogue: Catalogue, branch: int, segment: Segment, removed: Collection[StatementAt]) -> None:
