@@ -154,8 +154,8 @@ def one_value(writers: dict[str, Writer], number: int) -> None:
     writers["atlas"].say(value(Did("atlas", "open"), "run_number", number % 2))
 
 
-def catalogue_statements(change: Callable[[dict[str, Writer], int], None], count: int) -> int:
-    """Returns how many statements about the index and the entries a backlog takes."""
+def statements_for(change: Callable[[dict[str, Writer], int], None], count: int) -> list[str]:
+    """Returns the SQL statements that a backlog takes."""
     writers = {name: Writer(name) for name in NAMES}
     writers["atlas"].publish([*GRANTS, encode_op([Assert(Did(SHARED, "open"), Identity("D"))])])
     for name, writer in writers.items():
@@ -173,12 +173,20 @@ def catalogue_statements(change: Callable[[dict[str, Writer], int], None], count
         event.listen(engine, "before_cursor_execute", lambda *arguments: sent.append(arguments[2]))
         applied = apply_in_groups(engine)
     assert [(bool(one.changed), one.void) for one in applied] == [(True, 0)] * count
-    return sum(any(f"nsync_{table}" in sql for table in ("about", "entry", "did", "decider")) for sql in sent)
+    return sent
 
 
 @pytest.mark.parametrize("change", [files_and_inventories, records_in_sheets, a_mirror, a_grantee, one_value])
-def test_a_group_reads_and_writes_the_catalogue_together(change: Callable[[dict[str, Writer], int], None]) -> None:
-    assert catalogue_statements(change, 36) - catalogue_statements(change, 18) < 18
+def test_a_group_reads_and_writes_the_tables_together(change: Callable[[dict[str, Writer], int], None]) -> None:
+    short, long = statements_for(change, 18), statements_for(change, 36)
+
+    def growth(*tables: str) -> int:
+        few, many = (sum(any(f"nsync_{table}" in sql for table in tables) for sql in sent) for sent in (short, long))
+        return many - few
+
+    assert growth("about", "entry", "did", "decider") < 18
+    assert growth("step") == growth("grant") == 0
+    assert growth("segment", "op") <= 6
 
 
 def work_for_one_more(engine: Engine, older: int) -> int:

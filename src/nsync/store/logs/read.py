@@ -34,6 +34,7 @@ _BRANCH, _SEQ, _FIRST, _LAST = (bindparam(name, type_=BigInteger) for name in ("
 _OPS = (
     select(_OP.raw).where(_OP.branch == _BRANCH, _OP.seq.between(_FIRST, _LAST)).order_by(_OP.seq).suffix_with(BY_KEY)
 )
+_NUMBERED_OPS = _OPS.with_only_columns(_OP.seq, _OP.raw)
 _BACKWARDS = (
     select(_SEGMENT.last, _SEGMENT.hash).where(_SEGMENT.branch == _BRANCH).order_by(_SEGMENT.first.desc()).limit(1)
 )
@@ -175,18 +176,20 @@ class OpsAhead:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._read: dict[int, tuple[int, tuple[bytes, ...]]] = {}
-        """For each branch a seq, and the ops from there on."""
+        self._read: dict[int, tuple[range, Sequence[Any]]] = {}
+        """For each branch some seqs, and their rows. A sheet has one row for many seqs."""
 
     def signed_ops(self, charter: Charter, branch: int, header: Header) -> tuple[bytes, ...]:
         """Does what the function `signed_ops` does."""
-        first, ops = self._read.get(branch, (header.first, ()))
-        if not first <= header.first <= header.last < first + len(ops):
-            first, ops = header.first, ops_of(self._connection, branch, header.first, header.last + self.OPS_AHEAD)
-            self._read[branch] = first, ops
-        its_ops = ops[header.first - first : header.last - first + 1]
-        # The slice is wrong if there is a sheet, which has one row for many numbers.
-        return its_ops if body_hash(its_ops) == header.body else signed_ops(self._connection, charter, branch, header)
+        seqs, rows = self._read.get(branch, (range(0), ()))
+        if header.first not in seqs or header.last not in seqs:
+            seqs = range(header.first, header.last + self.OPS_AHEAD + 1)
+            rows = direct.tuples(
+                self._connection, _NUMBERED_OPS, {"branch": branch, "first": seqs[0], "last": seqs[-1]}
+            )
+            self._read[branch] = seqs, rows
+        ops = tuple(raw for seq, raw in rows if header.first <= seq <= header.last)
+        return ops if are_signed(charter, header, ops) else signed_ops(self._connection, charter, branch, header)
 
 
 def _segments(
