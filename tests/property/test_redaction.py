@@ -22,6 +22,7 @@ from nsync.errors import ConfigError
 from nsync.federation.signing import Signing, check_competing
 from nsync.instance.dialogue import Dialogue
 from nsync.signing import verify
+from nsync.store.catalogue import run_index
 from nsync.store.logs import damage
 from nsync.store.redaction import blanking, old_values
 from tests.reference import redaction as reference
@@ -92,7 +93,7 @@ class Play:
         self.federation, self.rng = federation, random.Random(seed)
         self.homes = [federation.atlas, federation.member("atlas-b")]
         self.writers = [*self.homes, federation.cms]
-        self.away = federation.member("belle2")
+        self.away = federation.member("belle2", in_groups=True)
         self.marks_of = {}
         """The marks that the reference has called old when each order was made."""
         self.newest = federation.atlas.known
@@ -171,9 +172,9 @@ def test_a_federation_that_redacts_differs_only_in_the_redacted_values(seed):
         assert federation.atlas.receive([segment.frame for segment in federation.signed.values()]) == []
         play.redact(federation.atlas, [D1, D2, *FILES])
         assert play.marks_of
-        late = federation.member("belle2")
+        late = [federation.member("belle2", in_groups) for in_groups in (False, True)]
         everything = History(play.newest.charter(), federation.signed.values())
-        for member in (*play.writers, play.away, late):
+        for member in (*play.writers, play.away, *late):
             play.pull(member, federation.atlas)
             assert member.history().nodes.keys() == everything.nodes.keys()
             play.check(member)
@@ -201,6 +202,23 @@ def test_a_member_that_lacks_the_correction_shows_the_value_no_longer():
         assert len(old) == 1 + len(FILES)
         assert away.marks() == set()
         assert (shown(away, D1, DOCUMENT), shown(away, FILES[0], KEY)) == ("{}", "{}")
+
+
+def test_a_value_from_before_a_file_left_is_removed_after_it_is_packed_again(monkeypatch):
+    monkeypatch.setattr(run_index, "BLOCK_FILES", 2)
+    with RedactingFederation() as federation:
+        atlas, cms = federation.atlas, federation.cms
+        add_files(atlas)
+        state_in_a_run(atlas)
+        atlas.publish(*(encode_op([Retract(Attribute(file, KEY)), Retract(file)]) for file in FILES))
+        add_files(atlas)
+        with atlas.writing() as tx:
+            assert tx.catalogue.names.packed(FILES).keys() == set(FILES)
+        assert len(atlas.marks()) == len(FILES)
+        federation.approve(atlas.order(*FILES))
+        late = federation.member("belle2", in_groups=True)
+        assert late.pull(atlas) == []
+        assert atlas.marks() == cms.marks() == late.marks() == set()
 
 
 def test_a_program_carries_an_order_out_when_it_opens_its_database(tmp_path):

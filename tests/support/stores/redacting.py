@@ -29,7 +29,7 @@ from tests.reference.redaction import marks_in
 from tests.reference.world import History
 from tests.support.charters import key, signed
 from tests.support.fixed_keys import CHARTER, KEYS, ROOTS, charter_document, known, manifest
-from tests.support.stores.database import apply_all, memory_engine
+from tests.support.stores.database import apply_all, apply_in_groups, memory_engine
 
 SCOPE = "atlas.open"
 D1, D2 = Did(SCOPE, "d1"), Did(SCOPE, "d2")
@@ -49,8 +49,9 @@ def first_documents() -> KnownDocuments:
 class Member:
     """Holds the store of one instance."""
 
-    def __init__(self, federation: RedactingFederation, name: str) -> None:
+    def __init__(self, federation: RedactingFederation, name: str, in_groups: bool) -> None:
         self.federation, self.name, self.engine = federation, name, memory_engine()
+        self.apply = apply_in_groups if in_groups else apply_all
         self.backup = sqlite3.connect(":memory:")
         self.learn(first_documents())
         self.save()
@@ -112,7 +113,7 @@ class Member:
         """Stores and applies frames. Returns why some are invalid."""
         log = self.log
         receipt = log.receive(frames, "peer")
-        apply_all(self.engine, charter=log.charter)
+        self.apply(self.engine, charter=log.charter)
         return [refusal.text for refusal in receipt.invalid]
 
     def lacking(self, other: Member) -> list[bytes]:
@@ -173,8 +174,8 @@ class RedactingFederation:
         )
         self.cms.pull(self.atlas)
 
-    def member(self, name: str) -> Member:
-        self._members.append(Member(self, name))
+    def member(self, name: str, in_groups: bool = False) -> Member:
+        self._members.append(Member(self, name, in_groups))
         return self._members[-1]
 
     def new_mark(self) -> str:
