@@ -8,7 +8,8 @@ from unittest.mock import patch
 import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.ops import Assert
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit
@@ -19,10 +20,12 @@ from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.signing import verify
 from nsync.store.catalogue import withdrawals
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed
+from tests.support.bridge.foreign_links import WRITE, grant
 from tests.support.bridge.kept_copies import deleted, kept, mirror
-from tests.support.bridge.taking_back import audited, change, publish
+from tests.support.bridge.taking_back import audited, change, publish, withdraw
 from tests.support.databases.instances import EXPRESSION, common_rows, settle
 from tests.support.fixed_keys import KEYS
+from tests.support.histories import reports
 from tests.support.histories.members import template_for
 from tests.support.histories.search import Search
 from tests.support.histories.verdicts import require_none
@@ -199,6 +202,61 @@ def test_a_suspension_passes_an_erasure_which_frees_its_doi_and_is_reported(fede
     settle_and_compare(pair)
     with atlas.bridge.database.reading() as tx:
         assert list(losses.erased(tx.connection, atlas.now_ms)) == [RECORD]
+
+
+@pytest.mark.parametrize(("shape", "act"), [(flat, erase(RECORD)), (nested, erase(RECORD))], ids=["flat", "nested"])
+def test_no_did_is_reported_as_in_effect_while_it_waits_for_its_part(federation, shape, act):
+    atlas, cms = begin(federation, shape)
+    atlas.publish_dataset(*OTHER.names, files=1)
+    settle_and_compare([atlas, cms])
+    act(atlas)
+    first_changeset(atlas, cms)
+    said = set()
+    while waiting(atlas):
+        for did, report in reports.statuses(atlas, cms, [RECORD, DATA, FILES[-1], OTHER]).items():
+            is_in_effect = report.progress.instances["cms"].effect == "in effect"
+            assert is_in_effect == (did == OTHER) or did.name not in cms.names(SCOPE), did
+            said.update(wait.reason for wait in report.waits)
+        atlas.bridge.work(atlas.now_ms)
+        settle_peer(atlas, cms)
+    assert said == {
+        "erased or detached content leaves, part by part",
+        "a collection leaves after its content, part by part",
+    }
+
+
+def test_a_change_by_a_grantee_gives_an_erased_record_no_row_again(federation):
+    pair = atlas, cms = begin(federation, flat)
+    grant(atlas, "cms", SCOPE, WRITE)
+    atlas.delete_did(*RECORD.names)
+    rows = own_rows(atlas)
+    first_changeset(atlas, cms)
+    cms.publish(Assert(Attribute(RECORD, "campaign"), "mc"))
+    atlas.fetch(cms)
+    settle(pair)
+    assert (own_rows(atlas), states(atlas), atlas.parked()) == (rows, {}, {})
+    assert cms.names(SCOPE) == set()
+
+
+@pytest.mark.parametrize("is_later", [False, True], ids=["in the same drain", "between parts"])
+def test_the_withdrawal_of_an_erased_record_is_finished_only_with_its_last_part(federation, is_later):
+    atlas, cms = begin(federation, flat)
+    atlas.delete_did(*RECORD.names)
+    if is_later:
+        first_changeset(atlas, cms)
+    finished, go_on = [], atlas.bridge.publisher.continue_withdrawal
+
+    def noting(tx, *arguments):
+        finished.append(withdrawals.of(tx.catalogue, [RECORD])[RECORD].is_finished)
+        return go_on(tx, *arguments)
+
+    with patch.object(atlas.bridge.publisher, "continue_withdrawal", noting):
+        withdraw(atlas, RECORD)
+    assert set(finished) == {False}
+    settle_peer(atlas, cms)
+    with cms.bridge.database.reading() as tx:
+        assert withdrawals.of(tx.catalogue, [RECORD])[RECORD].is_finished
+    assert cms.names(SCOPE) == set()
 
 
 def in_a_container(at):

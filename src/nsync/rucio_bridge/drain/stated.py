@@ -42,6 +42,13 @@ class StatedFacts:
         """Returns the stated links from `dids` to their parents."""
         return _links(self.about(dids))
 
+    def ancestors(self, did: Did) -> set[Did]:
+        """Returns the collections and archives in which `did` is stated to lie, at any depth."""
+        ancestors, level = set[Did](), {did}
+        while level := set(map(did_of, self.parent_links(level))) - ancestors:
+            ancestors |= level
+        return ancestors
+
     def content(self, dids: set[Did]) -> Iterator[list[ContentLink]]:
         """Yields in parts the stated links from `dids` to their content."""
         return self.links_in(self._catalogue.links_to(dids))

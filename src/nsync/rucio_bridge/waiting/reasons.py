@@ -26,6 +26,7 @@ from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_bridge import changed_fields
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.capture.outbox import facts_in
+from nsync.rucio_bridge.drain.stated import StatedFacts
 from nsync.rucio_bridge.waiting import parked, waiting_states
 from nsync.rucio_bridge.waiting.extent import Extent, within, writers_of
 from nsync.rucio_bridge.waiting.parked import ParkedFact
@@ -191,7 +192,7 @@ class Waits:
             yield from self._misread_options
 
     def _unsigned(self, extent: Optional[Extent]) -> Iterator[Wait]:
-        """Yields what the node has yet to sign: the outbox, and the parts of withdrawals."""
+        """Yields what the node has yet to sign: the outbox, and the parts of ADR 38."""
         if extent is None:
             if count := self._count(schema.outbox, OUTBOX_MAX):
                 yield self._for_node(Cause.UNSIGNED, f"{counted(count, 'local change')} not published yet")
@@ -202,9 +203,12 @@ class Waits:
             yield self._for_node(Cause.UNSIGNED, f"over {OUTBOX_MAX:,} local changes are not published yet")
         for captured in chunks(list(self._outbox or ())):
             yield from map(self._as_captured, sorted(within(self._tx, extent, captured), key=key_bytes))
-        for kind in withdrawal_parts.remaining(self._connection):
-            if within(self._tx, extent, withdrawal_parts.waiting_for(self._connection, kind)):
-                yield self._for_node(Cause.UNSIGNED, f"{withdrawal_parts.DESCRIPTIONS[kind]}, part by part")
+        parts = withdrawal_parts.collections_by_description(self._connection)
+        # Only the logs still say what an erased collection has held.
+        above = StatedFacts(self._tx).ancestors(extent.did) if parts else set()
+        for description, collections in parts.items():
+            if above & collections or within(self._tx, extent, collections):
+                yield self._for_node(Cause.UNSIGNED, f"{description}, part by part")
 
     def _unnoticed(self, extent: Optional[Extent]) -> Iterator[Wait]:
         """Yields why the outbox may lack changes of content that is too large to be compared."""

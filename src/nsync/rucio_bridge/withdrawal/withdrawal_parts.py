@@ -175,6 +175,15 @@ def collections_of(connection: Connection, *kinds: PartKind) -> dict[PartKind, s
     return collections
 
 
+def collections_by_description(connection: Connection) -> dict[str, set[Did]]:
+    """Returns the collections of all waiting parts, by what `status` says about these."""
+    collections: dict[str, set[Did]] = {}
+    marks = select(_MARK.reason, _MARK.roots).where(_MARK.kind.in_(STORED_KINDS)).order_by(_MARK.id)
+    for reason, roots in connection.execute(marks):
+        collections.setdefault(reason, set()).update(_dids_in(roots))
+    return collections
+
+
 def remaining(connection: Connection) -> dict[PartKind, int]:
     """Returns how many parts wait, for each kind that has any, in the order of the kinds."""
     query = select(_MARK.kind, func.count()).where(_MARK.kind.in_(STORED_KINDS)).group_by(_MARK.kind)

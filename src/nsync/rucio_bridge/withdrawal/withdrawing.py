@@ -274,7 +274,10 @@ def _new_statements(tx: RucioTransaction, did: Did, reason: str, links_max: int)
         if stated.is_finished and reason == stated.reason and stated.within is None:
             return []
     is_large = withdrawal_parts.is_large(tx.session, [did], links_max)
-    return [withdrawals.statement(did, reason, is_finished=not is_large)]
+    # The rows cannot tell how much is still to leave of a DID that Rucio has erased or emptied.
+    is_erased = bool(tx.catalogue.entries([did])) and not tx.rows.read_states([did])
+    is_emptying = did in withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.EMPTIED)
+    return [withdrawals.statement(did, reason, is_finished=not (is_large or is_erased or is_emptying))]
 
 
 def _release_restored_rows(tx: RucioTransaction, dids: Collection[Did]) -> None:
