@@ -38,7 +38,8 @@ def noting_long_reads(instance: Instance, found: set[str]) -> Iterator[None]:
     large = [oid for (oid,) in instance.query(LARGE)]
 
     def execute(cursor: Any, statement: str, values: Any, _: object) -> bool:
-        if "FROM" not in statement and "WHERE" not in statement:
+        first = statement.split(";")[0]  # a query before the settings would take the snapshot too early
+        if "FROM" not in first and "WHERE" not in first:
             return False  # SQLAlchemy runs it
         (before,) = cursor.connection.execute(READ, [large]).fetchone()
         cursor.execute(statement, values)
@@ -48,8 +49,10 @@ def noting_long_reads(instance: Instance, found: set[str]) -> Iterator[None]:
         return True
 
     event.listen(instance.engine, "do_execute", execute)
-    yield
-    event.remove(instance.engine, "do_execute", execute)
+    try:
+        yield
+    finally:  # later tests use the same engine
+        event.remove(instance.engine, "do_execute", execute)
 
 
 @pytest.mark.long
