@@ -2,8 +2,11 @@
 
 from collections import Counter
 from contextlib import contextmanager
+from unittest.mock import patch
 
 from sqlalchemy import event
+
+from nsync.store.sql import transactions
 
 READ = "SELECT sum(pg_stat_get_xact_tuples_returned(one)) FROM unnest(CAST(%s AS oid[])) one"
 BLOCKS = READ.replace("tuples_returned", "blocks_fetched")
@@ -31,8 +34,15 @@ def counting(instance, tables=OF_RUCIO, query=READ):
         if statement is not None and not driver.autocommit:
             last[connection] = statement, read
 
+    def end_reading(connection, end=transactions._end_keeping_prepared):
+        note(connection)  # a reader ends before SQLAlchemy's event, and PostgreSQL then resets the counts
+        end(connection)
+
     for name in ("before_cursor_execute", "commit", "rollback"):
         event.listen(instance.engine, name, note)
-    yield found
-    for name in ("before_cursor_execute", "commit", "rollback"):
-        event.remove(instance.engine, name, note)
+    try:
+        with patch.object(transactions, "_end_keeping_prepared", end_reading):
+            yield found
+    finally:  # later tests use the same engine
+        for name in ("before_cursor_execute", "commit", "rollback"):
+            event.remove(instance.engine, name, note)
