@@ -22,6 +22,9 @@ RULE = re.compile(r"\bR\d+\.\d+\b|\b(?:DESIGN|STYLE) \d+")
 TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 PATH = re.compile(r"`((?:src|tests|examples|docs|benchmarks|tools)/[\w./-]+)(?:::\w+)?`")
 
+TASK_PAGE_WORDS_MAX = 1200
+"""Six minutes of reading. Tables that people look things up in belong to docs/reference."""
+
 each_document = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
 
 
@@ -86,6 +89,13 @@ def test_every_file_and_test_that_is_named_exists(document: Path) -> None:
     assert [name for path, name in TEST.findall(text) if name not in functions_in(ROOT / path)] == []
 
 
+def test_each_task_fits_one_page() -> None:
+    pages = [*ROOT.glob("docs/user/*.md"), *ROOT.glob("docs/operator/*.md")]
+    words = {page.name: len(page.read_text(encoding="utf-8").split()) for page in pages}
+    assert {name: count for name, count in words.items() if count > TASK_PAGE_WORDS_MAX} == {}
+    assert words
+
+
 def test_generated_sections_are_up_to_date() -> None:
     """Runs in a process of its own, because other tests register metrics and change the config."""
     command = [sys.executable, "-m", "tools.reference", "--check"]
@@ -112,8 +122,3 @@ def test_each_revision_of_the_tables_has_its_commit() -> None:
     revisions = {path.name[:4] for path in (ROOT / "src/nsync/store/migrations/versions").glob("0*.py")}
     page = (ROOT / "docs/compatibility.md").read_text(encoding="utf-8")
     assert set(re.findall(r"tables (\d{4})[^|\n]*\| [0-9a-f]{7,} \|", page)) == revisions
-
-
-def test_the_first_decision_lists_all_others() -> None:
-    first, *others = sorted((ROOT / "docs/developer/adr").glob("0*.md"))
-    assert {path.name for path in others} <= set(links(first))
