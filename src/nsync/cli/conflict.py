@@ -196,6 +196,8 @@ def _merge(did: str, dry_run: bool, yes: bool, json_: bool) -> None:
     for name, heading in _MERGE_HEADINGS.items():
         if leaving[name]:  # with --json too, since the question must not come without it
             click.echo(f"{heading}: {some_of(leaving[name], DETAILS_MAX)}", err=json_)
+    if plan.twin.expires:
+        warn(f"{did} expires here at {plan.twin.expires}, also after a merge; Rucio then erases it")
     if not dry_run:
         library.decisions.merge(plan, _Question(yes))
     if json_:

@@ -17,6 +17,8 @@ from nsync.wording import counted, size
 if TYPE_CHECKING:
     from nsync.client import UploadedRecord
 
+FILES_SHOWN = 20
+"""Limits the files that are named if nobody is asked."""
 _STATES = {"DRAFT": "is a draft", "PUBLIC": "becomes public", "SUSPENDED": "stays SUSPENDED"}
 
 
@@ -45,7 +47,7 @@ def confirm_draft(record: UploadedRecord, yes: bool) -> None:
     if not _is_shared_draft(record):
         show_warnings(_warnings(record))
         return
-    show(record)
+    show(record, yes)
     if Terminal(yes).offer(f"Share the files of {record.did}?") is False:
         raise click.Abort
 
@@ -54,13 +56,17 @@ def _is_shared_draft(record: UploadedRecord) -> bool:
     return record.is_shared and record.state == "DRAFT"
 
 
-def show(record: UploadedRecord) -> None:
-    """Prints all of a record. The warnings come last, where a long list does not hide them."""
+def show(record: UploadedRecord, yes: bool = False) -> None:
+    """Prints a record. The warnings come last, where a long list does not hide them. With `yes`
+    nobody reviews the files, so only the first ones are named."""
     from nsync.client import as_text
 
     is_public = record.state == "PUBLIC"
     _print([f"{record.did} {_STATES[record.state]}, with {amount(record)}:"])
-    _print(f"  {path}  {size(count)}" for path, count in record.files.items())
+    files = [f"  {path}  {size(count)}" for path, count in record.files.items()]
+    if yes and len(files) > FILES_SHOWN:
+        files[FILES_SHOWN:] = [f"  and {len(files) - FILES_SHOWN} more (--dry-run lists all)"]
+    _print(files)
     _print(["Its document:"])
     _print(f"  {line}" for line in json.dumps(record.document, indent=2, ensure_ascii=False).split("\n"))
     if record.metadata:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Optional
 
 from nsync.cli.output import TextTable
 from nsync.core.catalogue.readings import shown
-from nsync.core.namespace.keys import SUSPENDED
+from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX
 from nsync.wording import age, counted, size
 
@@ -119,8 +119,10 @@ def did_lines(status: DidStatus) -> Iterator[str]:
     for name, progress in sorted(status.progress.instances.items()):
         if progress.why:
             by_reason.setdefault((progress.effect, progress.why), []).append(name)
+    # A long reason is printed once, below, where its advice follows it.
+    below = {str(wait): f"see '{wait.cause.value}' below" for wait in status.waits}
     for (effect, why), names in by_reason.items():
-        yield f"{effect} at {', '.join(names)}: {why}"
+        yield f"{effect} at {', '.join(names)}: {below.get(why, why)}"
     yield f"shown: {status.shown or 'nothing'}"
     if status.withdrawal is not None:
         yield str(status.withdrawal)
@@ -130,9 +132,13 @@ def did_lines(status: DidStatus) -> Iterator[str]:
             f"open data: SUSPENDED. Rucio's open-data listing {listing}, and it is still shared;"
             " 'nsync did withdraw' at its home takes it back"
         )
+    elif status.is_outdated and status.opendata == PUBLIC:
+        yield "readers without an account do not get it here, nor see it in lists, until its change is written"
     yield f"row in Rucio: {'yes' if status.has_row else 'no'}"
     if (verdict := status.verdict) is not None:
-        why = f"{verdict.cause}: {verdict.text}" if verdict.cause else f"files: {verdict.files}"
+        is_below = verdict.cause == "parked" and status.parked and verdict.example
+        text = verdict.text.replace(verdict.example, "see below") if is_below else verdict.text
+        why = f"{verdict.cause}: {text}" if verdict.cause else f"files: {verdict.files}"
         to_do = f"\n  to do: {verdict.fix}" if verdict.fix else ""
         yield f"{verdict.state} here ({why}){to_do}"
     yield from _wait_lines(status.waits)

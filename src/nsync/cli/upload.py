@@ -133,7 +133,7 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
 
     The document, the DOI and your permissions are checked before anything is stored. Without FILES,
     the record keeps its files. A SUSPENDED record is corrected in that way, without --publish, and
-    stays SUSPENDED.
+    stays SUSPENDED. With its unchanged folder, it also gets lost true names back.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
@@ -231,7 +231,7 @@ class _UploadReport:
     def ask(self, record: UploadedRecord) -> None:
         self.close()
         self.has_asked = True
-        record_review.show(record)
+        record_review.show(record, self._options.yes)
         AskingOnStderr(self._options.yes).confirm(f"Publish {record.did}?")
         self._show()
 

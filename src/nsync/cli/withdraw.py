@@ -210,6 +210,7 @@ def _withdrawals_json(reports: Iterable[WithdrawalReport]) -> list[dict[str, Any
             "holders": [holder._asdict() for holder in report.holders],
             "transfers": _transfers_json(report.transfers),
             "archives": list(map(str, report.archives)),
+            "spared": list(map(str, report.spared)),
         }
         for report in reports
     ]
@@ -226,7 +227,7 @@ def _print_withdrawals(reports: Iterable[WithdrawalReport]) -> None:
         if report.stored_at:
             click.echo(
                 f"  your own storage still has files at {', '.join(report.stored_at)}; if they are secret, run:"
-                f" nsync did withdraw --delete-files {quote(str(report.did))}"
+                f" nsync did withdraw --delete-files {join(map(str, (report.did, *report.spared)))}"
             )
         for transfer in report.transfers:
             click.echo(f"  a transfer may leave a file without a row: {library.deletion_texts.destination(transfer)}")

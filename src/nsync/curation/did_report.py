@@ -28,8 +28,9 @@ from nsync.records import doi
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.completeness import CurrentVerdicts
 from nsync.rucio_bridge.drift import OUTRULED, Comparison, Difference
+from nsync.rucio_bridge.waiting import outdated
 from nsync.rucio_bridge.waiting.extent import CONTENT_LINKS, Extent, of_did
-from nsync.rucio_bridge.waiting.reasons import INCOMING, OF_LOGS, OUTGOING, PARKING, Cause, Wait, Waits
+from nsync.rucio_bridge.waiting.reasons import INCOMING, OF_LOGS, OLD_ANSWERS, OUTGOING, PARKING, Cause, Wait, Waits
 from nsync.store import withdrawn, withheld
 from nsync.store.catalogue import withdrawals
 from nsync.store.comparisons import Verdict
@@ -103,6 +104,8 @@ class DidStatus(NamedTuple):
     cut: bool
     """Tells whether there are older changesets."""
     withdrawal: Optional[withdrawals.StatedWithdrawal] = None
+    is_outdated: bool = False
+    """Tells whether readers without an account lack it, since a change of it waits here (R9.4)."""
 
     @property
     def parked(self) -> dict[str, str]:
@@ -208,11 +211,14 @@ def _why_unknown(tx: RucioTransaction, did: Did) -> str:
     # Without a row here, nothing of it can wait to leave. Its content does not keep it back.
     extent, causes = extent._replace(facts={did, *extent.above, *tx.rows.links_above([did])}, is_listed=True), INCOMING
     found = list(islice(waits.why(extent, causes if row is None else causes | OUTGOING), TOLD_MAX))
-    if not found and withdrawn.among(tx.connection, [did, *extent.above]):
+    is_only_in_doubt = all(wait.cause is Cause.UNRECEIVED for wait in found)  # nothing says that it exists
+    if is_only_in_doubt and withdrawn.among(tx.connection, [did, *extent.above]):
         return f"{beginning}: it, or a collection that holds it, is withdrawn; see 'nsync did withdrawn'"
-    if row is not None and not found and _is_meant_to_be_shared(tx, did, extent):
-        found = list(waits.why(Extent([did], unpublished=[did]), OUTGOING))
+    if row is not None and is_only_in_doubt and _is_meant_to_be_shared(tx, did, extent):
+        found += list(waits.why(Extent([did], unpublished=[did]), OUTGOING))
     whose = "the charter delegates its scope to nobody" if home is None else f"its home is {home.name}"
+    if is_only_in_doubt and (missing := names.no_did(tx.connection, tx.charter, did)):
+        whose += f"; {missing}"
     if found:
         return "\n".join([f"{beginning}; {whose}", *(wait.lines() for wait in found)])
 
@@ -222,9 +228,8 @@ def _why_unknown(tx: RucioTransaction, did: Did) -> str:
             f"{beginning}: it is {state} in this Rucio, and was never shared. It is shared when it, or a collection"
             " that holds it, is PUBLIC, or when its scope is in [nsync] shared_scopes"
         )
-    missing = names.no_did(tx.connection, tx.charter, did)
     ask = "" if is_own or home is None else f". Run this command at {home.name}: it says why the DID has not left"
-    return f"{beginning}; {whose}{f'; {missing}' if missing else ''}{ask}"
+    return f"{beginning}; {whose}{ask}"
 
 
 def _is_meant_to_be_shared(tx: RucioTransaction, did: Did, extent: Extent) -> bool:
@@ -252,7 +257,7 @@ def _status(tx: RucioTransaction, did: Did, history: DidHistory, limit: int = 0)
     ]
     waits += [difference.wait for difference in differences if difference.wait is not None]
     waits = [*islice(dict.fromkeys(waits), 2 * WAITS_MAX), *islice(comparison.waits.why(extent, INCOMING), WAITS_MAX)]
-    effects = _known_effects(tx, did, waits, differences)
+    effects = _known_effects(tx, did, waits, differences, comparison.waits.are_answers_old)
     return DidStatus(
         did=did,
         instance=tx.me.name,
@@ -265,6 +270,7 @@ def _status(tx: RucioTransaction, did: Did, history: DidHistory, limit: int = 0)
         verdict=None if entry is None else CurrentVerdicts(tx)({did: entry}).get(did),
         cut=history.cut,
         withdrawal=withdrawals.covering(tx.catalogue, [did]).get(did),
+        is_outdated=bool(outdated.among(tx.connection, [did])),
     )
 
 
@@ -290,13 +296,15 @@ def _is_outruled(difference: Difference) -> bool:
 
 
 def _known_effects(
-    tx: RucioTransaction, did: Did, waits: list[Wait], differences: list[Difference]
+    tx: RucioTransaction, did: Did, waits: list[Wait], differences: list[Difference], are_answers_old: bool
 ) -> dict[str, Effect]:
     """Returns the effect here, and that at the peers if their reports cannot tell it."""
     # Where the home's last change is not known, nobody is known to have it.
     of_home = () if tx.charter.is_home(tx.me, did.scope) else (*OF_LOGS, Cause.AT_HOME)
     unsent = [str(wait) for wait in waits if _keeps_from_peers(wait) or wait.cause in of_home]
     unsent += [f"a change of {found.fact} is outruled" for found in differences if _is_outruled(found)]
+    if are_answers_old:
+        unsent.append(OLD_ANSWERS)
     effects = {instance.name: Effect(UNKNOWN, unsent[0]) for instance in tx.charter.instances} if unsent else {}
     unwritten = next((wait for wait in waits if wait.cause in INCOMING - {Cause.LEFTOVER}), None)
     if unwritten is None:

@@ -59,7 +59,7 @@ def compare(scope: Optional[str] = None, listed_max: Optional[int] = None, keeps
                 first_differences.append(difference)
             if (difference.standing, difference.what) == (DRIFT, EXTRA) and len(extra) < FACTS_MAX:
                 extra.append(difference.fact)
-        if scope is not None and not finder.compared:
+        if scope is not None and not finder.compared and not any(finder.counts.values()):
             raise ConfigError(
                 f"the catalogue shows nothing in scope {scope!r}; 'nsync status --json' lists the scopes that it shows"
                 + hint(scope, names.scopes(tx.connection, settings.charter) - {scope})

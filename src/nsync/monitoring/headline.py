@@ -35,6 +35,8 @@ _HIDES_DATA = ("unknown-schema", "refused-log", "stamp-ahead", "damaged-segment"
 """Lists the problems with which a public dataset may be missing here."""
 _UNSEEN = ("not-captured", "clock", "closed-key")
 """Lists the problems with which a change here does not lead to a new comparison."""
+_WITHHOLDS = ("too-many", "outside-prefixes", "withheld")
+"""Lists the problems with which a PUBLIC row is not shared, and so is not compared."""
 
 
 def sentence(here: InstanceSummary) -> str:
@@ -132,11 +134,14 @@ def not_complete(here: InstanceSummary) -> Optional[str]:
     tally, codes = here.tally, {problem.code for problem in here.problems}
     if tally.faulty or codes.intersection(_HIDES_DATA):
         return NOT_ALL_COMPLETE
-    if codes.intersection(_UNSEEN) or tally.total < here.marked_datasets or tally.due:
+    has_unshared = tally.total < here.marked_datasets
+    if codes.intersection(_UNSEEN) or (has_unshared and codes.isdisjoint(_WITHHOLDS)) or tally.due:
         return "not compared"
     if tally.unstated:
         return f"{tally.unstated} not compared"
-    return f"{tally.hidden} hidden here wholly or in part" if tally.hidden else None
+    if tally.hidden:
+        return f"{tally.hidden} hidden here wholly or in part"
+    return "complete apart from what is withheld" if has_unshared else None
 
 
 def data_at(peer: PeerSummary) -> str:

@@ -27,7 +27,6 @@ from nsync.preservation.copies import report as copy_list
 from nsync.preservation.copies.report import CopyOverview
 from nsync.preservation.copies.staleness import Staleness
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge.completeness import parked_example
 from nsync.rucio_bridge.waiting import parked
 from nsync.store import comparisons, schema, withheld
 from nsync.store.comparisons import Verdict
@@ -223,7 +222,7 @@ class _Grouping:
             who = waiting.who_can_unpark(ReasonCode(row.code), self.me, row.author)
             kind = ProblemKind("parked", who, "Parked: this Rucio cannot store it", command)
             case = _case(key_in(row), [("reason", row.reason), ("changeset", row.batch)])
-            self._add(kind, case, row.reason, parked_example(row.reason), row.batch)
+            self._add(kind, case, row.reason, row.reason, row.batch)
         if len(rows) > READ_MAX:
             self.left_out.append(f"more parked facts: {command}")
 

@@ -27,7 +27,7 @@ from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.comparer import COLLECTIONS_MAX
 from nsync.rucio_bridge.waiting import parked
-from nsync.store import backlog, comparisons, schema
+from nsync.store import backlog, comparisons, misread_options, schema
 from nsync.store.logs import progress
 from nsync.store.parked_codes import POLICIES, BatchKind
 from nsync.store.redaction import blanking
@@ -217,6 +217,7 @@ def status_report_of(
     tally = tally or comparisons.tally(connection)
     log = Transaction(connection, charter)
     is_busy = progress.has_work(connection, log.branches) or bool(audit.pending(connection))
+    is_busy = is_busy or bool(misread_options.stored(connection))  # no list has what waits for these (R7.24)
     examples = comparisons.incomplete(connection, EXAMPLES_MAX) if tally.faulty else ()
     shared = log.catalogue.entries([did for did, _ in examples])  # the name of a withheld record stays here
     causes = _newest_parked(connection, charter)

@@ -54,6 +54,8 @@ class Twin(NamedTuple):
     account: str
     row: Identity
     shared: DidEntry
+    expires: str = ""
+    """When Rucio may erase the row; empty if it has no lifetime."""
 
     @property
     def is_same_file(self) -> bool:
@@ -81,7 +83,9 @@ class Twin(NamedTuple):
                 f" metadata and replicas stay private, so readers get it only from other members. To share them, run"
                 f" {merge}",
             )
-        if self.row.type == FILE:
+        if self.expires:
+            way_out = f"wait until Rucio has erased the local one, which expires at {self.expires}"
+        elif self.row.type == FILE:
             way_out = (
                 "upload the local one under another name, attach that in its place, end its rules, and let the reaper"
                 f" delete each replica: 'rucio replica remove {local_name} --rse RSE'"
@@ -104,6 +108,7 @@ class _LocalRow(NamedTuple):
     account: str
     is_recent: bool
     """Whether it was made after `begin`."""
+    expires: str
 
 
 def begin(tx: RucioTransaction, in_private_scopes: Callable[[Collection[Fact]], Collection[Fact]]) -> None:
@@ -137,7 +142,7 @@ def find(
     reader, statements = SlotReader(tx.catalogue.rulings), tx.catalogue.about(suspects)
     twins, of_colleagues = {}, set()
     for did, row in tx.rows.read_dids(suspects).items():
-        twin = Twin(did, local[did].account, row.identity, entries[did])
+        twin = Twin(did, local[did].account, row.identity, entries[did], local[did].expires)
         has_had_row = did not in new and did not in waiting
         claims = statements[did].claims if has_had_row else reader.standing(did, statements[did].slots.get(did, ()))
         claimants = {reader.name(claim.dot.author) for claim in claims}
@@ -213,7 +218,7 @@ def with_local_rows(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
 def _local_rows(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, _LocalRow]:
     """Returns the rows that no installation of nsync has written."""
     proxies = {InternalAccount(name).internal for name in accounts.proxy_accounts(tx.charter)}
-    columns, names = "d.scope, d.name, d.account, d.created_at", list(map(names_of, dids))
+    columns, names = "d.scope, d.name, d.account, d.created_at, d.expired_at", list(map(names_of, dids))
     rows = [
         row
         for row in look_up(tx.session, columns, "dids d", ("d.scope", "d.name"), names)
@@ -225,8 +230,10 @@ def _local_rows(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, _Local
     owners = {name: account for name, account in owners.items() if not accounts.is_proxy(tx.session, account)}
     since = named_values.read(tx.connection, _SINCE)
     return {
-        Did(external(scope), name): _LocalRow(owners[account].external, bool(since and str(made) > since.decode()))
-        for scope, name, account, made in rows  # SQLite gives the time as text
+        Did(external(scope), name): _LocalRow(
+            owners[account].external, bool(since and str(made) > since.decode()), f"{str(end)[:16]} UTC" if end else ""
+        )
+        for scope, name, account, made, end in rows  # SQLite gives the times as text
         if account in owners
     }
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from pathlib import Path
 
 import pytest
 from rucio.core import rule
 
+from nsync.cli.withdraw import _print_withdrawals
 from nsync.core.namespace.keys import Did
 from nsync.curation import withdrawn_data
 from nsync.rucio_bridge.withdrawal import deleting
@@ -297,6 +299,19 @@ def test_the_list_of_withdrawals_names_an_rse_until_its_reaper_has_deleted(feder
     assert at_home() == [(("DISK",), ("DISK",))]
     when_idle(atlas)
     assert at_home() == [(("DISK",), ())], "f2 is spared"
+
+
+def test_the_list_of_withdrawals_advises_a_command_that_deletes_a_detached_file(federation, capsys):
+    atlas = world(federation, "f1; f2; d > f1 f2")
+    withdraw(atlas, D)
+    atlas.detach(*D.names, [F2.names])
+    delete(atlas, D)
+    assert when_idle(atlas).stored == {F2}
+    with atlas.bridge.database.reading() as tx:
+        _print_withdrawals(withdrawn_data.report(tx, 0))
+    (command,) = re.findall("run: nsync did withdraw (.*)", capsys.readouterr().out)
+    assert withdraw(atlas, "--yes", *shlex.split(command)).returncode == 0
+    assert when_idle(atlas).stored == set()
 
 
 def test_the_advice_warns_before_it_unpacks_a_withdrawn_member(federation):

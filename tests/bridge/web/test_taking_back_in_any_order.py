@@ -16,6 +16,7 @@ import pytest
 from click.testing import CliRunner
 from rucio.client import Client
 
+from nsync.cli import record_review
 from nsync.cli.download import download
 from nsync.cli.query import query
 from nsync.clocks import wall_ms
@@ -23,6 +24,7 @@ from nsync.core.namespace.keys import Did
 from nsync.curation.taking_back import TakingBack
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
+from nsync.rucio_bridge.withdrawal import undone_state
 from tests.support.bridge.curating import record_of
 from tests.support.bridge.taking_back import change
 from tests.support.databases.instances import settle
@@ -144,6 +146,53 @@ def test_a_correction_changes_neither_the_files_nor_the_doi_of_a_suspended_recor
     assert json.loads(run("--record", "--json", record.did).stdout)["state"] == "SUSPENDED"
     assert record_of(site.atlas, record.did) == before
     assert len(site.atlas.children(*record.did.names)) == 3
+
+
+def restore_names(record, folder):
+    """Pastes the command with which an upload warns of lost names."""
+    option = "--publish" if record.state == "PUBLIC" else "--record"
+    (advice,) = re.findall(
+        "true names .* are lost.* nsync upload --rse RSE (.*) FOLDER", run(option, record.did).stderr
+    )
+    record.upload(*shlex.split(advice), folder)
+    assert "are lost" not in run(option, record.did).stderr
+
+
+def test_the_true_name_of_a_file_that_is_attached_again_is_missed_and_restored(site, cms, tmp_path):
+    record = Record(site, cms, tmp_path)
+    (name,) = (name for name in site.atlas.children(*record.did.names) if "salary" in name)
+    record.detach()
+    change(site.atlas, record.did, attach=[Did(record.did.scope, name)])
+    record.paths.add(SECRET)
+    restore_names(record, tmp_path / "data")
+    record.check()
+
+
+def test_a_suspended_record_gets_its_true_names_back_from_its_folder(site, cms, tmp_path):
+    record = Record(site, cms, tmp_path)
+    record.suspend()
+    before = record_of(site.atlas, record.did)["meta"]
+    Client().update_opendata_did(scope=record.did.scope, name=record.did.name, meta={"title": record.title})
+    restore_names(record, tmp_path / "data")
+    assert record_of(site.atlas, record.did)["meta"] == before
+    record.check()
+
+
+def test_the_undo_advises_to_close_an_open_record_before_it_is_published(site, cms, tmp_path):
+    record, notes = Record(site, cms, tmp_path), []
+    record.suspend()
+    record.withdraw()
+    site.atlas.set_open(*record.did.names, True)
+    with site.atlas.bridge.database.reading() as tx:
+        undone_state.restore(tx, record.did, False, notes.append)
+    assert notes[0].endswith(f"--close {record.did} && rucio opendata did update --state public {record.did}")
+
+
+def test_an_upload_that_asks_nobody_names_only_the_first_files(site, tmp_path, monkeypatch):
+    monkeypatch.setattr(record_review, "FILES_SHOWN", 1, raising=False)
+    arguments = ("--publish", "--yes", f"{PRIVATE}:many", planted(tmp_path, {"first": "1", "second": "2"}))
+    assert "  second  " in run("--dry-run", *arguments).stderr
+    assert "  first  1 B\n  and 1 more" in run(*arguments).stderr
 
 
 def test_listings_have_the_true_names(site, cms, tmp_path):

@@ -26,6 +26,7 @@ from tests.support.bridge.curating import (
     says,
     set_meta,
     set_open_data,
+    settle_and_compare,
     status,
     verdict,
     withheld_at,
@@ -142,6 +143,14 @@ def test_a_dataset_is_incomplete_with_its_cause(whole, fault, caplog):
     else:
         assert problems[-1].code == "incomplete-at-peer"
         assert f"atlas:d ({expected[1]})" in problems[-1].text
+
+
+def test_a_peer_that_names_no_incomplete_collection_is_reported_without_more(whole):
+    atlas, cms = whole
+    atlas.add_scope("homeless")
+    atlas.publish_dataset("homeless", "embargoed")
+    settle_and_compare(whole)
+    assert ["there: 1 collection that it does not name." in one.text for one in status(cms, whole).problems] == [True]
 
 
 def test_everywhere_needs_the_word_of_each_peer(whole):

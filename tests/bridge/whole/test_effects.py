@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from unittest.mock import patch
 
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
@@ -17,7 +18,7 @@ from nsync.monitoring.checks.outputs import checked_report
 from nsync.monitoring.checks.table import CHECKS
 from nsync.node.comparing import status_report_of
 from nsync.peer_record import PeerRecord
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting import parked, reasons
 from nsync.store.parked_codes import LOCK_ADVICE, Reason, ReasonCode
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.protocol import headers
@@ -53,7 +54,7 @@ def hello(atlas, cms, **fields):
 
 
 def effect(at, of="cms"):
-    with at.bridge.database.reading() as tx:
+    with at.bridge.database.reading() as tx, patch.object(reasons, "wall_ms", lambda: at.now_ms):
         report = did_report._status(tx, D, did_report._history(tx, D, 200))
     state = report.as_json()["instances"][of]["effect"]
     assert (of, state) in [row[:2] for row in texts.did_table(report).rows]
@@ -78,8 +79,8 @@ def suspend(atlas):
 
 def park(cms, changeset="atlas 900-901", author="atlas"):
     with cms.bridge.database.writing() as tx:
-        reasons = {D: Reason(ReasonCode.LOCKED, "locked")}
-        parked.park(tx.session, parked.Batch(changeset, author=author), [D], reasons, cms.now_ms, [D])
+        locked = {D: Reason(ReasonCode.LOCKED, "locked")}
+        parked.park(tx.session, parked.Batch(changeset, author=author), [D], locked, cms.now_ms, [D])
 
 
 @EACH_RELEASE

@@ -11,21 +11,23 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import event
 
 from nsync.cli import texts
+from nsync.cli.conflict import accept
 from nsync.cli.conflict import list_ as conflict_list
 from nsync.cli.did import withheld as did_withheld
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
-from nsync.curation import conflicts, did_report, listings, provenance
+from nsync.curation import conflicts, decisions, did_report, listings, provenance
 from nsync.errors import ConfigError
 from nsync.federation import installation
 from nsync.instance.config import PublicSettings
 from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.operations import plan_merge
 from nsync.rucio_bridge.waiting import reasons
 from nsync.signing import verify
 from nsync.store.logs import retries
-from nsync.store.peers import running_nodes
+from nsync.store.peers import peer_table, running_nodes
 from nsync.store.peers.running_nodes import NodeRecord
-from tests.support.bridge.curating import keep_private, set_meta, settle_and_compare, status
+from tests.support.bridge.curating import keep_private, says, set_meta, settle_and_compare, status
 from tests.support.bridge.drift import diff
 from tests.support.databases.instances import EXPRESSION, settle
 from tests.support.fixed_keys import CHARTER, KEYS
@@ -165,6 +167,42 @@ def test_a_did_that_has_not_left_names_the_collection_that_keeps_it_back(pair):
     assert f"nsync bridge allow {NEW}" in why_unknown(atlas, Did(SCOPE, "new.f0"))
 
 
+def test_diff_and_status_name_what_is_paused(pair):
+    atlas, cms = pair
+    paused(atlas, cms)
+    for name in ("new", "newer"):
+        atlas.publish_dataset(SCOPE, name)
+    settle_and_compare(pair)
+    found = diff(atlas, SCOPE)
+    assert [(one.fact.name, one.what) for one in found.differences] == [
+        ("d", "other value"),
+        ("new", "row too much"),
+        ("newer", "row too much"),
+    ]
+    assert all(f"nsync bridge allow {one.fact}" in one.resolve for one in found.differences)
+    assert (found.counts["withheld"], diff(atlas, "atlas").counts["withheld"]) == (3, 0)
+
+
+def test_a_paused_record_does_not_make_the_others_uncompared(pair):
+    atlas, _ = pair
+    limit_to(atlas, 1)
+    for name in ("new", "newer"):
+        atlas.publish_dataset(SCOPE, name)
+    settle_and_compare(pair)
+    assert "2 public datasets, complete apart from what is withheld" in says(atlas, pair)
+
+
+@pytest.mark.parametrize("state", [OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED])
+def test_a_peer_does_not_vouch_for_a_home_with_unpublished_changes(pair, state):
+    atlas, cms = pair
+    if state is OpenDataDIDState.SUSPENDED:  # then no comparison is due at the home
+        atlas.set_open_data(*RECORD.names, state)
+        settle_and_compare(pair)
+    assert told(cms, atlas, cms) == ("in effect", set())
+    misread(atlas, cms)
+    assert told(cms, atlas, cms) == told(cms, atlas, atlas) == ("unknown", {"not-received"})
+
+
 def test_a_peer_is_told_that_the_home_withholds_a_part(pair):
     atlas, cms = pair
     withheld_value(atlas, cms)
@@ -188,6 +226,27 @@ def test_allowing_a_did_with_a_withheld_value_is_refused_and_lifts_no_limit(pair
 # ---- between the instances
 
 
+def test_without_a_node_nothing_is_known_of_other_instances(pair):
+    atlas, cms = pair
+    for at, peer in (pair, pair[::-1]):
+        running_nodes.write(at.engine, NodeRecord(running_nodes.this_process(), wall_ms()))
+        assert told(at, peer, peer) == ("in effect", set())
+        running_nodes.note_end(at.engine, wall_ms())
+    assert told(cms, atlas, cms) == told(cms, atlas, atlas) == ("unknown", {"not-received"})
+    assert (told(atlas, cms, atlas), told(atlas, cms, cms)) == (("in effect", set()), ("unknown", set()))
+    peer_table.PeerTable(cms.engine).save([reports.answer_of(atlas, cms)])
+    said = why_unknown(cms, Did(SCOPE, "othr"))
+    assert ("no node works" in said, "'other'" in said, "Run this command at" in said) == (True, True, False)
+
+
+@pytest.mark.parametrize(("age_ms", "effect"), [(0, "in effect"), (60_000, "unknown")])
+def test_the_answers_of_a_single_run_count_for_a_minute(pair, monkeypatch, age_ms, effect):
+    atlas, cms = pair
+    running_nodes.write(cms.engine, NodeRecord(running_nodes.this_process(), wall_ms() - 3_600_000, ended=True))
+    monkeypatch.setattr(reasons, "wall_ms", lambda: wall_ms() + age_ms)
+    assert told(cms, atlas, cms)[0] == effect
+
+
 @pytest.mark.parametrize("searched_ops", [1000, 1])
 def test_a_change_of_the_content_must_be_applied_at_the_peer(pair, monkeypatch, searched_ops):
     atlas, cms = pair
@@ -200,7 +259,7 @@ def test_a_change_of_the_content_must_be_applied_at_the_peer(pair, monkeypatch, 
     assert told(atlas, cms, cms)[0] == "unknown"
     cms.fetch(atlas)
     assert told(atlas, cms, cms)[0] == "only stored"
-    assert told(cms, atlas, cms) == ("only stored", {"not-applied"})
+    assert told(cms, atlas, cms) == ("only stored", {"not-applied", "not-received"}), "atlas has yet to compare"
     cms.work()
     assert told(atlas, cms, cms)[0] == "in effect"
     set_meta(atlas, OTHER, {"campaign": "mc"})
@@ -219,7 +278,7 @@ def test_a_failing_changeset_is_named_for_what_it_holds_back(pair):
     failure = "changeset atlas 9-12 fails: the disk is full"
     running_nodes.write(cms.engine, NodeRecord(running_nodes.this_process(), wall_ms(), problem=failure))
     assert failure in why_unknown(cms, NEW)
-    assert told(cms, atlas, cms) == ("only stored", {"rolled-back"})
+    assert told(cms, atlas, cms) == ("only stored", {"rolled-back", "not-received"}), "atlas has yet to compare"
     exit_code, text = printed(cms, conflict_list)
     assert (exit_code, failure in text) == (4, True)
 
@@ -235,13 +294,41 @@ def test_a_twin_in_the_content_is_named(pair):
     cms.add_files(SCOPE, ["f1"], 77, "0000004d")
     atlas.add_files(SCOPE, ["f1"])
     atlas.attach(*DATASET.names, [(SCOPE, "f1")])
-    settle(pair)
+    settle_and_compare(pair)
     assert cms.children(*DATASET.names) == {"f0"}
     for size in (SMALL, LARGE):
         assert told(cms, atlas, cms, RECORD, size) == ("only stored", {"twin", "waits"})
         assert told(cms, atlas, cms, OTHER, size) == ("in effect", set())
     assert f"'nsync did status {RECORD}' at cms" in report(atlas, cms)["instances"]["cms"]["why"]
     assert "rucio replica remove" in "".join(texts.did_lines(reports.statuses(cms, atlas, [RECORD])[RECORD]))
+
+
+def test_a_twin_is_explained_once_and_its_erasure_is_not_advised_twice(pair):
+    atlas, cms = pair
+    cms.add_did(*NEW.names)
+    atlas.publish_dataset(*NEW.names)
+    settle_and_compare(pair)
+
+    def text():
+        return "\n".join(texts.did_lines(reports.statuses(cms, atlas, [NEW])[NEW]))
+
+    assert (text().count("exists here"), text().count("rucio did remove"), f"{NEW}: {NEW} " in text()) == (1, 1, False)
+    cms.edit("UPDATE dids SET expired_at = '2099-01-02 03:04:05' WHERE name = 'new'")
+    cms.bridge.retry_parked(cms.now_ms + 3_600_000)
+    assert ("rucio did remove" in text(), "expires at 2099-01-02 03:04 UTC" in text()) == (False, True)
+    with cms.bridge.database.reading() as tx, patch.object(decisions, "plan_merge", lambda _: plan_merge(tx, NEW)):
+        shown = CliRunner().invoke(accept, [str(NEW), "--merge", "--dry-run"], catch_exceptions=False)
+    assert "expires here at 2099-01-02" in shown.stderr
+
+
+def test_a_parked_correction_is_said_to_hide_the_record_from_readers(pair):
+    atlas, cms = pair
+    cms.edit("CREATE TRIGGER veto BEFORE UPDATE OF campaign ON dids BEGIN SELECT RAISE(ABORT, 'no'); END")
+    set_meta(atlas, OTHER, {"campaign": "mc"})
+    settle_and_compare(pair)
+    lines = {did: "\n".join(texts.did_lines(its)) for did, its in reports.statuses(cms, atlas, [OTHER, RECORD]).items()}
+    assert [did for did, text in lines.items() if "readers without an account" in text] == [OTHER]
+    assert "parked: parked" not in lines[OTHER] + str(status(cms, pair).problems).replace("(parked)", "parked")
 
 
 def test_what_the_operator_hides_is_listed_and_needs_no_attention(pair):

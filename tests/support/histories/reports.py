@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from unittest.mock import patch
 
+from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation import did_report
 from nsync.node.comparing import status_report_of
@@ -21,7 +22,7 @@ def answer_of(peer: Instance, caller: Instance) -> PeerRecord:
     with peer.engine.connect() as connection:
         report = status_report_of(connection, peer.bridge.charter).for_caller(caller.bridge.me)
     heads = tuple(peer.bridge.peer_log.heads())
-    return PeerRecord(peer.name, caller.now_ms, caller.now_ms, heads=heads, version="0.7.0", compared=report)
+    return PeerRecord(peer.name, wall_ms(), caller.now_ms, heads=heads, version="0.7.0", compared=report)
 
 
 def statuses(

@@ -5,7 +5,7 @@ The node has compared before. These checks read its results, and name the first 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from itertools import islice
 from shlex import quote
 
@@ -17,7 +17,7 @@ from nsync.rucio_bridge.waiting.reasons import Cause, Wait, withheld_codes
 from nsync.store import comparisons, documents, withheld
 from nsync.store.catalogue import rules_version
 from nsync.store.comparisons import WITHOUT_BYTES
-from nsync.wording import age
+from nsync.wording import age, counted
 
 
 def incomplete(subject: Subject) -> Iterator[Fault]:
@@ -66,21 +66,12 @@ def incomplete_at_peers(subject: Subject) -> Iterator[Fault]:
         unnamed_count = peer.compared.incomplete - len(examples)
         # A peer names only its first cases. The others may be the losses that are known here.
         if named or unnamed_count > max(0, losses_here - len(examples)):
-            cases = _and_more(named, unnamed_count)
+            cases = ", ".join([*named, f"and {unnamed_count} more"] if unnamed_count > 0 else named)
+            cases = cases if named else f"{counted(unnamed_count, 'collection')} that it does not name"
             yield Fault(
                 f"{peer.name} reports these as incomplete there: {cases}. 'nsync status' there shows why",
                 who=peer.name,
             )
-
-
-def _and_more(named: Sequence[str], unnamed_count: int) -> str:
-    """Returns a text such as "a, b, and 3 more"."""
-    parts = []
-    if named:
-        parts.append(", ".join(named))
-    if unnamed_count > 0:
-        parts.append(f"{unnamed_count} more")
-    return ", and ".join(parts)
 
 
 def _is_known_loss(subject: Subject, name: str, cause: str) -> bool:

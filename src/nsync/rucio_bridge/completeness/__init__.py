@@ -1,6 +1,5 @@
 """Compares each public collection in this Rucio with what its home holds (R7.9)."""
 
-from nsync.rucio_bridge.completeness.causes import parked_example
 from nsync.rucio_bridge.completeness.digests import RowDigester
 from nsync.rucio_bridge.completeness.grantee_removals import RemovalNote, Retractions, removal_notes
 from nsync.rucio_bridge.completeness.losses import ERASED_MAX, erased, lost
@@ -16,6 +15,5 @@ __all__ = [
     "current_sums",
     "erased",
     "lost",
-    "parked_example",
     "removal_notes",
 ]

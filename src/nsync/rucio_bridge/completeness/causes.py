@@ -139,11 +139,6 @@ def _foreign_offers(tx: RucioTransaction, did: Did) -> list[tuple[Rse, RseEntry]
     return offers
 
 
-def parked_example(reason: str) -> str:
-    """Returns how a verdict names a fact that is parked for `reason`."""
-    return f"parked: {reason}"
-
-
 class Causes:
     """Collects the causes for one collection, or for a part of it."""
 
@@ -263,7 +258,7 @@ class Troubles:
         with the cause `otherwise`."""
         reasons, conflicts = self._parked, self._conflicts
         if fact in reasons:
-            causes.add(codes.PARKED, parked_example(reasons[fact]))
+            causes.add(codes.PARKED, reasons[fact])
         elif fact in conflicts:
             causes.add(codes.CONFLICT, f"{text}: {conflicts[fact][0].rule}", conflicts[fact][0].resolve)
         else:

@@ -181,6 +181,7 @@ class Comparison:
         for facts in UnexpectedRows(self.tx, self._is_own, scope).parts(present):
             yield from self.unexpected(facts)
         yield from self._leftovers(scope)
+        yield from self._paused(scope)
 
     def suspects(self, scope: str) -> Iterator[Fact]:
         """Yields facts of one scope, among them all whose rows differ, even if they are parked."""
@@ -266,6 +267,16 @@ class Comparison:
             for leftover in part:
                 fact = leftover.fact
                 yield Difference(fact, EXTRA, "", None, rows.get(fact), LEFTOVER, self.owner(fact), leftover.reason)
+
+    def _paused(self, scope: Optional[str]) -> Iterator[Difference]:
+        """Yields what `publish_max` has paused. Its new content is private, and is not read."""
+        for wait in self.waits.why(None, [Cause.PAUSED]):
+            if (fact := wait.fact) is not None and scope in (None, scope_of(fact)):
+                self.counts[WITHHELD] += 1
+                if self.catalogue.entries([fact]):
+                    yield Difference(fact, OTHER, "content", None, "new files", WITHHELD, self.owner(fact), wait=wait)
+                else:
+                    yield Difference(fact, EXTRA, "", None, None, WITHHELD, self.owner(fact), wait=wait)
 
     def _was_never_available(self, fact: Fact, row: Entry) -> bool:
         """Tells whether this is a replica of this instance that capture does not publish, since it

@@ -35,6 +35,7 @@ from nsync.store import comparisons, misread_options, schema, withheld
 from nsync.store.logs import progress, retries
 from nsync.store.parked_codes import ERROR_ADVICE, LOCK_ADVICE, BatchKind, Reason, ReasonCode
 from nsync.store.peers import peer_table, running_nodes
+from nsync.store.peers.running_nodes import SILENT_MS_MAX
 from nsync.store.sql.long_keys import key_in
 from nsync.store.sql.queries import chunks
 from nsync.store.withheld import Withheld
@@ -46,6 +47,7 @@ SEARCHED_MAX = 20_000
 """How many rows of one list are searched for the content of a large DID. That takes a second."""
 CAUSES_MAX = 3
 """How many of the facts that block a parked batch are named."""
+OLD_ANSWERS = "no node works on this database, so what is known of the other instances is old"
 
 
 class Cause(str, Enum):
@@ -125,7 +127,8 @@ class Wait(NamedTuple):
     def __str__(self) -> str:
         if self.row is not None:
             return str(self.row)
-        return self.reason if self.fact is None else f"{self.fact}: {self.reason}"
+        is_named = self.fact is None or self.reason.startswith(f"{self.fact} ")
+        return self.reason if is_named else f"{self.fact}: {self.reason}"
 
 
 def withheld_codes(cause: Cause) -> list[str]:
@@ -158,6 +161,7 @@ class Waits:
             ([Cause.ROLLED_BACK, Cause.UNAPPLIED], self._unapplied(extent)),
             (PARKING, self._all_parked(causes) if extent is None else self._parked(extent)),
             ([Cause.POSTPONED], self._postponed(extent)),
+            ([Cause.UNRECEIVED], self._in_doubt(extent)),  # last, since a certain cause says more
         )
         for its_causes, waits in sources:
             if any(cause in causes for cause in its_causes):
@@ -302,6 +306,23 @@ class Waits:
             elif any(key.author in ahead for key in instance.keys):
                 yield self._for_node(Cause.UNRECEIVED, f"{instance.name} has changes that are not here yet")
 
+    def _in_doubt(self, extent: Optional[Extent]) -> Iterator[Wait]:
+        """Yields why nobody here can tell whether the home of a foreign DID has further changes."""
+        tx = self._tx
+        home = None if extent is None or extent.did is None else tx.charter.home(extent.did.scope)
+        if extent is None or home is None or home.name == tx.me.organisation:
+            return
+        if self.are_answers_old:
+            advice = "start the node, or ask again directly after 'nsync serve --run-once'"
+            yield Wait(Cause.UNRECEIVED, OLD_ANSWERS, advice, "nsync status")
+            return
+        names = {instance.name for instance in home.instances if not instance.is_closed}
+        for peer in peer_table.load(self._connection):
+            if peer.name in names and not peer.failures and peer.compared is not None and peer.compared.pending:
+                reason = f"{peer.name} reports unfinished work, so it may have changes that are not published yet"
+                command = f"nsync did status {quote(str(extent.did))}"
+                yield Wait(Cause.UNRECEIVED, reason, f"if this lasts, ask {peer.name} to run '{command}'", command)
+
     def _retried(self, extent: Optional[Extent]) -> Iterator[Wait]:
         for author, refusal in self._unfinished_logs(extent).items():
             if not refusal and (error := retries.reason(self._connection, author)) is not None:
@@ -410,6 +431,16 @@ class Waits:
         else:
             advice, command = "wait for the node. If this lasts, 'nsync status' says why", "nsync status"
         return Wait(cause, reason, advice, command, fact)
+
+    @cached_property
+    def are_answers_old(self) -> bool:
+        """Tells whether nobody renews the stored answers of the peers. Those of a node are old as
+        soon as it stops. `--run-once` leaves no record of a node, and its answers count briefly."""
+        written_ms = max((record.written_ms for record in peer_table.load(self._connection)), default=None)
+        if self._nodes or written_ms is None:
+            return False
+        is_of_node = any(written_ms - node.seen_ms < SILENT_MS_MAX for node in running_nodes.load(self._connection))
+        return is_of_node or self._now_ms - written_ms >= SILENT_MS_MAX
 
     @cached_property
     def _nodes(self) -> list[running_nodes.NodeRecord]:

@@ -46,6 +46,8 @@ def restore(tx: RucioTransaction, did: Did, is_inherited: bool, note: Callable[[
         returns = row.opendata != fields.PUBLIC and withdrawals.was_shared(tx.catalogue, did)
     if is_suspended:
         command = f"rucio opendata did update --state public {quote(str(did))}"
+        if row is not None and row.closed is False:  # Rucio publishes only what is closed
+            command = f"rucio did update --close {quote(str(did))} && {command}"
         note(f"{did} stays SUSPENDED; to publish it again, its curator runs: {command}")
     return returns
 
