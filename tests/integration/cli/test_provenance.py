@@ -133,7 +133,7 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     assert (only["did"], only["type"], only["opendata"], only["home"]) == ("cms:c1", "DATASET", "PUBLIC", "cms")
 
     whole = said(cms, "did", "status", "atlas:d1")
-    assert effects(whole) == {"atlas": "unknown", "cms": "in effect", "belle2": "unknown"}
+    assert effects(whole) == dict.fromkeys(("atlas", "cms", "belle2"), "unknown"), "no node runs here"
     count = whole["changesets"]
     assert count == whole["acknowledged"] == 3
     assert whole["here"]["row"]
