@@ -46,13 +46,13 @@ def _among(did: Did, in_row: Mapping[bytes, str], values: set[bytes]) -> set[Att
     return {Attribute(did, field) for fingerprint, field in in_row.items() if fingerprint in values}
 
 
-def require_corrected(tx: RucioTransaction, root: Did) -> None:
+def require_corrected(tx: RucioTransaction, returning: Collection[Did]) -> None:
     """Raises ConfigError if the undo of a withdrawal would publish a value again that is redacted,
     or whose redaction waits for votes. A private value is not published."""
     waiting = orders.values_in(tx.catalogue, open_orders.waiting(documents.known(tx.connection)))
     values = {value.fingerprint for value in waiting}.union(*fingerprints.stored(tx.connection).values())
     fields: list[str] = []
-    for did, row in _rows(tx, tx.rows.with_content(root)) if values else ():
+    for did, row in _rows(tx, returning) if values else ():
         public = fingerprints.of_fields(did, {**row.stated(), **tx.private.public_values(row)})
         fields += map(str, _among(did, public, values))
     if fields:
