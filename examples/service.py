@@ -2,11 +2,13 @@
 
     python service.py FOLDER NAME PEER_URL HTTP_PORT [INVITATION]
 
-Without an invitation it founds the federation. Ctrl-C ends it, also while it waits for approval.
+Without an invitation it founds the federation. Ctrl-C and SIGTERM end it, also while it waits for
+approval.
 """
 
 import asyncio
 import math
+import signal
 import sys
 
 from aiohttp import web
@@ -41,6 +43,7 @@ async def list_records(request):
 
 
 async def main(folder, name, url, port, invitation=None):
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
     app = web.Application()
     app[RECORDS] = {}
     app.router.add_get("/records", list_records)
@@ -57,5 +60,5 @@ async def main(folder, name, url, port, invitation=None):
 if __name__ == "__main__":
     try:
         asyncio.run(main(*sys.argv[1:]))
-    except KeyboardInterrupt:
+    except (KeyboardInterrupt, asyncio.CancelledError):
         print("stopped")

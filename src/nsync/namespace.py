@@ -29,7 +29,6 @@ from nsync.core.catalogue.entries import Conflict, DidEntry, RseEntry
 from nsync.core.catalogue.explain import Explanation
 from nsync.core.catalogue.opendata import unique_name
 from nsync.core.charter.charter import Charter, organisation_of, redactions_in
-from nsync.core.charter.invitation import Invitation
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import JSON_PREFIX
 from nsync.core.namespace.keys import Attribute, Did, Key, Rse
@@ -147,14 +146,15 @@ class Namespace:
         """Joins the federation of an invitation, as the home of the prefixes `scopes` and `dois`.
         Called again, it only opens the database; with another `url`, it tells that to the inviter.
 
-        `directory` gets the keys, and the database unless `database` is the URL of another one.
-        Peers will call `url`; without `own_tls`, a web server ends TLS there. `proxy` is the URL of
-        a web proxy for calls to peers. Raises ConfigError, and TransportError if the members have
-        not approved within `wait` seconds. A silent member can add 30 s to that.
+        `directory` may begin with `~`. It gets the keys, and the database unless `database` is the
+        URL of another one. Peers will call `url`; without `own_tls`, a web server ends TLS there.
+        `proxy` is the URL of a web proxy for calls to peers. Raises ConfigError, and TransportError
+        if the members have not approved within `wait` seconds, or the inviter does not take the
+        request within 30 s. A silent member can add 30 s to that.
         """
         from nsync.library import joining
 
-        enter = partial(joining.join, invited=Invitation.read(invitation), wait_s=wait)
+        enter = joining.joining_by(invitation, wait)
         return cls._of_member(directory, database, joining.Applicant(name, url, scopes, dois, own_tls), proxy, enter)
 
     @classmethod
@@ -177,7 +177,7 @@ class Namespace:
         from nsync.library import joining
 
         stopped: Future[None] = Future()
-        enter = partial(joining.join, invited=Invitation.read(invitation), wait_s=wait, stopped=stopped)
+        enter = joining.joining_by(invitation, wait, stopped)
         me = joining.Applicant(name, url, scopes, dois, own_tls)
         work = partial(cls._of_member, directory, database, me, proxy, enter)
         return await in_thread(work, stop=partial(stopped.set_result, None), discard=cls.close)
@@ -193,6 +193,9 @@ class Namespace:
     ) -> Namespace:
         from nsync.library import joining
 
+        for argument, text in (("name", me.name), ("url", me.url)):
+            if not isinstance(text, str):
+                raise TypeError(f"{argument}={text!r} is not a string")
         if isinstance(me.scopes, str) or isinstance(me.dois, str):
             raise TypeError("scopes and dois are lists of prefixes, such as ['ska.']")
         files = joining.files_in(with_home(Path(directory), "nsync.key").resolve())

@@ -7,11 +7,11 @@ does only what is missing, so a join can be repeated.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, Optional
+from typing import Any, NamedTuple, Optional, SupportsFloat
 from urllib.parse import urlsplit
 
 from sqlalchemy import Connection, Engine
@@ -98,6 +98,17 @@ def found(
         return charter or stored.put_in_effect(connection, organisation_of(me.name))
 
 
+def joining_by(
+    invitation: str, wait_s: float, stopped: Optional[Future[None]] = None
+) -> Callable[[Engine, InstanceFiles, Applicant, EgressProxy], Charter]:
+    """Returns `join` with these arguments. Raises TypeError and ConfigError."""
+    if not isinstance(invitation, str):
+        raise TypeError(f"invitation={invitation!r} is not the text that invite() returns")
+    if not isinstance(wait_s, SupportsFloat):
+        raise TypeError(f"wait={wait_s!r} is not a number of seconds; math.inf waits until the approval")
+    return partial(join, invited=Invitation.read(invitation), wait_s=wait_s, stopped=stopped)
+
+
 def _organisation(files: InstanceFiles, me: Applicant) -> dict[str, Any]:
     return founding.organisation_entry(organisation_of(me.name), [files.make_root().public.hex()], me.scopes, me.dois)
 
@@ -160,7 +171,8 @@ def join(
 def _warn_of_lost_database(files: InstanceFiles) -> None:
     LOG.warning(
         "%s has keys already, but the database is new. Is its URL right? If the old one is lost, gossip until the"
-        " peers have brought its data, and call rotate_key()",
+        " peers have brought its data, and call rotate_key(). If these keys have asked to join, call join() with a new"
+        " database",
         files.directory,
     )
 
@@ -175,7 +187,10 @@ def _stored_key(charter: Charter, files: InstanceFiles) -> SigningKey:
 
 def _require_same_federation(engine: Engine, charter: Optional[Charter], theirs: KnownDocuments) -> None:
     if charter is not None and charter.federation != theirs.federation:
-        raise ConfigError(f"this database belongs to another federation; {_BEGIN_ANEW}")
+        raise ConfigError(
+            f"this database belongs to another federation; {_BEGIN_ANEW}. If this directory has asked to join before,"
+            " keep the directory, and move only the database away (by default its files nsync.db*)"
+        )
     with engine.connect() as connection:
         federation_id.require(connection, theirs.federation, _BEGIN_ANEW)
 

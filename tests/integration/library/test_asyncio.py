@@ -11,12 +11,13 @@ import subprocess
 import sys
 import threading
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 
-from nsync import Namespace, TransportError, dataset, opendata
+from nsync import ConfigError, Namespace, TransportError, dataset, opendata
 from nsync.testbed.layout import free_ports
 from tests.support.waiting import until, wait_until
 
@@ -50,13 +51,13 @@ def lab(tmp_path):
 
 
 @contextmanager
-def service(*arguments):
-    """Runs the example, and requires that Ctrl-C ends it without a warning."""
+def service(*arguments, ending=signal.SIGINT):
+    """Runs the example, and requires that the signal ends it without a warning."""
     command = [sys.executable, *(f"-W{rule}" for rule in WARNINGS), "-c", WITH_CTRL_C, SERVICE, *map(str, arguments)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         try:
             yield
-            process.send_signal(signal.SIGINT)
+            process.send_signal(ending)
             said, logged = process.communicate(timeout=60)
         finally:
             process.kill()
@@ -78,7 +79,7 @@ def test_the_example_ends_while_it_waits_and_later_joins_and_follows(lab, tmp_pa
         wait_until(lab.proposals, "the request")
     lab.approve(*lab.proposals())
     lab.publish(dataset("lab.open:d"), opendata("lab.open:d", "PUBLIC", doi=None))
-    with service(*arguments):
+    with service(*arguments, ending=signal.SIGTERM):
         wait_until(lambda: records() == {"lab.open:d": {"doi": None, "origin": "lab"}}, "the record")
         lab.publish(opendata("lab.open:d", "SUSPENDED"))
         wait_until(lambda: records() == {}, "the suspension")
@@ -107,6 +108,30 @@ def test_a_cancellation_ends_a_join_whose_inviter_is_silent(tmp_path):
 def test_an_awaited_join_gives_up_after_its_wait(lab, tmp_path):
     with pytest.raises(TransportError, match="approve portal"):
         asyncio.run(Namespace.join_async(tmp_path / "portal", lab.invite(), **member("portal"), wait=0))
+
+
+def test_who_founds_by_mistake_while_a_join_waits_is_told_the_way_back(lab, tmp_path, caplog):
+    join = partial(Namespace.join, tmp_path / "portal", lab.invite(), **(me := member("portal")), wait=0)
+    with pytest.raises(TransportError):
+        join()
+    Namespace.found(tmp_path / "portal", **me).close()
+    assert "If these keys have asked to join" in caplog.text
+    lab.approve(*lab.proposals())
+    with pytest.raises(ConfigError, match=r"keep the directory, and move only the database away"):
+        join()
+    for file in (tmp_path / "portal").glob("nsync.db*"):
+        file.unlink()
+    with join(wait=30) as portal:
+        assert portal.log.charter.by_name("lab") is not None
+
+
+@pytest.mark.parametrize("argument", ["name", "url", "invitation", "wait"])
+def test_an_argument_of_a_wrong_type_is_named(tmp_path, argument):
+    with Namespace.found(tmp_path / "lab", **member("lab")) as lab:
+        arguments = {**member("portal"), "invitation": lab.invite(), argument: None}
+    with pytest.raises(TypeError, match=f"^{argument}="):
+        Namespace.join(tmp_path / "portal", **arguments)
+    assert not (tmp_path / "portal").exists()
 
 
 def test_async_with_ends_the_gossip_and_closes(tmp_path):
