@@ -220,7 +220,7 @@ def test_it_logs_the_collections_of_users_that_lose_something(site, options, cap
     assert users.logged_in(caplog) == harmed | {"own.zip"}, "that archive holds a withdrawn file"
     caplog.clear()
     run("--run-once", "--compare")
-    assert users.logged_in(caplog) - {"own.zip"} == {"packed", "packed-box"}, "only the link to a.zip has gone since"
+    assert users.logged_in(caplog) == {"packed", "packed-box"}, "only the link to a.zip has gone since"
 
 
 @pytest.mark.parametrize("sidecar", ["postgresql://db/sidecar", "postgresql+psycopg://me:a #b;c@db/sidecar"])
