@@ -43,6 +43,7 @@ def curators(template: Path, empty_rucio_url: str, directory: Path) -> set[str]:
         notes.run(client_environment(atlas), "produce", "--testbed", bed.directory, "--count=1", "--files=2")
         _read_and_verify(atlas, notes)
         _import(lhcb, atlas)
+        _redact(lhcb)
         _curate(atlas, directory / "muons", notes)
     _inherit(template, directory / "succession", notes)
     return notes.lines
@@ -132,6 +133,17 @@ def _import(lhcb: Operator, source: RucioInstance) -> None:
     lhcb.json("import rucio", source.server_url, "--client-config", config, "--prefix", "lhcb.")
     lhcb.json("import source list")
     lhcb.json("status")
+
+
+def _redact(lhcb: Operator) -> None:
+    records, did = lhcb.home / "records.json", "lhcb.open:record-1"
+    for title in ("Muons of a person", "Muons"):
+        records.write_text(json.dumps([{**RECORD, "title": title}]), encoding="utf-8")
+        lhcb.json("import records", records, "--scope", "lhcb.open", "--publish")
+        lhcb.json("serve", "--run-once")
+    assert lhcb.json("did redact", did, "--yes", when="the home alone is a majority")["fields"]
+    lhcb.json("serve", "--run-once")
+    assert lhcb.json("did status", did)["redaction"]["instances"]
 
 
 def _curate(atlas: RucioInstance, folder: Path, notes: Notes) -> None:

@@ -138,12 +138,13 @@ def _has_own_init(kind: type) -> bool:
 
 
 def _signature(value: Any) -> str:
-    """Returns the parameters of a function or class, without types; empty for other values."""
+    """Returns the public parameters of a function or class, without types; empty for other values."""
     if not (inspect.isroutine(value) or inspect.isclass(value)):
         return ""
     parameters = [
         one.replace(annotation=one.empty, default=one.default if one.default is one.empty else _Shown(one.default))
         for one in inspect.signature(value).parameters.values()
+        if not (one.name.startswith("_") and one.default is not one.empty)
     ]
     return str(inspect.Signature(parameters))
 
