@@ -18,17 +18,21 @@ import pytest
 from sqlalchemy import Engine
 
 import nsync
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.ops import Assert
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.completeness import losses
-from nsync.store import migrations
+from nsync.store import documents, migrations
 from nsync.testbed.programs import postgresql
-from tests.support.bridge.curating import settle_and_compare
+from tests.support.bridge.curating import set_meta, settle_and_compare
+from tests.support.bridge.redacting import with_order
+from tests.support.bridge.restoring import adopt
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases import rucio_postgres
 from tests.support.databases.filled import GROWN
-from tests.support.databases.instances import Instance, common_rows, engine_of, settle
+from tests.support.databases.instances import Instance, common_rows, engine_of, everything, settle
 from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.fixed_keys import charter_document
 from tests.support.plugins.repetitions import sampled
 from tests.support.programs.postgres import Server
 from tests.support.released import FIRST_AND_LAST, RELEASES
@@ -41,6 +45,8 @@ DATABASES = sorted(STORED.iterdir())
 SAMPLE = [path for path in DATABASES if path.name.startswith(("0.2.0-8686c51.", f"{RELEASES[FIRST_AND_LAST[-1]]}."))]
 """Those of the first and of the last release. The newest files may be of a release to come."""
 SUFFIXES = {"sqlite": ".db.gz", "postgresql": ".sql.gz"}
+CORRECTED = Did("cms", "corrected")
+CONTACT = Attribute(CORRECTED, "json.contact")
 
 
 def dumped(instance: Instance) -> bytes:
@@ -80,6 +86,20 @@ def withdraw_public_dataset(cms: Instance) -> None:
     settle_and_compare([cms])
 
 
+def redact_old_value(cms: Instance) -> None:
+    adopt([cms], charter_document())
+    cms.publish_dataset(*CORRECTED.names, 1)
+    settle_and_compare([cms])
+    for value in ("zq7person", "desk"):
+        if cms.engine.name == "sqlite":  # Rucio has no JSON metadata there
+            cms.publish(Assert(CONTACT, f'"{value}"'))
+        else:
+            set_meta(cms, CORRECTED, {"contact": value})
+            cms.work()
+    adopt([cms], with_order(cms, CORRECTED))
+    assert "zq7person" not in repr(everything(cms))
+
+
 @pytest.mark.long
 @pytest.mark.skipif(".dev" in nsync.__version__, reason="a version in development is no release")
 def test_this_release_is_stored(cms: Instance, tmp_path: Path) -> None:
@@ -88,6 +108,7 @@ def test_this_release_is_stored(cms: Instance, tmp_path: Path) -> None:
         add_bulk_forms(cms)
         erase_public_dataset(cms)
         withdraw_public_dataset(cms)
+        redact_old_value(cms)
         made = tmp_path / path.name
         made.write_bytes(gzip.compress(dumped(cms), mtime=0))
         pytest.fail(f"this release is not stored: run 'cp {made} {path}', and commit the file")
@@ -101,6 +122,16 @@ def upgrade(engine: Engine) -> None:
     engine.dispose()
 
 
+def has_redacted(cms: Instance) -> bool:
+    """Tells whether the database is of 0.8.0 or later."""
+    return CORRECTED.name in cms.names("cms")
+
+
+def documents_of(instance: Instance) -> str:
+    with instance.engine.connect() as connection:
+        return documents.known(connection).text()
+
+
 @pytest.fixture(params=sampled(SAMPLE, DATABASES), ids=lambda path: path.name)
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Instance]:
     """Provides cms on an upgraded database of an older release."""
@@ -110,7 +141,7 @@ def old(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Instance]:
             path = tmp_path / "old.db"
             path.write_bytes(content)
             upgrade(engine_of(path))
-            made = Instance(path, tmp_path, "cms", GROWN["cms"], durable=False)
+            made = Instance(path, tmp_path, "cms", shared=None, durable=False)
         else:
             server: Server = request.getfixturevalue("postgres_server")
             url = opened.enter_context(server.database())
@@ -119,8 +150,11 @@ def old(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Instance]:
                 connection.connection.driver_connection.execute(content.decode())  # type: ignore[union-attr]
             engine.dispose()  # the SQL has left the search path empty
             upgrade(engine)
-            made = PostgresInstance(url, "cms", GROWN["cms"])
+            made = PostgresInstance(url, "cms")
         opened.callback(made.close)
+        if has_redacted(made):
+            adopt([made], documents_of(made))
+        made.bridge.share(GROWN["cms"])
         yield made
 
 
@@ -132,7 +166,12 @@ def test_an_upgraded_database_remembers_what_was_erased(old: Instance) -> None:
 
 def test_an_upgraded_database_goes_on(old: Instance, template_database: Path, tmp_path: Path) -> None:
     belle2 = Instance(template_database, tmp_path, "belle2", ["belle2"], durable=False)
+    if has_redacted(old):  # only the documents let a peer take the redacted segment
+        adopt([belle2], documents_of(old))
     settle([old, belle2])
+    if has_redacted(old):
+        with belle2.bridge.database.reading() as tx:
+            assert [slot.value for slot in tx.catalogue.values([CONTACT])[CONTACT]] == ['"desk"']
     assert old.names("atlas") == belle2.names("atlas") != set()
     old.publish_dataset("cms", "after-the-upgrade")
     settle([old, belle2])

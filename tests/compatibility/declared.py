@@ -105,7 +105,7 @@ def _members(kind: type) -> dict[str, Any]:
 
 
 def _is_public(name: str, value: Any) -> bool:
-    protocols = ("__enter__", "__exit__", "__getitem__", "__next__", "__str__")
+    protocols = ("__enter__", "__exit__", "__aenter__", "__aexit__", "__anext__", "__getitem__", "__next__", "__str__")
     return not name.startswith("_") or (name in protocols and inspect.isfunction(value))
 
 
@@ -138,7 +138,7 @@ def _has_own_init(kind: type) -> bool:
 
 
 def _signature(value: Any) -> str:
-    """Returns the public parameters of a function or class, without types; empty for other values."""
+    """Returns the public parameters of a function or class, without types; else nothing."""
     if not (inspect.isroutine(value) or inspect.isclass(value)):
         return ""
     parameters = [

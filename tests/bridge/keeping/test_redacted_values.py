@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from nsync.core.charter import open_orders
 from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.federation import redacting, redaction_votes
 from nsync.rucio_access.tables import private_values
 from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.drift import Comparison
 from nsync.rucio_bridge.operations import withdrawing
 from nsync.rucio_bridge.withdrawal import redacted_rows
-from nsync.store import documents
 from tests.support.bridge.curating import (
     delete_meta,
     keep_private,
@@ -26,11 +23,11 @@ from tests.support.bridge.curating import (
     withheld_at,
 )
 from tests.support.bridge.kept_copies import mirror
+from tests.support.bridge.redacting import plan, with_order
 from tests.support.bridge.restoring import adopt, machines  # noqa: F401 - a fixture
 from tests.support.bridge.taking_back import audited, change, publish, taking, withdraw
-from tests.support.charters import signed
 from tests.support.databases.instances import everything, settle
-from tests.support.fixed_keys import ROOTS, charter_document, known
+from tests.support.fixed_keys import charter_document
 
 pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either", ["postgresql"], indirect=True)]
 
@@ -57,20 +54,6 @@ def tables_with_address(at):
     return {table for table, rows in everything(at).items() if ADDRESS in repr(rows).lower()}
 
 
-def plan(at):
-    with at.bridge.database.reading() as tx:
-        before = documents.known(tx.connection)
-        return redacting.plan_of(tx, redaction_votes.catalogue_of(tx.connection, before), before, [RECORD], True)
-
-
-def with_order(at, voters=("atlas", "cms")):
-    """Returns all documents, with the next order and these votes."""
-    with at.engine.connect() as connection:
-        before = documents.known(connection)
-    version = open_orders.version_with(before, plan(at).order)
-    return known([signed(version, [ROOTS[name] for name in voters])], before).text()
-
-
 def correct(atlas):
     set_open_data(atlas, RECORD, meta={"title": "right"})
     for did in (RECORD, *FILES):
@@ -82,9 +65,9 @@ def test_a_restored_home_does_not_publish_again_what_its_backup_had_signed(pair,
     backup = machines.back_up(atlas)
     correct(atlas)
     with pytest.raises(ConfigError, match="not published yet"):
-        plan(atlas)
+        plan(atlas, RECORD)
     settle(pair)
-    adopt(pair, approved := with_order(atlas))
+    adopt(pair, approved := with_order(atlas, RECORD))
     assert tables_with_address(atlas) == tables_with_address(cms) == set()
 
     restored = machines.start(backup, atlas)
@@ -103,7 +86,7 @@ def test_a_correction_that_is_withheld_is_not_passed_over(pair):
     set_meta(atlas, RECORD, {"contact": "y" * (2 << 20)})
     settle(pair)
     with pytest.raises(ConfigError, match="not published yet"):
-        plan(atlas)
+        plan(atlas, RECORD)
 
 
 def test_the_plan_names_the_old_values_that_an_import_keeps(pair):
@@ -116,7 +99,7 @@ def test_the_plan_names_the_old_values_that_an_import_keeps(pair):
         atlas.edit(part, scope=did.scope, name=did.name, stated=codec.pack(sorted(values.items())))
     correct(atlas)
     settle(pair)
-    (field,), in_rows = plan(atlas).imported, plan(atlas).in_rows
+    (field,), in_rows = plan(atlas, RECORD).imported, plan(atlas, RECORD).in_rows
     assert (field.endswith(f"contact of {FILES[0]}"), in_rows) == (True, [])
 
 
@@ -126,7 +109,7 @@ def test_a_member_that_has_parked_the_record_loses_the_value_too(pair):
     assert RECORD in cms.parked()
     correct(atlas)
     atlas.work()
-    adopt(pair, with_order(atlas))
+    adopt(pair, with_order(atlas, RECORD))
     assert tables_with_address(cms) == set()
     cms.bridge.unhide(RECORD)
     settle(pair)
@@ -140,7 +123,7 @@ def test_a_member_that_was_away_does_not_take_a_private_key_for_its_own(pair):
     cms.work()
     set_open_data(atlas, RECORD, meta={"abstract": "right"})
     atlas.work()
-    adopt(pair, with_order(atlas))
+    adopt(pair, with_order(atlas, RECORD))
     settle(pair)
     assert record_of(cms, RECORD)["meta"] == {"abstract": "right"}
 
@@ -149,14 +132,14 @@ def test_the_rows_of_a_withdrawn_record_stay_and_an_undo_waits_for_their_correct
     atlas, cms = pair
     withdraw(atlas, RECORD)
     settle(pair)
-    assert len(plan(atlas).in_rows) == 2 + len(FILES)
+    assert len(plan(atlas, RECORD).in_rows) == 2 + len(FILES)
     for voters in (["atlas"], ["atlas", "cms"]):
-        adopt(pair, with_order(atlas, voters))
+        adopt(pair, with_order(atlas, RECORD, voters))
         with pytest.raises(ConfigError, match=r"would publish redacted values again.*d\.f2.*opendata_meta"):
             withdraw(atlas, RECORD, undo=True)
     assert tables_with_address(atlas) == {"did_meta", "dids_opendata_meta"}
     assert tables_with_address(cms) == set()
-    assert (plan(atlas).order, len(plan(atlas).in_rows)) == (None, 2 + len(FILES))
+    assert (plan(atlas, RECORD).order, len(plan(atlas, RECORD).in_rows)) == (None, 2 + len(FILES))
 
     correct(atlas)
     assert withdraw(atlas, RECORD, undo=True).shared
@@ -172,7 +155,7 @@ def test_a_detached_file_returns_without_its_redacted_value_until_that_is_allowe
     atlas, cms = pair
     change(atlas, RECORD, detach=FILES[:2])
     settle(pair)
-    adopt(pair, with_order(atlas))
+    adopt(pair, with_order(atlas, RECORD))
     set_meta(atlas, FILES[1], {"contact": "desk"})
     publish(atlas, Did(RECORD.scope, "v2"), FILES[:2])
     settle(pair)
@@ -190,8 +173,8 @@ def test_a_key_that_became_private_is_named_and_does_not_return_with_its_release
     atlas, cms = pair
     keep_private(atlas, "contact", "title")
     settle(pair)
-    assert len(plan(atlas).in_rows) == 2 + len(FILES)
-    adopt(pair, with_order(atlas))
+    assert len(plan(atlas, RECORD).in_rows) == 2 + len(FILES)
+    adopt(pair, with_order(atlas, RECORD))
     with atlas.bridge.database.reading() as tx:
         assert len(list(redacted_rows.with_values(tx, [RECORD], set()))) == 2
         assert list(Comparison(tx).differences_of([RECORD, *FILES])) == []
@@ -210,7 +193,7 @@ def test_an_undo_waits_for_the_content_that_was_detached_meanwhile(pair):
     settle(pair)
     taking(atlas, RECORD).withdraw("", with_content=True)
     settle(pair)
-    adopt(pair, with_order(atlas))
+    adopt(pair, with_order(atlas, RECORD))
     set_open_data(atlas, RECORD, meta={"title": "right"})
     for did in (RECORD, *FILES[1:]):
         delete_meta(atlas, did, "contact")
@@ -233,11 +216,11 @@ def test_the_withdrawal_that_is_advised_for_an_erased_record_clears_the_holders_
     settle(pair)
     atlas.delete_did(*RECORD.names)
     settle(pair)
-    assert plan(atlas).erased == [str(RECORD)]
-    adopt(pair, with_order(atlas))
+    assert plan(atlas, RECORD).erased == [str(RECORD)]
+    adopt(pair, with_order(atlas, RECORD))
     assert tables_with_address(cms) == {"dids_opendata_meta"}
     withdraw(atlas, RECORD)
     settle(pair)
     cms.bridge.retry_parked(cms.now_ms)
     assert tables_with_address(cms) == set()
-    assert plan(atlas).erased == []
+    assert plan(atlas, RECORD).erased == []

@@ -100,7 +100,7 @@ class Instance:
     """Holds the database and the bridge of one instance, and does what its users do."""
 
     def __init__(
-        self, template: Path, directory: Path, name: str, shared: Sequence[str] = (), durable: bool = True
+        self, template: Path, directory: Path, name: str, shared: Sequence[str] | None = (), durable: bool = True
     ) -> None:
         self.name = name
         self.path = directory / f"{name}.db"
@@ -111,7 +111,8 @@ class Instance:
         me = CHARTER.by_name(name)
         assert me is not None
         self.bridge = Bridge(self.engine, CHARTER, me, KEYS[name].sign, verify, EXPRESSION)
-        self.bridge.share(shared)
+        if shared is not None:
+            self.bridge.share(shared)
         self.now_ms = 1_700_000_000_000
 
     def move_disk(self) -> None:
