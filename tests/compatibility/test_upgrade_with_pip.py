@@ -269,6 +269,62 @@ class Grantees:
             assert self.world.download(self.world.atlas, data, downloads) == data.files
 
 
+class CorrectedValues:
+    """Has two personal values that the released code has signed and corrected: one in a document of
+    the home, and one in a JSON key that a grantee has set."""
+
+    OF_HOME, OF_GRANTEE, RIGHT = "zq7person", "zq7visitor", "desk"
+
+    def __init__(self, world, data, site, sidecar_url):
+        self.world, self.data, self.site = world, data, site
+        self.databases = {**{at.name: at.database_url for at in world.instances}, "ska": sidecar_url}
+
+    def state(self, of_home, of_grantee):
+        """Sets both values, and waits until the members have them."""
+        world, did = self.world, self.data.did
+        rucio(world.atlas, "opendata", "did", "update", "--meta", json.dumps({"title": of_home}), did)
+        rucio(world.cms, "did", "metadata", "set", did, "--key", "contact", "--value", of_grantee)
+        world.wait(lambda: self.shown() == {(of_home, of_grantee)}, self.shown)
+
+    def shown(self):
+        tables = "dids_opendata_meta d JOIN did_meta m USING (scope, name)"
+        sql = f"SELECT d.meta ->> 'title', m.meta ->> 'contact' FROM {tables} WHERE name = '{self.data.name}'"
+        return {next(iter(self.world.query(at, sql)), None) for at in self.world.instances}
+
+    def followed(self):
+        """Returns both values, as the client of the follower's Rucio gets them."""
+        named = {"scope": self.data.scope, "name": self.data.name}
+        document = self.site.ska.client("get_opendata_did", **named, include_metadata=True)["meta"]
+        return document["title"], self.site.ska.client("get_metadata", **named, plugin="JSON")["contact"]
+
+    def holders(self):
+        """Returns the members and old values that a dump of a database has, as text or as bytes."""
+        found = set()
+        for name, url in self.databases.items():
+            command = [postgresql.find_binaries() / "pg_dump", "--dbname", re.sub(r"\+\w+:", ":", url, count=1)]
+            dump = subprocess.run(command, check=True, capture_output=True, text=True).stdout
+            found |= {
+                (name, one) for one in (self.OF_HOME, self.OF_GRANTEE) if one in dump or one.encode().hex() in dump
+            }
+        return found
+
+    def redact(self):
+        """Follows docs/operator/personal_data.md."""
+        world, did = self.world, self.data.did
+        assert len(self.holders()) == 2 * len(self.databases)
+        world.wait_for_success(world.atlas, "did", "redact", did, "--yes")
+        for voter in (world.cms, world.belle2):
+            world.wait_for_success(voter, "approve", "atlas", "--yes")
+
+        def states():
+            instances = world.ask(world.atlas, "did", "status", did)[1]["redaction"]["instances"]
+            return {name: one["state"] for name, one in instances.items()}
+
+        world.wait(lambda: states() == dict.fromkeys(self.databases, "done"), states)
+        assert self.holders() == set()
+        assert self.shown() == {(self.RIGHT, self.RIGHT)}
+
+
 def test_a_federation_with_mirrors_imports_and_a_withdrawal_stays_whole(archive, tmp_path):
     with released_federation(BEFORE_HEIRS) as world:
         holdings = Holdings(world, archive)
@@ -312,7 +368,7 @@ def test_a_federation_that_also_has_an_heir_stays_whole(archive, tmp_path):
             heir.stop()
 
 
-@pytest.mark.parametrize("commit", [released.RELEASE_0_5, released.RELEASE_0_6])
+@pytest.mark.parametrize("commit", [released.RELEASE_0_5, released.RELEASE_0_6, released.RELEASE_0_7])
 def test_a_federation_with_grantees_a_sidecar_and_a_follower_stays_whole(commit, archive, postgres_server, tmp_path):
     with released_federation(commit) as world, ExitStack() as stack:
         directory, packages = world.bed.directory.parent, (f"rucio=={version('rucio')}", "psycopg[binary]", "pymysql")
@@ -344,7 +400,11 @@ def test_a_federation_with_grantees_a_sidecar_and_a_follower_stays_whole(commit,
         holdings = Holdings(world, archive)
         grantees = Grantees(world)
         grantees.write()
-        wait_until_followed(holdings.mistake)
+        values = CorrectedValues(world, grantees.of_home, site, sidecar_url)
+        for stated in ((values.OF_HOME, values.OF_GRANTEE), (values.RIGHT, values.RIGHT)):
+            values.state(*stated)
+            wait_until_followed(holdings.mistake)
+            world.wait(lambda stated=stated: follow().returncode == 0 and values.followed() == stated, values.followed)
         holdings.upgrade_in_turn(after_each=grantees.write)
         wait_until_followed(holdings.mistake)
 
@@ -354,12 +414,14 @@ def test_a_federation_with_grantees_a_sidecar_and_a_follower_stays_whole(commit,
         assert site.type("bridge", "install").returncode == 0
         site.serve("upgraded-node")
         assert site.imported() == {}
+        values.redact()
         later = world.publish(world.cms, 1)
         wait_until_followed(holdings.mistake)
         world.set_state(later, "suspended")
         wait_until_followed(holdings.mistake, later)
 
         assert json.loads(follow().stdout)["misfits"] == []
+        assert values.followed() == (values.RIGHT, values.RIGHT)
         assert sorted(site.downloaded(site.user, holdings.mirrored.did)) == sorted(holdings.mirrored.files.values())
         assert site.downloaded(client_environment(world.cms), "ska.open:sky") == [b"radio waves"]
         grantees.assert_whole(tmp_path / "granted")
