@@ -12,9 +12,11 @@ from sqlalchemy import event
 
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import decode_op
+from nsync.node import follow_up
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drain import new_files
 from nsync.store.sql.transactions import writing
+from tests.support.bridge.curating import compare
 from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.bridge.small_datasets import add_all_cases, add_small_datasets, files_of, make_public
 from tests.support.bridge.taking_back import withdraw
@@ -161,3 +163,14 @@ def test_no_statement_is_sent_for_each_dataset(scope: str, federation: list[Inst
         counts.append((sent, received, statements_of(atlas, atlas.work)))
         assert packed(cms) >= {name for number in range(count) for name in files_of(number, prefix)}
     assert all(many < few + 12 for few, many in zip(counts[1], counts[2])), counts
+
+
+def test_a_home_compares_each_small_dataset_with_two_statements(federation: list[Instance]) -> None:
+    """These look for what it has lost. All else is asked once for many datasets."""
+    atlas, counts = federation[0], []
+    for prefix, count in (("first", 2), ("few", 4), ("many", 16)):
+        make_public(atlas, UNSHARED, add_small_datasets(atlas, UNSHARED, count, prefix))
+        atlas.work()
+        counts.append(statements_of(atlas, lambda: follow_up.read(atlas.bridge)))
+        assert compare(atlas)
+    assert counts[2] - counts[1] <= 2 * (16 - 4), counts

@@ -62,6 +62,10 @@ class RowDigester:
         tables = (schema.withheld, schema.conflict, schema.parked, schema.unwritten)
         return [table for table in tables if has_rows(self._tx.connection, table)]
 
+    @cached_property
+    def _has_twins(self) -> bool:
+        return parked.has_twins(self._tx.connection)
+
     def _suspects(self, members: Sequence[Member]) -> set[Did]:
         """Returns the DIDs whose row or link is withheld, overruled, parked or not written."""
         if not self._tables_of_troubles:
@@ -129,7 +133,9 @@ class RowDigester:
         facts: set[Fact] = {fact for member in members for fact in (member.did, member.link) if fact is not None}
         entries = self._tx.catalogue.entries(facts)
         troubles = Troubles(self._tx, facts)
-        private = parked.twins_among(self._tx.connection, [did for _, did, _ in members]) if way == AS_AUTHOR else ()
+        private: set[Fact] = set()
+        if way == AS_AUTHOR and self._has_twins:
+            private = parked.twins_among(self._tx.connection, [did for _, did, _ in members])
         shared = {}
         for link, did, row in members:
             if link is not None and link not in entries and not troubles.add_withheld(causes, link, did):
