@@ -53,7 +53,8 @@ def _lines(mark: str, results: Results) -> list[str]:
     ]
     if not commits:
         return lines
-    note = f"Measured on {' and '.join(f'commit {commit}' for commit in commits)}."
+    *others, last = commits
+    note = f"Measured on commits {', '.join(others)} and {last}." if others else f"Measured on commit {last}."
     if mark == "headlines":
         note += f" {headlines.goals_missed(results)}"
     return [*lines, "", *fill(note)]

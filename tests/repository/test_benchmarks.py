@@ -80,7 +80,7 @@ def test_each_table_of_figures_is_followed_by_its_commit(page: str) -> None:
     tables = re.findall(r"((?:^\|.*\n)+)((?:^[^|#\n].*\n|\n)*)", text, re.MULTILINE)
     of_figures = [(table, after) for table, after in tables if re.search(r" \| \**\d", table)]
     assert of_figures
-    assert [table for table, after in of_figures if not re.search(r"on\scommit\s[0-9a-f]{8}", after)] == []
+    assert [table for table, after in of_figures if not re.search(r"on\scommits?\s[0-9a-f]{8}", after)] == []
 
 
 @pytest.mark.long
@@ -191,7 +191,7 @@ def test_families_of_different_commits_each_name_their_own(checkout: Checkout) -
     assert checkout.block("follow") == "This is not yet measured."
     assert checkout.code not in checkout.block("headlines", "README.md")
     checkout.run("--record", "stock_client")
-    assert set(re.findall(r"commit (\w+)", checkout.block("headlines", "README.md"))) == {before, checkout.code}
+    assert set(re.findall(r"\b[0-9a-f]{8}\b", checkout.block("headlines", "README.md"))) == {before, checkout.code}
 
 
 def test_each_missed_goal_is_shown_also_if_no_table_has_its_row(checkout: Checkout) -> None:
