@@ -42,6 +42,7 @@ from nsync.store import schema, withdrawn, withheld
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from nsync.store.sql import named_values
+from nsync.store.sql.queries import using_indexes
 
 _SINCE = "twins since"
 """Names the stored time from which this database tells twins apart."""
@@ -219,11 +220,9 @@ def _local_rows(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, _Local
     """Returns the rows that no installation of nsync has written."""
     proxies = {InternalAccount(name).internal for name in accounts.proxy_accounts(tx.charter)}
     columns, names = "d.scope, d.name, d.account, d.created_at, d.expired_at", list(map(names_of, dids))
-    rows = [
-        row
-        for row in look_up(tx.session, columns, "dids d", ("d.scope", "d.name"), names)
-        if row.account not in proxies
-    ]
+    with using_indexes(tx.connection):
+        found = look_up(tx.session, columns, "dids d", ("d.scope", "d.name"), names)
+        rows = [row for row in found if row.account not in proxies]
     if not rows:
         return {}
     owners = {name: InternalAccount(name, from_external=False) for name in {row.account for row in rows}}
