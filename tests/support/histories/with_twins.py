@@ -268,10 +268,11 @@ class TwinWorld:
         changeset (R7.6)."""
         if at.name in self._with_taken_doi:
             return
-        private = {f"{SCOPE}:{name}" for name in self.twins[at.name]}
+        exempt = {f"{SCOPE}:{name}" for name in self.twins[at.name]}
+        exempt.update(map(str, self._observer.parked()))  # it keeps the mirror's copies of what has left
         shared = {fact for fact in facts.rows_at(self._observer) if fact.kind in (DID, LINK)}
         shared -= self._removed_by_grantee if at.name == OTHER else set()
-        lacking = [fact for fact in shared - facts.rows_at(at) if private.isdisjoint(fact.dids)]
+        lacking = [fact for fact in shared - facts.rows_at(at) if exempt.isdisjoint(fact.dids)]
         assert not lacking, f"{at.name} lacks {facts.in_words(lacking)}"
 
 

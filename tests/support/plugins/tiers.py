@@ -34,6 +34,7 @@ PARTS = {
         "bridge/test_rows_in_use.py",
         "bridge/test_runs.py",
     ),
+    "twins": ("bridge/test_twins.py",),
     "values": ("bridge/drift/", "bridge/storage/", "bridge/whole/"),
     "visibility": ("bridge/test_visibility.py", "bridge/web/test_public.py", "bridge/web/test_without_a_grant.py"),
     "users": ("bridge/web/", "integration/users/", "unit/client/"),
