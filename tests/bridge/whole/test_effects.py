@@ -128,8 +128,9 @@ def test_applying_is_progress_and_storing_more_is_not(pair):
         assert ("peer-stalled" in problems(atlas)) == is_stalled
     cms.work()
     hello(atlas, cms, pending=5)
-    atlas.now_ms += 60_000
     assert effect(atlas) == "in effect"
+    atlas.now_ms += 60_000
+    assert effect(atlas) == "unknown", "no node has renewed the answer"
     assert not problems(atlas), "other work is no stall"
 
 
