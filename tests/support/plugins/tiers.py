@@ -34,7 +34,10 @@ PARTS = {
         "bridge/test_rows_in_use.py",
         "bridge/test_runs.py",
     ),
-    "twins": ("bridge/test_twins.py",),
+    "private": (
+        "bridge/test_twins.py",
+        "bridge/whole/test_private_values.py::test_private_values_stay_whole_and_at_home_in_random_histories",
+    ),
     "values": ("bridge/drift/", "bridge/storage/", "bridge/whole/"),
     "visibility": ("bridge/test_visibility.py", "bridge/web/test_public.py", "bridge/web/test_without_a_grant.py"),
     "users": ("bridge/web/", "integration/users/", "unit/client/"),
