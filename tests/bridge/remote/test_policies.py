@@ -25,6 +25,9 @@ MERGED = "def pre_request(worker, request):\n    request.path = request.path.rep
 @contextmanager
 def serving(site, package, home, slashes=NO_DECODE):
     """Serves the source with a policy package. Rucio loads that once, so it takes a process."""
+    # An import reads all drafts, and the policy cannot read the names that earlier tests left.
+    with site.source.engine.begin() as connection:
+        connection.exec_driver_sql("TRUNCATE dids_opendata CASCADE")
     config = configparser.ConfigParser(interpolation=None)
     config.read(os.environ["RUCIO_CONFIG"])
     config["database"]["default"] = site.source.engine.url.render_as_string(hide_password=False).replace("%", "%%")

@@ -365,8 +365,9 @@ def test_an_import_says_whether_the_client_of_rucio_can_read_from_nginx(portal, 
             assert is_downloaded("901")
             (warning,) = (line for line in imported("902", portal.other_url).splitlines() if "only at https://" in line)
             assert not is_downloaded("902")
-            shutil.copy(portal.folder / "web/902.csv", home / "files/web")
-            advised = warning.partition("these options: ")[2].replace("https://SERVER/FOLDER/", f"{url}/web/")
+            shutil.copytree(home / "files/web", home / "files/second")  # two RSEs cannot share a folder
+            shutil.copy(portal.folder / "web/902.csv", home / "files/second")
+            advised = warning.partition("these options: ")[2].replace("https://SERVER/FOLDER/", f"{url}/second/")
             assert "cannot use" not in imported("902", portal.other_url, *shlex.split(advised))
             assert is_downloaded("902")
     (described,) = re.findall(r'"DataDownload".*?"name": "(.*?)"', portal.page("record-901"))
