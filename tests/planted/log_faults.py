@@ -125,7 +125,7 @@ def _only_the_newest(original: Original) -> Original:
     return lambda self, organisation: original(self, organisation)[-1:]
 
 
-def _with_any_ops(frame: bytes) -> segment.Segment:
+def _with_any_ops(frame: bytes, redactions: object = None) -> segment.Segment:
     header, signature, ops = codec.load(frame)
     return segment.Segment(segment.decode_header(header), header, signature, ops)
 
@@ -221,7 +221,7 @@ LOG_FAULTS = (
         "stored ops are applied without a check",
         function(
             read.signed_ops,
-            lambda connection, branch, header: read.ops_of(connection, branch, header.first, header.last),
+            lambda connection, charter, branch, header: read.ops_of(connection, branch, header.first, header.last),
         ),
         "bridge.drift.test_damaged_log::test_a_changeset_that_is_damaged_before_it_is_applied_waits_until_it_is_pulled_again",
     ),
