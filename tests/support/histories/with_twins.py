@@ -269,7 +269,9 @@ class TwinWorld:
         if at.name in self._with_taken_doi:
             return
         exempt = {f"{SCOPE}:{name}" for name in self.twins[at.name]}
-        exempt.update(map(str, self._observer.parked()))  # it keeps the mirror's copies of what has left
+        if at.name != PEER:  # only the mirror and its observer keep copies of what has left
+            parked = self._observer.parked()
+            exempt.update(str(fact) for fact, reason in parked.items() if "left the shared namespace" in reason)
         shared = {fact for fact in facts.rows_at(self._observer) if fact.kind in (DID, LINK)}
         shared -= self._removed_by_grantee if at.name == OTHER else set()
         lacking = [fact for fact in shared - facts.rows_at(at) if exempt.isdisjoint(fact.dids)]
