@@ -1,11 +1,11 @@
-"""Tests that a released node follows an undo in sheets, and an erasure in parts."""
+"""Tests that a node up to 0.7.0 follows an undo in sheets, and an erasure in parts."""
 
 from __future__ import annotations
 
 import pytest
 
 from nsync.core.namespace.ops import is_sheet
-from tests.support.released import FIRST_AND_LAST, mixed, wait_for
+from tests.support.released import RELEASE_0_7, RELEASED, mixed, wait_for
 from tests.support.scenarios import bulk_histories as bulk
 
 pytestmark = pytest.mark.postgres
@@ -28,7 +28,7 @@ def sheets(site):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", FIRST_AND_LAST)
+@pytest.mark.parametrize("commit", [RELEASED, RELEASE_0_7])
 def test_a_released_node_ends_with_the_same_rows(commit, postgres_server, rucio_on_postgres, tmp_path):
     with mixed(postgres_server, rucio_on_postgres, tmp_path, (commit, None)) as sites:
         old, new = sites

@@ -1,5 +1,5 @@
-"""Tests that a redaction stalls a released node only after a warning, and that the node goes on by
-itself after its upgrade (R5.10)."""
+"""Tests that a redaction stalls a node up to 0.7.0 only after a warning, and that the node goes on
+by itself after its upgrade (R5.10)."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from tests.support.databases.instances import everything
 from tests.support.federation_commands import root_of
 from tests.support.nodes import nsync
 from tests.support.plugins.repetitions import sampled
-from tests.support.released import FIRST_AND_LAST, mixed, wait_for
+from tests.support.released import RELEASE_0_7, RELEASED, mixed, wait_for
 
 pytestmark = pytest.mark.postgres
 
 
-@pytest.mark.parametrize("commit", sampled(FIRST_AND_LAST[1:], FIRST_AND_LAST))
+@pytest.mark.parametrize("commit", sampled([RELEASE_0_7], [RELEASED, RELEASE_0_7]))
 def test_a_released_node_waits_at_a_redacted_segment_until_its_upgrade(
     commit, postgres_server, rucio_on_postgres, tmp_path
 ):
