@@ -16,7 +16,6 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import DATASET, FILE, Attachment, Attribute, Constituent, Did, Identity, Key, Rse, Scope
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_ops, encode_op
 from nsync.core.namespace.sheets import Location, SheetParent, encode_sheet, make_sheet
-from nsync.curation.provenance import did_history, statement_reports
 from nsync.store.logs import op_reader
 from nsync.store.transaction import Transaction
 from nsync.store.update import deriver
@@ -212,6 +211,7 @@ def test_small_sheets_are_read_together_in_any_order(kept: int, monkeypatch: pyt
 
 @pytest.mark.parametrize("newest", [1, 2, 50])
 def test_the_log_of_a_did_tells_nothing_of_sheets(newest: int) -> None:
+    provenance = pytest.importorskip("nsync.curation.provenance")  # this module alone needs Rucio
     later = says("atlas", [Assert(Attribute(F3, "datatype"), "AOD")])
     told = []
     for ops in ([SHEET], decode_ops(SHEET)):
@@ -220,8 +220,8 @@ def test_the_log_of_a_did_tells_nothing_of_sheets(newest: int) -> None:
             deliver(engine, story, random.Random(0))
             with engine.connect() as connection:
                 state = Transaction(connection, story.charters[-1]).catalogue
-                histories = [did_history(state, did, newest) for did in (D1, F1, F3)]
-                told.append([(statement_reports(state, one), one.cut) for one in histories])
+                histories = [provenance.did_history(state, did, newest) for did in (D1, F1, F3)]
+                told.append([(provenance.statement_reports(state, one), one.cut) for one in histories])
     assert told[0] == told[1]
     assert all(reports for reports, _ in told[0])
 
