@@ -226,12 +226,13 @@ class TwinWorld:
         for at in instances:
             at.now_ms = max(one.now_ms for one in instances)
         settle_and_compare(instances)
-        cms = self.instances[OTHER]
-        if any("is not in this Rucio any more" in reason for reason in cms.parked().values()):
-            cms.bridge.repair_drift(None, cms.now_ms)  # what needs an erased row waits for this (R7.6)
         for at in instances:
             at.bridge.update_grants([at.name, "atlas.shared"], at.now_ms)
             at.bridge.retry_parked(at.now_ms)
+        cms = self.instances[OTHER]
+        if any("is not in this Rucio any more" in reason for reason in cms.parked().values()):
+            cms.bridge.repair_drift(None, cms.now_ms)  # what needs an erased row waits for this (R7.6)
+            cms.bridge.retry_parked(cms.now_ms)
         settle_and_compare(instances)
         self._observer.now_ms = instances[0].now_ms
         self._observer.fetch(instances[0])
