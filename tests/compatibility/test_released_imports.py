@@ -1,4 +1,4 @@
-"""Tests that the present code repeats an import of records that the last release has made."""
+"""Tests that the present code repeats an import of records that 0.7.0 has made."""
 
 from __future__ import annotations
 
@@ -28,13 +28,12 @@ RECORDS = [
     record(4, "root://eos.example.org/eos/one-slash", "http://eos.example.org//eos/two;slashes"),
     record(5, "root://eos.example.org//bare", "http://eos.example.org/bare", checksum=None),
     *(record(n, f"root://s{n}.example.org//sha", checksum="sha256:aa") for n in (6, 7)),
-    *(record(n, f"root://s{n}.example.org//unknown", checksum=None) for n in (8, 9)),
     record(10, "root://disk.example.org//beside/b"),
 ]
 FOLDERS = ("--rse=MORE", "--storage=root://eos.example.org//eos/more/", "--storage=http://www.example.org/more/")
 
 
-def test_repeating_an_import_of_the_last_release_changes_and_signs_nothing(
+def test_repeating_an_import_of_0_7_changes_and_signs_nothing(
     postgres_server, rucio_on_postgres, tmp_path
 ):
     def imported(records, *options, codes=(0,)):
@@ -48,10 +47,11 @@ def test_repeating_an_import_of_the_last_release_changes_and_signs_nothing(
 
     more = [record(20, "root://eos.example.org//eos/more/m")]
     wrongly_joined = [record(n, f"root://s{n}.example.org//wrong", checksum=f"sha256:{n}") for n in (30, 31)]
+    perhaps_joined = [record(n, f"root://s{n}.example.org//unknown", checksum=None) for n in (8, 9)]
     with mixed(postgres_server, rucio_on_postgres, tmp_path, [RELEASE_0_7]) as (site,):
         site.serve()
         storage.add_rse(site, storage.protocol("root", hostname="disk.example.org", port=1094, prefix="//site/"))
-        assert {*imported(RECORDS + wrongly_joined), *imported(more, *FOLDERS)} == {"created"}
+        assert {*imported(RECORDS + wrongly_joined + perhaps_joined), *imported(more, *FOLDERS)} == {"created"}
         with storage.changing(site, "MORE") as its:
             rse.add_protocol(parameter=storage.protocol("davs", 3), **its)
             data = {"impl": "rucio.rse.protocols.gfal.Default"}
@@ -64,4 +64,5 @@ def test_repeating_an_import_of_the_last_release_changes_and_signs_nothing(
 
         assert {*imported(RECORDS), *imported(more, *FOLDERS)} == {"unchanged"}
         assert imported(wrongly_joined, codes=(4,)) == ["unchanged", "refused"]
+        assert imported(perhaps_joined, codes=(4,)) == ["unchanged", "unchanged"]
         assert rows() == before
