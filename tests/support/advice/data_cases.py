@@ -369,7 +369,7 @@ def imported_rucio(bed):
 @cures("expiring", is_slow=True)
 def lifetimes_of_a_record(bed):
     data = bed.published()
-    rule_id = bed.atlas.add_rule(data.scope, data.name)
+    rule_id = bed.atlas.storage.protect(data.name, scope=data.scope)
     with bed.atlas.session() as session:
         core_rule.update_rule(rule_id, {"lifetime": 86400}, session=session)
     bed.advice(bed.atlas, "expiring", rule_id).paste("rucio rule update")
