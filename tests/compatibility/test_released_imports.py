@@ -33,9 +33,7 @@ RECORDS = [
 FOLDERS = ("--rse=MORE", "--storage=root://eos.example.org//eos/more/", "--storage=http://www.example.org/more/")
 
 
-def test_repeating_an_import_of_0_7_changes_and_signs_nothing(
-    postgres_server, rucio_on_postgres, tmp_path
-):
+def test_repeating_an_import_of_0_7_changes_and_signs_nothing(postgres_server, rucio_on_postgres, tmp_path):
     def imported(records, *options, codes=(0,)):
         (path := tmp_path / "records.json").write_text(json.dumps(records))
         words = ("import", "records", str(path), "--scope=atlas.open", "--publish", "--json", *options)
