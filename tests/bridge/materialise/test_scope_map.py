@@ -11,13 +11,18 @@ from rucio.common.types import InternalScope
 from rucio.core.scope import add_scope
 from rucio.db.sqla.constants import OpenDataDIDState
 
+from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Did, Identity
 from nsync.core.namespace.ops import Assert, Retract
 from nsync.errors import ConfigError
+from nsync.store import withheld
+from tests.support.bridge import foreign_links
+from tests.support.bridge.curating import withheld_at
 from tests.support.bridge.drift import diff, repair_all
 from tests.support.bridge.scope_map import MAPPED, check_mapped_scope
 from tests.support.databases.instances import ROOT, Instance, everything, settle
+from tests.support.databases.polled import ask_for_audit
 from tests.support.fixed_keys import Writer
 
 
@@ -130,3 +135,42 @@ def test_nothing_in_a_private_scope_of_the_same_name_is_taken_for_the_remotes(in
         assert cms.bridge.peer_log.receive([segment.frame], "atlas").refusals == ()
         cms.work()
     assert (cms.query(rows), cms.query("SELECT * FROM contents")) == before
+
+
+@pytest.mark.parametrize(("name", "code"), [("d1", withheld.TWIN), ("other", withheld.NO_GRANT)])
+def test_a_private_scope_has_nothing_withheld_once_the_foreign_one_is_mapped(instances, name, code):
+    atlas, cms, _ = instances
+    for site, dataset in ((cms, "d1"), (atlas, name)):
+        site.add_scope("cms")
+        site.publish_dataset("cms", dataset)
+    settle([cms, atlas])
+    atlas.bridge.retry_parked(atlas.now_ms)
+    ask_for_audit(atlas)
+    settle([cms, atlas])
+    assert code in {row.code for row in withheld_at(atlas)}
+    signed = atlas.frames()
+
+    atlas.bridge.map_scopes({"cms": MAPPED})
+    atlas.bridge.retry_parked(atlas.now_ms)
+    settle([cms, atlas])
+    assert "d1" in atlas.names(MAPPED)
+    assert withheld_at(atlas) == []
+    assert atlas.frames() == signed
+
+
+def test_a_twin_that_is_older_than_a_grant_stays_listed_while_the_foreign_scope_is_mapped(instances):
+    atlas, cms, _ = instances
+    for site in (cms, atlas):
+        site.add_scope("cms")
+        site.publish_dataset("cms", "d1")
+    settle([cms, atlas])
+    foreign_links.grant(cms, "atlas", "cms", [*VERB_SETS["write"], *VERB_SETS["publish"]])
+    settle([cms, atlas])
+    assert {row.code for row in withheld_at(atlas) if row.fact == Did("cms", "d1")} == {
+        withheld.TWIN,
+        withheld.BEFORE_GRANT,
+    }
+    before_grant = {row for row in withheld_at(atlas) if row.code == withheld.BEFORE_GRANT}
+
+    atlas.bridge.map_scopes({"cms": MAPPED})
+    assert set(withheld_at(atlas)) == before_grant
