@@ -18,7 +18,7 @@ from rucio.core.rse import add_rse, add_rse_attribute, get_rse_id
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from rucio.rse.translation import RSEDeterministicTranslation
 
-from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.keys import Attribute, Did, Identity
 from nsync.core.namespace.ops import Assert, Retract, encode_op, is_sheet
 from nsync.core.namespace.sheets import encode_sheet, make_sheet
 from nsync.rucio_access.host.naming_rules import accepts_names, name_problem
@@ -384,6 +384,16 @@ def test_what_a_changeset_says_beside_a_sheet_takes_effect(federation: list[Inst
     atlas.bridge.publish_ops([sheet, *map(encode_op, beside)], atlas.now_ms)
     settle(federation)
     assert sorted(cms.query("SELECT name, datatype FROM dids WHERE scope = 'atlas'")) == [("f1", "RAW"), ("f3", None)]
+
+
+def test_what_a_changeset_says_before_a_sheet_is_the_first_content(federation: list[Instance]) -> None:
+    """A program on 0.7.0 has signed this."""
+    atlas, cms, _ = federation
+    before = [Assert(Did("atlas", "f1"), Identity("F", 2, b"1234", None))]
+    sheet = encode_sheet(make_sheet("atlas", [], [], ["f1", "f2"], {"bytes": (1,), "adler32": (b"1234",)}))
+    atlas.bridge.publish_ops([encode_op(before), sheet], atlas.now_ms)
+    settle(federation)
+    assert sorted(cms.query("SELECT name, bytes FROM dids WHERE scope = 'atlas'")) == [("f1", 2), ("f2", 1)]
 
 
 # ---- what does not fit

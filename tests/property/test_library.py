@@ -316,6 +316,15 @@ def test_another_close_accepts_a_late_attachment_that_is_repeated(calls):
         assert [str(child) for child, _ in home.namespace.content(C[1])] == [D[0]]
 
 
+def outcome(namespace, said):
+    """Publishes. Returns what is shown, what has conflicts, and what the program is told."""
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        namespace.publish(said)
+    told = sorted(reason for warning in caught for reason in warning.message.reasons)
+    return shown(namespace), {fact for fact, _ in namespace.conflicts()}, told
+
+
 @given(st.lists(plain, max_size=3), st.lists(plain, max_size=6))
 @example([nsync.close("atlas.o:d")], [])
 @example(
@@ -327,6 +336,9 @@ def test_another_close_accepts_a_late_attachment_that_is_repeated(calls):
         nsync.attach("atlas.o:d", "atlas.o:g"),
     ],
 )
+@example([nsync.file(FILES[0], 2)], [])
+@example([nsync.file(FILES[0], 2)], [nsync.replica(FILES[0], "DISK", "a")])
+@example([nsync.replica_state(FILES[0], "DISK", "bad")], [])
 @settings(max_examples=times(3, 200))
 def test_one_changeset_with_sheets_shows_what_single_statements_show(before, after):
     said = [DISK, nsync.dataset("atlas.o:d"), *before, many_files("atlas.o:d", 1), *after]
@@ -335,7 +347,6 @@ def test_one_changeset_with_sheets_shows_what_single_statements_show(before, aft
         Namespace.open("sqlite://", CHARTER, KEYS["atlas"]) as single,
     ):
         statements = [statement for item in said for statement in (item if isinstance(item, list) else [item])]
-        publish(packed, said)
+        with_sheets = outcome(packed, said)
         with patch.object(packing._Stretch, "take", return_value=False):
-            publish(single, statements)
-        assert shown(packed) == shown(single)
+            assert with_sheets == outcome(single, statements)

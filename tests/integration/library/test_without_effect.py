@@ -47,6 +47,19 @@ def test_the_rest_of_a_call_can_end_the_obstacle(atlas, case):
     assert effect(atlas)
 
 
+@pytest.mark.parametrize("count", [1, 9], ids=["single statements", "a sheet"])
+@pytest.mark.parametrize("paths", [[], ["a", "b"]], ids=["one path", "three paths"])
+def test_other_content_within_one_call_is_left_out_with_its_replicas(atlas, count, paths):
+    atlas.publish(release())
+    files = [(file(name, 1), replica(name, "DISK")) for name in [NEW, *(f"{NEW}{n}" for n in range(1, count))]]
+    said = [file(NEW, 2), files, [replica(NEW, "DISK", path) for path in paths]]
+    with pytest.raises(nsync.NoEffect, match="never change"):
+        atlas.publish(said, strict=True)
+    with pytest.warns(NoEffectWarning, match=f"Without effect: {NEW}: .* replica of {NEW} "):
+        atlas.publish(said)
+    assert (atlas[NEW].identity.size, atlas.urls(NEW), atlas.conflicts()) == (2, [], [])
+
+
 def test_a_void_statement_is_not_in_the_log(atlas):
     quietly(atlas, dataset("cms:secret"), nsync.grant("cms", "lhcb", "read"), dataset(D))
     assert atlas.progress().applied == 1
