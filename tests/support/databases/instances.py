@@ -138,14 +138,14 @@ class Instance:
             self.now_ms += 1000
             worked = self.bridge.work(self.now_ms)
             if worked.idle:
-                if not (waits_left and self._waits_for_autovacuum()):
+                if not (waits_left and self.waits_for_autovacuum()):
                     return done
                 waits_left -= 1
                 self.now_ms -= 1000
                 time.sleep(0.05)
             done += len(worked.applied)
 
-    def _waits_for_autovacuum(self) -> bool:
+    def waits_for_autovacuum(self) -> bool:
         """Tells whether an audit waits, and not for a transaction of the test. It asks past
         SQLAlchemy, whose statements some tests count."""
         if self.engine.dialect.name != "postgresql":

@@ -5,6 +5,8 @@ They use the real time, because polling compares it with the times that Rucio wr
 
 from __future__ import annotations
 
+import time
+
 from nsync.clocks import wall_ms
 from nsync.rucio_bridge.bridge import Bridge, WorkReport
 from nsync.rucio_bridge.capture import audit, triggers
@@ -43,8 +45,12 @@ def stop_polling(instance: Instance) -> None:
 def work(instance: Instance, later_s: float = 0) -> list[WorkReport]:
     """Does all work of the bridge, as if it were `later_s` later. Returns what was done."""
     done: list[WorkReport] = []
-    while not (worked := instance.bridge.work(wall_ms() + int(later_s * 1000))).idle:
-        done.append(worked)
+    for _ in range(100):
+        while not (worked := instance.bridge.work(wall_ms() + int(later_s * 1000))).idle:
+            done.append(worked)
+        if not instance.waits_for_autovacuum():
+            break
+        time.sleep(0.05)
     return done
 
 
