@@ -226,6 +226,15 @@ def test_a_known_history(history: list[list[Step]], federation: list[Instance]) 
     play(history, federation)
 
 
+@pytest.mark.parametrize("is_polled", [False, True])
+def test_a_later_replica_without_a_single_path_is_told_before_the_node_is_idle(
+    federation: list[Instance], is_polled: bool
+) -> None:
+    two_algorithms = new(protocol("davs"), protocol("cache", 2), folder="kept")
+    play([two_algorithms, [("copy", "SE", ["d.f2"], None)]], federation, is_polled)
+    assert "atlas:d.f2 has no path there" in unshared(federation[0])["SE"]
+
+
 def test_a_root_address_that_would_lose_a_slash_is_withheld_until_its_prefix_has_it(federation: list[Instance]) -> None:
     atlas, cms = federation[:2]
     play([new(protocol("root"), folder="/kept", deterministic=False)], federation)
