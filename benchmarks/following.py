@@ -63,7 +63,7 @@ def _run(directory: Path, way: str, n: int, own_files: int) -> Any:
         site = PlainRucio(home, rucio_url, VO)
         with site.running():
             site.ask("build", VO)
-        _add_own_files(rucio_url, own_files)
+        _add_own_files(rucio_url, VO, own_files)
         if way == "follow":
             with _atlas(home) as atlas, _sidecar(sidecar_url) as sidecar:
                 atlas.publish(nsync.rse("DISK", PREFIX), _dataset("small", SMALL_FILES), _dataset("large", n))
@@ -72,22 +72,28 @@ def _run(directory: Path, way: str, n: int, own_files: int) -> Any:
         return memory.in_own_process(__name__, *arguments, environment=site.environment)
 
 
-def _add_own_files(rucio_url: str, count: int) -> None:
+def _add_own_files(rucio_url: str, vo: str, count: int) -> None:
     """Gives the site a dataset with replicas. Without statistics, PostgreSQL 15 reads a whole scope
     to find a list of names in it."""
     engine = create_engine(rucio_url)
     with engine.begin() as connection:
         for statement in (
-            "INSERT INTO dids (scope, name, account, did_type, created_at, updated_at)"
-            " SELECT s.scope, 'own.' || i, s.account, CAST(CASE i WHEN 0 THEN 'D' ELSE 'F' END AS \"DIDS_TYPE_CHK\"),"
-            f" now(), now() FROM (SELECT * FROM scopes LIMIT 1) s, generate_series(0, {count}) i",
+            "INSERT INTO scopes (scope, account, status, is_default, created_at, updated_at)"
+            f" VALUES ('own@{vo}', 'root@{vo}', 'O', false, now(), now())",
+            "INSERT INTO rses (id, rse, vo, rse_type, deterministic, volatile, staging_area, availability_read,"
+            " availability_write, availability_delete, deleted, created_at, updated_at) VALUES (gen_random_uuid(),"
+            f" 'OWN', '{vo}', 'DISK', true, false, false, true, true, true, false, now(), now())",
+            "INSERT INTO dids (scope, name, account, did_type, availability, monotonic, obsolete, suppressed,"
+            " created_at, updated_at)"
+            " SELECT scope, 'own.' || i, account, CAST(CASE i WHEN 0 THEN 'D' ELSE 'F' END AS \"DIDS_TYPE_CHK\"),"
+            f" 'A', false, false, false, now(), now() FROM scopes, generate_series(0, {count}) i",
             "INSERT INTO contents (scope, name, child_scope, child_name, did_type, child_type, created_at, updated_at)"
             " SELECT scope, 'own.0', scope, name, 'D', 'F', now(), now() FROM dids WHERE did_type = 'F'",
-            "INSERT INTO replicas (scope, name, rse_id, state, created_at, updated_at)"
-            " SELECT scope, name, (SELECT id FROM rses LIMIT 1), 'A', now(), now() FROM dids WHERE did_type = 'F'",
-            "ANALYZE dids, contents, replicas",
+            "INSERT INTO replicas (scope, name, rse_id, bytes, state, created_at, updated_at)"
+            " SELECT scope, name, (SELECT id FROM rses), 1, 'A', now(), now() FROM dids WHERE did_type = 'F'",
         ):
-            connection.exec_driver_sql(statement)
+            assert connection.exec_driver_sql(statement).rowcount, statement
+        connection.exec_driver_sql("ANALYZE dids, contents, replicas")
     engine.dispose()
 
 
