@@ -1,1 +1,0 @@
-"""Keeps a released import path (docs/compatibility.md)."""
