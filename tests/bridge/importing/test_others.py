@@ -45,6 +45,17 @@ def test_what_a_curator_has_added_or_changed_stays(site: ImportSite) -> None:
     assert site.write(new) == ["refused reopened"]
 
 
+def test_a_source_lifts_only_the_suspensions_that_its_import_has_made(site: ImportSite) -> None:
+    def write(state: str) -> None:
+        site.write(*(site.dataset(name, opendata=OpenDataValues(state)) for name in ("by_source", "by_curator")))
+
+    write(fields.PUBLIC)
+    set_open_data(site.home, site.did("by_curator"), state=OpenDataDIDState.SUSPENDED)
+    write(fields.SUSPENDED)
+    write(fields.PUBLIC)
+    assert site.column(site.home, "dids_opendata", "state") == {"by_source": "P", "by_curator": "S"}
+
+
 def test_the_dids_of_others_are_never_taken_over(site: ImportSite) -> None:
     at = site.home
     site.write(site.dataset("theirs"), source="other")

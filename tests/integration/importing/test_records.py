@@ -223,6 +223,7 @@ def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
     assert said.count("is refused, and only set to SUSPENDED") == 2
     assert states() == {"SUSPENDED"}
     assert "record-60  stays SUSPENDED" in imported(atlas, records, "--publish")
+    assert "record-60  stays SUSPENDED" in imported(atlas, records[0], "--publish")
     assert states() == {"SUSPENDED"}
     assert "2 changed" in imported(atlas, records, "--republish")
     assert states() == {"PUBLIC"}

@@ -67,8 +67,6 @@ class _Input(NamedTuple):
     recid: str
     record: Mapping[str, Any]
     before: EarlierImport
-    is_alone: bool
-    """Tells whether the call names this record and no other."""
 
 
 class _Prepared(NamedTuple):
@@ -108,7 +106,6 @@ class RecordImport:
     def __init__(self, paths: Sequence[Path], options: RecordOptions, dialogue: Dialogue) -> None:
         self.files = reading.files_in(paths, without=options.index_folder)
         self.files_read = 0
-        self._is_one_file = len(self.files) == 1 and not any(path.is_dir() for path in paths)
         settings = config.read_public()
         self._database = RucioDatabase(get_engine(), settings.charter, settings.me)
         self._options, self._dialogue = options, dialogue
@@ -187,14 +184,11 @@ class RecordImport:
                         by_recid[recid] = record
                 except BadRecord as error:
                     yield _Refusal(path, recid, str(error) if recid else f"record number {number} in it: {error}")
-            is_alone = self._is_one_file and len(records) == 1
             for recids in chunks(by_recid, BATCH_RECORDS):
                 with self._database.quick_read() as tx:
                     earlier_by_did = earlier.earlier_imports(tx, list(map(self._did, recids)))
                 for recid in recids:
-                    yield _Input(
-                        path, recid, by_recid[recid], earlier_by_did.get(self._did(recid), EarlierImport()), is_alone
-                    )
+                    yield _Input(path, recid, by_recid[recid], earlier_by_did.get(self._did(recid), EarlierImport()))
             self.files_read += 1
 
     def _did(self, recid: str) -> Did:
@@ -270,10 +264,10 @@ class RecordImport:
 
     def _stays_suspended(self, read: _Input) -> bool:
         """Tells whether a SUSPENDED record stays so although the import publishes. It becomes
-        PUBLIC again only with --republish, or if it is imported alone; that is noted."""
+        PUBLIC again only with --republish, whose use is noted."""
         if self._options.state != fields.PUBLIC or read.before.state != fields.SUSPENDED:
             return False
-        if self._options.republishes or read.is_alone:
+        if self._options.republishes:
             self._has_republished = True
             return False
         return True

@@ -10,6 +10,9 @@ ask for now.
 
 So a second import changes nothing, even if two items disagree.
 
+A value that was set here becomes the item's once its source agrees. A suspension does so only for
+records, which need --republish to lift it: another Rucio would lift it without anybody's word.
+
 A sidecar has no users. There, a value that no item remembers has come back after a restore, and
 follows the source. Only another open-data state stays, since the operator may have set it.
 """
@@ -23,6 +26,7 @@ from nsync.core.namespace import fields
 from nsync.importing.writer.desired_state import KEEP_STATE, MADE, Values
 from nsync.importing.writer.items import DRAFT
 from nsync.importing.writer.parts import ImportedPart
+from nsync.importing.writer.rses import RECORDS
 
 
 class MergedValues(NamedTuple):
@@ -60,6 +64,9 @@ def merged(
             is_pinned = _is_pinned(in_row, outside, parts, source)
             target = in_row if is_pinned else _chosen(in_row, written, asked, outside)
             stated = asked
+        elif key == fields.OPENDATA and in_row == fields.SUSPENDED and source != RECORDS:
+            target = in_row
+            stated = {item: written[item] for item in asked if item in written}
         else:
             target = in_row
             stated = _stated_beside_local_value(in_row, written, asked)
