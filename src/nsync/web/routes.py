@@ -11,7 +11,7 @@ from rucio.common.exception import DatabaseException
 from rucio.web.rest.flaskapi.v1.common import response_headers
 from sqlalchemy.exc import SQLAlchemyError
 
-from nsync.web import did_paths, granted_scopes, listing_cache, malformed, rucio_calls, storage_credentials
+from nsync.web import did_paths, documents, granted_scopes, listing_cache, malformed, rucio_calls, storage_credentials
 from nsync.web.guests import login, permission, request_filter
 from nsync.web.limits import turns
 from nsync.web.public import routes as public
@@ -42,6 +42,7 @@ def hook_into_rucio() -> None:
     permission.guard(DEFAULT_VO)
     did_paths.tell_rucio()
     granted_scopes.guard()
+    documents.guard()
     storage_credentials.guard()
     malformed.watch_databases()
 

@@ -172,10 +172,26 @@ def test_a_suspended_record_gets_its_true_names_back_from_its_folder(site, cms, 
     record = Record(site, cms, tmp_path)
     record.suspend()
     before = record_of(site.atlas, record.did)["meta"]
-    Client().update_opendata_did(scope=record.did.scope, name=record.did.name, meta={"title": record.title})
+    Client().update_opendata_did(
+        scope=record.did.scope, name=record.did.name, meta={"title": record.title, "_nsync": {}}
+    )
     restore_names(record, tmp_path / "data")
     assert record_of(site.atlas, record.did)["meta"] == before
     record.check()
+
+
+def test_a_document_from_rucios_client_keeps_the_true_names_of_the_files_that_are_there(site, cms, tmp_path):
+    record = Record(site, cms, tmp_path)
+
+    def replaced(title):
+        Client().update_opendata_did(scope=record.did.scope, name=record.did.name, meta={"title": title})
+        return record_of(site.atlas, record.did)["meta"]
+
+    before = record_of(site.atlas, record.did)["meta"]["_nsync"]
+    assert replaced("Corrected") == {"title": "Corrected", "_nsync": before}
+    (name,) = (name for name in before["paths"] if "salary" in name)
+    change(site.atlas, record.did, detach=[Did(record.did.scope, name)])
+    assert "salary" not in str(replaced("Cleaned"))
 
 
 def test_the_undo_advises_to_close_an_open_record_before_it_is_published(site, cms, tmp_path):
