@@ -1,4 +1,4 @@
-"""Writes ages, sizes and suggested names for people, in the same way everywhere."""
+"""Writes ages, sizes, foreign texts and suggested names for people, in the same way everywhere."""
 
 from __future__ import annotations
 
@@ -39,6 +39,19 @@ def counted(count: int, noun: str) -> str:
 def copies_of(count: int) -> str:
     """Returns a number of whole copies."""
     return {0: "no copy", 1: "1 copy"}.get(count, f"{count} copies")
+
+
+def printable(text: str) -> str:
+    """Returns a text that others have written, so that it cannot control a terminal or begin a new
+    line. Each unprintable character is replaced by its escape in Python, such as `\\x1b`."""
+    if text.isprintable():
+        return text
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+
+
+def one_line(text: str) -> str:
+    """Returns the words of a storage's message, without the control characters between them."""
+    return " ".join("".join(char if char.isprintable() else " " for char in text).split())
 
 
 def quoted(text: str) -> str:

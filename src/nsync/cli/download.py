@@ -24,9 +24,9 @@ from nsync.cli.output import fail, warn
 from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
 from nsync.client.download import Download, FileResult, results
 from nsync.client.download.download import PARALLEL, PARALLEL_MAX
-from nsync.client.reader import Reader, printable
+from nsync.client.reader import Reader
 from nsync.client.storage import retries
-from nsync.wording import counted, size
+from nsync.wording import counted, printable, size
 
 _COUNTED = {
     results.DONE: "fetched",

@@ -14,13 +14,14 @@ from nsync.cli import param_types
 from nsync.cli.options import examples, from_option, json_option, parts_option, suspended_option
 from nsync.cli.output import as_json, fail, stream_json, warn
 from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
-from nsync.client.reader import Reader, did_of, families, printable, why_unreadable
+from nsync.client.reader import Reader, did_of, families, why_unreadable
 from nsync.client.reader.reader import datasets_in
 from nsync.client.reader.shapes import Json
 from nsync.errors import some_of
 from nsync.records import root_files
 from nsync.records.pfn import address, scheme_of
 from nsync.records.true_names import paths_of
+from nsync.wording import printable
 
 SCHEMES = {
     "https": ("https",),

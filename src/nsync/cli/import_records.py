@@ -15,8 +15,7 @@ from nsync import exit_codes
 from nsync.cli import library, param_types, preview
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import AskingOnStderr, stream_json
-from nsync.client.reader.shapes import printable
-from nsync.wording import counted, size
+from nsync.wording import counted, printable, size
 
 if TYPE_CHECKING:
     from nsync.importing.records.record_import import RecordImport, RecordOutcome

@@ -19,8 +19,7 @@ from nsync import exit_codes
 from nsync.cli import library, param_types, preview
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import Terminal, as_json, warn
-from nsync.client.reader.shapes import printable
-from nsync.wording import counted
+from nsync.wording import counted, printable
 
 if TYPE_CHECKING:
     from nsync.importing.remote.remotes import RemoteImport, RemoteOptions

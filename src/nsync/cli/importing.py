@@ -12,8 +12,8 @@ from nsync.cli.import_records import records
 from nsync.cli.import_rucio import rucio
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import Terminal, as_json
-from nsync.client.reader.shapes import printable
 from nsync.clocks import wall_ms
+from nsync.wording import printable
 
 # ---- `nsync import source`: lists, approves and forgets the other Rucios that are imported.
 

@@ -14,7 +14,7 @@ from rich.progress import SpinnerColumn, TextColumn, TimeElapsedColumn
 from nsync import exit_codes
 from nsync.cli import library, progress
 from nsync.cli.output import stream_lists, warn
-from nsync.wording import counted, size
+from nsync.wording import counted, printable, size
 
 if TYPE_CHECKING:
     from nsync.importing.writer.previews import ImportPreview
@@ -115,7 +115,7 @@ def _print_list(title: str, lines: Iterable[str], most: int = LINES_MAX) -> None
     if first := list(islice(rest, most)):
         click.echo(f"\n{title}:")
     for line in first:  # users' values must not control the terminal
-        click.echo("  " + "".join(char if char.isprintable() else ascii(char)[1:-1] for char in line))
+        click.echo("  " + printable(line))
     _print_rest(sum(1 for _ in rest))
 
 

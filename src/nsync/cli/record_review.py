@@ -12,7 +12,7 @@ import click
 from nsync.cli.output import Terminal, warn
 from nsync.errors import ConfigError
 from nsync.records import forms
-from nsync.wording import counted, size
+from nsync.wording import counted, printable, size
 
 if TYPE_CHECKING:
     from nsync.client import UploadedRecord
@@ -104,14 +104,10 @@ def _warnings(record: UploadedRecord) -> Iterator[str]:
 
 def show_warnings(warnings: Iterable[str]) -> None:
     """Prints warnings without their control characters."""
-    from nsync.client.reader import printable
-
     for warning in warnings:
         warn(printable(warning))
 
 
 def _print(lines: Iterable[str]) -> None:
-    from nsync.client.reader import printable
-
     for line in lines:
         click.echo(printable(line), err=True)

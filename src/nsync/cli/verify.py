@@ -20,7 +20,7 @@ from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import Terminal, as_json
 from nsync.preservation.verify import request
 from nsync.preservation.verify.request import BadReplicaReport, VerifyReport, VerifyRequest, VerifyWatcher
-from nsync.wording import size
+from nsync.wording import printable, size
 
 CONTINUOUS_BYTES_PER_S = 50_000_000
 """The default rate of a continuous verification: 130 TB a month, which users hardly notice."""
@@ -236,7 +236,7 @@ class _Watcher(VerifyWatcher, Terminal):
 
     def found(self, bad: BadReplicaReport) -> None:
         if self._is_continuous:
-            self.note(_plain(str(bad)))
+            self.note(printable(str(bad)))
 
     def offer(self, question: str) -> Optional[bool]:
         self._bar.live.stop()
@@ -281,7 +281,7 @@ def _print(report: VerifyReport) -> None:
     if report.stopped:
         lines.append(f"stopped: {report.stopped}")
     lines.append(_summary(report))
-    click.echo("\n".join(map(_plain, lines)))
+    click.echo("\n".join(map(printable, lines)))
 
 
 def _summary(report: VerifyReport) -> str:
@@ -300,8 +300,3 @@ def _summary(report: VerifyReport) -> str:
         return f"{verified}: {outcome}"
     how = "by the storage's checksums and one byte of each (--read reads all)" if report.by_checksum else "by reading"
     return f"{verified} ({size(report.bytes)}) {how}: {outcome}"
-
-
-def _plain(text: str) -> str:
-    """Returns a text without the control characters that a name or a storage's answer may have."""
-    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)

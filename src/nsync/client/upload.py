@@ -18,6 +18,7 @@ from functools import partial
 from itertools import groupby
 from typing import Any, Callable, NamedTuple, Optional
 
+from more_itertools import chunked
 from rucio.common.exception import FileReplicaAlreadyExists, InputValidationError, RucioException
 from rucio.rse import rsemanager
 from rucio.rse.protocols import webdav
@@ -168,7 +169,7 @@ def _in_parts(work: Callable[[Sequence[int]], None], indexes: Sequence[int]) -> 
 def _in_threads(work: Callable[[Sequence[int]], None], indexes: Sequence[int], size: int, threads: int) -> None:
     """Does the work in parts of `size`. After an error or Ctrl-C, it begins no further part."""
     with ThreadPoolExecutor(threads) as pool:
-        list(pool.map(work, [indexes[start : start + size] for start in range(0, len(indexes), size)]))
+        list(pool.map(work, chunked(indexes, size)))
 
 
 def _with_source(file: File, path: str) -> File:

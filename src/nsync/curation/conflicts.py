@@ -14,6 +14,7 @@ from functools import cached_property
 from itertools import chain, islice
 from typing import Any, NamedTuple, Optional
 
+from more_itertools import chunked
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
@@ -269,7 +270,7 @@ class Unresolved:
         facts that do not fit come first."""
         facts = self.facts() if most is None else islice(chain(self.facts(True), self.facts(False)), most)
         rows = Rows(self._tx.session, self.instance)
-        while part := list(islice(facts, PART_FACTS)):
+        for part in chunked(facts, PART_FACTS):
             wanted = [parked_fact.fact for parked_fact in part]
             with scope_names.in_effect(self._tx.connection):
                 here, shown = rows.read(wanted), self._tx.catalogue.entries(wanted)

@@ -30,7 +30,7 @@ from nsync.store.migrations import rights
 from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import retried, writing
 from nsync.store.withheld import CONFIRMED, WITHDRAWN, Withheld
-from nsync.wording import counted
+from nsync.wording import counted, printable
 
 _FOR_A_DBA = """\
 -- Run this on the database {database}, as the role that owns Rucio's tables in the schema {schema}. The role of
@@ -145,7 +145,7 @@ def allow_metadata(pattern: str, dialogue: Dialogue) -> Leaving:
     )
     for key in leaving.keys:  # users' values must not control the terminal
         line = f"{key.key} ({key.kind}, {counted(key.dids, 'DID')}): {key.sample} in {key.sample_did}"
-        dialogue.note("  " + "".join(char if char.isprintable() else ascii(char)[1:-1] for char in line))
+        dialogue.note("  " + printable(line))
     if not leaving.is_all:
         dialogue.warn("the node has not published all changes yet, so further DIDs with such values may be shared")
     values = counted(sum(key.dids for key in leaving.keys), "value")

@@ -8,9 +8,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cache
-from itertools import islice
 from typing import Any, NamedTuple, Optional, TypeVar
 
+from more_itertools import chunked
 from rucio.common.exception import RucioException
 from rucio.common.types import InternalAccount, InternalScope
 from rucio.db.sqla.models import DataIdentifier, DataIdentifierAssociation
@@ -226,9 +226,7 @@ def child_of(row: Any) -> Did:
 
 def pages(items: Iterable[T]) -> Iterator[list[T]]:
     """Yields `items` in lists that one query can name."""
-    remaining = iter(items)
-    while page := list(islice(remaining, PAGE_DIDS)):
-        yield page
+    return chunked(items, PAGE_DIDS)
 
 
 def at(model: Any, key: dict[str, Any]) -> list[Any]:

@@ -13,6 +13,7 @@ from enum import Enum
 from hashlib import sha256
 from typing import NamedTuple, Optional
 
+from more_itertools import sliced
 from rucio.db.sqla.models import Config
 from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
@@ -219,8 +220,8 @@ class State:
         """Passes the memory of `foreign.connect_rses` through `connect`. It takes several rows."""
         stored = self._stored_connections = self._rows(self._connection_section)
         memory = connect("".join(stored[key] for key in sorted(stored)) or None) or ""
-        starts = range(0, len(memory), VALUE_CHARS_MAX)
-        self._connections = {f"{start:09}": memory[start : start + VALUE_CHARS_MAX] for start in starts}
+        parts = sliced(memory, VALUE_CHARS_MAX)
+        self._connections = {f"{index * VALUE_CHARS_MAX:09}": part for index, part in enumerate(parts)}
 
     def save(self) -> None:
         """Writes what has changed."""

@@ -6,8 +6,9 @@ import asyncio
 import time
 from collections.abc import Iterator
 from functools import partial
-from itertools import islice
 from typing import Optional
+
+from more_itertools import chunked
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
@@ -55,7 +56,7 @@ class Change:
         """Yields each changed DID once, and reads no more than the next part needs."""
         seen = FactSet()
         for dids in self._pieces(new_files_too):
-            while some := list(islice(dids, reading.PAGE_DIDS)):
+            for some in chunked(dids, reading.PAGE_DIDS):
                 yield seen.add_new(some)
 
     def _pieces(self, new_files_too: bool) -> Iterator[Iterator[Did]]:

@@ -32,6 +32,7 @@ from nsync.store import comparisons, schema, withheld
 from nsync.store.comparisons import Verdict
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.long_keys import key_in
+from nsync.wording import printable
 
 
 class Overview(NamedTuple):
@@ -312,6 +313,4 @@ def _case_of_problem(problem: Problem) -> Case:
 def _case(key: Key, lines: Sequence[tuple[str, str]]) -> Case:
     fact = fact_of(key)
     subject = subject_of(key)[: withheld.NAME_CHARS_MAX]
-    return Case(
-        subject if subject.isprintable() else ascii(subject), lines, isinstance(fact, Did) or bool(ends_of(fact))
-    )
+    return Case(printable(subject), lines, isinstance(fact, Did) or bool(ends_of(fact)))

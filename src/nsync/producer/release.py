@@ -21,6 +21,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
+from more_itertools import chunked
+
 from nsync.errors import NsyncError
 from nsync.producer import profiles
 from nsync.producer.profiles import PROFILES, Release
@@ -203,7 +205,7 @@ def _make_dataset(client: Client, order: ReleaseOrder, release: Release) -> Made
     attached = {child["name"] for child in client.list_content(scope, dataset)}
     missing = [(number, name) for number, name in enumerate(release.files, 1) if name not in attached]
     size = 0
-    for part in _parts(missing):
+    for part in chunked(missing, FILES_A_CALL):
         size += _add_files(client, order, release, rse, part)
     with suppress(DuplicateRule):
         client.add_replication_rule([{"scope": scope, "name": dataset}], 1, rse)
@@ -219,11 +221,6 @@ def _open_data_rse(client: Client) -> str:
         if client.get_rse(rse["rse"])["availability_write"]:
             return str(rse["rse"])
     raise RSENotFound(f"no RSE with {OPEN_DATA} can be written; set the attribute at the RSE that is to hold open data")
-
-
-def _parts(missing: list[tuple[int, str]]) -> Iterator[list[tuple[int, str]]]:
-    for start in range(0, len(missing), FILES_A_CALL):
-        yield missing[start : start + FILES_A_CALL]
 
 
 def _add_files(client: Client, order: ReleaseOrder, release: Release, rse: str, part: Sequence[tuple[int, str]]) -> int:

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
+from more_itertools import chunked
+
 FILES_AT_ONCE = 1000
 """Limits the files of one request, as Rucio's schema does."""
 
@@ -57,8 +59,7 @@ class ReplicaLister:
     def join(self, files: Sequence[FileInRucio]) -> Iterator[_Json]:
         """Yields each file with its replicas, in the form of the public routes. The replicas of the
         user's own instance come first."""
-        for start in range(0, len(files), FILES_AT_ONCE):
-            part = [file._asdict() for file in files[start : start + FILES_AT_ONCE]]
+        for part in chunked((file._asdict() for file in files), FILES_AT_ONCE):
             available = self._ask(part, ignore_availability=False)
             readable = {did: self._best_first(line) for did, line in available.items()}
             # Only to learn why a file cannot be read.

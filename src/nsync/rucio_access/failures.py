@@ -17,6 +17,7 @@ from nsync.errors import CharterChanged, DamagedSegment, NsyncError, work_of
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql import direct, watch
 from nsync.store.sql.transactions import StaleSnapshot, TooManyConflicts, is_conflict, is_lock_timeout
+from nsync.wording import printable
 
 REASON_CHARS_MAX = 500
 """How much of the text of an error goes into a reason."""
@@ -82,8 +83,7 @@ def is_in_use(error: Exception) -> bool:
 def first_line(error: BaseException) -> str:
     """Returns the first line of the text of an error. The others hold values, such as the time."""
     cause = error.orig if isinstance(error, exc.DBAPIError) else error
-    text = str(cause).partition("\n")[0][:REASON_CHARS_MAX]
-    return text if text.isprintable() else ascii(text)
+    return printable(str(cause).partition("\n")[0][:REASON_CHARS_MAX])
 
 
 def plain_line(error: BaseException) -> str:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Optional
 
+from more_itertools import sliced
 from sqlalchemy import select
 
 from nsync.rucio_access import failures
@@ -214,10 +215,9 @@ class _Rehearsal:
         """Yields the ops of a changeset in pages."""
         op, connection = schema.op.c, self._tx.connection
         query = select(op.raw).where(op.branch == changeset.branch).order_by(op.seq)
-        for first in range(changeset.first, changeset.last + 1, PAGE_OPS):
-            last = min(first + PAGE_OPS - 1, changeset.last)
+        for seqs in sliced(range(changeset.first, changeset.last + 1), PAGE_OPS):
             with using_indexes(connection):
-                ops = connection.execute(query.where(op.seq.between(first, last))).scalars().all()
+                ops = connection.execute(query.where(op.seq.between(seqs[0], seqs[-1]))).scalars().all()
             yield ops
 
     def _parked(self) -> set[tuple[str, str]]:

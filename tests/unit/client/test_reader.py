@@ -141,7 +141,7 @@ FAULTS = {
     "sent a truncated answer": Said(body=b"{}", cut_at=1),
     "refuses with 403: the routes are off": refusal(403, "AccessDenied", "the routes are off"),
     "has no public routes": Said(404, b"<html>"),
-    "fails with 500: ?[2J": refusal(500, "RucioException", "\x1b[2J"),
+    r"fails with 500: \x1b[2J": refusal(500, "RucioException", "\x1b[2J"),
     "answers with a web page": Said(body=b"<html>Log in</html>"),
     "does not answer with JSON": Said(body=b"[" * 100_000),
     "answers with JSON that is not nsync's": Said(body={"files": [{"scope": 1}], "instances": 3}),

@@ -13,10 +13,11 @@ from tempfile import TemporaryFile
 from typing import NamedTuple, Optional
 
 from nsync.client.local_names import WantedFile, local_paths
-from nsync.client.reader import DataNotFound, Reader, did_of, families, printable
+from nsync.client.reader import DataNotFound, Reader, did_of, families
 from nsync.client.reader.shapes import Json
 from nsync.errors import some_of
 from nsync.records.true_names import paths_of
+from nsync.wording import printable
 
 log = logging.getLogger("nsync.client")
 

@@ -16,12 +16,13 @@ from nsync.client.download.results import FileResult, NotFetched
 from nsync.client.download.sources import ReplicaSources, ReplicaWay
 from nsync.client.download.speeds import FILE_BYTES_MIN, ReplicaSlow, RseSpeeds
 from nsync.client.local_names import PART
-from nsync.client.reader import did_of, printable, why_unreadable
+from nsync.client.reader import did_of, why_unreadable
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import ReplicaFailed, StorageDown
 from nsync.client.storage.failures import ServerError
 from nsync.client.storage.retries import Retries, RsePfn
 from nsync.errors import NsyncError, some_of
+from nsync.wording import printable
 
 log = logging.getLogger("nsync.client")
 

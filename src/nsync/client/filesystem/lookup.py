@@ -29,13 +29,14 @@ from typing import NamedTuple, Optional, TypeVar, Union
 from nsync.client.reader import DataNotFound, Reader, WrongRequest, check_suspension, did_of, wanted, why_unreadable
 from nsync.client.reader.errors import DataRetracted, InvalidName, MembersBehind
 from nsync.client.reader.families import remarks_on
-from nsync.client.reader.shapes import Json, printable
+from nsync.client.reader.shapes import Json
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.errors import TransportError
 from nsync.records import tree_paths
 from nsync.records.replica_lists import FILES_AT_ONCE
 from nsync.records.tree_paths import FileTree, TreePath
 from nsync.records.true_names import composed, paths_of
+from nsync.wording import printable
 
 FRESH_S = 600
 """Limits how long an answer is used. After it, a suspension or a new replica shows."""

@@ -14,11 +14,12 @@ from contextlib import closing, suppress
 from typing import IO
 
 from nsync.client.filesystem.lookup import KnownFile
-from nsync.client.reader import DataNotFound, printable
+from nsync.client.reader import DataNotFound
 from nsync.client.storage import ReplicaFailed, StorageClient
 from nsync.client.storage.ranges import ByteRange, WantedRanges
 from nsync.client.storage.retries import RsePfn
 from nsync.errors import TransportError
+from nsync.wording import printable
 
 NOTES_MAX = 10_000
 """Limits the replicas and the files of which something is remembered."""

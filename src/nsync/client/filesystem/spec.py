@@ -29,13 +29,14 @@ from fsspec.utils import glob_translate, isfilelike, stringify_path
 from nsync.client.filesystem.lookup import Known, KnownDirectory, KnownFile, PathLookup, tree_info
 from nsync.client.filesystem.ranges import RangeReader
 from nsync.client.local_names import folded, unfit_parts
-from nsync.client.reader import DataNotFound, DataSuspended, Reader, WrongRequest, printable
+from nsync.client.reader import DataNotFound, DataSuspended, Reader, WrongRequest
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import Retries, StorageClient
 from nsync.client.storage.ranges import ByteRange
 from nsync.errors import ProtocolError, TransportError
 from nsync.records import tree_paths
 from nsync.records.true_names import composed
+from nsync.wording import printable
 
 FILES_AT_ONCE = 8
 """Limits the files that one call reads at a time. A browser asks a server for six."""

@@ -15,7 +15,7 @@ errors      defines what a reader raises
 
 from nsync.client.reader.errors import DataNotFound, DataSuspended, WrongRequest
 from nsync.client.reader.reader import Reader, why_unreadable
-from nsync.client.reader.shapes import did_of, printable
+from nsync.client.reader.shapes import did_of
 from nsync.client.reader.suspensions import check_suspension, suspension
 
 __all__ = [
@@ -25,7 +25,6 @@ __all__ = [
     "WrongRequest",
     "check_suspension",
     "did_of",
-    "printable",
     "suspension",
     "why_unreadable",
 ]

@@ -1,7 +1,8 @@
 """Defines what a `Reader` raises beside `TransportError`, which says to try again later."""
 
-from nsync.client.reader.shapes import Json, did_of, printable
+from nsync.client.reader.shapes import Json, did_of
 from nsync.errors import NsyncError, TransportError
+from nsync.wording import printable
 
 
 class DataNotFound(NsyncError):

@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable, Iterator
 
 from nsync.client.reader.errors import DataNotFound
 from nsync.client.reader.reader import Reader, datasets_in
-from nsync.client.reader.shapes import Json, did_of, printable
+from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.suspensions import check_suspension
 from nsync.errors import some_of
 from nsync.records.file_lists import index_files
 from nsync.records.relations import IMPORTED, NEWER, PART, related_of
 from nsync.records.true_names import TrueNames
-from nsync.wording import counted
+from nsync.wording import counted, printable
 
 _Listener = Callable[[str], object]
 

@@ -88,8 +88,3 @@ def _is_plain(value: Any, types: tuple[Any, ...]) -> bool:
 def did_of(item: Json) -> str:
     """Returns SCOPE:NAME of a record or a file."""
     return f"{item['scope']}:{item['name']}"
-
-
-def printable(text: str) -> str:
-    """Replaces what could control a terminal. Any member may have written the text."""
-    return text if text.isprintable() else "".join(char if char.isprintable() else "?" for char in text)

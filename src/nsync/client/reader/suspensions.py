@@ -6,10 +6,11 @@ import logging
 from typing import Optional
 
 from nsync.client.reader.errors import DataSuspended
-from nsync.client.reader.shapes import Json, did_of, printable
+from nsync.client.reader.shapes import Json, did_of
 from nsync.errors import some_of
 from nsync.records.description import tombstone_reason
 from nsync.records.relations import PART, related_of
+from nsync.wording import printable
 
 log = logging.getLogger("nsync.client")
 

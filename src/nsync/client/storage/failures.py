@@ -6,6 +6,7 @@ import re
 from urllib.parse import urlsplit
 
 from nsync.errors import NsyncError
+from nsync.wording import one_line
 
 _PORTS = {"http": 80, "https": 443}
 TEXT_CHARS_MAX = 2000
@@ -22,8 +23,7 @@ class ReplicaFailed(NsyncError):
     """Tells whether the same request may succeed a little later."""
 
     def __init__(self, text: str = "") -> None:
-        printable = "".join(char if char.isprintable() else " " for char in text[:TEXT_CHARS_MAX])
-        self.reason = " ".join(printable.split())
+        self.reason = one_line(text[:TEXT_CHARS_MAX])
         """The text without the name of the RSE."""
         super().__init__(self.reason)
 

@@ -16,6 +16,8 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Optional
 
+from more_itertools import chunked
+
 from nsync.client.storage.failures import Interrupted, ReplicaFailed, StorageBusy, StorageDown, origin
 from nsync.client.storage.https import CHUNK_BYTES, Connections, is_compressed
 from nsync.client.storage.ranges import ByteRange, WantedRanges, check_size
@@ -84,7 +86,7 @@ class HttpFile:
 
     def _fetch_together(self, wanted: WantedRanges) -> None:
         missing = wanted.missing()
-        requests = [missing[at : at + RANGES_MAX] for at in range(0, len(missing), RANGES_MAX)]
+        requests = list(chunked(missing, RANGES_MAX))
         if self._host not in self._connections.takes_several_ranges:
             self._fetch(requests.pop(0), wanted)
         self._fetch_all(requests, wanted)

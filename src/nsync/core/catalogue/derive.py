@@ -13,6 +13,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, Optional
 
+from more_itertools import chunked
+
 from nsync.core.catalogue import collections, identity
 from nsync.core.catalogue.attachments import closed_collections, derive_attachments
 from nsync.core.catalogue.dids import derive_dids
@@ -88,7 +90,7 @@ def key_batches(changed_keys: Collection[Key]) -> Iterator[Collection[Key]]:
     for key in changed_keys:
         by_anchor.setdefault(anchor_of(key), []).append(key)
     keys = [key for group in by_anchor.values() for key in group]
-    yield from (keys[start : start + CHANGED_KEYS_MAX] for start in range(0, len(keys), CHANGED_KEYS_MAX))
+    yield from chunked(keys, CHANGED_KEYS_MAX)
 
 
 class _Facts:

@@ -16,6 +16,8 @@ import unicodedata
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from more_itertools import sliced
+
 from nsync.core.charter.charter import ID_BYTES
 from nsync.core.charter.documents import PIN_BYTES, PINS_MAX
 from nsync.errors import ConfigError
@@ -67,7 +69,7 @@ class Invitation(NamedTuple):
             url,
             data[:ID_BYTES],
             data[ID_BYTES : ID_BYTES + SECRET_BYTES],
-            tuple(pins[offset : offset + PIN_BYTES] for offset in range(0, len(pins), PIN_BYTES)),
+            tuple(sliced(pins, PIN_BYTES)),
         )
 
     def __str__(self) -> str:

@@ -19,6 +19,8 @@ from collections.abc import Iterable, Sequence
 from hashlib import blake2b, sha256
 from typing import Any, Callable, NamedTuple, Optional
 
+from more_itertools import sliced
+
 from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import json_problem
 from nsync.core.namespace.keys import FIELD_CHARS_MAX, Attribute, Did
@@ -77,10 +79,10 @@ def statements(did: Did, field: str, text: str) -> list[Statement]:
     Nodes that know no large values keep the value before. For an empty text they show none.
     """
     raw, name = text.encode(), large_field(field)
-    digest, starts = sha256(raw).digest(), range(0, len(raw), PART_BYTES)
-    parts = (Assert(Attribute(did, f"{name}.{n}"), (digest, raw[at : at + PART_BYTES])) for n, at in enumerate(starts))
+    digest = sha256(raw).digest()
+    parts = [Assert(Attribute(did, f"{name}.{n}"), (digest, part)) for n, part in enumerate(sliced(raw, PART_BYTES))]
     cleared = [] if text else [Retract(Attribute(did, field))]
-    return [*cleared, *parts, Assert(Attribute(did, name), (field, digest, len(starts)))]
+    return [*cleared, *parts, Assert(Attribute(did, name), (field, digest, len(parts)))]
 
 
 def named_by(field: str, value: Any) -> Optional[LargeValue]:

@@ -21,6 +21,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from typing import NamedTuple
 
+from more_itertools import chunked
 from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry
@@ -132,7 +133,7 @@ def detached_files(calls: RucioCalls, row: SourceRow, listed: int, unlisted: Sou
 def _marked_lost_and_erased(calls: RucioCalls, files: SourceNames) -> tuple[set[Did], set[Did]]:
     names_here = {name: file for file, names in files.items() for name in names}
     lost, erased = set(), set(files)
-    for chunk in _chunks(list(names_here)):
+    for chunk in chunked(list(names_here), DIDS_MAX):
         for name, columns in calls.columns(chunk).items():
             erased.discard(names_here[name])
             if columns.get("availability") == "LOST":
@@ -148,7 +149,7 @@ def _shortfall(row: SourceRow, listed: int) -> int:
 def without_replicas(database: RucioDatabase, stated: dict[Did, bytes]) -> Iterator[list[ImportedFile]]:
     """Yields files as they were imported, in parts. `stated` has the values that the import has
     written for each. A file that somebody has erased here cannot be described, and is left out."""
-    for chunk in _chunks(list(stated)):
+    for chunk in chunked(list(stated), DIDS_MAX):
         with database.reading() as tx, using_indexes(tx.connection):
             entries = tx.rows.read(chunk)
         yield [_file(did, entry, stated[did]) for did in chunk if isinstance(entry := entries.get(did), DidEntry)]
@@ -160,7 +161,3 @@ def _file(did: Did, entry: DidEntry, stated: bytes) -> ImportedFile:
     md5 = identity.md5.hex() if identity.md5 else None
     metadata = metadata_of(entry._replace(meta=tuple(codec.load(stated))))
     return ImportedFile(did.scope, did.name, identity.size or 0, adler32, md5, (), metadata)
-
-
-def _chunks(dids: list[Did]) -> Iterator[list[Did]]:
-    return (dids[start : start + DIDS_MAX] for start in range(0, len(dids), DIDS_MAX))

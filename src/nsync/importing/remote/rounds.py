@@ -17,6 +17,8 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, NamedTuple, Optional
 
+from more_itertools import chunked
+
 from nsync.core.namespace.fields import CONTAINER, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
@@ -501,8 +503,8 @@ class ImportRound:
             [planned for planned, _ in postponed.values()], {did: amount for did, (_, amount) in postponed.items()}
         )
         going = sorted(self._going, key=lambda did: (self._rows[did].did_type != CONTAINER, did))
-        for start in range(0, len(going), REMOVED_MAX):
-            outcomes = self._importer.remove(going[start : start + REMOVED_MAX])
+        for dids in chunked(going, REMOVED_MAX):
+            outcomes = self._importer.remove(dids)
             for outcome in outcomes:
                 self._report.add(outcome)
             self._drop({outcome.did for outcome in outcomes if outcome.result != REFUSED})

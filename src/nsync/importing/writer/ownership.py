@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cached_property
-from itertools import islice
 
+from more_itertools import chunked
 from sqlalchemy import select, text
 
 from nsync.core.catalogue.entries import DidEntry
@@ -115,7 +115,7 @@ class Ownership:
             self.add_item(case, case.values)
         items = [item for item, source in self.items(dids).values() if source == self._source]
         links = streamed(self._session, _UNCLAIMED_LINKS, {"items": items})
-        while chunk := [(Did(external(scope), name), item) for scope, name, item in islice(links, DIDS_MAX)]:
+        for chunk in chunked(((Did(external(scope), name), item) for scope, name, item in links), DIDS_MAX):
             cases = self._parts.read([ImportCase(child) for child, _ in chunk])
             self._parts.write({link: self._as_child(case) for link, case in zip(chunk, cases)})
 

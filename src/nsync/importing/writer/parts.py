@@ -11,10 +11,11 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from itertools import groupby, islice
+from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Optional
 
+from more_itertools import chunked
 from rucio.db.sqla.constants import DIDAvailability, ReplicaState
 from sqlalchemy import Column, Integer, LargeBinary, String, TextClause, text
 from sqlalchemy.orm import Session
@@ -112,7 +113,7 @@ class PartStore:
         )
         self._cached = None
         self._stage.put(_DESIRED, [])
-        while chunk := list(islice(rows, DIDS_MAX)):
+        for chunk in chunked(rows, DIDS_MAX):
             bulk_insert(self._session.connection(), _DESIRED.name, _DESIRED.columns.keys(), chunk)
         self._stage.count(_DESIRED)
 
@@ -132,12 +133,10 @@ class PartStore:
         cases = (
             ImportCase(Did(external(scope), name), list(map(_unpacked, rows))) for (_, scope, name), rows in by_did
         )
-        chunk = list(islice(cases, DIDS_MAX))
-        if len(chunk) < DIDS_MAX:
-            self._cached = chunk
-        while chunk:
+        for index, chunk in enumerate(chunked(cases, DIDS_MAX)):
+            if index == 0 and len(chunk) < DIDS_MAX:
+                self._cached = chunk
             yield self.read(chunk)
-            chunk = list(islice(cases, DIDS_MAX))
 
     def read(self, cases: list[ImportCase]) -> list[ImportCase]:
         """Fills `cases` with Rucio's rows and with the stored parts, and returns them."""
@@ -219,8 +218,7 @@ class PartStore:
             (Did(external(scope), name), {item: is_attached for _, _, item, is_attached in rows})
             for (scope, name), rows in groups
         )
-        while chunk := dict(islice(dids, DIDS_MAX)):
-            yield chunk
+        yield from map(dict, chunked(dids, DIDS_MAX))
 
 
 def streamed(session: Session, query: TextClause, values: Mapping[str, Any]) -> Iterator[Sequence[Any]]:

@@ -16,6 +16,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.rows import REPLICAS, RSES
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.storage import readable
+from nsync.wording import one_line
 
 WAIT_S = 60
 """How long work may wait for a daemon before its heartbeat is looked for."""
@@ -161,5 +162,4 @@ def _file(lock: Row[Any]) -> str:
 
 def _short(message: Optional[str]) -> str:
     """Returns a message in one line. A foreign storage may have written it."""
-    plain = "".join(char if char.isprintable() else " " for char in message or "")
-    return " ".join(plain.split())[:MESSAGE_CHARS_MAX]
+    return one_line(message or "")[:MESSAGE_CHARS_MAX]

@@ -8,6 +8,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Callable, NamedTuple, Optional
 
+from more_itertools import chunked
 from sqlalchemy import select, text
 
 from nsync.core.namespace import fields
@@ -153,9 +154,7 @@ def all_jobs(
 
 def _datasets(database: RucioDatabase, scope: VerifyScope) -> Iterator[dict[Did, str]]:
     """Yields the datasets of a scope with their types, in batches, each dataset once."""
-    named = iter(scope.named.items())
-    while batch := dict(islice(named, DATASETS_AT_ONCE)):
-        yield batch
+    yield from map(dict, chunked(scope.named.items(), DATASETS_AT_ONCE))
     if not scope.is_all:
         return
     after = None

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from itertools import islice
 
+from more_itertools import chunked
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Attachment, Did
@@ -27,7 +27,7 @@ def links_from(session: Session, searches: tuple[Search, ...], parents: Collecti
     """Yields the rows that `searches` find, in parts. A constituent comes as an attachment with
     the same ends."""
     rows = look_up_all(session, searches, list(map(names_of, parents)), many=True)
-    while part := list(islice(rows, PART_LINKS)):
+    for part in chunked(rows, PART_LINKS):
         yield [
             Attachment(Did(external(scope), name), Did(external(child_scope), child_name))
             for scope, name, child_scope, child_name in part

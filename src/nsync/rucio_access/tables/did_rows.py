@@ -7,9 +7,9 @@ that compares rows with the catalogue finds a difference, and none is published 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import islice
 from typing import Any, NamedTuple, Optional, TypeVar
 
+from more_itertools import chunked
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
@@ -79,8 +79,7 @@ class DidRows:
 
     def entries(self, rows: Iterable[ReadRow]) -> Iterator[tuple[ReadRow, Did, DidEntry]]:
         """Yields rows that begin with `columns`, each with its DID and its entry."""
-        rest = iter(rows)
-        while part := list(islice(rest, FETCHED_ROWS)):
+        for part in chunked(rows, FETCHED_ROWS):
             without_record_id = [
                 Did(external(row[0]), row[1]) for row in part if row[_STATE_AT] and row[_RECORD_AT] is None
             ]

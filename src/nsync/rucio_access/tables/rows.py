@@ -7,9 +7,9 @@ that differ from the rows. Both use the same comparison (`matches`).
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import islice
 from typing import Any, Optional, TypeVar
 
+from more_itertools import chunked
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import ReplicaState
 from sqlalchemy import Row, Select, Table, bindparam, or_, select
@@ -305,8 +305,7 @@ class Rows:
     def content_of(self, dids: Collection[Did], excluded: Excluded = None) -> Iterator[list[ContentLink]]:
         """Yields in parts the links from collections and archives to their content."""
         rows = look_up_all(self.session, _link_searches(_PARENT, excluded), list(map(names_of, dids)), many=True)
-        while links := [_link(row) for row in islice(rows, KEYS_MAX)]:
-            yield links
+        yield from chunked(map(_link, rows), KEYS_MAX)
 
     def links_in(self, dids: Collection[Did]) -> list[ContentLink]:
         """Returns the same links at once."""

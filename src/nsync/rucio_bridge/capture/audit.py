@@ -35,9 +35,10 @@ import logging
 from collections.abc import Collection, Sequence
 from enum import Enum
 from functools import cache
-from itertools import chain, islice
+from itertools import chain
 from typing import Any, NamedTuple, Optional, Union
 
+from more_itertools import chunked
 from sqlalchemy import ColumnElement, Connection, Row, delete, insert, or_, select, text, true, update
 
 from nsync.core.namespace.keys import Attribute, Did, Fact
@@ -350,7 +351,7 @@ def _without_content(tx: RucioTransaction, dids: set[Did]) -> list[OutboxRow]:
         named.update(set(links).difference(tx.catalogue.entries(links)))
     keys = (key for about in tx.catalogue.about(dids).values() for key in about.slots)
     stated = chain(tx.catalogue.links_to(dids), (key for key in keys if not isinstance(key, Attribute)))
-    while part := set(islice(stated, ROWS_MAX)):
+    for part in map(set, chunked(stated, ROWS_MAX)):
         named.update(tx.catalogue.entries(part.difference(tx.rows.read(part))))
     rses = rse_ids(tx.connection)
     return [row for fact in named if (row := outbox_row(fact, tx.me.name, rses)) is not None]

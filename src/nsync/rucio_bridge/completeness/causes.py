@@ -22,6 +22,7 @@ from nsync.store import comparisons as codes
 from nsync.store import withheld
 from nsync.store.comparisons import INCOMPLETE, Verdict
 from nsync.store.peers.freshness import LEFT
+from nsync.wording import printable
 
 TEXT_CHARS_MAX = 600
 """How long the example of a cause may be."""
@@ -149,8 +150,7 @@ class Causes:
     def add(self, cause: str, text: str, fix: str = "", cases: int = 1) -> None:
         """Adds cases. Without `fix`, the usual advice for the cause is given."""
         if (before := self._counts.get(cause)) is None:
-            printable = text if text.isprintable() else ascii(text)
-            self._counts[cause] = CauseCount(cause, cases, printable[:TEXT_CHARS_MAX], fix)
+            self._counts[cause] = CauseCount(cause, cases, printable(text)[:TEXT_CHARS_MAX], fix)
         else:
             self._counts[cause] = before._replace(cases=before.cases + cases)
 

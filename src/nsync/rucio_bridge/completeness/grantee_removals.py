@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from itertools import islice
 from shlex import quote
 from typing import NamedTuple, Optional
 
+from more_itertools import chunked
 from sqlalchemy import Connection, select
 
 from nsync.core.catalogue.readings import SlotReader, open_data_key
@@ -133,7 +133,7 @@ class Retractions:
             for dids in chunks(sorted(parents)):
                 shown_or_removed(dids)
                 level.update(link.child for link in self._tx.rows.links_in(dids))  # no log has those of a draft
-                for links in _in_parts(self._catalogue.links_to(dids)):
+                for links in chunked(self._catalogue.links_to(dids), PART_FACTS):
                     level.update(end for link in shown_or_removed(links) for end in _dids_in(link))
         return {fact: slot for fact, slot in removals.items() if seen.issuperset(_dids_in(fact))}
 
@@ -243,7 +243,7 @@ def search_logs(tx: RucioTransaction) -> bool:
 def _ever_above(tx: RucioTransaction, facts: Iterable[Fact]) -> set[Did]:
     """Returns the DIDs of `facts`, and all that have ever contained them."""
     dids = set[Did]()
-    for part in _in_parts(facts):
+    for part in chunked(facts, PART_FACTS):
         level = set(map(did_of, part))
         while level := level - dids:
             dids |= level
@@ -297,9 +297,3 @@ def _store(connection: Connection, notes: Iterable[RemovalNote]) -> None:
 
 def _dids_in(fact: Fact) -> list[Did]:
     return [did for did in (fact, *ends_of(fact)) if isinstance(did, Did)]
-
-
-def _in_parts(facts: Iterable[Fact]) -> Iterator[list[Fact]]:
-    rest = iter(facts)
-    while part := list(islice(rest, PART_FACTS)):
-        yield part

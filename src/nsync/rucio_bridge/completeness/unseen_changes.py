@@ -10,9 +10,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from itertools import islice
 from typing import Any
 
+from more_itertools import chunked
 from sqlalchemy import select, text
 
 from nsync.core.log.branches import LogPosition
@@ -108,8 +108,7 @@ def _mark_replicas_of(tx: RucioTransaction, files: str, **values: str) -> None:
 def _statements(tx: RucioTransaction, positions: Iterable[LogPosition]) -> Iterator[list[tuple[Any, Any]]]:
     """Yields the keys and values of some ops, in parts."""
     stated = (item for _, op in tx.catalogue.statements.ops(positions) for item in op.values.items())
-    while part := list(islice(stated, KEYS_MAX)):
-        yield part
+    return chunked(stated, KEYS_MAX)
 
 
 def _replicas(keys: Iterable[Any]) -> set[Replica]:

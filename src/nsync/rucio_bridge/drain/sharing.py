@@ -27,6 +27,7 @@ from functools import cached_property
 from itertools import chain
 from typing import NamedTuple, Optional, Union
 
+from more_itertools import chunked
 from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry, Entry
@@ -54,13 +55,13 @@ from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.leaving_parts import LeavingParts
 from nsync.rucio_bridge.drain.new_files import NewFiles, SharedParents
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
-from nsync.rucio_bridge.drain.stated import StatedFacts, in_parts
+from nsync.rucio_bridge.drain.stated import StatedFacts
 from nsync.rucio_bridge.waiting import parked, waiting_states
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import WHOLE, PartPlan
 from nsync.store import schema, withdrawn, withheld
 from nsync.store.inheritance import PUBLISH, ContentLink, children_by_parent, reached_from
-from nsync.store.sql import direct
+from nsync.store.sql import direct, fact_set
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import using_indexes
@@ -420,7 +421,7 @@ class Sharing:
                     self.parts.request(with_rows, self.parts.can_be_hidden(collections))
                     self._hide_emptying(facts)
                     leaving -= with_rows
-                for links in chain(in_parts(content or ()), self._stated.content(leaving)):
+                for links in chain(chunked(content or (), fact_set.PART_FACTS), self._stated.content(leaving)):
                     facts.update(links)
                     candidates.update(
                         link.child for link in set(links) - self._late(links) if self._may_leave(link.child)

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
+
+from more_itertools import chunked
 
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.store.inheritance import ContentLink
 from nsync.store.sql import fact_set
-
-T = TypeVar("T")
 
 
 class StatedFacts:
@@ -55,20 +54,13 @@ class StatedFacts:
 
     def links_in(self, facts: Iterable[Any]) -> Iterator[list[ContentLink]]:
         """Yields in parts the stated links among any number of facts."""
-        return (_links(self._in_rows(part)) for part in in_parts(facts))
+        return (_links(self._in_rows(part)) for part in chunked(facts, fact_set.PART_FACTS))
 
     def _in_rows(self, facts: Collection[Fact]) -> set[Fact]:
         """Returns the stated facts without hidden links in foreign collections, whose rows nsync
         itself deletes."""
         foreign = {fact for fact in facts if not self._tx.charter.is_home(self._tx.me, did_of(fact).scope)}
         return self.shown(foreign) | self.among(set(facts) - foreign)
-
-
-def in_parts(items: Iterable[T]) -> Iterator[list[T]]:
-    """Yields `items` in lists that fit into memory."""
-    rest = iter(items)
-    while part := list(islice(rest, fact_set.PART_FACTS)):
-        yield part
 
 
 def _links(facts: Iterable[Fact]) -> list[ContentLink]:

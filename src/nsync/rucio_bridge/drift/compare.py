@@ -29,8 +29,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property
-from itertools import islice
 from typing import Any, NamedTuple, Optional
+
+from more_itertools import chunked
 
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry, state_values
 from nsync.core.catalogue.readings import SlotReader, shown
@@ -261,7 +262,7 @@ class Comparison:
         leftovers = (
             leftover for leftover in parked.leftovers(self.session) if scope in (None, scope_of(leftover.fact))
         )
-        while part := list(islice(leftovers, PART_FACTS)):
+        for part in chunked(leftovers, PART_FACTS):
             rows = self.rows.read([leftover.fact for leftover in part])
             self.counts[LEFTOVER] += len(part)
             for leftover in part:

@@ -7,6 +7,7 @@ from array import array
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple, Optional
 
+from more_itertools import sliced
 from sqlalchemy import Connection, delete, text
 
 from nsync.core.log.branches import LogPosition
@@ -112,8 +113,8 @@ class OutboxReader:
             self._connection.execute(text(f"DELETE FROM nsync_outbox AS o WHERE {_in(group)}"), values)
             return
         size = PART_FILES if self._is_postgresql else CHUNK
-        for start in range(0, len(done), size):
-            named = is_among(self._connection, schema.outbox.c.id, done[start : start + size].tolist())
+        for ids in sliced(done, size):
+            named = is_among(self._connection, schema.outbox.c.id, ids.tolist())
             self._connection.execute(delete(schema.outbox).where(named))
 
     def _query(self, group: OutboxGroup) -> str:

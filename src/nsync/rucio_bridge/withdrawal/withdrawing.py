@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from more_itertools import sliced
 from sqlalchemy import select, text
 
 from nsync.core.namespace.keys import Did, did_of
@@ -197,10 +198,12 @@ def _undo_content(database: RucioDatabase, publisher: Publisher, root: Did, now_
 
 
 def _counted_down(dids: Sequence[Did], size: int, tell: Tell) -> Iterator[Sequence[Did]]:
-    for start in range(0, len(dids), size):
-        if start:
-            tell(f"{counted(len(dids) - start, 'DID')} of its content left; if this command is stopped, run it again")
-        yield dids[start : start + size]
+    left = len(dids)
+    for part in sliced(dids, size):
+        yield part
+        left -= len(part)
+        if left:
+            tell(f"{counted(left, 'DID')} of its content left; if this command is stopped, run it again")
 
 
 def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info) -> Withdrawn:

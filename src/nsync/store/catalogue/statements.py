@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from itertools import islice
 from operator import itemgetter
 from typing import Any, NamedTuple, Optional
 
+from more_itertools import chunked
 from sqlalchemy import select, tuple_
 
 from nsync.core.catalogue.opendata import UniqueName, claimed_name
@@ -315,7 +315,7 @@ class Statements:
         """Yields the attachments, constituents and replicas in the ops that rows of the index name.
         Under an other end, a row stands for all ops of a sheet: `key` says how many follow."""
         positions = (LogPosition(branch, seq + more) for branch, seq, count in rows for more in range(count + 1))
-        while some := list(islice(positions, CACHED_OPS_MAX)):
+        for some in chunked(positions, CACHED_OPS_MAX):
             yield from self.links_at(some)
 
     def claimants(self, names: Iterable[UniqueName]) -> set[Did]:

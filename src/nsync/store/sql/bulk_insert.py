@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any
 
+from more_itertools import sliced
 from sqlalchemy import Connection
 
 from nsync.store.sql import engines, watch
@@ -84,7 +85,7 @@ def _insert_many(
     at_once = max(1, PARAMETERS_MAX // len(columns))
     whole = len(rows) - len(rows) % at_once
     one = f"({_placeholders('?', columns)})"
-    several = [tuple(chain.from_iterable(rows[i : i + at_once])) for i in range(0, whole, at_once)]
+    several = [tuple(chain.from_iterable(part)) for part in sliced(rows[:whole], at_once)]
     inserted = _executemany(connection, _insert(table, columns, ", ".join([one] * at_once), skip_known), several)
     return inserted + _executemany(connection, _insert(table, columns, one, skip_known), rows[whole:])
 

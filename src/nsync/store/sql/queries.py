@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, TypeVar
 
+from more_itertools import chunked
 from sqlalchemy import (
     Connection,
     CursorResult,
@@ -26,10 +27,8 @@ T = TypeVar("T")
 
 
 def chunks(items: Collection[T], size: int = CHUNK) -> Iterator[Sequence[T]]:
-    """Splits `items` into lists of at most `size`."""
-    ordered = list(items)
-    for start in range(0, len(ordered), size):
-        yield ordered[start : start + size]
+    """Splits a copy of `items` into lists of at most `size`, so the caller may change them."""
+    return chunked(list(items), size)
 
 
 def plain_rows(result: CursorResult[Any]) -> Sequence[Any]:

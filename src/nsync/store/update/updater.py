@@ -11,6 +11,8 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Callable, Optional
 
+from more_itertools import chunked
+
 from nsync.core.charter.charter import Charter
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import Header, encode_header, header_hash
@@ -129,8 +131,8 @@ def _index_again(deriver: Deriver, concerns: Callable[[Any], bool]) -> None:
     them. `concerns` gets a key in its wire form."""
     state = deriver.catalogue
     for branch in state.branches.by_id.values():
-        for low in range(branch.first, branch.applied + 1, PART_OPS):
-            positions = [LogPosition(branch.id, seq) for seq in range(low, min(low + PART_OPS - 1, branch.applied) + 1)]
+        for seqs in chunked(range(branch.first, branch.applied + 1), PART_OPS):
+            positions = [LogPosition(branch.id, seq) for seq in seqs]
             decided: list[tuple[str, int, int]] = []
             for position, op in state.statements.ops(positions):
                 concerned = [key for key in op.values if concerns(key)]

@@ -13,6 +13,7 @@ import struct
 from collections.abc import Iterable, Iterator
 
 import zstandard
+from more_itertools import sliced
 
 from nsync.core.log.segment import FRAME_BYTES_MAX
 from nsync.errors import ProtocolError
@@ -50,8 +51,7 @@ class Decompressor:
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """Decompresses `data` slice by slice, each one only when the caller asks for it."""
-        for start in range(0, len(data), _SLICE_BYTES):
-            yield self._decompress(data[start : start + _SLICE_BYTES])
+        return map(self._decompress, sliced(data, _SLICE_BYTES))
 
     def close(self, whole: bool) -> None:
         """Checks that the stream has ended. Call it when the sender has sent everything. `whole`

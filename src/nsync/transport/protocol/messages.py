@@ -23,6 +23,7 @@ else.
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional, Union
 
@@ -307,8 +308,8 @@ def decode_receipt(data: bytes) -> Receipt:
 
 
 def printable(text: str) -> str:
-    """Makes a peer's text safe for a log line: printable ASCII, at most TEXT_BYTES_MAX bytes."""
-    return "".join(c if " " <= c <= "~" else "?" for c in text[:TEXT_BYTES_MAX])
+    """Returns a text as the protocol allows it: printable ASCII, at most TEXT_BYTES_MAX bytes."""
+    return re.sub("[^ -~]", "?", text[:TEXT_BYTES_MAX])
 
 
 def _pack(value: Any) -> bytes:

@@ -9,9 +9,10 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Iterator
-from itertools import islice
 from typing import Any, Callable
 from xml.sax.saxutils import unescape
+
+from more_itertools import chunked
 
 from nsync.rucio_access.tables import private_values
 from nsync.rucio_access.tables.metadata import DIDS, SHARED_COLUMNS
@@ -29,8 +30,7 @@ Filter = Callable[[Guest, Chunks], Iterator[bytes]]
 
 def lines(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
     """Yields the lines about DIDs that the guest may see, without the values of private columns."""
-    text = _split(chunks, "\n")
-    while part := [json.loads(line) for line in islice(text, LINES)]:
+    for part in chunked(map(json.loads, _split(chunks, "\n")), LINES):
         named = {DidName(item["scope"], item["name"]) for item in part if "name" in item}
         parents = {_did(parent) for item in part for parent in (item.get("parents") or ())}
         with reading() as session:
@@ -46,8 +46,7 @@ def lines(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
 def rules(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
     """Yields the guest's rules without the texts of their errors. Rucio copies them from transfers,
     so they can name any source and its protocols."""
-    text = _split(chunks, "\n")
-    while part := [json.loads(line) for line in islice(text, LINES)]:
+    for part in chunked(map(json.loads, _split(chunks, "\n")), LINES):
         seen = _seen(guest, (DidName(rule["scope"], rule["name"]) for rule in part))
         for rule in part:
             if rule.get("error"):

@@ -18,6 +18,7 @@ from itertools import groupby
 from typing import Any, NamedTuple, Optional
 
 import flask
+from more_itertools import chunked
 from rucio.common.exception import (
     AccessDenied,
     DataIdentifierNotFound,
@@ -308,6 +309,5 @@ def conditions_for(
     """Yields conditions that select the rows of `dids`, with the scope of each. Each one names at
     most CHUNK."""
     for scope, group in groupby(sorted(set(dids)), key=lambda did: did.scope):
-        names = [did.name for did in group]
-        for start in range(0, len(names), CHUNK):
-            yield scope, (scope_column == InternalScope(scope)) & name_column.in_(names[start : start + CHUNK])
+        for names in chunked((did.name for did in group), CHUNK):
+            yield scope, (scope_column == InternalScope(scope)) & name_column.in_(names)

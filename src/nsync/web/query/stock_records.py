@@ -9,11 +9,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from itertools import islice
 from pathlib import PurePosixPath
 from typing import Any, Optional
 
 import flask
+from more_itertools import chunked
 from rucio.common.config import config_get
 from rucio.common.exception import InvalidObject, InvalidRSEExpression, OpenDataDataIdentifierNotFound
 from rucio.common.types import InternalScope
@@ -102,7 +102,7 @@ def _files(guest: Guest, did: DidName, expression: Optional[str]) -> Iterator[di
     """Yields the files that the guest may see, with their addresses on disks of `expression`."""
     with reading() as session:
         rights, all_files = Rights(session, guest), list_files(InternalScope(did.scope), did.name, session=session)
-        while part := list(islice(all_files, LINES)):
+        for part in chunked(all_files, LINES):
             files = {DidName(file["scope"].external, file["name"]): file for file in part}
             seen = sorted(rights.seen(files))
             uris = _addresses(seen, expression) if seen and expression else {}
