@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator
-from shlex import quote
 from typing import Any, NamedTuple
 
 from sqlalchemy import Row, bindparam, text
@@ -72,9 +71,10 @@ def _expiring_dids(tx: RucioTransaction, sources: _Sources) -> Iterator[tuple[st
     query = f"SELECT d.scope, d.name, d.account, d.expired_at FROM {sources.dids} AND {is_shared}"
     rows = {Did(external(row.scope), row.name): row for row in _read(tx, query, sources)}
     for did, records in _records_of(tx, rows).items():
-        date, within = _date(rows[did].expired_at), f", a part of {_named(records)}," if records != {did} else ""
+        date = lifetimes.as_date(rows[did].expired_at)
+        within = f", a part of {_named(records)}," if records != {did} else ""
         text = f"{_local(did)}{within} expires on {date}, and Rucio then erases it; its account is {rows[did].account}"
-        yield date, Fault(text, _keep(_local(did)))
+        yield date, Fault(text, lifetimes.keeping_did(_local(did)))
 
 
 def _expiring_rules(tx: RucioTransaction, sources: _Sources) -> Iterator[tuple[str, Fault]]:
@@ -106,14 +106,12 @@ def _expiring_rules(tx: RucioTransaction, sources: _Sources) -> Iterator[tuple[s
 
 def _of_rule(rule: Row[Any], records_of: dict[Did, set[Did]]) -> tuple[str, Fault]:
     rule_id, did = str(rule.id).replace("-", ""), f"{rule.scope}:{rule.name}"
-    date = min(_date(end) for end in (rule.expires_at, rule.did_ends) if end is not None)
-    fixes = [f"rucio rule update {rule_id} --lifetime none"] if rule.expires_at is not None else []
-    fixes += [_keep(did)] if rule.did_ends is not None else []
+    date = lifetimes.end_of_rule(rule)
     text = (
         f"the rule {rule_id} of {rule.account} for {did} ends on {date}. It is the last rule of {_named(records_of)},"
         f" so the reaper can then delete that, and with its last file erase {_named(set().union(*records_of.values()))}"
     )
-    return date, Fault(text, " && ".join(fixes), len(records_of))
+    return date, Fault(text, lifetimes.keeping_rule(rule, rule_id, did), len(records_of))
 
 
 def _records_of(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, set[Did]]:
@@ -183,14 +181,6 @@ def _read(tx: RucioTransaction, query: str, sources: _Sources) -> Iterator[Row[A
     if not sources.is_all:
         statement = statement.bindparams(bindparam("scopes", list(sources.scopes), expanding=True))
     yield from tx.session.execute(statement)
-
-
-def _keep(did: str) -> str:
-    return f"rucio did metadata set {quote(did)} --key lifetime --value none"
-
-
-def _date(value: object) -> str:
-    return f"{str(value)[:16]} UTC"
 
 
 def _local(did: Did) -> str:

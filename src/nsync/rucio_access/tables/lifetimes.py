@@ -8,10 +8,15 @@ reaper erases the file and the closed collections that become empty.
 from __future__ import annotations
 
 from collections.abc import Collection
+from shlex import quote
+from typing import Any, Optional
 
+from sqlalchemy import Row
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
+from nsync.records.doubts import Lifetime
+from nsync.rucio_access.host import release
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.sql.bound_rows import has_row, same
 from nsync.store.sql.queries import using_indexes
@@ -47,3 +52,58 @@ def without_lasting_copy(
         columns = f"d.scope, d.name, {has_lasting_copy_sql('d', rules, elsewhere)} AS stays"
         rows = look_up(session, columns, "dids d", ("d.scope", "d.name"), [*map(names_of, files)], False, **values)
         return {Did(external(row.scope), row.name) for row in rows if not row.stays}
+
+
+def of_dids(session: Session, dids: Collection[Did]) -> list[Lifetime]:
+    """Returns the lifetimes that these DIDs have themselves."""
+    columns, source = "d.scope, d.name, d.expired_at", "dids d"
+    with using_indexes(session.connection()):
+        rows = list(look_up(session, columns, source, ("d.scope", "d.name"), [*map(names_of, dids)]))
+    ending = {f"{row.scope}:{row.name}": row.expired_at for row in rows if row.expired_at is not None}
+    return [Lifetime(did, as_date(end), f"run: {keeping_did(did)}") for did, end in sorted(ending.items())]
+
+
+def of_last_rules(session: Session, files: Collection[Did], rse_id: Optional[str] = None) -> list[Lifetime]:
+    """Returns the lifetime of the last rule of each file that keeps no copy after it. With
+    `rse_id`, only the rules at that RSE are named."""
+    of_rule = f"FROM rules r WHERE r.id = l.rule_id AND NOT {is_lasting_sql('r')}"
+    did_ends = f"(SELECT y.expired_at FROM dids y WHERE {same('y', 'scope', 'name', of='r')})"
+    columns = (
+        f"l.scope, l.name, l.rse_id, l.rule_id, (SELECT r.expires_at {of_rule}) AS expires_at,"
+        f" (SELECT {did_ends} {of_rule}) AS did_ends, (SELECT r.scope || ':' || r.name {of_rule}) AS did"
+    )
+    at_stake = [*map(names_of, without_lasting_copy(session, files))]
+    with using_indexes(session.connection()):
+        locks = list(look_up(session, columns, "locks l", ("l.scope", "l.name"), at_stake))
+    locks = [lock for lock in locks if lock.did is not None and rse_id in (None, _as_id(lock.rse_id))]
+    last = {f"{lock.scope}:{lock.name}": lock for lock in sorted(locks, key=end_of_rule)}
+    return [
+        Lifetime(file, end_of_rule(lock), f"run: {keeping_rule(lock, lock.rule_id, lock.did)}", is_of_rule=True)
+        for file, lock in sorted(last.items())
+    ]
+
+
+def end_of_rule(rule: Row[Any]) -> str:
+    """Returns when a rule ends, by its columns `expires_at` and `did_ends`."""
+    return min(as_date(end) for end in (rule.expires_at, rule.did_ends) if end is not None)
+
+
+def keeping_rule(rule: Row[Any], rule_id: object, did: str) -> str:
+    """Returns the command after which such a rule for `did` does not end."""
+    commands = [f"rucio rule update {_as_id(rule_id)} --lifetime none"] if rule.expires_at is not None else []
+    commands += [keeping_did(did)] if rule.did_ends is not None else []
+    return " && ".join(commands)
+
+
+def keeping_did(did: str) -> str:
+    """Returns the command that takes the lifetime of a DID away."""
+    return release.adapt_commands(f"rucio did metadata set {quote(did)} --key lifetime --value none")
+
+
+def as_date(value: object) -> str:
+    """Returns the time in a column, to the minute."""
+    return f"{str(value)[:16]} UTC"
+
+
+def _as_id(value: object) -> str:
+    return str(value).replace("-", "")

@@ -1,0 +1,188 @@
+"""Holds the checks before publishing (R9.9, ADR 69).
+
+Publishing cannot be undone, so each doubt is a refusal. A caller gathers what it can see into a
+`Publication`, and calls `doubts` before it stores or writes anything. Nothing that takes data back
+calls it.
+
+    doubt            counts               seen by
+    SECRET           always               names: all; content: the uploading client
+    HIDDEN           if public or shared  all
+    LINK, EXCLUDE    if public or shared  the uploading client
+    RESTRICTED       if public or shared  all
+    LIFETIME         if public or shared  whoever reads Rucio's tables
+    INCOMPLETE       if public            uploads
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from shlex import quote
+from typing import Any, NamedTuple, Optional
+
+from nsync.records import secret_files
+from nsync.records.file_lists import shortfall
+from nsync.records.restrictions import restrictions
+
+LISTED_MAX = 20
+"""Limits the causes of one kind that a refusal names."""
+VALUE_CHARS_MAX = 100
+"""Limits what a refusal quotes of a document."""
+
+_ANY_WITH_EXTENSION = re.compile(r"\*(\.[\w-]+)+")
+"""Matches `*.EXT`, which scripts give whether or not a folder has such files."""
+
+
+class Kind(str, Enum):
+    """Names what is doubted."""
+
+    SECRET = "secret"  # noqa: S105 - no password
+    HIDDEN = "hidden"
+    LINK = "link"
+    EXCLUDE = "exclude"
+    RESTRICTED = "restricted"
+    LIFETIME = "lifetime"
+    INCOMPLETE = "incomplete"
+
+
+class Doubt(NamedTuple):
+    """Holds one reason not to publish. Two doubts with the same kind and subject are the same."""
+
+    kind: Kind
+    subject: str
+    """The path, pattern, key or DID."""
+    cause: str
+    """A sentence for people. It has the remedy, unless that depends on the command."""
+
+
+class File(NamedTuple):
+    """Describes a file. Whoever has only its name gives only that."""
+
+    path: str
+    """The true name."""
+    secret: Optional[tuple[str, str]] = None
+    """A secret that the name does not show: `path` or a folder in it, and the kind."""
+    link: Optional[str] = None
+    """The target of a link that leaves the folder, or that leads to a hidden file."""
+
+
+class Lifetime(NamedTuple):
+    """Describes what lets Rucio erase a DID."""
+
+    did: str
+    """The DID that has the lifetime, or the file whose last rule has it."""
+    ends: str
+    """The date, as people read it."""
+    remedy: str
+    """What to do, such as "run: COMMAND"."""
+    is_of_rule: bool = False
+
+
+@dataclass(frozen=True)
+class Publication:
+    """Describes what is about to leave. What a caller cannot see, it leaves out."""
+
+    document: Any = None
+    files: Sequence[File] = ()
+    """The files, except those that the user has named as fit to publish."""
+    unused_excludes: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """Each pattern that has left nothing out, with the patterns that may have been meant."""
+    lifetimes: Sequence[Lifetime] = ()
+    amount: Optional[tuple[int, int]] = None
+    """The number of files and bytes of a record that must have all that its document states."""
+    is_private: bool = False
+    """Whether the data stay at this instance."""
+
+
+def doubts(publication: Publication, today: str, before: Optional[Publication] = None) -> list[Doubt]:
+    """Returns all reasons to refuse a publication on `today`, a date of ISO 8601 (R9.9).
+
+    `before` is what is public or shared already. Then only the doubts that are added count.
+    """
+    found = [
+        *filter(None, map(doubt_about, publication.files)),
+        *_of_excludes(publication.unused_excludes),
+        *_of_document(publication.document, today),
+        *map(_of_lifetime, publication.lifetimes),
+        *_of_amount(publication.document, publication.amount),
+    ]
+    if publication.is_private:
+        found = [doubt for doubt in found if doubt.kind is Kind.SECRET]
+    if before is not None:
+        known = {(doubt.kind, doubt.subject) for doubt in doubts(before, today)}
+        found = [doubt for doubt in found if (doubt.kind, doubt.subject) not in known]
+    return distinct(found)
+
+
+def doubt_about(file: File) -> Optional[Doubt]:
+    """Returns the gravest doubt about a file. Its subject may be a folder above the file."""
+    names = file.path.split("/")
+    for depth, name in enumerate(names, 1):
+        kind = secret_files.by_name(name)
+        if file.secret is not None and file.secret[0].count("/") < depth:
+            kind = file.secret[1]
+        if kind is not None:
+            path = "/".join(names[:depth])
+            return Doubt(Kind.SECRET, path, f"{path!r} looks like a secret ({kind})")
+    if file.link is not None:
+        return Doubt(Kind.LINK, file.path, f"{file.path!r} is a link to {file.link!r}")
+    for depth, name in enumerate(names, 1):
+        if secret_files.is_hidden(name):
+            path = "/".join(names[:depth])
+            return Doubt(Kind.HIDDEN, path, f"{path!r} is hidden")
+    return None
+
+
+def distinct(found: Iterable[Doubt]) -> list[Doubt]:
+    """Returns each doubt once, in the order of the kinds."""
+    once = {(doubt.kind, doubt.subject): doubt for doubt in found}
+    return [doubt for kind in Kind for doubt in once.values() if doubt.kind is kind]
+
+
+def causes(found: Sequence[Doubt]) -> list[str]:
+    """Returns the sentences of a refusal. Of a kind with very many doubts, it counts the rest."""
+    sentences = []
+    for kind in Kind:
+        of_kind = [doubt.cause for doubt in found if doubt.kind is kind]
+        sentences += of_kind[:LISTED_MAX]
+        if len(of_kind) > LISTED_MAX:
+            sentences.append(f"and {len(of_kind) - LISTED_MAX} more of this kind")
+    return sentences
+
+
+def _of_excludes(unused: Mapping[str, Sequence[str]]) -> Iterator[Doubt]:
+    for pattern, meant in unused.items():
+        if _ANY_WITH_EXTENSION.fullmatch(pattern):
+            continue
+        # The advice never is to drop the pattern, which would publish what it has missed.
+        options = " ".join(f"--exclude {quote(other)}" for other in meant)
+        remedy = f"replace it with {options}" if meant else "compare it with the names in the folder"
+        yield Doubt(Kind.EXCLUDE, pattern, f"the pattern {pattern!r} of --exclude leaves nothing out; {remedy}")
+
+
+def _of_document(document: Any, today: str) -> Iterator[Doubt]:
+    for key, value in restrictions(document, today):
+        stated = f"{key} = {value[:VALUE_CHARS_MAX]!r}"
+        yield Doubt(
+            Kind.RESTRICTED,
+            stated,
+            f"the document states an embargo or restricted access ({stated}); wait until the data are open, and"
+            " correct the document if they are",
+        )
+
+
+def _of_lifetime(lifetime: Lifetime) -> Doubt:
+    what = f"the last rule of {lifetime.did}" if lifetime.is_of_rule else lifetime.did
+    return Doubt(Kind.LIFETIME, what, f"{what} expires on {lifetime.ends}; to keep it, {lifetime.remedy}")
+
+
+def _of_amount(document: Any, amount: Optional[tuple[int, int]]) -> Iterator[Doubt]:
+    if amount is not None and (lacking := shortfall(document, *amount)):
+        yield Doubt(
+            Kind.INCOMPLETE,
+            "distribution",
+            f"each reader's download would fail as incomplete, since the record has {lacking}; add the missing files,"
+            " or correct 'distribution' and 'files' in the document",
+        )

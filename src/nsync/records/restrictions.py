@@ -1,0 +1,123 @@
+"""Reads whether a document states an embargo or restricted access (docs/reference/records.md).
+
+Each key is read by itself, in the document and in each envelope, since curators mix the forms. The
+schema of the CERN Open Data portal has no such key; its `availability` only tells disk from tape.
+A document can be any JSON, and nothing here raises an error.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from nsync.records.forms import as_object, in_english
+
+_EMBARGO_KEY = re.compile(r"embargo(ed)?(until|end)?(date)?")
+_ACCESS_KEY = re.compile(r"access(rights?|status|level)?")
+_RIGHTS_KEY = re.compile(r"rights(list)?")
+_NO_EMBARGO = ("", "0", "false", "no", "none", "null", "n/a")
+_DATE = re.compile(r"[0-9]{4}(-[0-9]{2}(-[0-9]{2}([T ].*)?)?)?")
+
+# The codes are those of COAR's vocabulary of access rights.
+_EMBARGOED = re.compile(r"(?<![a-z])embargo|/c_f1cf", re.IGNORECASE)
+_RESTRICTED = re.compile(r"(?<![a-z])(closed|restricted|private|confidential)|/c_16ec|/c_14cb", re.IGNORECASE)
+_ACCESS_TERM = re.compile(r"(https?://|info:)\S*access\S*|[a-z]+([ _-]?access)?", re.IGNORECASE)
+"""Matches a term of a vocabulary, and not the text of a licence, in which any word can occur."""
+
+
+class Restriction(NamedTuple):
+    """Holds a key of a document, as a path with dots, and what it states."""
+
+    key: str
+    value: str
+
+
+def restrictions(document: Any, today: str) -> list[Restriction]:
+    """Returns all by which a document says that its data are not open on `today`, a date of ISO
+    8601. An embargo without a readable end has not ended."""
+    fields = list(_fields(document))
+    ends = [end for key, name, value in fields for end in _embargo_ends(key, name, value)]
+    available = [date for key, name, value in fields if name == "dates" for date in _available(key, value)]
+    states = [state for key, name, value in fields for state in _access_states(key, name, value)]
+
+    found = [end for end in ends if not _has_passed(end.value, today)]
+    found += [date for date in available if _is_ahead(date.value, today)]
+    # The word "embargoed" often stays in a document whose date has passed. Then the date decides.
+    if not ends and not any(_has_passed(date.value, today) for date in available):
+        found += [state for state in states if _EMBARGOED.search(state.value)]
+    return found + [state for state in states if _RESTRICTED.search(state.value)]
+
+
+def _fields(document: Any) -> Iterator[tuple[str, str, Any]]:
+    """Yields the path, the name in plain letters and the value of each key that may matter."""
+    top = as_object(document)
+    envelopes = {
+        "": top,
+        "metadata.": as_object(top.get("metadata")),
+        "attributes.": as_object(top.get("attributes")),
+        "data.attributes.": as_object(as_object(top.get("data")).get("attributes")),
+    }
+    for prefix, envelope in envelopes.items():
+        for key, value in envelope.items():
+            yield f"{prefix}{key}", _plain(key), value
+        for key, value in as_object(envelope.get("access")).items():  # InvenioRDM
+            name = "access" if key in ("status", "record", "files") else _plain(key)
+            yield f"{prefix}access.{key}", name, value
+
+
+def _plain(key: object) -> str:
+    return re.sub("[ _-]", "", str(key).lower())
+
+
+def _embargo_ends(key: str, name: str, value: Any) -> Iterator[Restriction]:
+    """Yields the end of an embargo, or else whatever states it."""
+    if not _EMBARGO_KEY.fullmatch(name) or not value:
+        return
+    if not isinstance(value, dict):
+        if str(value).strip().lower() not in _NO_EMBARGO:
+            yield Restriction(key, str(value).strip())
+    elif value.get("active", any(value.values())):
+        end = next((inner for inner in ("until", "end", "date") if value.get(inner)), None)
+        yield Restriction(key, "active") if end is None else Restriction(f"{key}.{end}", str(value[end]).strip())
+
+
+def _available(key: str, dates: Any) -> Iterator[Restriction]:
+    """Yields the dates from which the data are available, by DataCite or InvenioRDM."""
+    for entry in map(as_object, _as_list(dates)):
+        kind = entry.get("dateType") or as_object(entry.get("type")).get("id") or entry.get("type")
+        if str(kind).lower() == "available":
+            yield Restriction(key, str(entry.get("date")).strip())
+
+
+def _access_states(key: str, name: str, value: Any) -> Iterator[Restriction]:
+    """Yields the terms for who has access. A list of rights also has licences."""
+    is_access = _ACCESS_KEY.fullmatch(name) is not None
+    if not is_access and not _RIGHTS_KEY.fullmatch(name):
+        return
+    for entry in _as_list(value):
+        if not isinstance(entry, dict):
+            texts = [entry]
+        else:
+            inner_keys = ("rights", "rightsuri", "rightsidentifier", "id", "title", "link")
+            texts = [in_english(text) for inner, text in entry.items() if _plain(inner) in inner_keys]
+        for text in texts:
+            if isinstance(text, str) and (is_access or _ACCESS_TERM.fullmatch(text.strip())):
+                yield Restriction(key, text.strip())
+
+
+def _as_list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
+def _has_passed(end: str, today: str) -> bool:
+    """Tells whether a day has begun, or a month or a year is over."""
+    if not _DATE.fullmatch(end):
+        return False
+    return end[: len(today)] <= today if len(end) >= len(today) else end < today[: len(end)]
+
+
+def _is_ahead(date: str, today: str) -> bool:
+    """Tells whether a date or a range has yet to begin. In an unknown form, its year counts."""
+    start = _DATE.match(date) or re.search("[0-9]{4}", date)
+    return start is not None and start[0][: len(today)] > today
