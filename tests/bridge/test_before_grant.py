@@ -111,6 +111,16 @@ def test_the_past_stays_local_and_delays_nothing(either):
     assert campaign(atlas) == "anew"
 
 
+def test_a_key_that_a_repair_has_kept_stays_at_home(pair):
+    atlas, cms = pair
+    set_meta(cms, RECORD, {"project": "note"})
+    grant(pair)
+    cms.bridge.repair_drift(None, cms.now_ms, keeps_local_keys=True)
+    run(pair)
+    of_record = "SELECT project, campaign FROM dids WHERE name = 'd'"
+    assert [at.query(of_record) for at in (atlas, cms)] == [[(None, "theirs")], [("note", "theirs")]]
+
+
 def test_the_operator_releases_it_once(pair):
     atlas, cms = pair
     grant(pair)
@@ -126,11 +136,15 @@ def test_the_operator_releases_it_once(pair):
     assert campaign(atlas) == "local"
 
 
-def test_a_repair_undoes_it_but_erases_no_users_file(pair):
+def test_a_repair_undoes_it_but_erases_no_users_file_and_lifts_no_suspension(pair):
     atlas, cms = pair
     foreign_links.collection(cms, Did(SCOPE, "local.set"), [Did(SCOPE, "local.skim")])
     grant(pair)
-    cms.bridge.repair_drift(None, cms.now_ms)
+    assert "--state public" in cms.bridge.repair_drift(None, cms.now_ms).left[Did(SCOPE, "e")]
+    settle(pair)
+    assert "opendata atlas:e" in listed(cms)
+    assert cms.query("SELECT state FROM dids_opendata WHERE name = 'e'") == [("S",)]
+    cms.set_open_data(SCOPE, "e", OpenDataDIDState.PUBLIC)
     settle(pair)
     assert {fact for fact in rows_at(cms) if "local." not in fact.name} == rows_at(atlas)
     assert listed(cms) == {"atlas:local.skim", "atlas:local.set"}

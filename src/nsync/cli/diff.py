@@ -29,7 +29,9 @@ LISTED_MAX = 1000
     "--repair", is_flag=True, help="Write the catalogue's entries back into the rows of other instances' data."
 )
 @click.option(
-    "--keep-local-keys", is_flag=True, help="Neither list nor delete metadata that users here added to foreign DIDs."
+    "--keep-local-keys/--delete-local-keys",
+    default=True,
+    help="Keep the metadata that users here have added to foreign DIDs (the default), or count them as drift.",
 )
 @yes_option("With --repair: do not ask for confirmation.")
 @click.option("--all", "all_", is_flag=True, help=f"List all differences, not only the first {LISTED_MAX}.")
@@ -48,7 +50,8 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
     kept         removed from the namespace, but still here; see 'nsync conflict list'
     parked       cannot be written into this Rucio; see 'nsync conflict list'
 
-    --repair removes no row that local rules or locks need, or that a local account made.
+    --repair removes no row that local rules or locks need, or that a local account made, and lifts
+    no suspension.
 
     Exit codes: 0 no drift (or all repaired), 1 failed, 4 drift found.
     """
@@ -77,7 +80,7 @@ def diff(scope: Optional[str], repair: bool, keep_local_keys: bool, yes: bool, a
 
 def _confirm_repair(findings: Differences, keep_local_keys: bool) -> None:
     """Ends the command unless the operator wants the differences repaired."""
-    deletes = "" if keep_local_keys else "A repair also deletes keys that users here have added. "
+    deletes = "" if keep_local_keys else "This also deletes the listed keys that users here have added. "
     question = f"{deletes}Restore the {findings.counts['drift']} fields or rows that differ from the catalogue?"
     click.confirm(question, abort=True)
 

@@ -41,7 +41,7 @@ class Differences(NamedTuple):
         return bool(self.counts["drift"] or self.counts["unheard"])
 
 
-def compare(scope: Optional[str] = None, listed_max: Optional[int] = None, keeps_keys: bool = False) -> Differences:
+def compare(scope: Optional[str] = None, listed_max: Optional[int] = None, keeps_keys: bool = True) -> Differences:
     """Counts all differences, everywhere or in `scope`, and lists the first `listed_max`. With
     `keeps_keys`, metadata that users here added are none. It needs no key. Raises ConfigError."""
     settings = config.read_public()
@@ -68,6 +68,6 @@ def compare(scope: Optional[str] = None, listed_max: Optional[int] = None, keeps
         return Differences(finder.compared, counts, first_differences, bystanders.warning(harmed) if harmed else "")
 
 
-def repair(scope: Optional[str] = None, keeps_keys: bool = False) -> RepairResult:
+def repair(scope: Optional[str] = None, keeps_keys: bool = True) -> RepairResult:
     """Writes the catalogue's entries back into the rows of other instances' data."""
     return bridge_of(config.read()).repair_drift(scope, wall_ms(), keeps_keys)

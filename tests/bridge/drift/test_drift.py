@@ -90,7 +90,7 @@ EDITS = (
     _edit(
         f"UPDATE rse_attr_map SET value = 'False' WHERE key = 'OpenData' AND {RSE}", finds={(RSE_FACT, "attributes")}
     ),
-    _edit(f"UPDATE dids_opendata SET state = 'S' {AT} 'd1'", finds={("atlas:d1", "opendata")}),
+    _edit(f"UPDATE dids_opendata SET state = 'D' {AT} 'd1'", finds={("atlas:d1", "opendata")}),
     _edit(
         f"DELETE FROM dids_opendata_doi {AT} 'd2'",
         f"DELETE FROM dids_opendata {AT} 'd2'",

@@ -57,6 +57,16 @@ def effects(status: Any) -> dict[str, str]:
     return {name: instance.pop("effect") for name, instance in status["instances"].items()}
 
 
+def test_a_repair_keeps_the_keys_of_users_unless_it_is_told_otherwise(sites: list[Site]) -> None:
+    _, cms = sites
+    at = "WHERE scope = 'atlas' AND name = 'd1'"
+    cms.edit(f"UPDATE dids SET project = 'note', is_open = TRUE {at}")
+    assert said(cms, "diff", "atlas", "--repair", "--yes")["repaired"]["written"] == ["atlas:d1"]
+    assert cms.query(f"SELECT project, is_open FROM dids {at}") == [("note", False)]
+    said(cms, "diff", "atlas", "--repair", "--yes", "--delete-local-keys")
+    assert cms.query(f"SELECT project FROM dids {at}") == [(None,)]
+
+
 @pytest.mark.long
 def test_diff_finds_drift_repairs_it_when_it_is_told_to_and_says_so_by_its_exit_code(sites: list[Site]) -> None:
     _, cms = sites
@@ -66,19 +76,18 @@ def test_diff_finds_drift_repairs_it_when_it_is_told_to_and_says_so_by_its_exit_
     assert not any(clean["counts"].values())
     cms.edit("UPDATE dids SET project = 'p' WHERE scope = 'atlas' AND name = 'd1'")
     cms.edit("UPDATE dids SET campaign = 'c' WHERE scope = 'cms' AND name = 'c1'", unheard=True)
-    found = said(cms, "diff", code=4)
+    found = said(cms, "diff", "--delete-local-keys", code=4)
     by_owner = {one["owner"]: one for one in found["differences"]}
     atlas = by_owner["atlas"]
     assert (atlas["about"], atlas["field"], atlas["catalogue"], atlas["row"]) == ("atlas:d1", "project", None, "p")
-    assert "--repair" in atlas["resolve"]
+    assert "--repair --delete-local-keys" in atlas["resolve"]
     assert "nsync bridge audit" in by_owner["cms"]["resolve"]
-    assert said(cms, "diff", "atlas", code=4)["counts"]["drift"] == 1
     assert said(cms, "diff", "atlas", "--repair", "--yes", "--keep-local-keys")["differences"] == []
-    declined = nsync(cms, "diff", "--repair")
-    assert "also deletes keys" in declined.stdout + declined.stderr
+    declined = nsync(cms, "diff", "--repair", "--delete-local-keys")
+    assert "also deletes" in declined.stdout + declined.stderr
     assert declined.returncode == 1
     assert "atlas:d1: project other value (drift; atlas decides)" in declined.stdout
-    repaired = said(cms, "diff", "--repair", "--yes", code=4)
+    repaired = said(cms, "diff", "--repair", "--yes", "--delete-local-keys", code=4)
     assert repaired["repaired"] == {"written": ["atlas:d1"], "left": [], "more": False}
     assert [one["owner"] for one in repaired["differences"]] == ["cms"]
     assert nsync(cms, "bridge", "audit").returncode == 0

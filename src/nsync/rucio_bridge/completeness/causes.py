@@ -38,10 +38,10 @@ FIXES = {
     codes.PARKED: "'nsync conflict list' says why this Rucio cannot store it",
     codes.HIDDEN: "'nsync did unhide DID' shows it again",
     codes.REMOVED: (
-        "'nsync diff {scope} --repair --keep-local-keys' restores what was removed here. If it finds nothing, {home}"
+        "'nsync diff {scope} --repair' restores what was removed here. If it finds nothing, {home}"
         " lists files that their own home has withdrawn or deleted: ask {home} to detach them"
     ),
-    codes.EDITED: "'nsync diff {scope} --repair --keep-local-keys' lists the differences, and undoes them",
+    codes.EDITED: "'nsync diff {scope} --repair' lists the differences, and undoes them",
     codes.TAKEN: "give the local DID another record id; the node then writes this one within 30 s",
     codes.NO_JSON: "Rucio stores JSON metadata and open-data documents only on PostgreSQL",
     codes.DIFFERS: "run 'nsync diff {scope}' at {home}; 'nsync bridge audit' there publishes what was missed",

@@ -131,14 +131,21 @@ class Difference(NamedTuple):
     """Why the row's value is not published, if this instance may publish it."""
 
     @property
+    def is_local_suspension(self) -> bool:
+        """Tells whether users here have suspended another instance's DID. No repair lifts that."""
+        return (self.standing, self.field, self.row) == (DRIFT, fields.OPENDATA, fields.SUSPENDED)
+
+    @property
     def resolve(self) -> str:
         """Says what resolves the difference."""
         if self.standing == LEFTOVER:
             return self.why
         if self.standing == OUTRULED:
             return "'nsync explain' says what it waits for, or which statement is preferred"
+        if self.is_local_suspension:
+            return "it was suspended here, which no repair undoes; only 'rucio opendata did update --state public' does"
         if self.standing == DRIFT:
-            return self.why or f"'nsync diff --repair' {self._effect_of_repair()}"
+            return self.why or self._repair_advice()
         if self.standing == UNHEARD and isinstance(self.fact, (Scope, Rse)) and self.what == MISSING:
             return "scopes and RSEs do not leave the namespace by themselves: make it again in Rucio"
         if self.standing == UNHEARD and self.field == fields.OPENDATA and self.row is None:
@@ -146,12 +153,15 @@ class Difference(NamedTuple):
         assert self.wait is not None
         return f"{self.wait.reason}; {self.wait.advice}"
 
-    def _effect_of_repair(self) -> str:
+    def _repair_advice(self) -> str:
+        command = "'nsync diff --repair'"
         if self.what == EXTRA:
-            return "removes the row, unless it is a DID that a local account made, or local rules need it"
-        if self.what == OTHER and self.catalogue is None:
-            return f"deletes it, since {self.owner} has no such value"
-        return f"writes what {self.owner} has published"
+            return f"{command} removes the row, unless it is a DID that a local account made, or local rules need it"
+        if self.what == MISSING or self.catalogue is not None:
+            return f"{command} writes what {self.owner} has published"
+        if self.field in metadata.COLUMNS or self.field.startswith(fields.JSON_PREFIX):
+            return "a user here has added it, and it may stay; --repair --delete-local-keys deletes all such keys"
+        return f"{command} deletes it, since {self.owner} has no such value"
 
 
 class Comparison:

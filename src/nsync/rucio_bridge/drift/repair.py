@@ -7,8 +7,8 @@
 checksums of files that this bridge wrote, and open-data rows of which the catalogue has nothing.
 
 A repair removes nothing that local rules or locks protect, or that a local account made (R5.7). It
-leaves a DID alone if local users may still publish another change of it. It signs nothing. What
-does not fit is not written: it is reported, and stays drift.
+leaves a DID alone if local users have suspended it, or may still publish another change of it. It
+signs nothing. What does not fit is not written: it is reported, and stays drift.
 """
 
 from __future__ import annotations
@@ -113,13 +113,16 @@ class Repair:
 
     def _compare_again(self, facts: Collection[Fact]) -> tuple[dict[Fact, set[str]], set[Fact]]:
         """Returns the facts that drift, each with the fields that do, or with EXTRA for a row too
-        much. Also returns the facts that have a difference which is no drift."""
+        much. Also returns the facts that have a difference which is no drift. What was suspended
+        here goes into `left`."""
         drifts: dict[Fact, set[str]] = {}
         with_local_changes: set[Fact] = set()
         for difference in self._comparison.differences_of(facts):
             if difference.standing == DRIFT:
                 what = EXTRA if difference.what == EXTRA else difference.field
                 drifts.setdefault(difference.fact, set()).add(what)
+                if difference.is_local_suspension:
+                    self.left[difference.fact] = difference.resolve
             else:
                 with_local_changes.add(difference.fact)
         return drifts, with_local_changes
