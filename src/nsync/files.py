@@ -3,30 +3,50 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import secrets
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import BinaryIO
 
-from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
 
 _NOT_REPLACEABLE = (errno.EACCES, errno.EPERM, errno.EBUSY, errno.EROFS)
 """The directory is closed, the file is of another user, or it is mounted by itself."""
 _NO_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
 """The file system has no hard links, as on a memory stick."""
+TEXT_BYTES_MAX = 100 << 20
+"""The size of the largest text file. It is read whole, and its JSON takes five times as much."""
+
+
+class UnreadableText(ConfigError):
+    """Reports a file that gives no text. `problem` is what the message says after the path."""
+
+    def __init__(self, path: Path, problem: str) -> None:
+        super().__init__(path, problem)
+        self.path, self.problem = path, problem
+
+    def __str__(self) -> str:
+        return f"{self.path} {self.problem}"
 
 
 def read_text(path: Path) -> str:
-    """Returns the text of a file, in whichever form of Unicode it was saved. Raises ConfigError."""
+    """Returns the text of a file that a person may have saved: in UTF-8, UTF-16 or UTF-32, with or
+    without a byte order mark. Raises UnreadableText."""
     try:
-        return decoded(path.read_bytes())
+        with path.open("rb") as file:
+            data = file.read(TEXT_BYTES_MAX + 1)
+        if len(data) > TEXT_BYTES_MAX:
+            raise UnreadableText(path, f"has more than {TEXT_BYTES_MAX >> 20} MiB; give a smaller file")
+        return data.decode(json.detect_encoding(data))
     except OSError as error:
-        raise ConfigError(f"{path} cannot be read: {error.strerror}; check the path, and its permissions") from error
+        raise UnreadableText(path, f"cannot be read: {error.strerror}; check the path, and its permissions") from error
     except UnicodeDecodeError as error:
-        raise ConfigError(f"{path} is not valid UTF-8 or UTF-16 (at byte {error.start}); save it as UTF-8") from error
+        problem = f"is not valid {error.encoding.upper()} (at byte {error.start}); save it as UTF-8"
+        raise UnreadableText(path, problem) from error
 
 
 def behind_links(path: Path) -> Path:
@@ -79,6 +99,16 @@ def write_atomically(path: Path, text: str, mode: int = 0o666) -> None:
         draft.replace(path)
 
 
+@contextmanager
+def replacing(path: Path) -> Iterator[BinaryIO]:
+    """Opens a file that gets the name `path` when the block ends well. It is for data that can be
+    fetched again, so nothing waits for the disk. Raises OSError."""
+    with _name_beside(path) as draft:
+        with draft.open("xb") as file:
+            yield file
+        draft.replace(path)
+
+
 def write_new(path: Path, data: bytes, mode: int) -> None:
     """Makes a file that is whole or absent, also after a power cut, and never follows a link.
     Raises OSError, also if it exists."""
@@ -122,17 +152,24 @@ def make_private_folder(folder: Path) -> None:
 @contextmanager
 def _draft(path: Path, data: bytes, mode: int) -> Iterator[Path]:
     """Provides a flushed file beside `path`, to be put in its place. Then flushes the folder."""
-    draft = path.with_name(f".{secrets.token_hex(8)}.new")
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-    try:
+    with _name_beside(path) as draft:
+        descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
         with os.fdopen(descriptor, "wb") as file:
             file.write(data)
             file.flush()
             os.fsync(descriptor)
         yield draft
+    _flush_folder(path.parent)
+
+
+@contextmanager
+def _name_beside(path: Path) -> Iterator[Path]:
+    """Provides an unused name in the folder of `path`, and removes what is left under it."""
+    draft = path.with_name(f".{secrets.token_hex(8)}.new")
+    try:
+        yield draft
     finally:
         draft.unlink(missing_ok=True)
-    _flush_folder(path.parent)
 
 
 def _flush_folder(folder: Path) -> None:

@@ -115,32 +115,34 @@ def tls_context(policy: HttpPolicy) -> ssl.SSLContext:
     assert policy.authorities is not Authorities.LOGIN, "only the login knows them"
     if policy.authorities is Authorities.SYSTEM:
         return ssl.create_default_context()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if policy.authorities is Authorities.STORAGE and (named := os.environ.get(STORAGE_CA)):
-        _trust_named(context, named)
-    else:
-        _trust_system_and_grid(context)
+        return trusting(Path(named), f"{STORAGE_CA}={named}")
+    return _trusting_system_and_grid()
+
+
+def trusting(authorities: Path, shown_as: str = "") -> ssl.SSLContext:
+    """Returns a context that trusts only a file or folder of authorities. Raises ConfigError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        if authorities.is_dir():
+            context.load_verify_locations(capath=authorities)
+        else:
+            context.load_verify_locations(cafile=authorities)
+    except OSError as error:
+        raise ConfigError(f"{shown_as or authorities} holds no CA certificate in PEM format: {error}") from error
     return context
 
 
-def _trust_named(context: ssl.SSLContext, named: str) -> None:
-    try:
-        if Path(named).is_dir():
-            context.load_verify_locations(capath=named)
-        else:
-            context.load_verify_locations(cafile=named)
-    except OSError as error:
-        raise ConfigError(f"{STORAGE_CA} should name a file or folder of certificates; {named}: {error}") from None
-
-
-def _trust_system_and_grid(context: ssl.SSLContext) -> None:
+def _trusting_system_and_grid() -> ssl.SSLContext:
     from requests.utils import DEFAULT_CA_BUNDLE_PATH  # type: ignore[import-untyped]
 
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     system = ssl.get_default_verify_paths()
     if system.cafile is None:  # Windows has a store in place of the file
         context.load_default_certs()
     context.load_verify_locations(system.cafile or DEFAULT_CA_BUNDLE_PATH, system.capath)
     context.load_verify_locations(capath=os.environ.get("X509_CERT_DIR") or "/etc/grid-security/certificates")
+    return context
 
 
 # ---- proxies

@@ -14,9 +14,8 @@ from typing import Union
 from nacl import signing
 from nacl.exceptions import BadSignatureError
 
-from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
-from nsync.files import write_key
+from nsync.files import UnreadableText, read_text, write_key
 
 PUBLIC_BYTES = 32
 SIGNATURE_BYTES = 64
@@ -44,11 +43,13 @@ class SigningKey:
         path = Path(path)
         try:
             status = path.stat()
-            seed = bytes.fromhex(decoded(path.read_bytes()).strip())
+            seed = bytes.fromhex(read_text(path).strip())
         except FileNotFoundError as error:
             raise ConfigError(f"key file {path} does not exist; 'nsync charter keygen FILE' makes a new key") from error
         except OSError as error:
             raise ConfigError(f"key file {path} cannot be read: {error.strerror}") from error
+        except UnreadableText as error:
+            raise ConfigError(f"key file {path} should hold 64 hexadecimal digits, but {error.problem}") from error
         except ValueError as error:
             raise ConfigError(f"key file {path} does not hold 64 hexadecimal digits") from error
         if len(seed) != PUBLIC_BYTES:

@@ -68,7 +68,7 @@ def test_a_group_may_read_a_key_only_as_kubernetes_mounts_it(mode: int, owner: i
         (b"00" * 31, "holds 31 bytes"),
         (b"00" * 33, "holds 33 bytes"),
         (b"zz" * 32, "does not hold 64"),
-        (b"\xff" * 64, "does not hold 64"),
+        (b"\xff" * 64, "should hold 64"),
     ],
 )
 def test_a_file_that_is_no_key_is_refused(tmp_path: Path, content: bytes, text: str) -> None:

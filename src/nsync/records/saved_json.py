@@ -9,10 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NoReturn
 
-from nsync.core.charter.saved_text import decoded
-
-FILE_BYTES_MAX = 100 << 20
-"""How large a file may be. It is read whole, and takes some five times as much memory."""
+from nsync import files
 
 _SPACE = re.compile(r"\s*")
 
@@ -24,15 +21,9 @@ class UnreadableFile(ValueError):
 def values_in(path: Path, accepted: str = "only JSON") -> list[Any]:
     """Returns the values in a file. Raises UnreadableFile, which names the `accepted` forms."""
     try:
-        with path.open("rb") as file:
-            data = file.read(FILE_BYTES_MAX + 1)
-        if len(data) > FILE_BYTES_MAX:
-            raise UnreadableFile(f"it has more than {FILE_BYTES_MAX >> 20} MiB; split it")
-        return list(_values(decoded(data)))
-    except OSError as error:
-        raise UnreadableFile(f"it cannot be read: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        raise UnreadableFile(f"byte {error.start} is not valid {error.encoding}; save it as UTF-8") from error
+        return list(_values(files.read_text(path)))
+    except files.UnreadableText as error:
+        raise UnreadableFile(f"it {error.problem}") from error
     except json.JSONDecodeError as error:
         problem = f"it is not valid JSON in line {error.lineno}, column {error.colno}: {error.msg}"
         if not error.doc.lstrip().startswith(("{", "[")):

@@ -3,11 +3,10 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Collection
 from typing import NamedTuple, Optional
-
-from nsync.core.charter.saved_text import encoding_of
 
 CONTENT_BYTES_MAX = 64 << 10
 """Limits the files whose content is searched. A proxy with its certificates has some 10 kB."""
@@ -78,7 +77,7 @@ def by_name(name: str) -> Optional[str]:
 
 def by_content(name: str, content: bytes) -> Optional[str]:
     """Returns the kind of secret that a small file holds."""
-    name, text = _original(name), content.decode(encoding_of(content), "replace")
+    name, text = _original(name), content.decode(json.detect_encoding(content), "replace")
     for secret in _CONTENTS:
         if secret.word in text and re.fullmatch(secret.names, name, re.DOTALL) and re.search(secret.text, text):
             return secret.kind

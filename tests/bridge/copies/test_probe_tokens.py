@@ -34,7 +34,7 @@ def test_only_an_rse_with_oidc_support_gets_a_token_for_reading(
     monkeypatch.setenv("BEARER_TOKEN_FILE", str(path := tmp_path / "token"))
     with pytest.raises(ConfigError, match="cannot be read"):
         tokens()
-    path.write_text("a.b.c\n")
+    path.write_text("a.b.c\r\n", encoding="utf-16")
     assert tokens() == ["a.b.c", None]
     storage.set_attribute(atlas, "nsync_source", "import records", "TOKENS")
     assert tokens() == [None, None]

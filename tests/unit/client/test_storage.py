@@ -207,7 +207,7 @@ def test_named_authorities_are_strict(
         with pytest.raises(ReplicaFailed, match="cannot be verified"):
             read(pfn)
         monkeypatch.setenv(net.STORAGE_CA, str(tmp_path / "none.pem"))
-        with pytest.raises(ConfigError, match="should name a file or folder"):
+        with pytest.raises(ConfigError, match=r"NSYNC_STORAGE_CA=.* holds no CA certificate"):
             read(pfn)
         monkeypatch.setenv(net.STORAGE_CA, str(certificate))
         assert read(pfn) == b"f"

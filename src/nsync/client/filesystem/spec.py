@@ -34,6 +34,7 @@ from nsync.client.reader.shapes import Json
 from nsync.client.storage import Retries, StorageClient
 from nsync.client.storage.ranges import ByteRange
 from nsync.errors import ProtocolError, TransportError
+from nsync.files import replacing
 from nsync.records import tree_paths
 from nsync.records.true_names import composed
 from nsync.wording import printable
@@ -428,13 +429,8 @@ def _written(file: KnownFile, lpath: Any) -> Iterator[Any]:
             text = f"Windows does not allow the name {part!r}; name another target, or use 'nsync download'"
             raise OSError(errno.EINVAL, printable(text))
     path.parent.mkdir(parents=True, exist_ok=True)
-    draft = path.with_name(f".nsync-{uuid.uuid4().hex}.part")
-    try:
-        with draft.open("xb") as target:
-            yield target
-        draft.replace(path)
-    finally:
-        draft.unlink(missing_ok=True)
+    with replacing(path) as target:
+        yield target
 
 
 @contextmanager

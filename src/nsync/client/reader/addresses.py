@@ -7,13 +7,13 @@ import hashlib
 import json
 import os
 import re
-import tempfile
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from nsync.client.reader.errors import WrongRequest
+from nsync.files import replacing
 
 VARIABLE = "NSYNC_FROM"
 
@@ -85,13 +85,8 @@ def remember_members(member: str, others: Sequence[str]) -> None:
         if path.is_file() and path.read_bytes() == text:
             return
         path.parent.mkdir(parents=True, exist_ok=True)
-        descriptor, draft = tempfile.mkstemp(dir=path.parent)
-        try:
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(text)
-            Path(draft).replace(path)
-        finally:
-            Path(draft).unlink(missing_ok=True)
+        with replacing(path) as file:
+            file.write(text)
 
 
 def _cache_file(member: str) -> Path:

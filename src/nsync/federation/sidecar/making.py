@@ -116,7 +116,7 @@ def make(url: str, dialogue: Dialogue) -> None:
     it. If the sidecar has moved there, or has a new password, stores that. Raises ConfigError."""
     url, path = url_for_rucio(url), server_file.for_sidecar()
     configured = configparser.ConfigParser()
-    configured.read(path, encoding="utf-8")
+    configured.read_string(files.read_text(path) if path.exists() else "")
     own_id = configured.get("nsync", "sidecar", fallback=None)
     database = _look_at(url)
     has_new_url = not _is_same(configured.get("database", "default", fallback=url), url)

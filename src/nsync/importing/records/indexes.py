@@ -13,7 +13,6 @@ from typing import Any, Optional
 from nsync.client.storage import ReplicaFailed, StorageClient
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.client.storage.retries import Retries, RsePfn
-from nsync.core.charter.saved_text import decoded
 from nsync.importing.records import reading
 from nsync.importing.records.entries import FileEntry, read_entry
 from nsync.importing.records.locations import Locations
@@ -117,7 +116,7 @@ def _checked(index: FileEntry, chunks: Generator[bytes, None, None]) -> bytes:
 
 def _parsed(index: FileEntry, data: bytes) -> list[Any]:
     try:
-        entries = json.loads(decoded(data))
+        entries = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise UnreadableIndex(f"its index {index.path} is not valid JSON: {error}") from error
     if not isinstance(entries, list):

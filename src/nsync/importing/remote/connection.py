@@ -8,16 +8,16 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from pathlib import Path
+from functools import partial
 from queue import LifoQueue
 from typing import Any, NamedTuple, Optional, TypeVar
 
 import requests  # type: ignore[import-untyped]
-from requests.adapters import HTTPAdapter  # type: ignore[import-untyped]
 
 from nsync import net
+from nsync.client.tls_adapter import TlsAdapter
 from nsync.errors import ConfigError, NsyncError
-from nsync.importing.remote.login import SourceLogin, secret_in, trusting
+from nsync.importing.remote.login import SourceLogin, secret_in
 from nsync.net import HttpPolicy
 
 PAUSES_S = (0.2, 1.0, 3.0)
@@ -67,20 +67,6 @@ class RequestLimits(NamedTuple):
     silence_s: float = 300.0
 
 
-class _GridAdapter(HTTPAdapter):  # type: ignore[misc]  # requests has no types
-    """Trusts more authorities, beside those that a request names."""
-
-    def __init__(self, authorities: Path) -> None:
-        super().__init__()
-        self._context = trusting(authorities)
-        self._context.check_hostname = False  # urllib3 compares the name itself, also an IP address
-
-    def cert_verify(self, conn: Any, url: str, verify: Any, cert: Any) -> None:
-        # Some releases of requests load their bundle into another context only if it is named.
-        super().cert_verify(conn, url, requests.certs.where() if verify is True else verify, cert)
-        conn.conn_kw["ssl_context"] = self._context
-
-
 class SourceConnection:
     """Holds the token and the open connections for one source."""
 
@@ -94,7 +80,7 @@ class SourceConnection:
         for session in self._sessions:
             session.headers["User-Agent"] = net.USER_AGENT
             if login.grid_ca is not None:
-                session.mount("https://", _GridAdapter(login.grid_ca))
+                session.mount("https://", TlsAdapter(partial(net.trusting, login.grid_ca)))
             self._free.put(session)
         self._token: Optional[str] = None
         self._login_lock, self._turn_lock = threading.Lock(), threading.Lock()

@@ -6,11 +6,13 @@ The configuration of this Rucio is never used, so its password cannot reach anot
 from __future__ import annotations
 
 import configparser
+import io
 import os
 import ssl
 from pathlib import Path
 from typing import NamedTuple, Optional
 
+from nsync import files, net
 from nsync.errors import ConfigError
 from nsync.instance.options import without_comment
 
@@ -56,30 +58,13 @@ def completed(given: SourceLogin, url: str, client_config: Optional[Path]) -> So
     if given.ca is None:
         login = _with_grid_authorities(login)
     for authorities in filter(None, (login.ca, login.grid_ca)):
-        trusting(authorities)  # raises now, and not at the first request
+        net.trusting(authorities)  # raises now, and not at the first request
     return login
-
-
-def trusting(authorities: Path) -> ssl.SSLContext:
-    """Returns a context that trusts a file or folder of authorities. Raises ConfigError."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    try:
-        if authorities.is_dir():
-            context.load_verify_locations(capath=authorities)
-        else:
-            context.load_verify_locations(cafile=authorities)
-    except OSError as error:
-        raise ConfigError(f"{authorities} holds no CA certificate in PEM format: {error}") from error
-    return context
 
 
 def secret_in(path: Path) -> str:
     """Returns the password or token in a file. Raises ConfigError."""
-    try:
-        with path.open("rb") as file:
-            text = file.read(SECRET_BYTES_MAX + 1).decode("utf-8-sig").strip()
-    except (OSError, ValueError) as error:
-        raise ConfigError(f"{path} cannot be read: {getattr(error, 'strerror', 'it is no text')}") from error
+    text = files.read_text(path).strip()
     if not text or len(text) > SECRET_BYTES_MAX or not text.isprintable():
         raise ConfigError(f"{path} should hold one line, with only the password or the token")
     return text
@@ -110,14 +95,10 @@ def _check_certificate(cert: Path, key: Optional[Path]) -> None:
 def _with_config(given: SourceLogin, url: str, path: Path) -> SourceLogin:
     """Fills the fields that `given` lacks from a client's rucio.cfg. Its way to log in is used only
     if `given` has none. Raises ConfigError, also if the file is for another server."""
-    parser = configparser.ConfigParser(interpolation=None)
-    try:
-        parser.read_string(path.read_text(encoding="utf-8-sig"))
-        client = {key: value for key, value in parser["client"].items() if value}
-    except (OSError, ValueError, KeyError, configparser.Error) as error:  # its text may quote the password
-        cause = getattr(error, "strerror", None) or "it is not a rucio.cfg with a section [client]"
-        raise ConfigError(f"{path} cannot be used: {cause}") from None
+    client = _client_section(path)
     client.update({key: without_comment(client[key]) for key in ("rucio_host", "auth_host") if key in client})
+    if client.get("rucio_host", url).startswith(('"', "'")):
+        raise ConfigError(f"{path} has its rucio_host in quotation marks; Rucio takes values without them")
     if client.get("rucio_host", url).rstrip("/") != url:
         raise ConfigError(f"{path} is for {client['rucio_host']}, and not for {url}; give that address")
     configured = SourceLogin(
@@ -126,6 +107,24 @@ def _with_config(given: SourceLogin, url: str, path: Path) -> SourceLogin:
     if not (given.user or given.cert or given.token_file):
         configured = _with_way(configured, client, path)
     return SourceLogin._make(other if mine is None else mine for mine, other in zip(given, configured))
+
+
+def _client_section(path: Path) -> dict[str, str]:
+    """Returns the options of [client] that have a value. Raises ConfigError, without the parser's
+    own text: that may quote the password."""
+    parser = configparser.ConfigParser(interpolation=None)
+    try:
+        parser.read_file(io.StringIO(files.read_text(path), newline=None))
+        return {key: value for key, value in parser["client"].items() if value}
+    except KeyError:
+        cause = "it is not a rucio.cfg with a section [client]"
+    except configparser.MissingSectionHeaderError as error:
+        cause = f"it is not a rucio.cfg with a section [client], or line {error.lineno} stands before that section"
+    except configparser.ParsingError as error:
+        cause = f"line {error.errors[0][0]} is not NAME = VALUE; correct it, or begin it with #"
+    except (configparser.DuplicateOptionError, configparser.DuplicateSectionError) as error:
+        cause = f"line {error.lineno} repeats an option or a section; keep one"
+    raise ConfigError(f"{path} cannot be used: {cause}")
 
 
 def _with_way(login: SourceLogin, client: dict[str, str], path: Path) -> SourceLogin:
@@ -140,9 +139,11 @@ def _with_way(login: SourceLogin, client: dict[str, str], path: Path) -> SourceL
         return login._replace(cert=_path(client.get("client_x509_proxy", usual)))
     if "auth_token_file_path" in client:
         return login._replace(token_file=_path(client["auth_token_file_path"]))
+    if way is None:
+        raise ConfigError(f"{path} has no auth_type in [client]; add it, or {_WAYS}")
     raise ConfigError(
-        f"{path} has auth_type = {way}, with which nsync cannot log in; log in with Rucio's client, and add"
-        " --token-file with the file of its token"
+        f"{path} has auth_type = {way}, and nsync can use only userpass, x509 and x509_proxy; log in with Rucio's"
+        " client, and add --token-file with the file of its token"
     )
 
 

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Callable, Optional
 
+from nsync import files
 from nsync.client.storage.facts import X509Files, user_proxy
 from nsync.errors import ConfigError
 from nsync.rucio_access.host.vouching import VOUCHED
@@ -100,9 +101,9 @@ def _rucios_token(rse: str) -> Optional[str]:
 def _given_token() -> Optional[str]:
     token, path = os.environ.get("BEARER_TOKEN", ""), os.environ.get("BEARER_TOKEN_FILE")
     try:
-        token = (token or (Path(path).read_text(encoding="ascii", errors="replace") if path else "")).strip()
-    except OSError as error:
-        raise ConfigError(f"BEARER_TOKEN_FILE names {path}, which cannot be read ({error.strerror})") from None
+        token = (token or (files.read_text(Path(path)) if path else "")).strip()
+    except files.UnreadableText as error:
+        raise ConfigError(f"BEARER_TOKEN_FILE names {path}, which {error.problem}") from None
     if not all("!" <= character <= "~" for character in token):
         raise ConfigError("BEARER_TOKEN or BEARER_TOKEN_FILE should hold one token, and nothing else")
     return token or None

@@ -8,13 +8,13 @@ Rucio only when something is missing, because Rucio reads its file during the im
 
 from __future__ import annotations
 
+import json
 import locale
 import os
 import re
 from pathlib import Path
 from typing import Optional
 
-from nsync.core.charter.saved_text import encoding_of
 from nsync.errors import ConfigError
 
 _DATABASE = re.compile(r"^\[database\]", re.MULTILINE)
@@ -83,11 +83,12 @@ def _names_database(path: Path) -> bool:
 
 
 def _has(path: Path, pattern: re.Pattern[str]) -> bool:
+    """Searches a file whatever its encoding: it may be right in the locale that Rucio uses."""
     try:
         data = path.read_bytes()
     except OSError:
         return False
-    return pattern.search(data.decode(encoding_of(data), errors="replace")) is not None
+    return pattern.search(data.decode(json.detect_encoding(data), errors="replace")) is not None
 
 
 def why_unreadable() -> Optional[str]:
@@ -101,7 +102,7 @@ def why_unreadable() -> Optional[str]:
         return None
     try:
         data = path.read_bytes()
-        if (encoding := encoding_of(data)) != "utf-8":
+        if (encoding := json.detect_encoding(data)) != "utf-8":
             form = "begins with a byte order mark (BOM)" if encoding == "utf-8-sig" else f"is in {encoding.upper()}"
             return f"{path} {form}, which Rucio cannot read; save it as UTF-8 without a BOM"
         data.decode(locale.getpreferredencoding(False))

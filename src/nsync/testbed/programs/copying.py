@@ -26,6 +26,7 @@ from typing import BinaryIO, NamedTuple, Optional, Protocol
 from urllib.parse import quote, urlsplit
 
 from nsync.errors import NsyncError
+from nsync.files import replacing
 from nsync.testbed.federation import storage_tls
 from nsync.testbed.layout import RucioInstance
 
@@ -180,8 +181,8 @@ class _OnDisk:
 
     def store(self, source: Path) -> None:
         self._path.parent.mkdir(parents=True, exist_ok=True)
-        with TemporaryDirectory(dir=self._path.parent, prefix=".put-") as directory:
-            Path(shutil.copyfile(source, Path(directory, "file"))).replace(self._path)
+        with source.open("rb") as content, replacing(self._path) as file:
+            shutil.copyfileobj(content, file)
 
 
 class _ByHttps:

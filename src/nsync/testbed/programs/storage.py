@@ -16,12 +16,12 @@ import ssl
 import sys
 import zlib
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from urllib.parse import unquote, urlsplit
 from xml.sax.saxutils import escape
 
 from aiohttp import web
 
+from nsync.files import replacing
 from nsync.testbed.layout import LOOPBACK
 
 CHUNK_BYTES = 1 << 20
@@ -78,12 +78,10 @@ class Storage:
     async def _put(self, request: web.Request) -> web.Response:
         """Stores a file as a whole: until its last byte is here, nobody sees it."""
         path = self._path_of(request.raw_path)
-        with TemporaryDirectory(dir=self._directory, prefix=".put-") as directory:
-            part = Path(directory, "file")
-            with part.open("wb") as file:  # noqa: ASYNC230 (what takes long is done in a thread)
-                async for chunk in request.content.iter_chunked(CHUNK_BYTES):
-                    await asyncio.to_thread(file.write, chunk)
-            _rename(part, path)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with replacing(path) as file:
+            async for chunk in request.content.iter_chunked(CHUNK_BYTES):
+                await asyncio.to_thread(file.write, chunk)
         return web.Response(status=201)
 
     async def _move(self, request: web.Request) -> web.Response:

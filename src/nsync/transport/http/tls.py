@@ -38,9 +38,8 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from nsync.core.charter.charter import Instance
-from nsync.core.charter.saved_text import decoded
 from nsync.errors import ConfigError
-from nsync.files import write_key
+from nsync.files import read_text, write_key
 from nsync.signing import is_private, why_not_private
 
 CERTIFICATE_DAYS = 36_500
@@ -84,9 +83,7 @@ def server_context(certificate: Path, key: Path, prefix: str = "") -> ssl.SSLCon
 def pin(certificate: Path) -> bytes:
     """Returns the pin of the first certificate in a PEM file. Raises ConfigError."""
     try:
-        return _pin(x509.load_pem_x509_certificate(decoded(certificate.read_bytes()).encode()))
-    except OSError as error:
-        raise ConfigError(f"{certificate} cannot be read: {error.strerror}") from error
+        return _pin(x509.load_pem_x509_certificate(read_text(certificate).encode()))
     except ValueError as error:
         raise ConfigError(f"{certificate} holds no certificate in PEM: {error}") from error
 
@@ -150,8 +147,8 @@ def complete_certificate(directory: Path, now: datetime.datetime, ip: Optional[s
         new_certificate(now, ip).save(directory)
         return
     try:
-        made = _certified(load_pem_private_key(key_file.read_bytes(), None), now, ip, None)
-    except (OSError, ValueError, TypeError) as error:
+        made = _certified(load_pem_private_key(read_text(key_file).encode(), None), now, ip, None)
+    except (ValueError, TypeError) as error:
         raise ConfigError(f"{key_file} has no certificate, and is no usable key; delete it to get a new one") from error
     write_key(certificate, made.certificate, 0o644)
 

@@ -40,7 +40,7 @@ def test_lines_lists_and_answers_of_the_portal_give_the_same_records(tmp_path, v
         (b"[]", "it has no record"),
         (b'[{"recid": "1"},\n{"recid": "2"', "not valid JSON in line 2"),
         (b'{"recid": "1"} and more', "not valid JSON in line 1, column 16"),
-        (b'{"title": "M\xfcller"}', "byte 12 is not valid utf-8"),
+        (b'{"title": "M\xfcller"}', r"not valid UTF-8 \(at byte 12\)"),
         (b'{"recid": "1", "recid": "2"}', "'recid' occurs twice"),
         (b'{"recid": NaN}', "NaN is not a JSON value"),
         (b"[" * 100_000, "nested too deeply"),
