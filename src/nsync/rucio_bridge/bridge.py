@@ -24,7 +24,7 @@ from nsync.rucio_bridge import comparer
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, outbox, polling, triggers
 from nsync.rucio_bridge.comparer import Compared
-from nsync.rucio_bridge.drain import forgetting
+from nsync.rucio_bridge.drain import forgetting, missed_suspensions
 from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
@@ -213,6 +213,17 @@ class Bridge:
         failed, so that a changeset that cannot be applied does not stop publishing.
         """
         return self._worker.step(now_ms, publish_only, turn)
+
+    def missed_suspensions(self) -> list[Did]:
+        """Returns the records that peers show as PUBLIC, although they were taken back here (R7.1).
+        It takes no lock."""
+        with self.database.reading() as tx:
+            return missed_suspensions.find(tx) if self.database.is_known(tx) else []
+
+    @lock_waits.hurried()
+    def publish_suspensions(self, missed: Collection[Did], now_ms: int) -> WorkReport:
+        """Publishes what was captured, and the suspensions that are then still missed."""
+        return self._worker.publish_suspensions(missed, now_ms)
 
     def note_announced(self, heads: Sequence[Head]) -> None:
         """Notes the heads that peers have reported. New PUBLIC states wait for them (R7.21)."""

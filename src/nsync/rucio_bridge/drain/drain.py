@@ -133,7 +133,8 @@ class Drain:
         context = self._context([*new_files.samples.values(), *runs.samples.values()])
         of_imports = corrections.statements(self.tx, self._corrected)
         accepts = [] if self._only_takes_back else self._hidden_links.statements()
-        for statement in (*context, *accepts, *self._outdated_inventories(), *of_imports, *self._plan.statements):
+        outdated = outdated_inventories(self.tx, self._restated)
+        for statement in (*context, *accepts, *outdated, *of_imports, *self._plan.statements):
             other_statements[statement.key] = statement
 
         before_closes = accepting.needed_first(self.tx, other_statements)
@@ -316,14 +317,13 @@ class Drain:
             if is_compared(entry):
                 self.erased.add(did)
 
-    def _outdated_inventories(self) -> list[Statement]:
-        """Retracts the inventories of collections whose content this changeset changes. Otherwise
-        peers would compare the new rows with the old inventory (R7.9)."""
-        entries = self.catalogue.entries(self._restated.compared).items()
-        stated = (did for did, entry in entries if isinstance(entry, DidEntry) and entry.inventory is not None)
-        return self.catalogue.allowed_statements(
-            self.tx.me, (Retract(Attribute(did, fields.INVENTORY)) for did in stated)
-        )
+
+def outdated_inventories(tx: RucioTransaction, changed: PublicAncestors) -> list[Statement]:
+    """Retracts the inventories of collections whose content a changeset changes. Otherwise peers
+    would compare the new rows with the old inventory (R7.9)."""
+    entries = tx.catalogue.entries(changed.compared).items()
+    stated = (did for did, entry in entries if isinstance(entry, DidEntry) and entry.inventory is not None)
+    return tx.catalogue.allowed_statements(tx.me, (Retract(Attribute(did, fields.INVENTORY)) for did in stated))
 
 
 def outbox_is_empty(session: Session) -> bool:

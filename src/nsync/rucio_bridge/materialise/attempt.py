@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from enum import IntEnum
 from itertools import chain, islice
-from typing import TypeVar
+from typing import Optional, TypeVar
 
 from rucio.core.message import add_message
 
@@ -246,6 +246,8 @@ class Attempt:
         if kind == fields.DID and (rowless := (targets.keys() & part.before.keys()) - actual.keys()):
             # An erased collection is shown until its content has left, and gets no row again.
             erased = rowless & withdrawal_parts.waiting_for(self.tx.connection, withdrawal_parts.EMPTIED)
+            if self.is_captured:  # nor does an erased record that the node has just suspended
+                erased.update(did for did in rowless if _is_suspension(part.before[did], part[did]))
             targets = {fact: entry for fact, entry in targets.items() if entry is None or fact not in erased}
         if private:
             targets = {fact: entry for fact, entry in targets.items() if fact not in private}
@@ -495,6 +497,12 @@ _WRITERS = {
 _COMPARED_IN_SQL = (fields.ATTACHMENT, fields.REPLICA)
 """Kinds whose rows are compared while they are written. Nothing of them can be in the way, so
 nobody needs to read them before."""
+
+
+def _is_suspension(was: Entry, entry: Optional[Entry]) -> bool:
+    if not isinstance(was, DidEntry) or not isinstance(entry, DidEntry):
+        return False
+    return (was.opendata, entry.opendata) == (fields.PUBLIC, fields.SUSPENDED)
 
 
 def _ends_a_draft(row: Entry, entry: DidEntry) -> bool:
