@@ -9,7 +9,6 @@ Namespace.of_sidecar(url)                            from another host, to read
 
 from __future__ import annotations
 
-import logging
 import math
 import re
 import warnings
@@ -28,7 +27,7 @@ from nsync.clocks import in_thread, wall_ms
 from nsync.core.catalogue.entries import Conflict, DidEntry, RseEntry
 from nsync.core.catalogue.explain import Explanation
 from nsync.core.catalogue.opendata import unique_name
-from nsync.core.charter.charter import Charter, organisation_of, redactions_in
+from nsync.core.charter.charter import Charter, organisation_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import JSON_PREFIX
 from nsync.core.namespace.keys import Attribute, Did, Key, Rse
@@ -382,8 +381,6 @@ class Namespace:
             )
         me, _ = self._database.signer()
         with self._database.writing() as tx:
-            if redactions_in(tx.charter).approved:
-                logging.getLogger(__name__).warning("%s", founding.NEEDS_RELEASE)
             return str(founding.invite(tx.connection, me))
 
     def proposals(self) -> dict[str, str]:
@@ -394,10 +391,9 @@ class Namespace:
         with self._database.reading() as tx:
             return joining.open_proposals(tx)
 
-    def approve(self, proposal: str, *, stall_older: bool = False) -> None:
+    def approve(self, proposal: str) -> None:
         """Signs one of the `proposals` with the root key. The gossip sends it. A redaction is first
-        checked against the logs here; `stall_older` accepts that it may stall older nodes. Raises
-        ConfigError."""
+        checked against the logs here. Raises ConfigError."""
         from nsync.library import joining
 
         if self._files is None:
@@ -407,7 +403,7 @@ class Namespace:
         me, _ = self._database.signer()
         self._database.require_original(self._proxy)
         with self._database.writing() as tx:
-            joining.approve(tx, self._files, me.name, proposal, stall_older)
+            joining.approve(tx, self._files, me.name, proposal)
         self._database.wake_gossip()
 
     def rotate_key(self, **gossip: Any) -> None:

@@ -3,9 +3,13 @@ store keeps it."""
 
 from __future__ import annotations
 
+import re
 from typing import NamedTuple, Optional
 
 from nsync.core.log.heads import Head, PeerStatusReport
+
+OLDEST_SERVED = "0.8.0"
+"""The oldest release that this one serves (docs/compatibility.md)."""
 
 
 class PeerRecord(NamedTuple):
@@ -38,19 +42,29 @@ class PeerRecord(NamedTuple):
     """Why the peer cannot reach this instance, as it reported in its last answer; empty if it
     can."""
     version: Optional[str] = None
-    """The release of nsync that the peer reported in its last answer. It is empty if it
-    reported none, which means 0.2.0; None if it never answered."""
+    """The release of nsync that the peer named last. It is empty if its last answer named none,
+    as those of 0.2.0 do; None if it is not known."""
     compared: Optional[PeerStatusReport] = None
     """What the peer reported of its comparisons in its last answer; None if it reported
     nothing."""
     called_ms: Optional[int] = None
     """When the peer last sent a signed request; None if it has not, or if it answers itself."""
 
+    @property
+    def is_older(self) -> bool:
+        """Tells whether the peer is known to run a release before OLDEST_SERVED. It still gets the
+        logs, but what it reports is not relied on."""
+        if self.version is None:
+            return False
+        if self.version == "":  # 0.2.0 sends no report, so with one it is a proxy that removed the header
+            return self.compared is None
+        return _major_and_minor(self.version) < _major_and_minor(OLDEST_SERVED)
+
     def waiting_position(self) -> Optional[str]:
         """Returns a text that stays the same while the peer makes no progress with what it has
         stored. It is None if nothing waits there, or if the peer cannot tell."""
         report = self.compared
-        if self.failures or not self.heads or not self.version:
+        if self.failures or not self.heads or self.version is None or self.is_older:
             return None
         if report is None:  # a node whose transactions fail sends none
             return "no report"
@@ -61,3 +75,7 @@ class PeerRecord(NamedTuple):
         reached = dict(report.reached)
         is_behind = any(head.seq > reached.get(head.author.hex(), head.seq) for head in self.heads)
         return str(sum(reached.values())) if is_behind else None
+
+
+def _major_and_minor(release: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", release)[:2]]

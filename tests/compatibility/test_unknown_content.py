@@ -1,11 +1,9 @@
-"""Tests what each release does with a log that has something new in it (docs/compatibility.md)."""
+"""Tests what the last release does with something new in a log (docs/compatibility.md)."""
 
 from __future__ import annotations
 
 import json
 from typing import Any
-
-import pytest
 
 from nsync import dataset
 from nsync.core.charter.charter import author_id
@@ -17,7 +15,6 @@ from nsync.crdt.clock import Stamp
 from nsync.federation import founding
 from tests.support import released
 from tests.support.fixed_keys import CHARTER, KEYS
-from tests.support.plugins.repetitions import sampled
 
 NEW_OPS = {
     "field": (STATEMENTS_KIND, (to_wire(Attribute(Did("atlas", "before"), "of_the_future")), 1)),
@@ -29,10 +26,7 @@ NEW_OPS = {
 RECEIVE = """
 import json, sys
 from nsync import Namespace
-try:
-    from tests.support.fixed_keys import CHARTER
-except ImportError:
-    from tests.support.federation import CHARTER
+from tests.support.fixed_keys import CHARTER
 
 results = {}
 for name, frames in json.loads(sys.argv[1]).items():
@@ -68,10 +62,9 @@ def log_with(op: tuple[Any, ...]) -> list[str]:
     return frames
 
 
-@pytest.mark.parametrize("commit", sampled(released.FIRST_AND_LAST, released.RELEASES))
-def test_a_release_skips_new_fields_and_kinds_of_ops_and_stops_at_new_keys_and_verbs(commit: str) -> None:
+def test_the_last_release_skips_new_fields_and_kinds_of_ops_and_stops_at_new_keys_and_verbs() -> None:
     logs = {name: log_with(op) for name, op in NEW_OPS.items()}
-    results = json.loads(released.python(commit, RECEIVE, json.dumps(logs)))
+    results = json.loads(released.python(released.RELEASE_0_8, RECEIVE, json.dumps(logs)))
     skips = {"shown": ["after", "before"], "complains": False}
     stops = {"shown": ["before"], "complains": True}
     assert results == {"field": skips, "kind of op": skips, "kind of key": stops, "verb": stops}
@@ -88,9 +81,8 @@ print(known.federation.hex(), len(refused))
 """
 
 
-@pytest.mark.parametrize("commit", sampled(released.FIRST_AND_LAST, released.RELEASES))
-def test_a_release_reads_the_charter_of_a_founders_second_federation(commit):
+def test_the_last_release_reads_the_charter_of_a_founders_second_federation():
     root = KEYS["atlas"]
     founder = founding.organisation_entry("atlas", [root.public.hex()], ["atlas"], [])
     charter = founding.first_charter(None, founder, after=CHARTER.federation.hex()).with_signature(root)
-    assert released.python(commit, READ_CHARTER, charter.text()).split() == [charter.hash.hex(), "0"]
+    assert released.python(released.RELEASE_0_8, READ_CHARTER, charter.text()).split() == [charter.hash.hex(), "0"]

@@ -368,7 +368,7 @@ def test_a_federation_that_also_has_an_heir_stays_whole(archive, tmp_path):
             heir.stop()
 
 
-@pytest.mark.parametrize("commit", [released.RELEASE_0_5, released.RELEASE_0_6, released.RELEASE_0_7])
+@pytest.mark.parametrize("commit", list(released.RELEASES)[4:])  # from 0.5.0, which has the follower
 def test_a_federation_with_grantees_a_sidecar_and_a_follower_stays_whole(commit, archive, postgres_server, tmp_path):
     with released_federation(commit) as world, ExitStack() as stack:
         directory, packages = world.bed.directory.parent, (f"rucio=={version('rucio')}", "psycopg[binary]", "pymysql")

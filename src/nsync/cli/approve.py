@@ -11,7 +11,7 @@ import click
 from nsync.cli import library, param_types
 from nsync.cli.options import examples
 from nsync.cli.output import Terminal, as_json
-from nsync.cli.signing import print_states, signs_charter, stall_older_option
+from nsync.cli.signing import print_states, signs_charter
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.requests import Request
 from nsync.federation.signing import Signing
@@ -26,12 +26,10 @@ from nsync.federation.signing import Signing
     help="Sign exactly the request with this id. Needed if a name fits several requests, or if the request"
     " makes further changes.",
 )
-@stall_older_option
 @signs_charter
 def approve(
     organisations: Sequence[str],
     proposal: Optional[str],
-    stall_older: bool,
     signing: Signing,
     terminal: Terminal,
     json_: bool,
@@ -48,7 +46,7 @@ def approve(
     Exit codes: 0 done, 1 failed.
     """
     if organisations:
-        print_states(library.approval.approve(organisations, signing, terminal, proposal, stall_older), json_)
+        print_states(library.approval.approve(organisations, signing, terminal, proposal), json_)
     elif proposal is not None:
         raise click.UsageError("--proposal needs the name of the organisation; 'nsync approve' lists both")
     else:

@@ -15,7 +15,7 @@ from click.core import ParameterSource
 
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option
-from nsync.cli.output import FILE, Terminal, as_json, warn
+from nsync.cli.output import FILE, Terminal, as_json
 from nsync.cli.signing import print_states, signs_charter
 from nsync.core.charter.invitation import Invitation
 from nsync.federation.signing import Signing
@@ -207,14 +207,11 @@ def invite(json_: bool) -> None:
 
     Exit codes: 0 done, 1 failed.
     """
-    invitation, release = library.membership.invite(), library.redacting.needed_to_join()
+    invitation = library.membership.invite()
     if json_:
-        warn(release)
         as_json({"invitation": str(invitation)})
     else:
         click.echo(f"nsync join '{invitation}' --url https://YOUR-HOST --scope YOUR-PREFIX.")
-        if release is not None:
-            click.echo(release)
 
 
 @click.command(

@@ -175,7 +175,7 @@ def _length_cell(file_count: Any) -> str:
 
 
 def _facet_values(line: _Line) -> str:
-    with suppress(LookupError, TypeError, AttributeError):  # an older server has fewer facets, or none
+    with suppress(LookupError, TypeError, AttributeError):  # a line may lack facets, or have malformed ones
         return ", ".join(value for facet in FACETS for value in line["facets"].get(facet, ()))
     return ""
 

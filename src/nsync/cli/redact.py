@@ -11,7 +11,7 @@ from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples
 from nsync.cli.output import AskingOnStderr, Terminal, as_json
-from nsync.cli.signing import print_states, signs_charter, stall_older_option, states_json
+from nsync.cli.signing import print_states, signs_charter, states_json
 from nsync.federation.signing import Signing
 from nsync.wording import counted, quoted
 
@@ -26,13 +26,11 @@ if TYPE_CHECKING:
 @click.argument("dids", type=param_types.DID_OR_DOI, nargs=-1, required=True)
 @click.option("--with-content", is_flag=True, help="Include your own DIDs that are or were in these collections.")
 @click.option("--dry-run", is_flag=True, help="Only list the old values, and sign nothing.")
-@stall_older_option
 @signs_charter
 def redact(
     dids: tuple[str, ...],
     with_content: bool,
     dry_run: bool,
-    stall_older: bool,
     signing: Signing,
     terminal: Terminal,
     json_: bool,
@@ -51,7 +49,7 @@ def redact(
     """
     named = [library.did_report.did_in(did) for did in dids]
     dialogue = AskingOnStderr(terminal.yes)
-    plan, states = library.redacting.redact(named, with_content, dry_run, stall_older, signing, dialogue)
+    plan, states = library.redacting.redact(named, with_content, dry_run, signing, dialogue)
     if json_:
         listed = {name: value for name, value in plan._asdict().items() if name not in ("order", "unchanged")}
         as_json({**listed, "fields": [field._asdict() for field in plan.fields], "signed": states_json(states)})

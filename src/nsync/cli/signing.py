@@ -64,13 +64,6 @@ def signs_charter(command: Command) -> Command:
     )(signs(command))
 
 
-stall_older_option = click.option(
-    "--stall-older",
-    is_flag=True,
-    help="Sign a redaction even if it may stall a node of an older release, which then misses later suspensions.",
-)
-
-
 def states_json(states: Sequence[DocumentState]) -> list[dict[str, Any]]:
     """Returns the states of signed documents as --json prints them."""
     return [{"document": state.title, "counts": state.is_in_effect, "missing": state.missing} for state in states]

@@ -34,11 +34,9 @@ def approve(
     signing: Signing,
     dialogue: Dialogue,
     proposal: Optional[str] = None,
-    stall_older: bool = False,
 ) -> list[DocumentState]:
     """Signs what `organisations` have asked for. `proposal` is the id of a request. It is needed
-    if a name fits several, or if the request has other changes too. `stall_older` accepts that a
-    redaction may stall older nodes. Raises ConfigError."""
+    if a name fits several, or if the request has other changes too. Raises ConfigError."""
     settings = config.read()
     known, waiting = pending()
     to_approve = _without_departed(known, waiting, organisations, dialogue)
@@ -56,7 +54,7 @@ def approve(
     with get_engine().connect() as connection:
         proposals.review(connection, known, charter, dialogue)
         if order is not None:
-            redaction_votes.review(connection, known, charter, settings.me.name, stall_older, dialogue)
+            redaction_votes.review(connection, known, charter, settings.me.name, dialogue)
     check_competing(known, [charter], settings.me.organisation, signing, dialogue)
     signed = sign(known, [charter], signing, settings.root_key, dialogue)
     (state,) = stored.states(stored.save(get_engine(), signed, settings.key_file, checked=known), [charter])

@@ -13,14 +13,12 @@ from nsync.core.charter import documents
 from nsync.core.charter.charter import FederationId, Instance
 from nsync.core.charter.documents import Document
 from nsync.core.charter.invitation import SECRET_BYTES, Invitation
-from nsync.core.charter.redactions import RELEASE_NEEDED
 from nsync.store import documents as stored
 from nsync.store import join_requests
 
 FEDERATION = "opendata"
 """Names a new federation if its founder does not."""
 AFTER = "after"
-NEEDS_RELEASE = f"This federation has redacted values, so a new member needs nsync {RELEASE_NEEDED} or later."
 
 
 def organisation_entry(name: str, roots: Sequence[str], scopes: Sequence[str], dois: Sequence[str]) -> dict[str, Any]:

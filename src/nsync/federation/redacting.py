@@ -14,7 +14,7 @@ from nsync.core.charter.redactions import Order
 from nsync.core.namespace import blanks
 from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.errors import ConfigError, some_of
-from nsync.federation import founding, redaction_votes, stored
+from nsync.federation import redaction_votes, stored
 from nsync.federation.redaction_votes import OldField
 from nsync.federation.signing import Signing, check_competing, sign
 from nsync.federation.stored import DocumentState
@@ -57,7 +57,7 @@ class RedactionPlan(NamedTuple):
 
 
 def redact(
-    dids: Sequence[Did], with_content: bool, dry_run: bool, stall_older: bool, signing: Signing, dialogue: Dialogue
+    dids: Sequence[Did], with_content: bool, dry_run: bool, signing: Signing, dialogue: Dialogue
 ) -> tuple[RedactionPlan, list[DocumentState]]:
     """Signs the order that removes the old values of `dids`. Raises ConfigError."""
     settings = config.read_public()
@@ -72,7 +72,7 @@ def redact(
         if plan.order is None:
             return plan, []
         version = open_orders.version_with(known, plan.order)
-        redaction_votes.review(tx.connection, known, version, tx.me.name, stall_older, dialogue)
+        redaction_votes.review(tx.connection, known, version, tx.me.name, dialogue)
     check_competing(known, [version], settings.me.organisation, signing, dialogue)
     if dry_run:
         return plan, []
@@ -204,8 +204,3 @@ def report(did: Did) -> Optional[RedactionReport]:
             concurrent=sorted(key.field for key in old_values.concurrent(catalogue, [did])),
             in_rows=sorted(key.field for key in redacted_rows.with_values(tx, [did], set())),
         )
-
-
-def needed_to_join() -> Optional[str]:
-    """Says which release of nsync a newcomer needs; None if any will do."""
-    return founding.NEEDS_RELEASE if stored.known(get_engine()).redactions().approved else None

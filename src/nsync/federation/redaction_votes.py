@@ -11,14 +11,16 @@ from sqlalchemy import Connection
 
 from nsync.core.catalogue.entries import time_of
 from nsync.core.charter import open_orders
+from nsync.core.charter.charter import organisation_of
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
-from nsync.core.charter.redactions import RELEASE_NEEDED, Order
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
+from nsync.peer_record import OLDEST_SERVED
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.logs.branches import Branches
-from nsync.store.redaction import orders, peers
+from nsync.store.peers import peer_table
+from nsync.store.redaction import orders
 from nsync.store.redaction.old_values import OldValue
 from nsync.wording import counted, quoted
 
@@ -41,16 +43,14 @@ def catalogue_of(connection: Connection, known: KnownDocuments) -> Catalogue:
     return Catalogue(connection, Branches(connection, known.charter()))
 
 
-def review(
-    connection: Connection, known: KnownDocuments, version: Document, me: str, stall_older: bool, dialogue: Dialogue
-) -> None:
+def review(connection: Connection, known: KnownDocuments, version: Document, me: str, dialogue: Dialogue) -> None:
     """Lists what the order in `version` removes. Raises ConfigError unless it fits into the
-    charter, is right by the logs here, and stalls no older node. `stall_older` accepts the last."""
+    charter, is right by the logs here, and no peer is known to be too old for it."""
     assert version.order is not None
     catalogue = catalogue_of(connection, known)
     open_orders.require_room(known, version)
     dialogue.note(_listing(version.order.home, old_fields(orders.check(catalogue, version.order))))
-    _check_peers(catalogue, version.order, me, stall_older, dialogue)
+    _refuse_older_peers(catalogue, me)
 
 
 def _listing(home: str, fields: Sequence[OldField]) -> str:
@@ -72,23 +72,12 @@ def old_fields(values: Iterable[OldValue]) -> list[OldField]:
     return [OldField(did, field, list(map(time_of, sorted(its)))) for (did, field), its in sorted(stamps.items())]
 
 
-def _check_peers(catalogue: Catalogue, order: Order, me: str, stall_older: bool, dialogue: Dialogue) -> None:
-    """Raises ConfigError if an order may stall an older node, unless the operator accepts that."""
-    records = peers.records(catalogue, me)
-    unsure = [peer for peer in records if peer.version is None or peers.is_older(peer)]
-    if at_risk := [peer.name for peer in peers.lacking(catalogue, unsure, order.redactions, in_doubt=True)]:
-        risk = (
-            f"it is not known that {', '.join(at_risk)} can redact, or has all segments concerned. A node before"
-            f" nsync {RELEASE_NEEDED} refuses a redacted segment. It waits there, with all logs that have seen the"
-            " segment, and MISSES LATER SUSPENSIONS until it is upgraded"
-        )
-        if not stall_older:
-            raise ConfigError(
-                f"the redaction is not signed: {risk}. Wait until 'nsync peer list' shows it as upgraded or up to date,"
-                " or accept this with --stall-older (in a program: stall_older=True)"
-            )
-        dialogue.warn(risk)
-    if older := [peer.name for peer in records if peers.is_older(peer)]:
-        dialogue.warn(
-            f"until an upgrade to nsync {RELEASE_NEEDED}, {' and '.join(older)} cannot vote, and keeps the values"
+def _refuse_older_peers(catalogue: Catalogue, me: str) -> None:
+    """Raises ConfigError if a peer runs a release that cannot redact."""
+    peers = peer_table.of_members(catalogue.connection, catalogue.charter, me)
+    if older := [peer.name for peer in peers if peer.is_older]:
+        raise ConfigError(
+            f"the redaction is not signed: the nsync of {' and '.join(older)} is older than {OLDEST_SERVED}. It would"
+            " keep the values, stop at a redacted segment, and miss later suspensions. Ask its operator to upgrade,"
+            f" or propose to end its membership with 'nsync charter expel {organisation_of(older[0])}'"
         )

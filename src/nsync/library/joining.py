@@ -309,7 +309,7 @@ class _Refusing(Dialogue):
         raise ConfigError(f"nothing is signed: {text}")
 
 
-def approve(tx: Transaction, files: InstanceFiles, me: str, proposal: str, stall_older: bool = False) -> None:
+def approve(tx: Transaction, files: InstanceFiles, me: str, proposal: str) -> None:
     """Signs a proposal with the root key, at the instance `me`. Raises ConfigError."""
     known = stored.known(tx.connection)
     if proposal in {charter.hex() for charter in known.charter_chain()}:  # the others' votes were enough
@@ -320,7 +320,7 @@ def approve(tx: Transaction, files: InstanceFiles, me: str, proposal: str, stall
     charter = chosen.document
     proposals.review(tx.connection, known, charter, _Refusing())
     if chosen.order is not None:
-        redaction_votes.review(tx.connection, known, charter, me, stall_older, Dialogue())
+        redaction_votes.review(tx.connection, known, charter, me, Dialogue())
     check_competing(known, [charter], organisation_of(me), Signing(), Dialogue())
     _sign_and_store(tx.connection, files, [charter])
 

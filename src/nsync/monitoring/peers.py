@@ -45,7 +45,7 @@ class PeerReport(NamedTuple):
     @property
     def release(self) -> str:
         """Returns the release of nsync that the peer runs; empty if it is not known."""
-        return "" if self.record.version is None else self.record.version or UNNAMED_RELEASE
+        return self.record.version or (UNNAMED_RELEASE if self.record.is_older else "")
 
     def as_json(self) -> dict[str, Any]:
         """Returns the record as `nsync peer list --json` prints it."""

@@ -139,6 +139,9 @@ class Meter:
         """What the peer reported of its comparisons in that answer."""
         self.called_ms: Optional[int] = None
         """When the peer last sent a signed request."""
+        self.called_version: Optional[str] = None
+        """The release that it has named in a request since its last answer. It counts while the
+        peer does not answer, as a member without incoming connections never does."""
         self._heads_ms = 0
         self._clock_ms = 0
         self._ahead_ms: deque[int] = deque(maxlen=SAMPLES)
@@ -190,7 +193,7 @@ class Meter:
             next_try_ms=wall(state.next_try_ms) if state.failures else None,
             reason=state.reason,
             unreached=self.unreached,
-            version=self.version,
+            version=self.called_version if state.failures and self.called_version else self.version,
             compared=self.compared,
             called_ms=wall(self.called_ms) if state.failures else None,
         )

@@ -286,11 +286,11 @@ def test_a_copy_of_an_archive_is_never_taken_for_nothing_of_its_member(federatio
     atlas, cms, belle2 = federation
     build(atlas, cms, parse("f, packed; z > f; d > z, PUBLIC"))
     mirror(cms, D)
-    for name, expected in (("f", "cannot tell"), ("z.zip", "nothing")):
+    for name in ("f", "z.zip"):
         withdraw(atlas, Did(SCOPE, name))
         settle(federation)
         said = holders(atlas, answer_of(cms), answer_of(belle2))
-        assert (said["cms"][0], said["cms"][2], said["belle2"][0]) == ("bytes", 1, expected)
+        assert (said["cms"][0], said["cms"][2], said["belle2"][0]) == ("bytes", 1, "nothing")
         assert held_at(cms)[Did(SCOPE, name)] == ("bytes", (Did(SCOPE, "z.zip"),) if name == "f" else ())
 
 
@@ -332,7 +332,8 @@ def test_an_old_silent_or_cut_answer_is_never_taken_for_nothing(federation):
     cut = answer_of(cms, WithdrawnHoldings(current.compared.withdrawn.digest, len(many), many))
     assert 50 < len(cut.compared.withdrawn.counts) < 200
     assert holders(atlas, current)["cms"] == ("nothing", 0, 0)
-    for answer in (before_any, before_this, halfway, current._replace(failures=1), cut):
+    silent, older = current._replace(failures=1), current._replace(version="0.7.0")
+    for answer in (before_any, before_this, halfway, silent, older, cut):
         assert set(holders(atlas, answer).values()) == {("cannot tell", None, None)}
 
 

@@ -50,7 +50,6 @@ def test_guests_ask_about_them_with_the_stock_client(site: Site) -> None:
 
 @pytest.mark.long
 def test_the_released_routes_know_them(site: Site) -> None:
-    """Release 0.2.0 encodes slashes in its client, and not when it asks another instance."""
     client, token = application().test_client(), guest_token("cms", "atlas")
     for name in NAMES:
         for safe in ("", "/"):

@@ -29,8 +29,8 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either", ["postgresql"], indirect=True)]
 
 D = Did("atlas", "d")
-RELEASED = {"reached": (), "unwritten": False}
-EACH_RELEASE = pytest.mark.parametrize("release", [{}, RELEASED], ids=["this release", "0.5.0"])
+OF_A_PROGRAM = {"reached": (), "unwritten": False}
+EACH_PEER = pytest.mark.parametrize("reported", [{}, OF_A_PROGRAM], ids=["a node", "a program"])
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def hello(atlas, cms, **fields):
         report = status_report_of(connection, cms.bridge.charter).for_caller(atlas.bridge.me)._replace(**fields)
     report = headers.decode_status_report(headers.encode_status_report(report))
     heads = tuple(cms.bridge.peer_log.heads())
-    record = PeerRecord("cms", atlas.now_ms, atlas.now_ms, heads=heads, version="0.5.0", compared=report)
+    record = PeerRecord("cms", atlas.now_ms, atlas.now_ms, heads=heads, version="0.8.0", compared=report)
     PeerTable(atlas.engine).save([record])
     return record
 
@@ -83,10 +83,10 @@ def park(cms, changeset="atlas 900-901", author="atlas"):
         parked.park(tx.session, parked.Batch(changeset, author=author), [D], locked, cms.now_ms, [D])
 
 
-@EACH_RELEASE
-def test_the_home_is_told_of_a_suspension_that_a_peer_only_stores(pair, release):
+@EACH_PEER
+def test_the_home_is_told_of_a_suspension_that_a_peer_only_stores(pair, reported):
     atlas, cms = pair
-    old = hello(atlas, cms, **release)
+    old = hello(atlas, cms, **reported)
     assert [effect(atlas, name) for name in ("atlas", "cms", "belle2")] == ["in effect", "in effect", "unknown"]
     suspend(atlas)
     assert effect(atlas) == "unknown", "it is not signed yet"
@@ -96,15 +96,15 @@ def test_the_home_is_told_of_a_suspension_that_a_peer_only_stores(pair, release)
     cms.fetch(atlas)
     hello(atlas, cms, **old.compared._asdict())
     assert effect(atlas) == "only stored", "a report from before the change proves nothing"
-    hello(atlas, cms, **release)
+    hello(atlas, cms, **reported)
     assert effect(atlas) == "only stored"
     assert not problems(atlas)
     atlas.now_ms += 60_000
-    hello(atlas, cms, **release)
+    hello(atlas, cms, **reported)
     assert problems(atlas)["peer-stalled"].who == "cms"
 
     settle_and_compare(pair)
-    record = hello(atlas, cms, **release)
+    record = hello(atlas, cms, **reported)
     assert effect(atlas) == "in effect"
     assert not problems(atlas)
     for without_a_report in (record._replace(failures=1), record._replace(version="", compared=None)):

@@ -43,10 +43,10 @@ def members(bed):  # noqa: F811
     return bed
 
 
-def let_all_be_upgraded(members):
-    for site in members.sites:
+def let_belle2_run(members, version):
+    for site in (members.atlas, members.cms):
         with writing(site.engine) as connection:
-            peer_table.save(connection, [PeerRecord(peer.name, version="0.8.0") for peer in members.sites])
+            peer_table.save(connection, [PeerRecord("belle2", version=version)])
 
 
 def carry_out(members):
@@ -68,8 +68,6 @@ def answer(site, command, *words, code=0):
 def test_the_home_proposes_and_a_majority_approves_also_offline(members, tmp_path):
     atlas, cms, first = members.atlas, members.cms, members.known(members.atlas).digest
     assert "belongs to atlas" in members.says(cms, "did", "redact", str(RUN1), code=1)
-    assert "--stall-older" in members.says(atlas, "did", "redact", str(RUN1), code=1)
-    let_all_be_upgraded(members)
     listed = answer(atlas, "did redact", str(RUN1), "--dry-run")
     assert [(one["did"], one["field"], len(one["stated"])) for one in listed["fields"]] == [
         (str(RUN1), "json.contact", 1)
@@ -111,12 +109,11 @@ def test_the_home_proposes_and_a_majority_approves_also_offline(members, tmp_pat
         "cms": "cannot tell",
         "belle2": "cannot tell",
     }
-    assert "needs nsync 0.8.0" in nsync(atlas, "invite").stdout
 
 
 def test_a_program_votes_and_a_change_of_root_keys_comes_first(members):
     atlas, cms, belle2 = members.sites
-    members.says(atlas, "did", "redact", str(RUN1), str(RUN2), "--stall-older")
+    members.says(atlas, "did", "redact", str(RUN1), str(RUN2))
     members.roots(atlas, root_of(atlas), members.spare)
     assert "REDACT" not in members.says(cms, "approve", "atlas")
     assert len(members.known(cms).member("atlas").roots) == 2
@@ -128,17 +125,38 @@ def test_a_program_votes_and_a_change_of_root_keys_comes_first(members):
             tx = Transaction(connection, site.bridge.charter)
             ((id_, text),) = joining.open_proposals(tx).items()
             assert "REDACT old values of atlas" in text
-            with pytest.raises(ConfigError, match="MISSES LATER SUSPENSIONS"):
-                joining.approve(tx, files, site.name, id_)
-            joining.approve(tx, files, site.name, id_, stall_older=True)
+            joining.approve(tx, files, site.name, id_)
         members.spread(members.known(site))
     carry_out(members)
     assert holders(members) == []
 
 
+@pytest.mark.parametrize("way_forward", ["upgrade", "expel"])
+def test_nobody_signs_a_redaction_beside_an_older_peer(members, way_forward):
+    atlas, cms = members.atlas, members.cms
+    members.says(atlas, "did", "redact", str(RUN1))  # an unknown release blocks nothing
+    let_belle2_run(members, "0.7.0")
+    assert "nsync charter expel belle2" in members.says(atlas, "did", "redact", str(RUN2), code=1)
+    assert "nsync charter expel belle2" in members.says(cms, "approve", "atlas", code=1)
+    with writing(cms.engine) as connection:
+        tx = Transaction(connection, cms.bridge.charter)
+        (id_,) = joining.open_proposals(tx)
+        with pytest.raises(ConfigError, match="belle2"):
+            joining.approve(tx, InstanceFiles(cms.home / "rucio.cfg", cms.home / "nsync.key"), "cms", id_)
+
+    if way_forward == "upgrade":
+        let_belle2_run(members, "0.8.0")
+    else:
+        members.says(atlas, "charter", "expel", "belle2")
+        members.says(cms, "approve", "belle2")
+    members.says(atlas, "did", "redact", str(RUN1), str(RUN2))
+    members.says(cms, "approve", "atlas")
+    carry_out(members)
+    assert not {"atlas", "cms"} & set(holders(members))
+
+
 def test_a_concurrent_value_is_named_and_needs_attention(members):
     atlas, key = members.atlas, Attribute(RUN1, "json.contact")
-    let_all_be_upgraded(members)
     atlas.bridge.publish_ops([encode_grant(Grant("cms", RUN1.scope, "", ("meta",), None))], atlas.now_ms)
     settle(members.sites)
     set_contact(members.cms, RUN1, "person-of-cms")

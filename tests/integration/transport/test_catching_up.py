@@ -338,7 +338,6 @@ async def test_who_cannot_ask_is_sent_all() -> None:
 
 @on_a_loop
 async def test_who_is_told_of_a_small_change_pulls_it() -> None:
-    """Nodes up to 0.4.0 announce each change so, if they have more than eight peers."""
     async with federation("ab", interval_s=3600, start=False) as (a, b):
         await a.start(gossip=False)
         await b.start()

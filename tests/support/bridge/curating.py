@@ -150,7 +150,7 @@ def status(at: Instance, instances: Sequence[Instance]) -> InstanceSummary:
         with peer.engine.connect() as connection:
             word, heads = status_report_of(connection, peer.bridge.charter), tuple(peer.bridge.peer_log.heads())
         word = word.for_caller(at.bridge.me)
-        records.append(PeerRecord(peer.name, at.now_ms, at.now_ms, heads=heads, version="0.3.0", compared=word))
+        records.append(PeerRecord(peer.name, at.now_ms, at.now_ms, heads=heads, version="0.8.0", compared=word))
     learn_documents(at.engine)
     with writing(at.engine) as connection:
         documents.put_in_effect(connection, at.name)

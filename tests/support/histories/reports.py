@@ -22,7 +22,7 @@ def answer_of(peer: Instance, caller: Instance) -> PeerRecord:
     with peer.engine.connect() as connection:
         report = status_report_of(connection, peer.bridge.charter).for_caller(caller.bridge.me)
     heads = tuple(peer.bridge.peer_log.heads())
-    return PeerRecord(peer.name, wall_ms(), caller.now_ms, heads=heads, version="0.7.0", compared=report)
+    return PeerRecord(peer.name, wall_ms(), caller.now_ms, heads=heads, version="0.8.0", compared=report)
 
 
 def statuses(

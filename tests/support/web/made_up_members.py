@@ -116,6 +116,8 @@ class MadeUpServer(ThreadingHTTPServer):
             return Said(body={route: [{**one, "changes_pending": one["name"] in behind} for one in listed]})
         if route == "records":
             return self._page(route, [one for one in self.records.values() if _matches(one, asked)], asked)
+        if route == "lookup":  # as for a record that is too large for one answer
+            return Said(body={})
         if route == "record":
             return Said(body=self.records[did]) if did in self.records else NOT_FOUND
         if route in ("files", "content"):

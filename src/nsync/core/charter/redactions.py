@@ -15,9 +15,6 @@ from typing import Any, NamedTuple, Optional
 
 FIELD = "redacted"
 """The field of a charter that has an order."""
-FIRST_RELEASE = (0, 8)
-"""The first release of nsync that carries out orders."""
-RELEASE_NEEDED = "0.8.0"
 WHOLE_OP = (1 << 64) - 1
 """The mask of all statements of an op. With it, the many ops of a run make one range."""
 

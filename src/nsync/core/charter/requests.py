@@ -27,8 +27,8 @@ from nsync.errors import ConfigError
 from nsync.wording import choices, quoted
 
 ID_DIGITS_MIN = 8
-"""How much of an id must be typed. Older releases show only so many digits. The list has all of
-them, since an applicant could make two requests whose ids begin alike."""
+"""How much of an id must be typed. The list shows all digits, since an applicant could make two
+requests whose ids begin alike."""
 
 
 class JoinRequest(NamedTuple):

@@ -71,9 +71,9 @@ whole, and a mixture of two might be wrong for both."""
 MONOTONIC, HIDDEN, OBSOLETE = "monotonic", "hidden", "obsolete"
 """Fields of a Did: flags."""
 PROTOCOLS = "protocols"
-"""Field of an Rse, for nsync 0.2.0: a tuple of Protocol."""
+"""Field of an Rse, in logs of 0.2.0: a tuple of Protocol."""
 ATTRIBUTES = "attributes"
-"""Field of an Rse, for nsync 0.2.0: a sorted tuple of (key, value) pairs."""
+"""Field of an Rse, in logs of 0.2.0: a sorted tuple of (key, value) pairs."""
 STORAGE = "storage"
 """Field of an Rse: all that a client from outside sees of it (`storage`)."""
 STATE = "state"
@@ -156,7 +156,7 @@ _CODE = re.compile("[a-z-]{0,32}")
 
 
 class Protocol(NamedTuple):
-    """Describes to nsync 0.2.0 how an RSE can be read. `lan`, `wan` and `tpc` are priorities from
+    """Says in logs of 0.2.0 how an RSE can be read. `lan`, `wan` and `tpc` are priorities from
     1 on. That release says None for "off" and for Rucio's 0."""
 
     scheme: str

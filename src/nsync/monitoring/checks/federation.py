@@ -16,10 +16,11 @@ from nsync.errors import some_of
 from nsync.instance import names
 from nsync.instance.checks import Fault, Subject
 from nsync.instance.state import PeerSummary
+from nsync.peer_record import OLDEST_SERVED
 from nsync.store import documents, join_requests, own_keys
 from nsync.store.logs import stamps
 from nsync.store.logs.revoked_keys import not_in_effect
-from nsync.store.peers import running_nodes
+from nsync.store.peers import peer_table, running_nodes
 from nsync.wording import age
 
 # ---- the node
@@ -100,6 +101,20 @@ def unreached(subject: Subject) -> Iterator[Fault]:
             yield Fault(
                 f"{peer.name} cannot reach this node: {peer.unreached} (after a start of this node, that ends within"
                 " two minutes; if it lasts, check firewalls and host names)"
+            )
+
+
+def older_peers(subject: Subject) -> Iterator[Fault]:
+    """Finds the peers that are known to run a release which this one does not serve."""
+    if subject.has_left:
+        return
+    for peer in peer_table.of_members(subject.connection, subject.settings.charter, subject.settings.me.name):
+        if peer.is_older:
+            runs = f"runs nsync {peer.version}" if peer.version else "runs nsync 0.2.0, or a proxy hides its release"
+            yield Fault(
+                f"{peer.name} {runs}, and must be upgraded to {OLDEST_SERVED} or later. It gets the logs while it"
+                " understands them, but cannot confirm a withdrawal, and no redaction can be signed",
+                who=peer.name,
             )
 
 

@@ -97,7 +97,7 @@ def stalled_peers(subject: Subject) -> Iterator[Fault]:
     if not since or not subject.summary.runs or subject.summary.has_left:
         return
     peers = {peer.name for peer in subject.summary.peers}
-    # An older peer does not say which log waits. It may be one that no member can apply.
+    # A program does not say which log waits. It may be one that no member can apply.
     waits_here_too = any(log.applied < log.stored for log in subject.report.counts.logs)
     for record in peer_table.load(subject.connection):
         waited_s = (subject.now_ms - since.get(record.name, subject.now_ms)) // 1000

@@ -30,7 +30,7 @@ def differences(fact: Fact, row: Optional[Entry], shown: Optional[Entry], me: st
     if isinstance(fact, Did) and isinstance(row, DidEntry):
         return _did_differences(fact, row, shown if isinstance(shown, DidEntry) else None)
     if isinstance(fact, Rse) and isinstance(row, RseEntry):
-        # The entry lacks the fields that are stated only for nsync 0.2.0, so it cannot be compared.
+        # The entry does not show the fields as they were stated, so it cannot be compared.
         # All fields are returned, and the caller leaves out those that were stated before.
         return definition(fact, row) if fact.instance == me else []
     if isinstance(fact, Replica) and isinstance(row, ReplicaEntry):

@@ -164,7 +164,7 @@ def distinct_files(datasets: Mapping[Did, Iterable[RangeSums]]) -> Iterator[tupl
 # ---- as JSON, since a sum of bytes may have more than 64 bits
 
 _HIDDEN_LINKS = ["", "hidden links"]
-"""The mark for `has_hidden_links`. Older releases take it for a grant that has changed."""
+"""The mark for `has_hidden_links`."""
 
 
 def encode(sums: RangeSums) -> str:

@@ -79,14 +79,14 @@ def test_no_control_character_reaches_a_terminal() -> None:
     assert word.examples == (("cms:?[2J????", "parked"),)
 
 
-@pytest.mark.parametrize("text", [nsync.__version__, "0.3.0", "1.0rc1+site.2"])
+@pytest.mark.parametrize("text", [nsync.__version__, "", "0.3.0", "1.0rc1+site.2"])
 def test_a_release_is_read(text: str) -> None:
     assert decode_version(text) == text
 
 
-@pytest.mark.parametrize("text", ["", "x", "0.3 \x1b[2J", "0.3.0\n", "٣", "1" * 65])
-def test_what_is_no_release_is_absent(text: str) -> None:
-    assert decode_version(text) == ""
+@pytest.mark.parametrize("text", ["x", "0.3 \x1b[2J", "0.3.0\n", "٣", "1" * 65])
+def test_what_is_no_release_is_unknown(text: str) -> None:
+    assert decode_version(text) is None
 
 
 def test_the_digest_of_heads_does_not_depend_on_their_order() -> None:

@@ -1,0 +1,76 @@
+"""Tests that a guest can work whichever of her client, her own server and the host's server runs
+the last release, and that storage never gets her token."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from nsync.testbed import control, layout, stock
+from nsync.testbed.instance import client_environment
+from nsync.testbed.layout import Layout
+from tests.support.plugins.repetitions import sampled
+from tests.support.testbeds import NSYNC, operate, rucio, running, succeed
+from tests.support.web.guest_commands import add_guest_rse, log_in
+from tests.support.web.recording_storage import WebDav, webdav
+from tests.support.web.released_server import RSE, SCOPE, await_server, of_release, server
+
+pytestmark = [pytest.mark.servers, pytest.mark.timeout(600)]
+
+DATASET = f"{SCOPE}:data"
+
+
+@pytest.fixture(scope="module")
+def storage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebDav]:
+    with webdav(tmp_path_factory.mktemp("storage")) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def bed(tmp_path_factory: pytest.TempPathFactory, storage: WebDav) -> Iterator[Layout]:
+    """Provides a testbed without servers, where alice of cms can store files at atlas."""
+    directory = tmp_path_factory.mktemp("releases")
+    with running(layout.plan(directory, 2).sharing({"atlas": (SCOPE,)})) as made:
+        atlas, cms = made.instances
+        rucio(atlas, "scope", "add", SCOPE, "--account", "root")
+        rucio(atlas, "did", "add", "--type", "dataset", DATASET)
+        operate(atlas, "grant", "add", "cms", SCOPE, "write")
+        succeed(log_in(cms, atlas, directory), stock.RUCIO, "whoami")  # her first visit makes the account
+        add_guest_rse(atlas, RSE, "guest-cms", [storage.protocol(RSE, extended_attributes={"password": "SECRET"})])
+        for instance in made.instances:
+            control.kill(made, instance.name, "server")
+            await_server(instance, is_up=False)
+        yield made
+
+
+@pytest.mark.parametrize("released", sampled(["atlas", "cms"], ["client", "atlas", "cms"]))
+def test_she_works_and_storage_gets_no_token(bed: Layout, storage: WebDav, tmp_path: Path, released: str) -> None:
+    file = tmp_path / f"{released}.txt"
+    file.write_text(released)
+    did, home = f"{SCOPE}:{file.name}", {**client_environment(bed.instance("cms"), "alice")}
+    home["XDG_CONFIG_HOME"] = str(tmp_path)
+    with ExitStack() as servers:
+        for instance in bed.instances:
+            servers.enter_context(server(instance, instance.name == released))
+        command = [*NSYNC, "login", "atlas", "--json"]
+        done = subprocess.run(command, env=of_release(home, released == "client"), capture_output=True, text=True)
+        assert (done.returncode, done.stderr) == (0, "")
+        guest, (token_file,) = {**home, **json.loads(done.stdout)}, tmp_path.glob("nsync/atlas*.token")
+
+        storage.requests.clear()
+        client = of_release(guest, released == "client")
+        succeed(client, *NSYNC, "upload", "--rse", RSE, DATASET, str(file))
+        succeed(client, *NSYNC, "download", did, "--dir", str(tmp_path / "nsync-download"))
+        assert storage.tokens(RSE) == {""}
+
+        storage.requests.clear()
+        token_file.write_text("expired")
+        succeed(guest, stock.RUCIO, "whoami")  # the stock client logs in again by itself
+        succeed(guest, stock.RUCIO, "download", did, "--dir", str(tmp_path / "rucio-download"))
+        assert storage.tokens(RSE) == {""}
+    assert [path.read_text() for path in tmp_path.glob(f"*-download/*/{file.name}")] == [released] * 2
