@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import ast
 import dataclasses
-import importlib.util
 import inspect
 import pkgutil
 import re
-import sys
-import typing
 from collections.abc import Iterator
-from functools import cache, cached_property
+from functools import cached_property
 from pathlib import Path
 from typing import Any, Optional
 
@@ -20,10 +17,8 @@ import click
 import nsync
 
 MODULES = ("nsync", "nsync.client", "nsync.crdt", "nsync.daemon", "nsync.foreign")
-NAMED = ("nsync.rucio_bridge.plugin.NsyncDidMeta", "nsync.cli.main.main", "nsync.cli.main.daemon")
-"""Names what is public beside the `__all__` of MODULES, the errors, and the documents' imports."""
-OPAQUE = ("Deferred",)
-"""Types that programs only pass back to nsync, so that their content is not public."""
+PLUGIN = "nsync.rucio_bridge.plugin.NsyncDidMeta"
+"""The class that operators name in rucio.cfg. Only Rucio calls its methods."""
 MADE_BY_NSYNC = ("Change", "ChangeStream", "Delta", "Gossiping")
 """Types whose constructors are not public."""
 
@@ -34,68 +29,20 @@ _IMPORT = re.compile(r"^\s*from (nsync[\w.]*) import ([\w, ]+)$", re.MULTILINE)
 
 
 def python_lines(root: Path) -> Iterator[str]:
-    """Yields the public names with their signatures, and the types that they hand out. `root` has
-    the documents and examples."""
-    errors = [f"nsync.errors.{name}" for name, modules in _types().items() if "nsync.errors" in modules]
-    exported = [f"{module}.{name}" for module in MODULES for name in _exported(module)]
-    due = [*exported, *NAMED, *errors, *_imported(root)]
-    first: dict[Any, str] = {}
-    for path in due:  # it grows
-        value = pkgutil.resolve_name(path)
-        if value not in first:
-            first[value] = path
-            yield from _described(path)
-            due += _handed_out(value)
-        elif first[value] != path:
-            yield f"python {path}"  # another name of the same
-
-
-def _exported(module: str) -> list[str]:
-    """Returns `__all__`, or nothing in a release in which the module was not public yet."""
-    if importlib.util.find_spec(module) is None:
-        return []
-    return getattr(pkgutil.resolve_name(module), "__all__", [])
+    """Yields the Python names that the manual in `root` shows, with their signatures."""
+    shown = set(re.findall(r"(\w+)`", (root / "docs/reference/api.md").read_text(encoding="utf-8")))
+    exported = [f"{module}.{name}" for module in MODULES for name in pkgutil.resolve_name(module).__all__]
+    for path in exported:
+        yield from _described(path, shown)
+    yield from (f"python {path}" for path in {PLUGIN, *_imported(root)}.difference(exported))
 
 
 def _imported(root: Path) -> Iterator[str]:
     for path in sorted([root / "README.md", *root.glob("docs/**/*.md"), *root.glob("examples/*.py")]):
-        for module, names in _IMPORT.findall(path.read_text(encoding="utf-8")):
+        text = path.read_text(encoding="utf-8")
+        yield from re.findall(r"nsync\.errors\.\w+", text)
+        for module, names in _IMPORT.findall(text):
             yield from (f"{module}.{name.strip()}" for name in names.split(","))
-
-
-@cache
-def _types() -> dict[str, list[str]]:
-    """Returns the modules that define each name of a class or a type alias of nsync."""
-    source, found = Path(nsync.__file__).parent, {}
-    for path in sorted(source.rglob("*.py")):
-        module = ".".join(("nsync", *path.relative_to(source).with_suffix("").parts)).removesuffix(".__init__")
-        for name in re.findall(r"(?m)^(?:class )?([A-Z][a-z]\w*)(?:\(|:$| = )", path.read_text(encoding="utf-8")):
-            found.setdefault(name, []).append(module)
-    return found
-
-
-def _handed_out(value: Any) -> Iterator[str]:
-    """Yields the classes of nsync that a function returns, or that a class has or returns."""
-    parts = [value, *_members(value).values()] if inspect.isclass(value) else [value]
-    fields = getattr(value, "__annotations__", {}) if inspect.isclass(value) else {}
-    notes = [note for name, note in fields.items() if not name.startswith("_")]
-    for part in parts:
-        function = getattr(part, "fget", None) or getattr(part, "func", None) or getattr(part, "__func__", part)
-        notes += [function.__annotations__.get("return")] if inspect.isfunction(function) else []
-    for name in re.findall(r"\w+", str(notes)):
-        modules = _types().get(name, [])
-        # Of several types with this name, it is the one that the module has imported or defined.
-        if len(modules) > 1 and hasattr(sys.modules[value.__module__], name):
-            modules = [value.__module__]
-        for module in modules:
-            yield from _classes(pkgutil.resolve_name(f"{module}.{name}"))
-
-
-def _classes(alias: Any) -> Iterator[str]:
-    if inspect.isclass(alias) and alias.__module__.startswith("nsync.") and alias.__name__ not in OPAQUE:
-        yield f"{alias.__module__}.{alias.__name__}"
-    for part in typing.get_args(alias):
-        yield from _classes(part)
 
 
 def _members(kind: type) -> dict[str, Any]:
@@ -118,7 +65,7 @@ def _attributes(kind: type) -> set[str]:
     return {name for name in (*fields, *re.findall(r"self\.(\w+)(?!\w|\()", text)) if not name.startswith("_")}
 
 
-def _described(path: str) -> Iterator[str]:
+def _described(path: str, shown: set[str]) -> Iterator[str]:
     value = pkgutil.resolve_name(path)
     is_ours = not inspect.isclass(value) or issubclass(value, tuple) or _has_own_init(value)
     yield f"python {path}{_signature(value) if is_ours else ''}"
@@ -126,9 +73,12 @@ def _described(path: str) -> Iterator[str]:
         return
     for base in value.__mro__[1:]:
         if base in (tuple, Exception) or (base.__module__ == "nsync.errors" and not base.__name__.startswith("_")):
-            yield f"python {path} is a {base.__module__}.{base.__name__}"
+            module = "builtins" if base in (tuple, Exception) else "nsync"
+            yield f"python {path} is a {module}.{base.__name__}"
     members = _members(value)
     for name in {*members, *_attributes(value)} - set(getattr(value, "_fields", ())):
+        if name not in shown and not name.startswith("__"):
+            continue
         is_method = name in members and not isinstance(members[name], (property, cached_property))
         yield f"python {path}.{name}{_signature(getattr(value, name)) if is_method else ''}"
 

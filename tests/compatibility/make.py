@@ -3,8 +3,7 @@
     python -m tests.compatibility.make COMMIT
 
 It copies this folder into the files of that commit, and runs `test_write` there. So each line comes
-from the released code. The file is named for the version of the commit, and has only the lines that
-the files of the other releases lack.
+from the released code.
 """
 
 from __future__ import annotations
@@ -21,6 +20,7 @@ from typing import Any
 import nsync
 
 HERE = Path(__file__).parent
+SURFACE = HERE / "surface.txt"
 
 
 def entry_points(root: Path) -> list[str]:
@@ -30,18 +30,15 @@ def entry_points(root: Path) -> list[str]:
 
 
 def pinned(name: str) -> list[str]:
-    """Returns the lines of one section, of all releases."""
-    texts = [path.read_text(encoding="utf-8") for path in HERE.glob("surfaces/*.txt")]
-    parts = [text.partition(f"\n## {name}\n")[2].partition("\n## ")[0] for text in texts]
-    return sorted({line for part in parts for line in part.splitlines()})
+    """Returns the lines of one section."""
+    return SURFACE.read_text(encoding="utf-8").partition(f"\n## {name}\n")[2].partition("\n## ")[0].splitlines()
 
 
 def section(name: str, lines: Iterable[str]) -> str:
-    """Returns a part of the file, without what is pinned already. A key that has a line about its
-    type needs no other."""
+    """Returns a part of the file. A key that has a line about its type needs no other."""
     found = set(lines)
     typed = {line.rpartition(" is ")[0] for line in found if line.startswith("json ")}
-    return "\n".join([f"\n## {name}", *sorted(found - typed - set(pinned(name))), ""])
+    return "\n".join([f"\n## {name}", *sorted(found - typed), ""])
 
 
 def test_write(template_database: Path, postgres_server: Any, rucio_on_postgres: str, tmp_path: Path) -> None:
@@ -50,13 +47,11 @@ def test_write(template_database: Path, postgres_server: Any, rucio_on_postgres:
     root = HERE.parents[1]
     assert Path(nsync.__file__).is_relative_to(root), "the nsync of the commit is imported"
     commit = os.environ["NSYNC_COMMIT"]
-    release = f"{nsync.__version__}-{commit}" if ".dev" in nsync.__version__ else nsync.__version__
-    (HERE / "surfaces" / f"{release}.txt").unlink(missing_ok=True)  # the copy of an earlier attempt
     (directory := tmp_path / "curators").mkdir()
     with postgres_server.database(template=rucio_on_postgres) as url:
         curators = curating.curators(template_database, url, directory)
     parts = (
-        f"# What nsync {release} offers beyond the other lists (docs/compatibility.md). Do not edit it.\n",
+        f"# What nsync {nsync.__version__} has made public (docs/compatibility.md). Do not edit it.\n",
         f"# Written by: python -m tests.compatibility.make {commit}\n",
         section("python", declared.python_lines(root)),
         section("commands", [*declared.program_lines(), *entry_points(root)]),
@@ -66,7 +61,7 @@ def test_write(template_database: Path, postgres_server: Any, rucio_on_postgres:
         section("curators", curators),
         section("demo", observed.demo(tmp_path, os.environ)),
     )
-    Path(os.environ["NSYNC_SURFACES"], f"{release}.txt").write_text("".join(parts), encoding="utf-8")
+    Path(os.environ["NSYNC_SURFACE"]).write_text("".join(parts), encoding="utf-8")
 
 
 def main(commit: str) -> int:
@@ -75,7 +70,7 @@ def main(commit: str) -> int:
 
     root = released.source(commit)
     shutil.copytree(HERE, root / "tests" / HERE.name, dirs_exist_ok=True)
-    environment = {**released.environment_of(commit), "NSYNC_COMMIT": commit, "NSYNC_SURFACES": str(HERE / "surfaces")}
+    environment = {**released.environment_of(commit), "NSYNC_COMMIT": commit, "NSYNC_SURFACE": str(SURFACE)}
     command = [sys.executable, "-m", "pytest", "--tb=short", "--timeout=900", f"tests/{HERE.name}/make.py"]
     code = subprocess.run(command, cwd=root, env=environment).returncode
     conftest.pytest_sessionfinish()

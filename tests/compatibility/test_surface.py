@@ -1,24 +1,25 @@
-"""Tests that each line of the files in `surfaces` still holds (docs/compatibility.md).
+"""Tests that each line of surface.txt still holds, or has an upgrade step (docs/compatibility.md).
 
-If a line fails, change the code: programs of other people rely on it. make.py writes the files.
+Programs of other people rely on these lines. make.py writes the file.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import click
 import pytest
 
-import nsync
 from nsync import daemon, exit_codes
-from tests.compatibility import curating, declared, make, observed, rest
+from tests.compatibility import curating, declared, make, observed, rest, upgrade_steps
 from tests.support import json_page
+from tests.support.released import RELEASES
 
 ROOT = Path(__file__).parents[2]
+*_, LAST_RELEASE = RELEASES.values()
 
 
 def pinned(section: str) -> list[str]:
@@ -27,12 +28,22 @@ def pinned(section: str) -> list[str]:
     return lines
 
 
+def without_a_step(section: str, broken: Collection[str]) -> list[str]:
+    named = upgrade_steps.named_in((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), LAST_RELEASE)
+    return upgrade_steps.unnamed(broken, pinned(section), named)
+
+
 def broken_names() -> dict[str, str]:
-    return {line: problem for line in pinned("python") if (problem := declared.python_problem(line))}
+    problems = {line: problem for line in pinned("python") if (problem := declared.python_problem(line))}
+    return {line: problems[line] for line in without_a_step("python", problems)}
 
 
 def missing(section: str, present: Iterable[str]) -> list[str]:
-    return sorted(set(pinned(section)).difference(present))
+    return without_a_step(section, sorted(set(pinned(section)).difference(present)))
+
+
+def test_the_list_is_that_of_the_last_release() -> None:
+    assert make.SURFACE.read_text(encoding="utf-8").startswith(f"# What nsync {LAST_RELEASE} has")
 
 
 def test_python_names_and_signatures_hold() -> None:
@@ -40,9 +51,9 @@ def test_python_names_and_signatures_hold() -> None:
 
 
 def test_commands_and_their_options_hold() -> None:
-    present = set(declared.program_lines())
-    present.update(make.entry_points(ROOT))
-    assert [line for line in pinned("commands") if not declared.command_holds(line, present)] == []
+    present = {*declared.program_lines(), *make.entry_points(ROOT)}
+    broken = [line for line in pinned("commands") if not declared.command_holds(line, present)]
+    assert without_a_step("commands", broken) == []
 
 
 def test_the_parameters_and_keys_of_routes_hold() -> None:
@@ -91,19 +102,10 @@ def test_each_released_output_of_json_is_pinned() -> None:
     commands = {line[8:].partition(" --json")[0] for line in pinned("commands") if " --json " in line}
     # It needs a Rucio of its own, so integration/follower/test_daemon.py compares all its keys.
     commands.remove("rucio-nsync-follow")
+    commands.remove("nsync charter put-out")  # another name of 'nsync charter expel'
     lines = [line for section in ("operators", "users", "curators", "demo") for line in pinned(section)]
     assert len(commands) > 30
     assert commands - {line[5:].partition(": ")[0] for line in lines} == set()
-
-
-def test_the_types_that_are_handed_out_can_be_imported_where_they_are_used() -> None:
-    from nsync import client
-
-    assert [name for module in (client, daemon) for name in module.__all__ if not hasattr(module, name)] == []
-    assert {"Found", "Settings", "SyncReport"} <= {*client.__all__, *daemon.__all__}
-    errors = {line.split(".")[-1] for line in declared.python_lines(ROOT) if line.startswith("python nsync.errors.")}
-    assert "ConfigError" in errors
-    assert errors <= set(nsync.__all__)
 
 
 # ---- the checks can fail, and additions pass
@@ -130,18 +132,18 @@ class Renamed(NamedTuple):
     ("path", "value", "is_broken"),
     [
         ("nsync.daemon.run", lambda once=False, sleep_time=None, bulk=None, later=1, *, more=2: None, False),
-        ("nsync.library.statements.file", lambda name, size=0, adler32=None, md5=None: None, False),
-        ("nsync.transport.gossip.SyncReport", Longer, False),
-        ("nsync.transport.gossip.SyncReport", Renamed, True),
+        ("nsync.file", lambda name, size=0, adler32=None, md5=None: None, False),
+        ("nsync.daemon.SyncReport", Longer, False),
+        ("nsync.daemon.SyncReport", Renamed, True),
         ("nsync.daemon.run", lambda once=True, sleep_time=None, bulk=None: None, True),
         ("nsync.daemon.run", lambda once=False, bulk=None, sleep_time=None: None, True),
         ("nsync.daemon.run", lambda once=False, sleep_time=None, *, bulk=None: None, True),
         ("nsync.daemon.run", lambda once=False, sleep_time=None, bulk=None, *, needed: None, True),
         ("nsync.daemon.settings", lambda bulk=None: None, True),
-        ("nsync.library.statements.file", lambda name, size, adler32, md5=None: None, True),
-        ("nsync.library.statements.grant", lambda instance, scope, prefix="", *what: None, True),
-        ("nsync.errors.ConfigError", type("ConfigError", (Exception,), {}), True),
-        ("nsync.namespace.Namespace.pull", None, True),
+        ("nsync.file", lambda name, size, adler32, md5=None: None, True),
+        ("nsync.grant", lambda instance, scope, prefix="", *what: None, True),
+        ("nsync.ConfigError", type("ConfigError", (Exception,), {}), True),
+        ("nsync.Namespace.pull", None, True),
     ],
 )
 def test_a_change_of_python_is_judged(monkeypatch: pytest.MonkeyPatch, path: str, value: Any, is_broken: bool) -> None:
@@ -182,3 +184,21 @@ def test_a_change_of_a_command_is_judged(now: list[click.Parameter], is_broken: 
 def test_a_change_of_json_is_judged(now: Any, is_broken: bool) -> None:
     before = make.section("a", observed.json_lines("status", {"peers": [{"name": "a", "error": None}]}))
     assert (set(before.splitlines()[2:]) <= set(observed.json_lines("status", now))) != is_broken
+
+
+GONE, DEFAULT = "command nsync old --yes is a flag", "command nsync log --limit is a value, by default 5"
+
+
+@pytest.mark.parametrize(
+    ("entry", "unnamed"),
+    [
+        ("### Upgrade steps\n- Drop `nsync old`, and give `nsync log\n  --limit`.", []),
+        ("### Upgrade steps\n- Use `nsync log` for `nsync old`.", [DEFAULT]),
+        ("### Upgrade steps\n- Run `nsync`.\n### Changed\n- `nsync old`, `nsync log --limit`", [GONE, DEFAULT]),
+    ],
+    ids=["both are named", "a command that stays excuses no option", "only the steps count"],
+)
+def test_a_change_passes_only_with_an_upgrade_step(entry: str, unnamed: list[str]) -> None:
+    changelog = f"## Unreleased\n{entry}\n## [1.0]\n### Upgrade steps\n- `nsync old`, `nsync log --limit`"
+    lines = [GONE, DEFAULT, "command nsync log --json is a flag"]
+    assert upgrade_steps.unnamed([GONE, DEFAULT], lines, upgrade_steps.named_in(changelog, "1.0")) == unnamed

@@ -31,7 +31,7 @@ def test_each_command_has_an_example_that_fits_its_table() -> None:
 
 
 def test_the_page_on_json_has_each_released_key_with_its_type() -> None:
-    lines = [line for path in ROOT.glob("tests/compatibility/surfaces/*.txt") for line in path.read_text().splitlines()]
+    lines = (ROOT / "tests/compatibility/surface.txt").read_text().splitlines()
     assert sum(line.startswith("json ") for line in lines) > 500
     assert json_page.undocumented(lines) == []
 

@@ -75,6 +75,7 @@ def commands(document: Path) -> Iterator[list[str]]:
     """Yields the words of each command of nsync and Rucio that a document names, wherever it
     stands."""
     text = document.read_text(encoding="utf-8").replace("\\\n", " ")  # joins continued lines
+    text = re.sub(r"(?s)### Upgrade steps\n.*?\n#", "#", text)  # they name what is gone
     lines = [line for kind, code in _FENCED.findall(text) if kind != "python" for line in code.splitlines()]
     text = _FENCED.sub("", text)
     lines += [line for block in _INDENTED.findall(text) for line in block.splitlines()]
