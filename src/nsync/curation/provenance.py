@@ -26,7 +26,6 @@ from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_o
 from nsync.crdt import Slot
 from nsync.crdt.clock import Stamp
 from nsync.peer_record import PeerRecord
-from nsync.peer_texts import is_changeset
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.waiting.extent import Extent, within, writers_of
 from nsync.rucio_bridge.waiting.reasons import SEARCHED_MAX
@@ -37,6 +36,7 @@ from nsync.store.catalogue.withdrawals import is_reason
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.progress import believed_heads
 from nsync.store.redaction import orders
+from nsync.store.transaction import changeset_name
 
 _ABOUT, _SEGMENT = schema.about.c, schema.segment.c
 
@@ -239,7 +239,7 @@ def did_progress(
         authors = {key.author for key in instance.keys}
         record = records.get(instance.name, PeerRecord(instance.name))
         heads = believed_heads([record], branches.charter) or None
-        effect = known.get(instance.name) or _effect_at(branches, record, did, [*ends, *content.unconfirmed_by(record)])
+        effect = known.get(instance.name) or _effect_at(state, record, did, [*ends, *content.unconfirmed_by(record)])
         instances[instance.name] = InstanceProgress(
             said=sum(branches.by_id[end.branch].author in authors for end in ends),
             has=None if heads is None else sum(_has(branches, heads, end) for end in ends),
@@ -294,8 +294,9 @@ class _ContentChanges:
         return tip._replace(seq=unread) if unread >= branch.first else None
 
 
-def _effect_at(branches: Branches, peer: PeerRecord, did: Did, ends: Sequence[LogPosition]) -> Effect:
+def _effect_at(state: Catalogue, peer: PeerRecord, did: Did, ends: Sequence[LogPosition]) -> Effect:
     """Reads from a peer's last answer whether the changesets with these `ends` are in effect."""
+    branches = state.branches
     report, ask = peer.compared, f"'nsync did status {quote(str(did))}' at {peer.name}"
     if peer.failures or peer.heads is None:
         return Effect(UNKNOWN, f"no exchange with it works; 'nsync peer ping {peer.name}' says why")
@@ -306,11 +307,11 @@ def _effect_at(branches: Branches, peer: PeerRecord, did: Did, ends: Sequence[Lo
     if report is None:
         return Effect(UNKNOWN, f"it has received all changes, but does not report what it has applied; run {ask}")
 
+    reasons = dict(report.parked)
     for end in ends:
-        author = branches.by_id[end.branch].author
-        for batch, reason in report.parked:
-            if is_changeset(batch, branches.charter.name_of(author), end.seq):
-                return Effect(STORED, f"it has parked {batch}{f': {reason}' if reason else ''}; {ask} says what to do")
+        if reasons and (batch := _changeset_name(state, end)) in reasons:
+            why = f": {reasons[batch]}" if reasons[batch] else ""
+            return Effect(STORED, f"it has parked {batch}{why}; {ask} says what to do")
         if not _has_applied(branches, peer, end):
             return Effect(STORED, f"it has not confirmed that it has applied all changes; if this lasts, run {ask}")
     # A peer names only its newest batches, and a batch can take in the facts of any other one.
@@ -338,6 +339,15 @@ def _end(state: Catalogue, position: LogPosition) -> LogPosition:
     )
     last = state.connection.execute(query.order_by(_SEGMENT.last).limit(1)).scalar()
     return LogPosition(position.branch, position.seq if last is None else last)
+
+
+def _changeset_name(state: Catalogue, end: LogPosition) -> str:
+    """Returns the name of the changeset with this end. It is the same at every instance."""
+    query = select(_SEGMENT.last).where(_SEGMENT.branch == end.branch, _SEGMENT.first <= end.seq, _SEGMENT.commits)
+    before = query.where(_SEGMENT.last < end.seq).order_by(_SEGMENT.first.desc()).limit(1)
+    branch, last_before = state.branches.by_id[end.branch], state.connection.scalar(before)
+    first = branch.first if last_before is None else last_before + 1
+    return changeset_name(state.branches.charter.name_of(branch.author), first, end.seq)
 
 
 def _seen_by(branches: Branches, who: Union[Instance, Organisation]) -> list[LogPosition]:

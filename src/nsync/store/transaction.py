@@ -241,7 +241,7 @@ class Transaction:
 
     def name_of(self, applied: Applied) -> str:
         """Returns the name of a changeset in texts and in the parked table."""
-        return f"{self.charter.name_of(applied.author)} {applied.first}-{applied.last}"
+        return changeset_name(self.charter.name_of(applied.author), applied.first, applied.last)
 
     # ---- rebuilds and charters
 
@@ -408,3 +408,8 @@ def _span(changeset: StoredChangeset) -> tuple[int, int]:
 
 
 __all__ = ["Applied", "Transaction", "decode_batch"]
+
+
+def changeset_name(instance: str, first: int, last: int) -> str:
+    """Returns the name of the changeset with these seqs. Peers report parked batches by it."""
+    return f"{instance} {first}-{last}"

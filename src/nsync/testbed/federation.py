@@ -3,13 +3,17 @@
 
 from __future__ import annotations
 
-import re
+import json
 from datetime import datetime, timezone
 from pathlib import Path
 
+from sqlalchemy import NullPool, create_engine
+
+from nsync.clocks import wall_ms
 from nsync.federation.instance_files import InstanceFiles
 from nsync.files import write_atomically
 from nsync.producer.profiles import PROFILES, doi_prefix
+from nsync.store import join_requests
 from nsync.testbed.layout import LOOPBACK, RucioInstance
 from nsync.transport.http import tls
 
@@ -56,6 +60,13 @@ def init(instance: RucioInstance) -> list[str]:
 
 
 def join(instance: RucioInstance, log: Path) -> list[str]:
-    """Returns the command of another instance. `log` has what `nsync invite` has printed."""
-    (line,) = re.findall(r"^nsync join '(.*?)'", log.read_text(encoding="utf-8"), re.MULTILINE)[-1:]
-    return [*NSYNC, "join", line, *describe(instance)]
+    """Returns the command of another instance. `log` has what `nsync invite --json` printed."""
+    text = log.read_text(encoding="utf-8")
+    printed, _ = json.JSONDecoder().raw_decode(text, text.rindex("{"))  # the log has warnings and earlier runs too
+    return [*NSYNC, "join", printed["invitation"], *describe(instance)]
+
+
+def applicants(founder: RucioInstance) -> set[str]:
+    """Returns the names of the instances that have asked `founder` to join, and wait."""
+    with create_engine(founder.database_url, poolclass=NullPool).connect() as connection:
+        return {request.organisation["name"] for request in join_requests.waiting(connection, wall_ms())}

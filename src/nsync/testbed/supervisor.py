@@ -184,14 +184,13 @@ class Supervisor:
     async def _admit(self, founder: RucioInstance, newcomers: Sequence[RucioInstance]) -> None:
         """Invites instances, lets them ask to join, and approves them together."""
         await self._start_service(founder, "node")  # the newcomers call it
-        await self._step("invite", [founder], lambda _: [*federation.NSYNC, "invite"])
+        await self._step("invite", [founder], lambda _: [*federation.NSYNC, "invite", "--json"])
         joining = []
         for instance in newcomers:
-            instance.log("join").unlink(missing_ok=True)  # `_has_asked` must not read an earlier start
             joining.append(self._spawn("join", instance, federation.join(instance, founder.log("invite"))))
         started = time.monotonic()
         for child in joining:
-            while child.exit_code is None and not _has_asked(child):
+            while child.exit_code is None and child.instance not in federation.applicants(founder):
                 await self._wait(child, started)
         # A 'nsync join' that still runs waits for its approval.
         if waiting := [child.instance for child in joining if child.exit_code is None]:
@@ -308,11 +307,6 @@ class Supervisor:
         services = [child for child in self._children if child.role in SERVICES]
         children = {i.name: {c.role: c.id for c in services if c.instance == i.name} for i in self._layout.instances}
         layouts.save(replace(self._layout, run=Processes(ProcessId.of(os.getpid()), ready, children)))
-
-
-def _has_asked(child: Child) -> bool:
-    """Tells whether 'nsync join' waits for an approval."""
-    return "has asked to join" in child.last_lines()
 
 
 def _failed(child: Child, what: str) -> StartFailed:

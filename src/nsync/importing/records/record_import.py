@@ -299,7 +299,10 @@ class RecordImport:
     def _write(self, batch: Sequence[_Prepared]) -> Iterator[RecordOutcome]:
         """Writes a batch in one transaction, without the records that would lose published data.
         Yields the outcome of each record."""
-        items = [prepared.item._replace(how_to_rename=_CORRECT) for prepared in batch]
+        items = [
+            prepared.item._replace(how_to_rename=f"{_CORRECT}; {OTHER_SCOPE}", how_to_separate=OTHER_SCOPE)
+            for prepared in batch
+        ]
         try:
             outcomes = self._write_guarded(batch, items)
         except _Overtaken as overtaken:
@@ -399,8 +402,6 @@ def _needs_consent(read: _Input) -> bool:
 
 def _with_advice(code: str, text: str) -> str:
     """Adds advice to a note of the writer, since the file names of records cannot be chosen."""
-    if code == "content":
-        return f"{text.removesuffix('; give it another name')}; {OTHER_SCOPE}"
     return f"{text}; {_CORRECT}" if code == "checksum" else text
 
 

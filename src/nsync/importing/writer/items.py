@@ -76,6 +76,8 @@ class ImportedDid(NamedTuple):
     """The files that it may have had at the addresses of new ones. Readers lose nothing by them."""
     how_to_rename: str = "give it a new name"
     """The advice if one of its files was shared with other content."""
+    how_to_separate: str = "give it another name"
+    """The advice if a row or another item has the name of one of its files, with other content."""
 
 
 class ImportedValues(NamedTuple):

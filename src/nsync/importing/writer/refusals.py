@@ -32,7 +32,7 @@ class Refusals:
 
     def __init__(self, tx: RucioTransaction, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> None:
         self._tx, self._reports = tx, reports
-        self._how_to_rename = {item.did: item.how_to_rename for item in items}
+        self._items = {item.did: item for item in items}
         self._collections = {item.did for item in items if item.did_type != fields.FILE}
         self.corrected: dict[Did, Identity] = {}
         """The files whose rows get another size or checksum."""
@@ -74,15 +74,16 @@ class Refusals:
         if did == report.did and case.row is not None:
             _check_own(case, report, state)
         if case.row is None and identity.type == fields.FILE and did in self._collections:
-            raise ItemRefused("content", f"{did} is both a file and a collection; give one of them another name")
+            advice = self._items[report.did].how_to_separate
+            raise ItemRefused("content", f"{did} is both a file and a collection; {advice}")
         if case.is_lost:
             raise ItemRefused("lost", f"{did} is LOST in this Rucio; restore it there, or take it out at the source")
         if shared is not None and not shared.agrees(identity):
             why = f"{did} is a {identity} at the source, and was shared as a {shared}"
-            advice = self._how_to_rename[report.did]
+            advice = self._items[report.did].how_to_rename
             raise ItemRefused("content", f"{why}; the content of a shared name can never change, so {advice}")
         if case.row is not None and did not in self.corrected:
-            _check_content(case, report, case.row.identity, identity)
+            _check_content(case, report, case.row.identity, identity, self._items[report.did].how_to_separate)
 
     def _check_disagreement(
         self, case: ImportCase, earlier_index: int, earlier: DesiredState, index: int, state: DesiredState
@@ -94,7 +95,7 @@ class Refusals:
         if case.row is None and state.identity and earlier.identity and not is_same(earlier.identity, state.identity):
             other_item = self._reports[earlier_index].did
             why = f"{case.did} is a {state.identity} in it, and a {earlier.identity} in {other_item}"
-            raise ItemRefused("content", f"{why}; give it another name")
+            raise ItemRefused("content", f"{why}; {self._items[self._reports[index].did].how_to_separate}")
 
     def _is_correction(self, case: ImportCase) -> bool:
         """Tells whether an import has made this file, and all items that list it now give it the
@@ -164,14 +165,14 @@ def _check_own(case: ImportCase, report: ItemReport, state: DesiredState) -> Non
         raise ItemRefused("reopened", f"{why}; close it ('rucio did update --close'), and import it again")
 
 
-def _check_content(case: ImportCase, report: ItemReport, in_row: Identity, at_source: Identity) -> None:
+def _check_content(case: ImportCase, report: ItemReport, in_row: Identity, at_source: Identity, advice: str) -> None:
     """Raises ItemRefused unless a row that is not corrected can stand for the source's content."""
     if is_same(in_row, at_source):
         return
     # Without a common checksum, the row counts only if this item has listed it before.
     if not (in_row.agrees(at_source) and report.id in case.parts):
         why = f"{case.did} is a {at_source} at the source, and a {in_row} here"
-        raise ItemRefused("content", f"{why}, which others use or have made; give it another name")
+        raise ItemRefused("content", f"{why}, which others use or have made; {advice}")
     if any(new and not old for old, new in zip(_checksums(in_row), _checksums(at_source))):
         report.note("checksum", f"{case.did} does not get its new checksum, since it is shared or others use it")
 

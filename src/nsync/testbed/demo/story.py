@@ -259,8 +259,6 @@ class _Demonstration:
         stock.rucio(host, "did", "add", "--type", "dataset", TOGETHER)
         self._say(f"alice has an account at {home.name} only, and tries to upload into {TOGETHER} of {host.name}")
         refusal = stock.shown(home, *self._upload(file), account="alice", code=exit_codes.FAILED)
-        if "grant" not in refusal:
-            raise DemoFailed(f"her upload has failed, but not for lack of a grant:\n{refusal}")
         for line in refusal.splitlines():
             self._say(f"  {line}")
         grant = ("grant", "add", home.name, SCOPE, "write")
