@@ -32,23 +32,41 @@ class Program(NamedTuple):
     schemes: Collection[str]
     saves_list: str
     """The start of a command that saves a URL under the name that follows."""
-    saves_file: str
-    """The shell's command for one line of the list, whose words are $0 to $3."""
+    fetches: str
+    """The shell's command that saves one file as $part, and verifies it. The words of its line in
+    the list are $0 to $3."""
+    checksums: tuple[str, ...]
+    """The kinds of checksums, the preferred one first."""
     remark: str
 
+
+_VERIFY = (
+    "import hashlib,mmap,os,sys,zlib; _,wanted,error=sys.argv;"
+    " data=mmap.mmap(0,0,access=mmap.ACCESS_READ) if os.fstat(0).st_size else bytes();"
+    " found=int(hashlib.md5(data).hexdigest(),16) if len(wanted)>8 else zlib.adler32(data);"
+    " sys.exit(error if wanted and found!=int(wanted,16) else 0)"
+)
+"""Compares its input with a checksum, since no common tool computes an adler32. It has no quotes,
+because it stands within both kinds of them."""
+_SAVES_FILE = (
+    'part="${{1%/*}}/.part$$"; mkdir -p "${{1%/*}}" && {fetches}'
+    ' && if [ -e "$1" ]; then cmp "$part" "$1"; else mv "$part" "$1"; fi; code=$?; rm -f "$part"; exit $code'
+)
+"""Gives a file its name only once it is verified. An existing file stays, and must be equal."""
 
 PROGRAMS = {
     "wget": Program(
         pfn.WEB_SCHEMES,
-        "wget -nv -O",
-        # wget leaves an empty file if it fails.
-        'mkdir -p "${1%/*}" && wget -nv -O "$1.$$" "$0" && mv "$1.$$" "$1" || { rm -f "$1.$$"; false; }',
-        "which does not verify them",
+        "python3 -V && wget -nv -O",  # without Python, it ends before the first file
+        f'wget -nv -O "$part" "$0" && python3 -Ic "{_VERIFY}" "${{3#*:}}" "$1: wrong checksum" < "$part"',
+        ("md5", "adler32"),
+        "and verifies their checksums with python3",
     ),
     "xrdcp": Program(
         ("root", "roots", "xroot", "xroots"),
         "curl -fsS -o",
-        'xrdcp --force --path --rm-bad-cksum ${3:+--cksum "$3"} "$0" "$1"',
+        'xrdcp --force ${3:+--cksum "$3"} "$0" "$part"',
+        ("adler32", "md5"),
         "which verifies their checksums",
     ),
 }
@@ -66,9 +84,9 @@ def link_for_browsers(file: Mapping[str, Any]) -> Optional[str]:
     return markup.link(address_for("wget", file))
 
 
-def checksum_of(file: Mapping[str, Any]) -> str:
-    """Returns a checksum with its kind, as xrdcp takes it; nothing if the file has none."""
-    return next((f"{kind}:{file[kind]}" for kind in ("adler32", "md5") if file[kind]), "")
+def checksum_of(file: Mapping[str, Any], program: str = "xrdcp") -> str:
+    """Returns a checksum with its kind, as a program takes it; nothing if the file has none."""
+    return next((f"{kind}:{file[kind]}" for kind in PROGRAMS[program].checksums if file[kind]), "")
 
 
 def folder_of(record: Mapping[str, Any]) -> str:
@@ -87,7 +105,8 @@ def commands(server: str, record: Mapping[str, Any], some_files: Collection[Mapp
     for name, program in PROGRAMS.items():
         if any(address_for(name, file) for file in some_files):
             url = shlex.quote(_url(server, record, list=name))
-            lines[name] = f"{program.saves_list} {saved} {url} && xargs -L1 sh -c '{program.saves_file}' < {saved}"
+            saves_file = _SAVES_FILE.format(fetches=program.fetches)
+            lines[name] = f"{program.saves_list} {saved} {url} && xargs -L1 sh -c '{saves_file}' < {saved}"
     return lines
 
 
@@ -104,7 +123,7 @@ def written(view: PublicView, server: str, record: Mapping[str, Any], program: s
     for path, did in _paths(files_by_did).items():
         file = files_by_did[did]
         address = address_for(program, file) or f"unavailable://{file['problem'] or f'not-for-{program}'}"
-        lines.append(_line([address, folder + path, str(file["bytes"] or 0), checksum_of(file)]))
+        lines.append(_line([address, folder + path, str(file["bytes"] or 0), checksum_of(file, program)]))
     if following is not None:
         lines.append(_line([f"next-list+{_url(server, record, list=program, after=following)}", folder + "UNLISTED"]))
     elif record["incomplete"]:
