@@ -12,8 +12,8 @@ import click
 
 from nsync import exit_codes
 from nsync.cli import library, param_types
-from nsync.cli.options import examples, json_option
-from nsync.cli.output import Terminal, as_json, stream_json
+from nsync.cli.options import examples, json_option, yes_option
+from nsync.cli.output import AskingOnStderr, Terminal, as_json, stream_json
 from nsync.core.catalogue.entries import time_of
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.crdt.clock import Stamp
@@ -26,17 +26,19 @@ if TYPE_CHECKING:
 
 @click.command(short_help="Take a foreign DID out of this Rucio.", epilog=examples("nsync did hide atlas.open:run1"))
 @click.argument("did", type=param_types.DID)
+@yes_option()
 @json_option()
-def hide(did: str, json_: bool) -> None:
+def hide(did: str, yes: bool, json_: bool) -> None:
     """Take DID (SCOPE:NAME) of another organisation out of this Rucio.
 
     It stays hidden, whatever others publish about it, until 'nsync did unhide'. The content of a
     hidden collection stays visible. Other instances are not affected. The command fails if a local
-    rule or collection needs the DID. For your own data, use 'nsync did withdraw'.
+    rule or collection needs the DID. It asks first if a local collection contains the DID through a
+    foreign one. For your own data, use 'nsync did withdraw'.
 
     Exit codes: 0 done, 1 failed.
     """
-    library.decisions.hide(param_types.did_named(did), Terminal())
+    library.decisions.hide(param_types.did_named(did), AskingOnStderr(yes))
     if json_:
         as_json({"did": did, "hidden": True})
     else:

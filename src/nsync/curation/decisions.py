@@ -94,9 +94,26 @@ def restore(note: RemovalNote, dialogue: Dialogue) -> int:
 # ---- single DIDs
 
 
+class _UnconfirmedLoss(Exception):
+    """Rolls the hiding back, so that no lock is held while the operator is asked."""
+
+
 def hide(did: Did, dialogue: Dialogue) -> None:
-    """Takes a DID of another organisation out of this Rucio."""
-    _bridge_for(did, dialogue).hide(did, wall_ms(), dialogue.warn)
+    """Takes a DID of another organisation out of this Rucio. It asks first if a local collection
+    would lose content."""
+    bridge, confirmed = _bridge_for(did, dialogue), set[str]()
+
+    def require_confirmed(loss: str) -> None:
+        if loss not in confirmed:
+            raise _UnconfirmedLoss(loss)
+
+    while True:
+        try:
+            return bridge.hide(did, wall_ms(), require_confirmed)
+        except _UnconfirmedLoss as loss:
+            dialogue.warn(str(loss))
+            dialogue.confirm(f"Hide {did}?")
+            confirmed.add(str(loss))
 
 
 def unhide(did: Did, dialogue: Dialogue) -> None:

@@ -7,6 +7,7 @@ import pytest
 from click.testing import CliRunner
 from rucio.db.sqla.constants import DIDType
 
+from nsync.cli import did as did_commands
 from nsync.cli.diff import diff
 from nsync.core.namespace.keys import Did
 from nsync.curation import decisions, drift
@@ -89,6 +90,21 @@ def test_hiding_refuses_what_users_hold_and_names_who_loses_it_indirectly(pair, 
     said = hide(cms, ZIP, monkeypatch)
     assert users.harmed() == {"whole", *WITH_MEMBER}
     assert users.named_in(said) == {"whole", *WITH_MEMBER}
+
+
+def test_hiding_needs_a_confirmation_only_if_a_local_collection_loses_content(pair, monkeypatch):
+    _, cms = pair
+    monkeypatch.setattr(decisions, "_bridge_for", lambda *_: cms.bridge)
+    assert CliRunner().invoke(did_commands.hide, [str(FILE)]).exit_code == 0
+    users = Bystanders(cms)
+    users.container("whole", D)
+
+    refused = CliRunner().invoke(did_commands.hide, [str(OTHER)])
+    assert "--yes" in str(refused.exception)
+    assert (users.named_in(refused.output), users.harmed()) == ({"whole"}, set())
+
+    assert CliRunner().invoke(did_commands.hide, [str(OTHER), "--yes"]).exit_code == 0
+    assert OTHER.name not in cms.names("atlas")
 
 
 def test_hiding_takes_no_copy_from_a_rule_above(pair, monkeypatch):
