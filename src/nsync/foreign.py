@@ -17,7 +17,7 @@ from nsync.foreign_storage import SiteStorage, is_path_below, protocol_problem
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 from nsync.rucio_access.listing_cache import forget_listing
-from nsync.rucio_access.tables import subscriptions
+from nsync.rucio_access.tables import istape, subscriptions
 from nsync.rucio_access.tables.distances import connect_rses
 from nsync.rucio_access.tables.istape import with_istape
 from nsync.rucio_access.tables.metadata import columns_of, metadata_problem
@@ -42,6 +42,7 @@ __all__ = [
     "rse_attributes",
     "rse_name",
     "subscription_problems",
+    "uses_istape",
     "with_istape",
 ]
 
@@ -79,6 +80,12 @@ def protocol_columns(entry: RseEntry, is_nullable: bool) -> list[dict[str, Any]]
             }
         )
     return rows
+
+
+def uses_istape(session: Session) -> bool:
+    """Tells whether a local RSE has the attribute `istape`, or a subscription names it. Then
+    `with_istape` may change what the RSE expressions of this site select."""
+    return istape.is_used(session.connection())
 
 
 def subscription_problems(session: Session, rse_ids: Collection[str]) -> dict[str, str]:

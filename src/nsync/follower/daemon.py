@@ -220,15 +220,22 @@ def read_options() -> Options:
         raise ConfigError(f"[{SECTION}] distance = {distance} is not a whole number")
     allowed = [url.strip() for url in (_option("allow_storage") or "").split(",") if url.strip()]
     foreign.SiteStorage({}, allowed, ALLOW_STORAGE)  # so that a wrong URL ends the start, and not each round
-    derives = _option("derive_istape") or "false"
-    if derives.lower() not in ("true", "false"):
-        raise ConfigError(f"[{SECTION}] derive_istape = {derives} is neither true nor false")
     chosen = choice.parse(get_config().get(SECTION, "scopes", raw=True, fallback="*"))
     if is_old_db():
         raise ConfigError("Rucio's database is not of the installed release of Rucio; upgrade it first")
-    return Options(
-        sidecar, _vo(), StorageOptions(fts, int(distance), tuple(allowed), derives.lower() == "true"), chosen
-    )
+    return Options(sidecar, _vo(), StorageOptions(fts, int(distance), tuple(allowed), _derives_istape()), chosen)
+
+
+def _derives_istape() -> bool:
+    """Reads the option. By default it is on, unless that may change what the expressions of this
+    site select."""
+    derives = _option("derive_istape")
+    if derives is None:
+        with db_session(DatabaseOperationType.READ) as session:
+            return not foreign.uses_istape(session)
+    if derives.lower() not in ("true", "false"):
+        raise ConfigError(f"[{SECTION}] derive_istape = {derives} is neither true nor false")
+    return derives.lower() == "true"
 
 
 def _vo() -> str:

@@ -16,7 +16,7 @@ import pytest
 from click.testing import CliRunner
 from prometheus_client import REGISTRY
 from rucio.common import config
-from rucio.core import heartbeat, opendata
+from rucio.core import heartbeat, opendata, rse
 from rucio.db.sqla import models
 from sqlalchemy import update
 from sqlalchemy.orm import sessionmaker
@@ -113,6 +113,23 @@ def test_a_wrong_option_ends_the_start(options, option, value):
     options[option] = value
     with pytest.raises(ConfigError, match=option):
         daemon.run()
+
+
+def test_istape_is_derived_unless_the_site_uses_it_or_says_otherwise(site, options):
+    def istape_after_a_start():
+        assert run("--run-once")[0] == 0
+        with site.session() as session:
+            return rse.list_rse_attributes(site.rse_id(), session=session).get("istape")
+
+    site.publish(public("a"))
+    assert istape_after_a_start() is False
+    assert istape_after_a_start() is False, "a derived value is no use by the site"
+    options["derive_istape"] = "false"
+    assert istape_after_a_start() is None
+    del options["derive_istape"]
+    with site.session() as session:
+        rse.add_rse_attribute(rse.add_rse("OWN_TAPE", VO, session=session), "istape", True, session=session)
+    assert istape_after_a_start() is None
 
 
 def heartbeats(worker_number):
