@@ -16,8 +16,6 @@ Every text says what happened, to which object, and what to do.
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from nsync.peer_texts import is_waiting
-
 
 class NsyncError(Exception):
     """Is the base class of all errors that nsync raises on purpose."""
@@ -62,18 +60,19 @@ class ConfigError(NsyncError):
 
 
 class _WithoutEffect(Exception):
-    def __init__(self, outcome: str, reasons: Sequence[str], count: int) -> None:
-        super().__init__(outcome, reasons, count)
+    def __init__(self, outcome: str, reasons: Sequence[str], count: int, waiting: Sequence[str] = ()) -> None:
+        super().__init__(outcome, reasons, count, waiting)
         self.reasons = list(reasons)
         """The first hundred statements, each with its reason."""
         self.count = count
+        self._waiting = waiting  # the reasons of those that can still take effect
 
     def __str__(self) -> str:
         first = self.reasons[:3]
         more = f"; and {self.count - len(first)} more" if self.count > len(first) else ""
         groups = {
-            "Without effect": [reason for reason in first if not is_waiting(reason)],
-            "Not yet in effect": [reason for reason in first if is_waiting(reason)],
+            "Without effect": [reason for reason in first if reason not in self._waiting],
+            "Not yet in effect": [reason for reason in first if reason in self._waiting],
         }
         told = [f"{title}: {'; '.join(reasons)}" for title, reasons in groups.items() if reasons]
         return ". ".join([self.args[0], *told]) + more

@@ -44,7 +44,6 @@ from nsync.library.publishing import Publication
 from nsync.library.reading import DidDetails, FileReplica
 from nsync.library.statements import Said, attach, container, dataset, detach, file, grant
 from nsync.net import EgressProxy
-from nsync.peer_texts import WAITS
 from nsync.records.doi import keys as doi_keys
 from nsync.signing import SigningKey, verify
 from nsync.store import backlog, feed, migrations, restating, schema
@@ -317,10 +316,10 @@ class Namespace:
             why_peers_wait = clock_guard.why_peers_wait(tx, me)
         self._database.wake_gossip()
         if why_peers_wait is not None:
-            reasons = [f"all of it{WAITS} at the peers, since {why_peers_wait}"]
-            warnings.warn(NoEffectWarning(f"{name} is published", reasons, 1), stacklevel=2)
+            reasons = [f"all of it: it waits at the peers, since {why_peers_wait}"]
+            warnings.warn(NoEffectWarning(f"{name} is published", reasons, 1, waiting=reasons), stacklevel=2)
         if (told := publication.without_effect).count:
-            warnings.warn(NoEffectWarning(f"{name} is published", told.reasons, told.count), stacklevel=2)
+            warnings.warn(told.as_warning(f"{name} is published"), stacklevel=2)
         return name
 
     def pull(self, other: Namespace) -> int:

@@ -49,6 +49,8 @@ class PeerRecord(NamedTuple):
     nothing."""
     called_ms: Optional[int] = None
     """When the peer last sent a signed request; None if it has not, or if it answers itself."""
+    refusal: str = ""
+    """Why the peer refused a segment in the last attempt; empty if it refused none."""
 
     @property
     def is_older(self) -> bool:

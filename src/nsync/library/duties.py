@@ -21,7 +21,6 @@ from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Retract, Statement, en
 from nsync.library import clock_guard, inventories
 from nsync.library.database import LibraryDatabase
 from nsync.library.effects import telling_accepted
-from nsync.peer_texts import is_refused_segment
 from nsync.store import feed, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.feed import FeedCursor
@@ -122,8 +121,8 @@ def problems(database: LibraryDatabase, tx: Transaction) -> list[str]:
     if database.gossip_failure is not None:
         found.append(f"the gossip has ended: {database.gossip_failure}")
     for peer in peer_table.load(tx.connection):
-        if is_refused_segment(peer.reason):
-            found.append(peer.reason)
+        if peer.refusal:
+            found.append(peer.refusal)
         parked = None if peer.compared is None else peer.compared.parked_of(instance)[0]
         if parked is not None:
             batch, reason = parked

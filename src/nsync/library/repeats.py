@@ -21,7 +21,7 @@ from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, did
 from nsync.core.namespace.ops import is_sheet, stored_op
 from nsync.core.namespace.sheets import read_sheet
 from nsync.library import packing
-from nsync.library.effects import WithoutEffect, shows
+from nsync.library.effects import Reason, WithoutEffect, shows
 from nsync.library.packing import Packed
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import CHUNK, chunks
@@ -49,7 +49,10 @@ def last_outcome(tx: Transaction, digest: bytes) -> Optional[WithoutEffect]:
     if stored is None:
         return None
     last_digest, count, waiting, reasons = codec.load(stored)
-    return WithoutEffect(count, waiting, list(reasons)) if last_digest == digest else None
+    if last_digest != digest:
+        return None
+    # Releases up to 0.8.0 have stored each reason as one text.
+    return WithoutEffect(count, waiting, [Reason(told) if isinstance(told, str) else Reason(*told) for told in reasons])
 
 
 def note_outcome(tx: Transaction, digest: bytes, outcome: WithoutEffect) -> None:

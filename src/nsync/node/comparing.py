@@ -29,7 +29,7 @@ from nsync.rucio_bridge.comparer import COLLECTIONS_MAX
 from nsync.rucio_bridge.waiting import parked
 from nsync.store import backlog, comparisons, misread_options, schema
 from nsync.store.logs import progress
-from nsync.store.parked_codes import POLICIES, BatchKind
+from nsync.store.parked_codes import BatchKind
 from nsync.store.redaction import blanking
 from nsync.store.sql import single_statements
 from nsync.store.sql.transactions import reading
@@ -229,17 +229,18 @@ def status_report_of(
         uncompared=tally.unstated + tally.hidden,
         incomplete=tally.faulty,
         examples=tuple((str(did), verdict.cause) for did, verdict in examples if did in shared),
-        parked=tuple((cause.changeset, cause.reason_for_peers[:REASON_CHARS_MAX]) for cause in causes),
-        parked_codes=tuple((cause.changeset, cause.code.value) for cause in causes if POLICIES[cause.code].is_public),
+        parked=tuple((cause.changeset, cause.reason_for_peers[:REASON_CHARS_MAX]) for cause in causes.values()),
+        parked_codes=tuple((cause.changeset, cause.code_for_peers.value) for cause in causes.values()),
+        parked_authors=tuple(causes),
         reached=tuple((author.hex(), applied.get(author, 0)) for author in authors),
         unwritten=bool(connection.scalar(_ANY_PARKED) or backlog.load(connection).waiting_scopes),
         redacted=blanking.reported(connection, log.branches),
     )
 
 
-def _newest_parked(connection: Connection, charter: Charter) -> list[parked.ParkedFact]:
+def _newest_parked(connection: Connection, charter: Charter) -> dict[str, parked.ParkedFact]:
     """Returns for each instance the newest of its facts that do not fit here."""
     if parked.newest_cause(connection) is None:
-        return []
-    causes = (parked.newest_cause(connection, instance.name) for instance in charter.instances)
-    return [cause for cause in causes if cause is not None]
+        return {}
+    causes = {instance.name: parked.newest_cause(connection, instance.name) for instance in charter.instances}
+    return {name: cause for name, cause in causes.items() if cause is not None}

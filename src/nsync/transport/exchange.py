@@ -26,7 +26,6 @@ from typing import Callable, Optional, Protocol
 from nsync.clocks import monotonic_ms
 from nsync.core.log.heads import Head, Receipt, StoredSegment
 from nsync.errors import NotAuthorised, NsyncError, ProtocolError, RejectedSegment
-from nsync.peer_texts import REFUSES_SEGMENT
 from nsync.transport.ports import AsyncLog, OnBatch
 from nsync.transport.protocol import messages, sync_plan
 from nsync.transport.pull_claims import PullClaims
@@ -104,6 +103,8 @@ class Exchange:
         self._pulled_before = 0
         """The value of `pulled` when the present pull began."""
         self._invalid = 0
+        self.refusal = ""
+        """Why the peer refuses a segment that was pushed; empty if it has refused none."""
         self._failure: Optional[NsyncError] = None
         self.answered = False
         """Tells whether the peer gave any answer."""
@@ -344,8 +345,8 @@ class Exchange:
         receipt = await self._client.push([segment.frame for segment in batch])
         self.pushed += receipt.stored
         if receipt.invalid:
-            reason = receipt.invalid[0].text
-            self._fail(RejectedSegment(f"{self._client.name} {REFUSES_SEGMENT}: {reason}"))
+            self.refusal = f"{self._client.name} refuses a segment that is stored here: {receipt.invalid[0].text}"
+            self._fail(RejectedSegment(self.refusal))
         if not receipt.stored and not receipt.refusals:
             await self._check_heads_changed(theirs)
         return receipt.stored > 0

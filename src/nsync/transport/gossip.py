@@ -450,7 +450,7 @@ class PeerLink:
             self.announced = self.told  # only what it has announced since this exchange began
         state = before.answered(now_ms) if exchange.answered else before
         if error:
-            state = state.failed(now_ms, error, rng, silent=not exchange.answered)
+            state = state.failed(now_ms, error, rng, silent=not exchange.answered, refusal=exchange.refusal)
         elif exchange.answered:
             state = state.succeeded(now_ms)
         self.state = state

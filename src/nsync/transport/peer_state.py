@@ -80,6 +80,8 @@ class PeerState:
     next_try_ms: int = 0
     reason: str = ""
     """The reason of the last failure; empty for a healthy peer."""
+    refusal: str = ""
+    """Why the peer refused a segment at the last failure; empty if it refused none."""
     silent: bool = False
     """Tells whether the peer gave no answer at all at the last failure."""
     called_ms: Optional[int] = None
@@ -101,7 +103,9 @@ class PeerState:
             return self
         return replace(self, next_try_ms=now_ms, called_ms=now_ms)
 
-    def failed(self, now_ms: int, reason: str, rng: random.Random, silent: bool = False) -> PeerState:
+    def failed(
+        self, now_ms: int, reason: str, rng: random.Random, silent: bool = False, refusal: str = ""
+    ) -> PeerState:
         """Returns the state after one more failure, with a random pause before the next try.
         `silent` says that the peer gave no answer at all."""
         ceiling_ms = min(BACKOFF_MS_MAX, BACKOFF_MS_FIRST << min(self.failures, 16))
@@ -111,6 +115,7 @@ class PeerState:
             since_ms=now_ms if self.since_ms is None else self.since_ms,
             next_try_ms=now_ms + rng.randint(BACKOFF_MS_MIN, ceiling_ms),
             reason=reason,
+            refusal=refusal,
             silent=silent,
             is_unreachable=silent and self.called_ms is not None,
         )
@@ -192,6 +197,7 @@ class Meter:
             since_ms=wall(state.since_ms),
             next_try_ms=wall(state.next_try_ms) if state.failures else None,
             reason=state.reason,
+            refusal=state.refusal,
             unreached=self.unreached,
             version=self.called_version if state.failures and self.called_version else self.version,
             compared=self.compared,
@@ -218,6 +224,7 @@ class Meter:
             since_ms=steady(record.since_ms),
             next_try_ms=now_ms + pause_ms,
             reason=record.reason,
+            refusal=record.refusal,
         )
 
 

@@ -94,6 +94,14 @@ class PeerTableWriter:
     def _summary(self) -> object:
         """Returns what is written at once when it changes."""
         return [
-            (record.name, record.reason, bool(record.unreached), record.version, record.compared, record.heads)
+            (
+                record.name,
+                record.reason,
+                record.refusal,
+                bool(record.unreached),
+                record.version,
+                record.compared,
+                record.heads,
+            )
             for record in self._gossip.records()
         ]

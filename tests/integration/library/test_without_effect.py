@@ -60,6 +60,11 @@ def test_other_content_within_one_call_is_left_out_with_its_replicas(atlas, coun
     assert (atlas[NEW].identity.size, atlas.urls(NEW), atlas.conflicts()) == (2, [], [])
 
 
+def test_no_text_passes_for_a_statement_that_waits(atlas):
+    with pytest.warns(NoEffectWarning, match="published. Without effect: [^;]*$"):
+        atlas.publish(nsync.set_metadata("cms:d", "note: it waits", 1))
+
+
 def test_a_void_statement_is_not_in_the_log(atlas):
     quietly(atlas, dataset("cms:secret"), nsync.grant("cms", "lhcb", "read"), dataset(D))
     assert atlas.progress().applied == 1

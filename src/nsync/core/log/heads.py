@@ -6,6 +6,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
+from itertools import zip_longest
 from typing import NamedTuple, Optional
 
 from nsync.core.charter.charter import ID_BYTES, Instance, Place
@@ -125,10 +126,10 @@ class PeerStatusReport(NamedTuple):
     """At most EXAMPLES_MAX of the incomplete ones: the text of the DID, and the code of the
     cause."""
     parked: tuple[tuple[str, str], ...] = ()
-    """For each instance of which it has parked something: the name of the newest batch, which
-    begins with that of the instance, and the reason as far as others may know it."""
+    """For each instance of which it has parked something: the name of the newest batch, and the
+    reason as far as others may know it."""
     parked_codes: tuple[tuple[str, str], ...] = ()
-    """The names of these batches, each with the code of its reason. Older nodes send none."""
+    """The names of these batches, each with the code of its reason."""
     withdrawn: Optional[WithdrawnHoldings] = None
     reached: tuple[tuple[str, int], ...] = ()
     """The authors of valid keys in hex, each with the seq up to which its log is applied. A caller
@@ -137,11 +138,19 @@ class PeerStatusReport(NamedTuple):
     """Whether any applied change is parked or postponed, also one that `parked` does not name."""
     redacted: str = ""
     """The digest of the redactions in its charter, in hex, if it has carried all of them out."""
+    parked_authors: tuple[str, ...] = ()
+    """The instance of each item of `parked`, in the same order. Nodes of 0.8.0 send none."""
 
     def for_caller(self, caller: Instance) -> PeerStatusReport:
-        """Returns the report as one peer gets it, so that it does not grow with the federation."""
+        """Returns the report as one peer gets it, so that it does not grow with the federation.
+        The caller's own batch comes first, so that a full report has it."""
         authors = {key.author.hex() for key in caller.keys}
-        return self._replace(reached=tuple((author, seq) for author, seq in self.reached if author in authors))
+        report = self._replace(reached=tuple((author, seq) for author, seq in self.reached if author in authors))
+        if caller.name not in self.parked_authors:
+            return report
+        batches = sorted(zip(self.parked, self.parked_authors), key=lambda batch: batch[1] != caller.name)
+        parked, parked_authors = zip(*batches)
+        return report._replace(parked=parked, parked_authors=parked_authors)
 
     def has_applied(self, heads: Iterable[Head]) -> bool:
         """Tells whether the report proves that exactly these heads are applied."""
@@ -149,8 +158,8 @@ class PeerStatusReport(NamedTuple):
 
     def parked_of(self, instance: str) -> tuple[Optional[tuple[str, str]], str]:
         """Returns the item of `parked` that concerns `instance`, if any, and its code or ""."""
-        for batch, reason in self.parked:
-            if is_batch_of(instance, batch):
+        for (batch, reason), author in zip_longest(self.parked, self.parked_authors[: len(self.parked)]):
+            if is_batch_of(instance, batch) if author is None else author == instance:
                 return (batch, reason), dict(self.parked_codes).get(batch, "")
         return None, ""
 

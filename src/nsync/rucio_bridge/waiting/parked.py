@@ -100,7 +100,7 @@ class Batch(NamedTuple):
 
 def batch_of_rse(rse: Rse) -> Batch:
     """Returns the batch in which a foreign RSE waits with its replicas. Like the name of a
-    changeset, its name begins with that of the instance, by which peers know it (`peer_texts`)."""
+    changeset, its name begins with that of the instance, by which peers of 0.8.0 know it."""
     return Batch(_shortened(f"{rse.instance} RSE {rse.rse}"), BatchKind.PARTIAL, rse.instance)
 
 
@@ -136,6 +136,11 @@ class ParkedFact(NamedTuple):
         """Tells whether the reason is an error that any fact of the batch may have caused. Only
         RSEs are written one by one."""
         return self.is_cause and self.code is ReasonCode.ERROR and not isinstance(self.fact, Rse)
+
+    @property
+    def code_for_peers(self) -> ReasonCode:
+        """Returns the code as far as other instances may know it."""
+        return self.code if POLICIES[self.code].is_public else ReasonCode.LOCAL
 
     @property
     def reason_for_peers(self) -> str:

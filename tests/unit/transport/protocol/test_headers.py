@@ -76,7 +76,7 @@ def test_a_malformed_word_is_no_word(text: str) -> None:
 def test_no_control_character_reaches_a_terminal() -> None:
     word = decode_status_report(changed(examples=[["cms:\x1b[2J\x9b\u202e\ud800\n", "parked"]]))
     assert word is not None
-    assert word.examples == (("cms:?[2J????", "parked"),)
+    assert word.examples == ((r"cms:\x1b[2J\x9b\u202e\ud800\n", "parked"),)
 
 
 @pytest.mark.parametrize("text", [nsync.__version__, "", "0.3.0", "1.0rc1+site.2"])
