@@ -28,7 +28,7 @@ from nsync.federation.admission import Admission
 from nsync.federation.branch_ends import applied_ends
 from nsync.federation.instance_files import InstanceFiles
 from nsync.federation.signing import Signing, check_competing, sign
-from nsync.files import make_private_folder, take_place
+from nsync.files import make_private_folder, take_place, write_atomically
 from nsync.instance.dialogue import Dialogue
 from nsync.net import EgressProxy
 from nsync.signing import SigningKey, verify
@@ -42,6 +42,8 @@ from nsync.transport.http import tls
 
 LOG = logging.getLogger(__name__)
 
+_JOINED = "joined-at"
+"""The file with the address at which the keys of a directory have asked to join."""
 _BEGIN_ANEW = "use a new directory and database"
 
 
@@ -79,6 +81,7 @@ def found(
     with engine.connect() as connection:
         known, charter = stored.known(connection), stored.in_effect(connection)
     if charter is None:
+        _require_no_join(files)
         if files.key.exists():
             _warn_of_lost_database(files)
         made = founding.first_documents(federation, _organisation(files, me), partial(_instance, files, me, []))
@@ -155,6 +158,8 @@ def join(
     if charter is None and namesake is not None and manifest is None:
         _warn_of_lost_database(files)
     admission.request(theirs, entry, me.url)
+    if charter is None:
+        write_atomically(files.directory / _JOINED, f"{invited.url}\n")
     theirs = admission.wait(theirs, entry)
     if manifest is not None:  # only now, since it is refused until the charter lists its organisation
         theirs, refused = theirs.with_documents([manifest.with_signature(root)], verify)
@@ -168,11 +173,18 @@ def join(
         return charter or stored.put_in_effect(connection, organisation)
 
 
+def _require_no_join(files: InstanceFiles) -> None:
+    if (files.directory / _JOINED).exists():
+        raise ConfigError(
+            f"the keys in {files.directory} have asked to join a federation, so found() would start a second one; call"
+            " join() again, or give found() another directory"
+        )
+
+
 def _warn_of_lost_database(files: InstanceFiles) -> None:
     LOG.warning(
         "%s has keys already, but the database is new. Is its URL right? If the old one is lost, gossip until the"
-        " peers have brought its data, and call rotate_key(). If these keys have asked to join, call join() with a new"
-        " database",
+        " peers have brought its data, and call rotate_key()",
         files.directory,
     )
 

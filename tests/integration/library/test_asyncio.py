@@ -110,17 +110,13 @@ def test_an_awaited_join_gives_up_after_its_wait(lab, tmp_path):
         asyncio.run(Namespace.join_async(tmp_path / "portal", lab.invite(), **member("portal"), wait=0))
 
 
-def test_who_founds_by_mistake_while_a_join_waits_is_told_the_way_back(lab, tmp_path, caplog):
+def test_nobody_founds_a_second_federation_while_a_join_waits(lab, tmp_path):
     join = partial(Namespace.join, tmp_path / "portal", lab.invite(), **(me := member("portal")), wait=0)
     with pytest.raises(TransportError):
         join()
-    Namespace.found(tmp_path / "portal", **me).close()
-    assert "If these keys have asked to join" in caplog.text
+    with pytest.raises(ConfigError, match=r"call join\(\) again"):
+        Namespace.found(tmp_path / "portal", **me)
     lab.approve(*lab.proposals())
-    with pytest.raises(ConfigError, match=r"keep the directory, and move only the database away"):
-        join()
-    for file in (tmp_path / "portal").glob("nsync.db*"):
-        file.unlink()
     with join(wait=30) as portal:
         assert portal.log.charter.by_name("lab") is not None
 
