@@ -336,8 +336,8 @@ def test_rucio_is_upgraded_under_nsync(first: str) -> None:
         wait_until_complete((atlas, cms), 4)
         assert cms.wan_schemes(atlas) == ["root", "file"]
         is_mended, said = first == "database", cms.doctor()  # by the manual's SQL
-        assert cms.wan_schemes(cms) == ["davs"] * (not is_mended) + ["file", "root"] == atlas.wan_schemes(cms)
-        assert (f"{cms.rse} had protocols that were off" in cms.instance.log("node").read_text()) != is_mended
+        assert cms.wan_schemes(cms) == ["davs"] * (not is_mended) + ["file", "root"]
+        assert atlas.wan_schemes(cms) == ["file", "root"]
         assert ("NOT NULL" in (said["rucio"]["problem"] or "")) != is_mended
         assert [name for name, one in said.items() if one["problem"] and not one["is_note"]] == []
         foreign = "SELECT DISTINCT write_wan FROM rse_protocols p JOIN rses s ON s.id = p.rse_id AND rse LIKE 'ATLAS%'"

@@ -32,6 +32,10 @@ DOWNTIME = "nsync_downtime"
 """The attribute of a foreign RSE while its instance has closed it for reading. Its value says
 whether it was open here before. So an RSE that the local operator has closed stays closed."""
 
+ZERO_IS_OFF = "nsync_zero_is_off"
+"""The attribute of an own RSE whose priorities of 0 come from Rucio 38, where they meant "off".
+They are shared with that meaning, until the operator removes the attribute (R7.11)."""
+
 NOT_SHARED = RseEntry((), ())
 """What is published of an RSE that was shared once, and is not shared, renamed or deleted
 now."""
@@ -120,7 +124,16 @@ def own_entry(rse: LocalRse, protocols: Sequence[Row[Any]]) -> RseEntry:
     """Returns what this instance publishes about an RSE that it shares."""
     if SOURCE in rse.attributes:  # the organisation's other instances would take it for their own storage
         rse = rse._replace(attributes={**rse.attributes, IMPORTED: True})
-    return RseEntry(storage.from_outside(map(protocol_of, protocols)), _attributes(rse, rse.columns))
+    shared = []
+    for protocol in map(protocol_of, protocols):
+        lan, wan, tpc = (shared_priority(rse, meant) for meant in (protocol.lan, protocol.wan, protocol.tpc))
+        shared.append(protocol._replace(lan=lan, wan=wan, tpc=tpc))
+    return RseEntry(storage.from_outside(shared), _attributes(rse, rse.columns))
+
+
+def shared_priority(rse: LocalRse, meant: Optional[int]) -> Optional[int]:
+    """Returns the priority that other instances get for one of an own RSE. None is off."""
+    return None if meant == 0 and rse.attributes.get(ZERO_IS_OFF) else meant
 
 
 def foreign_entry(rse: LocalRse, protocols: Sequence[Row[Any]]) -> RseEntry:

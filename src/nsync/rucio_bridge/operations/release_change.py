@@ -2,8 +2,8 @@
 (R7.11).
 
 Rucio's migrations add an empty table for record ids, and rewrite no priority. So this fills in the
-shared record ids before anything is published, and writes the protocols of foreign RSEs again. An
-audit then publishes what the own rows mean now.
+shared record ids before anything is published, keeps the disabled protocols of own RSEs unshared,
+and writes the protocols of foreign RSEs again. An audit then publishes the own rows.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release, rows_release
-from nsync.rucio_access.tables import rse_rows
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.opendata import OPEN
 from nsync.rucio_bridge.capture import audit, shared_rses, triggers
@@ -38,7 +37,8 @@ def list_again(tx: RucioTransaction, is_polled: bool) -> bool:
     caller must write. Tells whether the release is another one."""
     if not rows_release.is_another(tx.connection):
         return False
-    # First, since each row counts as having the shared record id as long as the mark is set.
+    shared_rses.keep_disabled_protocols(tx.rows)  # while the mark is set
+    # Early, since each row counts as having the shared record id as long as the mark is set.
     rows_release.note_adapted(tx.connection)
     tx.catalogue.changes.add(
         rse.fact for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name and not rse.deleted
@@ -49,13 +49,6 @@ def list_again(tx: RucioTransaction, is_polled: bool) -> bool:
             _add_triggers(tx)
         for dids in _open_data(tx):
             _list_record_ids(tx, dids)
-        if names := rse_rows.with_wan_priority_zero(tx.session, tx.rows.shared_rse_ids()):
-            LOG.warning(
-                "%s had protocols that were off for the WAN (priority 0). Rucio %s treats that as the highest"
-                " priority, so they are shared now; docs/operator/installing.md says how to turn them off",
-                ", ".join(names),
-                release.installed(),
-            )
     shared_rses.request_renewal(tx.connection)
     audit.request(tx.connection, f"Rucio is release {release.installed()} now")
     return True

@@ -21,6 +21,7 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.host import late, release
 from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, shared_rse
+from nsync.rucio_access.tables.rse_rows import ZERO_IS_OFF
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.store import schema
 
@@ -63,6 +64,9 @@ class PfnMaker:
 
     def __init__(self, session: Session, rse_id: str, all_protocols: bool) -> None:
         self._settings = late.rsemanager.get_rse_info(rse_id=rse_id, session=session)
+        if late.rse.get_rse_attribute(rse_id, ZERO_IS_OFF, session=session):
+            shared = [protocol for protocol in self._settings["protocols"] if protocol["domains"]["wan"]["read"] != 0]
+            self._settings = {**self._settings, "protocols": shared}
         self._suffix = _suffix(late.rse.get_rse_attribute(rse_id, RseAttr.SIMULATE_MULTIRANGE, session=session))
         self._has_warned = False
         self._protocols = list(self._readers(all_protocols))
