@@ -17,7 +17,7 @@ from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.dry_run import dry_run
 from nsync.store.sql import giving_way, transactions
 from tests.reference.bridge import below, names, records
-from tests.support.bridge.curating import authors, causes, keep_private, set_meta, set_open_data
+from tests.support.bridge.curating import authors, causes, keep_private, release_pattern, set_meta, set_open_data
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.databases.polled import ask_for_audit
 from tests.support.histories import facts
@@ -82,6 +82,9 @@ def test_it_names_each_key_with_the_value_that_looks_personal_and_no_private_one
     people = [*authors(2000), {"name": "x" * 300 + " /CN=Ann"}]  # a large value, which travels in parts
     set_open_data(atlas, record, meta={"authors": people, "internal_remark": "hush", "notes": []})
     set_meta(atlas, record, {"k" * 300: "its key is too long"})
+    set_meta(atlas, record, {"contact": "bob@example.org"})
+    for released in ("campaign", "shift"):
+        release_pattern(atlas, released)
     found = tried(atlas)
     keys = {(key.kind, key.key): key[2:6] for key in found.preview.metadata()}
     assert keys == {
@@ -92,13 +95,12 @@ def test_it_names_each_key_with_the_value_that_looks_personal_and_no_private_one
         ("document", "notes"): (1, "[]", f"{SCOPE}:d", False),
     }
     assert {key.key for key in found.preview.metadata() if key.has_other_values} == {"campaign", "authors[].name"}
-    assert found.preview.unprotected(["phone", "Campaign", "internal_*", "authors??.name"]) == [
-        "private_metadata has authors??.name, but 'authors[].name' is published; 'authors' hides it",
-        "private_metadata has phone, but 'shift.crew[].phone' is published; 'shift' hides it",
-        "private_metadata has Campaign, but 'campaign' is published; 'campaign' hides it",
-    ]
     assert found.private_keys == ("internal_*",)
-    assert [(row["did"], row["code"]) for _, row in found.preview.withheld()] == [(f"{SCOPE}:d", "name")]
+    assert sorted((row["did"], row["code"]) for _, row in found.preview.withheld()) == [
+        (f"{SCOPE}:d", "doubtful"),
+        (f"{SCOPE}:d", "name"),
+    ]
+    assert "bob@" not in repr(list(found.preview.withheld()))
 
 
 @pytest.mark.postgres

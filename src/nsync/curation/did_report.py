@@ -285,8 +285,8 @@ def _parked(waits: Iterable[Wait]) -> dict[str, str]:
 
 def _keeps_from_peers(wait: Wait) -> bool:
     """Tells whether the peers lack something for this reason. They are meant to lack what is
-    withdrawn."""
-    return wait.cause in OUTGOING and (wait.row is None or wait.row.code != withheld.WITHDRAWN)
+    withdrawn or doubtful."""
+    return wait.cause in OUTGOING and (wait.row is None or wait.row.code not in (withheld.WITHDRAWN, withheld.DOUBTFUL))
 
 
 def _is_outruled(difference: Difference) -> bool:

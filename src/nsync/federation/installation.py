@@ -122,7 +122,7 @@ def allow(what: str) -> tuple[bool, list[Withheld]]:
 
 def _require_nothing_withheld(tx: RucioTransaction, did: Did) -> None:
     """Raises ConfigError if the operator probably means something that no permission releases."""
-    for wait in Waits(tx).why(extent.of_did(tx, did), [Cause.WITHHELD, Cause.NO_HOME]):
+    for wait in Waits(tx).why(extent.of_did(tx, did), [Cause.WITHHELD, Cause.NO_HOME, Cause.DOUBTFUL]):
         if wait.row is not None and wait.row.code not in (CONFIRMED, WITHDRAWN):
             raise ConfigError(
                 f"nothing is allowed: {did} is not paused, and this command does not release {wait}. To do:"
@@ -131,13 +131,19 @@ def _require_nothing_withheld(tx: RucioTransaction, did: Did) -> None:
 
 
 def allow_metadata(pattern: str, dialogue: Dialogue) -> Leaving:
-    """Releases a pattern that has left `[nsync] private_metadata`. It first shows what that
-    publishes, and asks. Raises ConfigError."""
+    """Releases a pattern that has left `[nsync] private_metadata`, or the doubtful keys that it
+    matches. It first shows what that publishes, and asks. Raises ConfigError."""
     settings = config.read_public()
     database = RucioDatabase(get_engine(), settings.charter, settings.me)
     with database.reading() as tx:
         _require_releasable(database, tx, pattern)
         leaving = operations.leaving_with(tx, pattern)
+        if not (pattern in tx.private.patterns or leaving.keys or operations.missed_by(tx, pattern)):
+            others = ", ".join(unlisted(tx.connection)) or "none"
+            raise ConfigError(
+                f"nothing is released: the pattern {pattern} is not in effect, and matches no doubtful key in 'nsync"
+                f" status'. Patterns that have left [nsync] private_metadata: {others}"
+            )
     dialogue.note(
         "These keys would be published, each shown with one value:"
         if leaving.keys
@@ -153,15 +159,15 @@ def allow_metadata(pattern: str, dialogue: Dialogue) -> Leaving:
         f"Publish {values} of {pattern} now, and all later ones? Guests can read them, and they stay in the logs of"
         " all members for ever."
     )
-    _release_pattern(database, pattern)
+    _release_pattern(database, pattern, [key.key for key in leaving.keys])
     return leaving
 
 
 @retried
-def _release_pattern(database: RucioDatabase, pattern: str) -> None:
+def _release_pattern(database: RucioDatabase, pattern: str, keys: list[str]) -> None:
     with database.writing_known_rucio("nothing is released", snapshot=False) as tx:
         _require_releasable(database, tx, pattern)
-        operations.release_pattern(tx, pattern)
+        operations.release_pattern(tx, pattern, keys)
 
 
 def _require_releasable(database: RucioDatabase, tx: RucioTransaction, pattern: str) -> None:
@@ -182,7 +188,7 @@ def rebuild() -> int:
 def rehearse(settings: Settings, tell_progress: Callable[[str], None]) -> DryRun:
     """Returns what a node would publish and apply now. It changes nothing, and contacts nobody."""
     result = dry_run(bridge_of(settings), settings.shared_scopes, settings.scope_map, wall_ms(), tell_progress)
-    result.warnings += [*misread.problems(), *result.preview.unprotected(result.private_keys)]
+    result.warnings += misread.problems()
     if "private_metadata" not in settings.misread:
         result.warnings += map(describe_unlisted, sorted(set(result.private_keys) - set(settings.private_metadata)))
     with get_engine().connect() as connection:

@@ -230,7 +230,7 @@ class _Grouping:
     def _withheld(self) -> None:
         command, count = CHECKS["withheld"].fix, self.counts["withheld"] + self.counts["outside-prefixes"]
         for withheld_value in islice(withheld.listing(self.tx.connection, size=READ_MAX), READ_MAX) if count else ():
-            if withheld_value.code in (withheld.TOO_MANY, withheld.BEFORE_GRANT):
+            if withheld_value.code in (withheld.TOO_MANY, withheld.BEFORE_GRANT, withheld.DOUBTFUL):
                 continue  # its check lists it, with its own command
             code = "outside-prefixes" if withheld_value.code == withheld.NO_HOME else "withheld"
             case = _case(withheld_value.fact, [("reason", str(withheld_value)), ("to do", withheld_value.fix)])

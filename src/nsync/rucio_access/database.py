@@ -25,7 +25,8 @@ from nsync.core.namespace.keys import Attachment, Did, Fact, Key, did_of
 from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.host import late, release, rows_release
 from nsync.rucio_access.host.schema_version import unknown_schema
-from nsync.rucio_access.tables import private_values, scope_names
+from nsync.rucio_access.tables import doubtful_values, private_values, scope_names
+from nsync.rucio_access.tables.doubtful_values import Doubts, KeyNotes
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_access.tables.visibility import Audience, Visibility
@@ -73,6 +74,7 @@ class RucioTransaction(Transaction):
         self.rows = Rows(session, me.name, self.shared_records)
         """Reads Rucio's rows as catalogue entries."""
         self._private: Optional[PrivateKeys] = None
+        self._doubts: Optional[Doubts] = None
         self.has_snapshot = True
         """Whether Rucio's rows stay as they were when the transaction began."""
         self.merging: Optional[Merging] = None
@@ -210,6 +212,18 @@ class RucioTransaction(Transaction):
             self._private = private_values.stored(self.connection)
         return self._private
 
+    @property
+    def doubts(self) -> Doubts:
+        """Returns what tells the values that wait for the operator's decision (R7.28)."""
+        if self._doubts is None:
+            self._doubts = doubtful_values.stored(self.connection, self.private)
+        return self._doubts
+
+    def store_key_notes(self, notes: KeyNotes) -> None:
+        """Stores new notes, by which `doubts` judges from now on."""
+        doubtful_values.write_notes(self.connection, notes)
+        self._doubts = Doubts(self.private, notes)
+
     def private_in(self, scope: str) -> PrivateKeys:
         """Returns the keys that no changeset writes in a scope: the private ones, unless another
         organisation is its home (R7.5)."""
@@ -228,6 +242,7 @@ class RucioTransaction(Transaction):
     def forget(self) -> None:
         super().forget()
         self.rows, self._private = Rows(self.session, self.me.name, self.shared_records), None
+        self._doubts = None
 
 
 class RucioDatabase:

@@ -1,7 +1,8 @@
 """Decides which fields of an existing row are written: those whose shared value has changed (R7.5).
 
 All other fields stay as local users have left them. At the origin of a change, only what another
-instance has stated is written. Private keys are never written in an own DID (R7.5).
+instance has stated is written. Private keys are never written in an own DID (R7.5), and a doubtful
+value is never overwritten (R7.28).
 
 The catalogue goes on while a row waits. So the changed fields of a parked DID are stored in
 `nsync_unwritten`, and so is a record id that a local DID has. Each has a hash of its old value. By
@@ -30,7 +31,7 @@ from nsync.rucio_access.tables.metadata import is_json, was_stated
 from nsync.rucio_access.tables.private_values import PrivateKeys, with_keys
 from nsync.rucio_access.tables.rows import matches
 from nsync.rucio_bridge import cited_values
-from nsync.rucio_bridge.waiting import parked, waiting_states
+from nsync.rucio_bridge.waiting import doubtful_rows, parked, waiting_states
 from nsync.store import schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.sql import query_cache
@@ -67,8 +68,9 @@ class ChangedFields:
         self._has_unwritten = not query_cache.is_known_empty(tx.connection, schema.unwritten)
         self._later: dict[Fact, set[str]] = {}
         """The changed fields among _LATER, for each DID that had a row."""
-        self._documents_before: dict[Fact, Optional[str]] = {}
-        """The replaced documents with private keys. They may be redacted (R5.10)."""
+        self._before: dict[Fact, DidEntry] = {}
+        """The replaced entries whose documents have private or suspect keys. These may be redacted
+        (R5.10)."""
         self.unpublished_suspensions: set[Did] = set()
         """The DIDs that stay SUSPENDED, and whose rows the next drain must read."""
         self.unpublished: Collection[Fact] = ()
@@ -81,11 +83,13 @@ class ChangedFields:
         else:
             targets = self._with_only_changed_fields(part, rows)
         for did, was in part.before.items() if self._tx.private.patterns else ():
-            if isinstance(was, DidEntry) and self._tx.private.in_document(was.opendata_meta):
-                self._documents_before[did] = was.opendata_meta
+            if not isinstance(was, DidEntry) or was.opendata_meta is None:
+                continue
+            if self._tx.private.in_document(was.opendata_meta) or self._tx.doubts.in_row(was):
+                self._before[did] = was
         kept = self._with_private_values(targets, rows)
         self._log_private(part, targets, kept)
-        written = istape.as_written(self._tx.rows, kept)
+        written = istape.as_written(self._tx.rows, doubtful_rows.keep(self._tx, kept, rows, part.before))
         return {fact: target for fact, target in written.items() if not matches(target, rows.get(fact))}
 
     def _with_only_changed_fields(
@@ -113,7 +117,7 @@ class ChangedFields:
         else:
             existed = (did for did in part if did in self._later and did in rows and part[did] is not None)
             targets = {**part, **{did: _target(part[did], rows[did], self._later[did]) for did in existed}}
-        return self._with_private_values(targets, rows)
+        return doubtful_rows.keep(self._tx, self._with_private_values(targets, rows), rows, self._before)
 
     def _with_private_values(self, targets: RowTargets, rows: Mapping[Fact, Entry]) -> RowTargets:
         """Returns `targets` with the private values that their rows have now."""
@@ -138,7 +142,8 @@ class ChangedFields:
         if not private:
             return {}
         stated = stated_private_keys(self._tx, did)
-        stated += self._tx.private.in_document(self._documents_before.get(did)).items()
+        if did in self._before:
+            stated += self._tx.private.in_document(self._before[did].opendata_meta).items()
         return {key: value for key, value in private.items() if (key, value) not in stated}
 
     def _log_private(self, part: ChangedEntries, targets: RowTargets, kept: RowTargets) -> None:

@@ -7,10 +7,8 @@ temporary database, as those of a `FactSet` do, and can be read after the transa
 from __future__ import annotations
 
 import json
-import re
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from fnmatch import fnmatchcase
 from itertools import repeat
 from typing import Any, NamedTuple, Optional
 
@@ -31,18 +29,16 @@ from nsync.core.namespace.keys import (
 from nsync.core.namespace.ops import Assert, Grant, OpContent, Retract, Statement, decode_op, is_sheet, stored_op
 from nsync.core.namespace.sheets import SIZE, Sheet, hashed_paths, read_sheet
 from nsync.core.namespace.storage import StorageProtocol
+from nsync.records.personal_data import looks_personal, personal_at
 from nsync.rucio_bridge.drain.differences import differences
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.fact_set import FactSet, temporary_database
 from nsync.store.withheld import Withheld
-from nsync.wording import slip_of
 
 SAMPLE_CHARS_MAX = 100
 REMOVED = "REMOVED"
 """Stands for the state of a record that leaves the namespace."""
 
-_LOOKS_PERSONAL = re.compile(r"\w@[\w-]+\.\w|\bCN ?=|(?<!\w)\+\d[\d ()./-]{6,}\d|/(?:home|users?)/\w", re.IGNORECASE)
-"""Finds a mail address, the subject of a certificate, a telephone number or a home folder."""
 _NO_METADATA = (fields.CLOSED, fields.OPENDATA, fields.MIXED, fields.INVENTORY, *fields.FILE_IDENTITY)
 
 _TABLES = """
@@ -140,18 +136,6 @@ class Preview:
         query = "SELECT * FROM keys ORDER BY rank = ? DESC, count, kind, key"
         for kind, key, count, sample, did, rank, digest in self._database.execute(query, [_PERSONAL]):
             yield KeySummary(kind, key, count, sample, did, rank == _PERSONAL, digest is None)
-
-    def unprotected(self, private_keys: Sequence[str]) -> list[str]:
-        """Describes the private keys that were probably meant for a key which is published."""
-        problems: dict[str, str] = {}
-        for key in self.metadata() if private_keys else ():
-            top, *inner = key.key.replace("[]", "").split(".")
-            for private in private_keys:
-                if slip_of(private, [top]) or any(fnmatchcase(name, private) for name in (key.key, *inner)):
-                    problems.setdefault(
-                        private, f"private_metadata has {private}, but {key.key!r} is published; {top!r} hides it"
-                    )
-        return list(problems.values())
 
     def withheld(self) -> Iterator[tuple[str, dict[str, Any]]]:
         """Yields what is withheld, as a text and as JSON."""
@@ -330,7 +314,7 @@ def _values_by_path(document: dict[str, Any]) -> dict[str, list[Any]]:
 
 
 def _rank(value: Any) -> int:
-    if isinstance(value, str) and _LOOKS_PERSONAL.search(value):
+    if looks_personal(value):
         return _PERSONAL
     return _ORDINARY if value else _EMPTY
 
@@ -339,8 +323,8 @@ def _excerpt(value: Any) -> str:
     """Returns the beginning of a value, or else its part that looks personal."""
     if not isinstance(value, str):
         value = value.hex() if isinstance(value, bytes) else json.dumps(value, ensure_ascii=False)
-    personal = _LOOKS_PERSONAL.search(value) if len(value) > SAMPLE_CHARS_MAX else None
-    start = max(0, personal.start() - SAMPLE_CHARS_MAX // 2) if personal else 0
+    personal = personal_at(value) if len(value) > SAMPLE_CHARS_MAX else None
+    start = max(0, personal - SAMPLE_CHARS_MAX // 2) if personal else 0
     end = start + SAMPLE_CHARS_MAX
     return f"{'…' if start else ''}{value[start:end]}{'…' if end < len(value) else ''}"
 

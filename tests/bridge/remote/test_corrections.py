@@ -18,7 +18,7 @@ from tests.support.bridge.source_changes import attach, detach
 from tests.support.json_page import undocumented
 
 long = pytest.mark.long
-MAIL = "someone@example.org"
+PERSON = "Some One"
 
 
 def set_keys(site, name, **values):
@@ -70,7 +70,7 @@ def failing(path):
 )
 def test_a_correction_arrives_while_the_content_waits(site, obstacle, code):
     site.dataset("d")
-    describe(site, MAIL)
+    describe(site, PERSON)
     site.run()
     obstacle(site)
     describe(site, "the team")
@@ -89,7 +89,7 @@ def test_a_resumed_run_rereads_the_values_or_asks_for_another(site, monkeypatch,
         raise KeyboardInterrupt
 
     site.dataset("d", 1)
-    describe(site, MAIL)
+    describe(site, PERSON)
     with monkeypatch.context() as patch:
         patch.setattr(rounds.ImportRound, "_hide", interrupt)
         assert cli.run(*site.arguments()).returncode == 130
@@ -110,7 +110,7 @@ def test_a_draft_and_data_that_leave_lose_the_old_value_and_get_no_new_one(site)
     site.dataset("leaving", 1, None)
     site.container("c", "draft", "leaving")
     for name in ("draft", "leaving"):
-        set_keys(site, name, contact=MAIL, campaign="kept")
+        set_keys(site, name, contact=PERSON, campaign="kept")
     site.run()
     site.at_peer()
     detach(site, "c", "leaving")
@@ -127,7 +127,7 @@ def test_a_draft_and_data_that_leave_lose_the_old_value_and_get_no_new_one(site)
 def test_a_document_names_no_file_that_waits(site):
     old, late = ({"uri": f"root://eos.example.org//open/{name}"} for name in ("old", "late"))
     site.dataset("d", 1)
-    describe(site, MAIL, files=[{**old, "by": MAIL}], _nsync={"paths": {"d.f0": "old"}})
+    describe(site, PERSON, files=[{**old, "by": PERSON}], _nsync={"paths": {"d.f0": "old"}})
     site.run()
     reopen(site)
     whole = {"files": [old, late], "_nsync": {"paths": {"d.f0": "old", "late": "a secret"}}}
@@ -144,9 +144,9 @@ def test_a_document_names_no_file_that_waits(site):
 def test_a_record_is_suspended_while_its_correction_cannot_be_written(site):
     too_much = "x" * large_values.DOCUMENT_BYTES_MAX
     site.dataset("d", 1)
-    describe(site, MAIL)
+    describe(site, PERSON)
     site.run()
-    describe(site, MAIL, notes=too_much)
+    describe(site, PERSON, notes=too_much)
     assert site.run(code=4)["hidden"] == [], "nothing is taken back"
     describe(site, "the team", notes=too_much)
     (hidden,) = site.run(code=4)["hidden"]
@@ -160,7 +160,7 @@ def test_a_record_is_suspended_while_its_correction_cannot_be_written(site):
 @long
 def test_the_files_of_a_waiting_dataset_lose_their_outdated_values(site):
     site.dataset("d")
-    set_keys(site, "d.f1", contact=MAIL, campaign="kept")
+    set_keys(site, "d.f1", contact=PERSON, campaign="kept")
     site.run("--metadata", "all")
     lose_replica(site)
     set_keys(site, "d.f1", contact="the team")

@@ -40,7 +40,7 @@ def test_it_names_what_the_node_then_signs(site):
     dataset(site, "private", None, secret=1)
     site.container("c", "inner")
     set_open_data(site.source, Did(site.scope, "c"), meta={"authors": [{"mail": "someone@example.org"}]})
-    assert previewed_keys(site, "--select", "scope") == {"note", "campaign", "authors[].mail"}
+    assert previewed_keys(site, "--select", "scope") == {"campaign", "authors[].mail"}
 
 
 @pytest.mark.long
@@ -63,7 +63,7 @@ def test_the_text_has_the_address_and_no_private_key_and_warns_of_a_mistyped_one
     monkeypatch.setattr(config, "private_metadata", lambda: ("internal_*", "reviewer_mial"))
     dataset(site, "d", "PUBLIC", internal_note="hush", reviewer_mail="someone@example.org")
     done = cli.run(*site.arguments("--dry-run"))
-    assert '! reviewer_mail (json, 1 DID): "someone@example.org"' in done.stdout
+    assert "someone@" not in done.stdout + done.stderr
     assert f"root://{site.scope}.example.org:1094//eos/open" in done.stdout
     assert "hush" not in done.stdout
-    assert "private_metadata has reviewer_mial, but 'reviewer_mail' is published" in done.stderr
+    assert "withhold reviewer_mail until you decide: reviewer_mial" in done.stderr

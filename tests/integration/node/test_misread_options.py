@@ -89,12 +89,12 @@ def test_the_commands_give_the_right_spelling_and_then_the_preview(atlas):
     atlas.options["private_metadata"] = atlas.options.pop("private_metdata")
     said = nsync(atlas, "serve", "--dry-run").stdout
     assert "atlas:d: PUBLIC, 3 new files, 30 B" in said
-    assert '! datatype (column, 1 DID): "ann@example.org" in atlas:d' in said
+    assert "datatype of atlas:d" in said.partition("Withheld")[2]
     assert "project of atlas:d" in said.partition("Withheld")[2]
     assert said.endswith("private_metadata): campaign\n")
     as_json = nsync(atlas, "serve", "--dry-run", "--json").stdout
     assert json.loads(as_json)["records"] == [{"did": "atlas:d", "state": "PUBLIC", "files": 3, "bytes": 30}]
-    assert not [text for text in ("hush", "\x1b") if text in said + as_json]
+    assert not [text for text in ("hush", "\x1b", "ann@") if text in said + as_json]
 
 
 def test_a_reload_takes_the_correction_and_refuses_a_new_mistake(atlas):

@@ -13,7 +13,7 @@ from typing import Any
 from sqlalchemy import select
 
 from nsync.clocks import wall_ms
-from nsync.core.catalogue.entries import Entry, ReplicaEntry
+from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
 from nsync.core.namespace.fields import FILE, PUBLIC
 from nsync.core.namespace.keys import Did, Fact, Replica
 from nsync.errors import ConfigError
@@ -21,13 +21,14 @@ from nsync.importing.writer.desired_state import AT
 from nsync.importing.writer.parts import ImportCase, PartStore
 from nsync.instance import config, misread, options
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import private_values, rse_rows
+from nsync.rucio_access.tables import doubtful_values, private_values, rse_rows
+from nsync.rucio_access.tables.doubtful_values import Doubt, Doubts, with_values_of
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.capture import shared_rses
 from nsync.rucio_bridge.preview import Preview
 from nsync.rucio_bridge.storage import offers
-from nsync.store import schema
+from nsync.store import schema, withheld
 from nsync.store.inheritance import reached_from
 from nsync.store.sql.fact_set import FactSet
 
@@ -42,10 +43,15 @@ class ImportPreview:
         """The items that a later transaction would put into a PUBLIC container."""
         self._listed = FactSet()
         self._unloaded: list[str] = []
+        self._doubts: set[Doubt] = set()
+        self._matched: set[str] = set()
 
     def warnings(self) -> list[str]:
-        """Says why a key that is meant to be private would be published."""
-        return [*misread.problems(), *self.lists.unprotected(self.private_keys), *self._unloaded]
+        """Says why a key that is meant to be private would be published, and which keys would wait
+        for the operator."""
+        waiting = sorted({(withheld.as_pattern(doubt.key), doubt.reason) for doubt in self._doubts})
+        doubtful = (f"the node would withhold {key} until you decide: {reason}" for key, reason in waiting)
+        return [*misread.problems(), *self._unloaded, *doubtful]
 
     def as_json(self) -> dict[str, Any]:
         """Returns what the commands print of it with --json."""
@@ -66,9 +72,14 @@ class ImportPreview:
         for cases in self._shared_cases(tx, parts, items):
             rows: dict[Fact, Entry] = {}
             used = set()
+            doubts = self._doubts_about(tx, private, cases)
+            shown = tx.catalogue.entries([case.did for case in cases if case.row and doubts.in_row(case.row)])
             for case in cases:
                 assert case.row is not None
-                rows[case.did] = case.row.with_values(private.public_values(case.row))
+                row, entry = case.row.with_values(private.public_values(case.row)), shown.get(case.did)
+                doubtful = doubts.new_in(row, entry if isinstance(entry, DidEntry) else None)
+                self._doubts.update(doubtful)
+                rows[case.did] = with_values_of(row, doubtful, None)
                 for key, value in case.values.items():
                     if key.startswith(AT) and (rse := shared.get(key.removeprefix(AT))) is not None:
                         path, state = value
@@ -77,6 +88,13 @@ class ImportPreview:
                         used.add(rse.id)
             rows |= _entries_of(tx, [shared[rse_id] for rse_id in used])
             self._listed.update(self.lists.add_rows(rows, tx.catalogue))
+
+    def _doubts_about(self, tx: RucioTransaction, private: PrivateKeys, cases: Iterable[ImportCase]) -> Doubts:
+        """Returns what judges the values of `cases`, as the node would after it has read them."""
+        keys = {key for case in cases if case.row for key in doubtful_values.keys_in(case.row)}
+        self._matched.update(pattern for pattern in private.patterns if doubtful_values.matches_any(pattern, keys))
+        notes = tx.doubts.notes
+        return Doubts(private, notes._replace(matched=[*notes.matched, *self._matched]))
 
     def _shared_cases(
         self, tx: RucioTransaction, parts: PartStore, items: Collection[Did]

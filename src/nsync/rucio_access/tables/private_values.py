@@ -16,7 +16,6 @@ import math
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from shlex import quote
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Connection
@@ -26,6 +25,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import written
 from nsync.rucio_access.tables.metadata import DIDS, FLAGS, SHARED_COLUMNS
 from nsync.store.sql import named_values
+from nsync.store.withheld import release_command
 
 LOG = logging.getLogger(__name__)
 
@@ -87,13 +87,13 @@ class PrivateKeys(NamedTuple):
 
     def in_document(self, text: Optional[str]) -> dict[str, Any]:
         """Returns the private keys of a document, with their values."""
-        document = _parsed(text) if self.patterns else None
+        document = parsed_document(text) if self.patterns else None
         return {key: value for key, value in (document or {}).items() if self.has(key)}
 
     def public_document(self, text: Optional[str]) -> Optional[str]:
         """Returns a document without its private keys. One that cannot be read is returned as it
         is, and is withheld later."""
-        document = _parsed(text) if self.patterns and text is not None else None
+        document = parsed_document(text) if self.patterns and text is not None else None
         if document is None:
             return text
         return written({key: value for key, value in document.items() if not self.has(key)})
@@ -123,7 +123,7 @@ class PrivateKeys(NamedTuple):
         return entry.with_values(values) if values else entry
 
     def _with_keys_of(self, text: Optional[str], source: Optional[str]) -> Optional[str]:
-        if _parsed(source) is None:
+        if parsed_document(source) is None:
             return source  # nobody can tell whether it has private keys
         private = self.in_document(source)
         if not private and not self.in_document(text):
@@ -141,11 +141,11 @@ class PrivateKeys(NamedTuple):
 
 def with_keys(text: Optional[str], keys: Mapping[str, Any]) -> Optional[str]:
     """Returns a document with those of `keys` that it lacks."""
-    document = _parsed(text)
+    document = parsed_document(text)
     return text if document is None or not keys else written({**keys, **document})
 
 
-def _parsed(text: Optional[str]) -> Optional[dict[str, Any]]:
+def parsed_document(text: Optional[str]) -> Optional[dict[str, Any]]:
     """Returns the keys of a document; None unless it is an object that Python reads and writes."""
     with suppress(ValueError, RecursionError):
         document = json.loads(text or "{}", parse_float=_finite)
@@ -203,11 +203,6 @@ def describe_unlisted(pattern: str) -> str:
         f"{pattern} has left [nsync] private_metadata, and stays private. If that is a slip, put it back. To see its"
         f" values and publish them: {release_command(pattern)}"
     )
-
-
-def release_command(pattern: str) -> str:
-    """Returns the command that releases a pattern."""
-    return f"nsync bridge allow --metadata {quote(pattern)}"
 
 
 def _read(connection: Connection, name: str) -> tuple[str, ...]:

@@ -204,7 +204,8 @@ class Troubles:
     def _withheld(self) -> dict[Fact, list[withheld.Withheld]]:
         by_fact: dict[Fact, list[withheld.Withheld]] = {}
         for withheld_value in withheld.of(self._tx.connection, self._facts):
-            by_fact.setdefault(withheld_value.fact, []).append(withheld_value)
+            if withheld_value.code != withheld.DOUBTFUL:  # the DID is complete without it (R7.28)
+                by_fact.setdefault(withheld_value.fact, []).append(withheld_value)
         return by_fact
 
     @cached_property

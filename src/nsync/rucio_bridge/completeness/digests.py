@@ -18,6 +18,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.doubtful_values import with_values_of
 from nsync.rucio_access.tables.metadata import NoJsonEntry, agree
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles
 from nsync.rucio_bridge.sums.content import ChildDid
@@ -56,6 +57,7 @@ class RowDigester:
         self._tx = tx
         self._is_home: dict[str, bool] = {}
         self._may_lack_values = cache(tx.may_lack_shared_values)
+        self._may_write_in = cache(tx.may_write_in)
 
     @cached_property
     def _tables_of_troubles(self) -> list[Table]:
@@ -156,6 +158,8 @@ class RowDigester:
         """Returns what is compared of a row: at the home all that is not private, and elsewhere the
         fields that are shared."""
         row = self._tx.private_in(did.scope).with_values_of(row, entry)  # other instances may have stated some
+        if self._may_write_in(did.scope):  # a doubtful value is no part of the DID until it is released (R7.28)
+            row = with_values_of(row, self._tx.doubts.new_in(row, entry), entry)
         in_row, in_catalogue = compared_values(row), compared_values(entry)
         if way != AS_AUTHOR or not self.is_own(did):
             return _in_both(row, entry, in_row, in_catalogue)

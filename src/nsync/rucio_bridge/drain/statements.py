@@ -33,7 +33,7 @@ from nsync.rucio_access.tables import metadata, replica_marks
 from nsync.rucio_access.tables.private_values import OF_DRAFTS, UnknownStateEntry
 from nsync.rucio_bridge import changed_fields
 from nsync.rucio_bridge.capture.outbox import can_leave
-from nsync.rucio_bridge.drain import accepting, granted_removals, predecessors, withholding
+from nsync.rucio_bridge.drain import accepting, doubts, granted_removals, predecessors, withholding
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
 from nsync.rucio_bridge.drain.redacted_values import RedactedValues
@@ -81,9 +81,13 @@ class StatementMaker:
         # as if a user had removed it.
         written_rows = {**rows, **waiting_states.as_if_written(self.tx.connection, rows, shown)}
         # Private values go before the comparison, so that no later step can state one.
-        public_rows = {**written_rows, **self.without_private(written_rows, shown)}
+        public_rows = {**written_rows, **self._without_private_keys(written_rows, shown)}
         # A parked row still has old values. To state them would undo the change that waits.
         public_rows.update(changed_fields.without_outdated(self.tx, public_rows, shown))
+        # Doubtful values go only now, since an outdated value is not a new one.
+        doubts.note_keys(self.tx, rows, shown)
+        held = doubts.held(self.tx, public_rows, shown)
+        public_rows.update(held.rows)
         # Peers would show these with their first type, and so without content.
         retyped = self._retyped(rows, shown)
         if retyped:
@@ -110,6 +114,7 @@ class StatementMaker:
         statements, doubtful_removals = self.new_statements(acceptable, unshared.retracted.union(unshared.leaving))
         withheld_values = [
             *doubtful_removals,
+            *(row for row in held.withheld if row.fact not in unshared_dids and row.fact not in retyped),
             *self._before_grant.withheld(facts, rows),
             *_withheld_listing(candidates, public_rows, refused, unshared_dids),
             *self._changed_content(public_rows, shown),
@@ -134,6 +139,11 @@ class StatementMaker:
     # ---- what does not leave
 
     def without_private(self, rows: Entries, shown: Entries) -> dict[Fact, Entry]:
+        """Returns the DIDs with private or doubtful values, each with the row that may leave."""
+        public_rows = self._without_private_keys(rows, shown)
+        return public_rows | doubts.held(self.tx, {**rows, **public_rows}, shown).rows
+
+    def _without_private_keys(self, rows: Entries, shown: Entries) -> dict[Fact, Entry]:
         """Returns the DIDs with private values, each with the row that may leave this Rucio.
 
         A private value that this instance or a predecessor has shared is missing in that row, and

@@ -32,7 +32,7 @@ from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, mat
 from nsync.rucio_bridge.drift.compare import AVAILABILITY, DRIFT, EXTRA, Comparison
 from nsync.rucio_bridge.materialise import row_locks
 from nsync.rucio_bridge.materialise.materialise import Materialise
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting import doubtful_rows, parked
 from nsync.rucio_bridge.waiting.parked import Batch
 
 LOG = logging.getLogger(__name__)
@@ -289,8 +289,9 @@ class Repair:
     def _repaired(self, facts: set[Fact]) -> set[Fact]:
         """Returns those whose rows are right now, and records the others in `left`."""
         entries, rows = istape.as_written(self.tx.rows, self.tx.catalogue.entries(facts)), self.tx.rows.read(facts)
-        target = self._comparison.target
-        right = {fact for fact in facts if matches(target(entries.get(fact), rows.get(fact)), rows.get(fact))}
+        targets = {fact: self._comparison.target(entries.get(fact), rows.get(fact)) for fact in facts}
+        kept = doubtful_rows.keep(self.tx, targets, rows, {})
+        right = {fact for fact in facts if matches(kept[fact], rows.get(fact))}
         reasons = parked.reasons(self.session.connection(), facts)
         self.left.update(
             (fact, reasons.get(fact, "its row cannot be made to match the catalogue")) for fact in facts - right

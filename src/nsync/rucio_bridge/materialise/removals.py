@@ -37,7 +37,7 @@ from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
 from nsync.rucio_bridge.materialise.checks import is_home
 from nsync.rucio_bridge.materialise.inserts import AT_REPLICA, EDGE, RSE_AND_SIZE, edge_rows, sums_by_rse
 from nsync.rucio_bridge.materialise.local_values import LocalValues
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting import doubtful_rows, parked
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import Reason, ReasonCode
@@ -301,11 +301,12 @@ class Removal:
         return reasons
 
     def with_private_values(self, dids: Collection[Did]) -> set[Did]:
-        """Returns the own DIDs whose rows have values of private keys. No log has them, so the rows
-        stay, even if a grantee has made them (R7.5)."""
-        own = [did for did in dids if self._tx.private_in(did.scope).patterns]
+        """Returns the own DIDs whose rows have private or doubtful values. No log has them, so the
+        rows stay, even if a grantee has made them (R7.5)."""
+        own = [did for did in dids if self.is_own(did) or self._tx.private_in(did.scope).patterns]
         rows = self.rows.read_dids(own) if own else {}
-        return {did for did, row in rows.items() if self._tx.private.values_in(row)}
+        private = {did for did, row in rows.items() if self._tx.private.values_in(row)}
+        return private.union(doubtful_rows.only_here(self._tx, rows, {}, {}))
 
     def foreign_replicas(self, dids: Collection[Did]) -> set[Replica]:
         """Returns the replicas of `dids` at the RSEs of other instances."""

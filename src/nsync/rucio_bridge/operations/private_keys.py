@@ -1,14 +1,17 @@
-"""Lists the values that a pattern of `[nsync] private_metadata` keeps here, and releases it (R7.2).
+"""Lists the values that a pattern of `[nsync] private_metadata` or a doubt keeps here, and releases
+them (R7.2, R7.28).
 
 Both read only the rows of shared scopes and of DIDs that the catalogue shows.
 """
 
 from __future__ import annotations
 
+import glob
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, NamedTuple
 
+from more_itertools import chunked
 from sqlalchemy import text
 
 from nsync.core.catalogue.entries import DidEntry, Entry
@@ -18,11 +21,12 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import metadata, opendata, private_values
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.scope_rows import all_scopes
-from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.capture import audit, outbox
 from nsync.rucio_bridge.drain.drain import outbox_is_empty
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.materialise import row_locks
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting import doubtful_rows, parked
+from nsync.store import withheld
 from nsync.store.sql.queries import using_indexes
 
 PART_DIDS = 2000
@@ -50,16 +54,23 @@ class Leaving(NamedTuple):
 
 
 def leaving_with(tx: RucioTransaction, pattern: str) -> Leaving:
-    """Returns the values that only `pattern` keeps from being published."""
+    """Returns the values that only `pattern` keeps from being published, and the doubtful values
+    of the keys that it matches."""
     released, staying = PrivateKeys((pattern,)), _others(tx, pattern)
+    in_effect = [pattern] if pattern in tx.private.patterns else []
     keys: dict[tuple[str, str], LeavingKey] = {}
     for rows in _rows(tx, tx.may_write_in):
-        with_values = {did: row for did, row in rows.items() if released.values_in(row)}
+        with_values = {did: row for did, row in rows.items() if released.values_in(row) or tx.doubts.in_row(row)}
         entries = tx.catalogue.entries(with_values)
+        doubts_of = doubtful_rows.new_in(tx, with_values, entries)
         for did, row in with_values.items():
             entry = entries.get(did)
-            shared = _by_key(released, entry) if isinstance(entry, DidEntry) else {}
-            for (kind, key), value in _by_key(released, row).items():
+            doubtful = [
+                doubt for doubt in doubts_of.get(did, ()) if released.has(doubt.key) or doubt.pattern == pattern
+            ]
+            leaving = PrivateKeys((*in_effect, *(glob.escape(doubt.key) for doubt in doubtful)))
+            shared = _by_key(leaving, entry) if isinstance(entry, DidEntry) else {}
+            for (kind, key), value in _by_key(leaving, row).items():
                 is_of_draft = kind == "document" and row.opendata is None
                 if not staying.has(key) and not is_of_draft and shared.get((kind, key)) != value:
                     first = keys.get((kind, key)) or LeavingKey(kind, key, 0, value[:SAMPLE_CHARS_MAX], str(did))
@@ -67,8 +78,29 @@ def leaving_with(tx: RucioTransaction, pattern: str) -> Leaving:
     return Leaving(sorted(keys.values()), outbox_is_empty(tx.session) and not audit.pending(tx.connection))
 
 
-def release_pattern(tx: RucioTransaction, pattern: str) -> None:
-    """Ends the effect of `pattern`, and lets an audit publish its values. Raises RowsInUse."""
+def missed_by(tx: RucioTransaction, pattern: str) -> list[str]:
+    """Returns the keys that `pattern` matches, and that were published in spite of a slip."""
+    return list(filter(PrivateKeys((pattern,)).has, tx.doubts.missed()))
+
+
+def release_pattern(tx: RucioTransaction, pattern: str, keys: Collection[str] = ()) -> None:
+    """Lets the node publish the values of `pattern`. Raises RowsInUse.
+
+    It ends the doubts about the key of that name, and about the `keys` that the operator has seen.
+    A `*` does not release keys that appear later.
+    """
+    notes, released = tx.doubts.notes, {pattern, *keys, *missed_by(tx, pattern)}
+    if pattern in tx.private.patterns:
+        _end_pattern(tx, pattern)
+    tx.store_key_notes(notes._replace(allowed={**notes.allowed, **dict.fromkeys(released, tx.private.patterns)}))
+    names = set(map(withheld.as_pattern, released))
+    waiting = (row.fact for row in withheld.listing(tx.connection, [withheld.DOUBTFUL]) if row.key in names)
+    for facts in chunked(waiting, PART_DIDS):
+        outbox.capture_again(tx.connection, facts, tx.me.name)
+
+
+def _end_pattern(tx: RucioTransaction, pattern: str) -> None:
+    """Ends the effect of a private pattern, and lets an audit publish its values."""
     # Else the audit would take the values that the rows lack for removed, and retract them.
     for rows in _rows(tx, tx.may_lack_shared_values):
         if lacking := _with_values_of_others(tx, rows, pattern):

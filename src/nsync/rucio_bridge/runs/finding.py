@@ -2,8 +2,8 @@
 column by column (R7.1).
 
 It states just what the drain would state fact by fact, and leaves it all that is not plain: other
-states of replicas, other identities, flags, what is private or not allowed. A file that the drain
-reads anyway, for example because it leaves the namespace, is left to it too.
+states of replicas, other identities, flags, what is private, doubtful or not allowed. A file that
+the drain reads anyway, for example because it leaves the namespace, is left to it too.
 
 A *run* is an op that makes one kind of change to many files. A file is *packed* if it came in bulk,
 and only runs have changed it since. The *drain* turns the rest of the outbox into statements.
@@ -152,6 +152,8 @@ class RunFinder:
                 changed[RunTopic(scope, column=field)] = different
         if supports_json(self._tx.session):
             unfit |= self._compare_json(shown, part, changed)
+        for topic, values in changed.items():
+            unfit |= self._tx.doubts.suspect_files(str(topic.column), values.keys(), values.values())
         changed_files = {name for values in changed.values() for name in values}
         unfit |= self._left_to_the_drain(RunTopic(scope), list(changed_files), shown)
         # Last, since a file that is unfit for one field must be in no run at all.

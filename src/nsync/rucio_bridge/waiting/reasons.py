@@ -61,6 +61,7 @@ class Cause(str, Enum):
     PAUSED = "too-many"
     NO_HOME = "outside-prefixes"
     BEFORE_GRANT = "before-grant"
+    DOUBTFUL = "doubtful"
     WITHHELD = "withheld"
     AT_HOME = "withheld-at-home"
     UNRECEIVED = "not-received"
@@ -80,6 +81,7 @@ _OF_WITHHELD = {
     withheld.TOO_MANY: Cause.PAUSED,
     withheld.NO_HOME: Cause.NO_HOME,
     withheld.BEFORE_GRANT: Cause.BEFORE_GRANT,
+    withheld.DOUBTFUL: Cause.DOUBTFUL,
 }
 WITHHOLDING = frozenset(_OF_WITHHELD.values())
 """The causes of the rows that `store.withheld` lists."""

@@ -12,13 +12,15 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Callable
 from xml.sax.saxutils import unescape
 
+import flask
 from more_itertools import chunked
 
-from nsync.rucio_access.tables import private_values
 from nsync.rucio_access.tables.metadata import DIDS, SHARED_COLUMNS
-from nsync.rucio_access.tables.private_values import IDENTITY_COLUMNS, PRIVATE_COLUMNS, PrivateKeys
+from nsync.rucio_access.tables.private_values import PRIVATE_COLUMNS
+from nsync.web.did_paths import did_in
 from nsync.web.guests.accounts import Guest, reading
 from nsync.web.guests.rights import DidName, Rights
+from nsync.web.hidden_values import HiddenValues
 
 LINES = 500
 """How many lines of an answer are checked together."""
@@ -34,13 +36,11 @@ def lines(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
         named = {DidName(item["scope"], item["name"]) for item in part if "name" in item}
         parents = {_did(parent) for item in part for parent in (item.get("parents") or ())}
         with reading() as session:
-            seen, private = (
-                Rights(session, guest).seen(named | parents),
-                private_values.hidden_from_guests(session.connection()),
-            )
-        for item in part:
-            if "name" not in item or DidName(item["scope"], item["name"]) in seen:
-                yield (json.dumps(_without_private(item, seen, private)) + "\n").encode()
+            seen, hidden = Rights(session, guest).seen(named | parents), HiddenValues(session)
+            items = (item for item in part if "name" not in item or DidName(item["scope"], item["name"]) in seen)
+            shown = [_without_private(item, seen, hidden) for item in items]
+        for item in shown:
+            yield (json.dumps(item) + "\n").encode()
 
 
 def rules(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
@@ -56,14 +56,18 @@ def rules(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
 
 
 def metadata(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
-    """Yields the metadata of a DID that the guest may see, without private columns and keys."""
-    with reading() as session:
-        private = private_values.hidden_from_guests(session.connection())
-    for line in _split(chunks, "\n"):
+    """Returns the metadata of the DID in the path, without private and doubtful values."""
+    # The path is read now, since the answer is streamed after the request has ended.
+    return _shown_metadata(DidName(*did_in((flask.request.view_args or {})["scope_name"])), chunks)
+
+
+def _shown_metadata(did: DidName, chunks: Chunks) -> Iterator[bytes]:
+    for values in map(json.loads, _split(chunks, "\n")):
+        with reading() as session:
+            hidden = PRIVATE_COLUMNS | HiddenValues(session).in_metadata(*did, values)
         shown = {}
-        for key, value in json.loads(line).items():
-            is_private = key in PRIVATE_COLUMNS or (key not in IDENTITY_COLUMNS and private.has(key))
-            if not is_private:
+        for key, value in values.items():
+            if key not in hidden:
                 shown[key] = value
             elif key in DIDS.c:  # a private column looks empty, and a private JSON key is left out
                 shown[key] = None
@@ -85,11 +89,11 @@ def metalink(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
         yield _without_parents(element, hidden).encode()
 
 
-def _without_private(item: dict[str, Any], seen: set[DidName], private: PrivateKeys) -> dict[str, Any]:
+def _without_private(item: dict[str, Any], seen: set[DidName], hidden: HiddenValues) -> dict[str, Any]:
     """Returns a line as a guest may see it. Rucio 38 adds a protocol's space token to replicas."""
     shown = {key: None if key in PRIVATE_COLUMNS else value for key, value in item.items() if key != "space_token"}
-    for key in filter(private.has, item.keys() & SHARED_COLUMNS):
-        shown[key] = None
+    if columns := {key: item[key] for key in item.keys() & SHARED_COLUMNS}:
+        shown.update(dict.fromkeys(hidden.in_metadata(item.get("scope", ""), item.get("name", ""), columns)))
     parents = shown.get("parents")
     if parents:
         shown["parents"] = [parent for parent in parents if _did(parent) in seen]

@@ -26,7 +26,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from nsync.core.namespace.fields import SUSPENDED
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import own_instance, private_values, scope_names
+from nsync.rucio_access.tables import own_instance, scope_names
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
@@ -38,6 +38,7 @@ from nsync.store.sql.bound_rows import is_among
 from nsync.web import did_paths
 from nsync.web.guests import accounts
 from nsync.web.guests.request_filter import refusal
+from nsync.web.hidden_values import HiddenValues
 from nsync.web.public.holdings import not_public
 from nsync.web.public.view import QUERY_S_MAX
 
@@ -118,11 +119,13 @@ def _list_without(tx: RucioTransaction, refused: set[Did]) -> flask.Response:
 
 
 def _hide_keys(tx: RucioTransaction, response: flask.Response) -> flask.Response:
-    """Takes the private keys out of the document in `response`, and returns that (R7.2)."""
-    private = private_values.hidden_from_guests(tx.connection)
-    answer = json.loads(response.get_data()) if private.patterns and response.status_code == 200 else {}
-    if isinstance(answer.get("meta"), dict) and any(map(private.has, answer["meta"])):
-        answer["meta"] = {key: value for key, value in answer["meta"].items() if not private.has(key)}
+    """Takes the private and doubtful keys out of the document in `response`, and returns that
+    (R7.2, R7.28)."""
+    hidden = HiddenValues(tx.session)
+    answer = json.loads(response.get_data()) if hidden.private.patterns and response.status_code == 200 else {}
+    document = answer.get("meta")
+    if isinstance(document, dict) and (keys := hidden.in_document(answer["scope"], answer["name"], document)):
+        answer["meta"] = {key: value for key, value in document.items() if key not in keys}
         response.set_data(json.dumps(answer))
     return response
 

@@ -20,7 +20,7 @@ from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi
-from nsync.rucio_access.tables import private_values, scope_names
+from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.metadata import COLUMNS, DID_META, supports_json
 from nsync.rucio_access.tables.opendata import DOIS, OPEN, unknown_states
 from nsync.rucio_access.tables.visibility import Audience, Visibility, is_parked
@@ -31,6 +31,7 @@ from nsync.store.records import rows
 from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
 from nsync.web.guests.rights import DidName
+from nsync.web.hidden_values import HiddenValues
 from nsync.web.query.replies import Line, did_in
 
 _RECORD = schema.record.c
@@ -89,10 +90,16 @@ class OpenData:
             return {}
         return {key: value for key, value in rows.metadata_of(entry).items() if key not in COLUMNS}
 
-    def without_private(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        """Returns the values that guests may see."""
-        private = private_values.hidden_from_guests(self._session.connection())
-        return {key: value for key, value in values.items() if not private.has(key)}
+    def without_private(self, document: Mapping[str, Any]) -> dict[str, Any]:
+        """Returns what guests may see of a shared document."""
+        private = HiddenValues(self._session).private
+        return {key: value for key, value in document.items() if not private.has(key)}
+
+    def json_metadata_for_guests(self, did: DidName) -> dict[str, Any]:
+        """Returns the JSON keys of a DID that guests may see."""
+        values = self.json_metadata(did)
+        hidden = HiddenValues(self._session).in_metadata(self._swaps.get(did.scope, did.scope), did.name, values)
+        return {key: value for key, value in values.items() if key not in hidden}
 
     def with_doi(self, pasted: str, with_drafts: bool) -> Optional[DidName]:
         """Returns the DID that has a DOI, in whichever form it is written."""

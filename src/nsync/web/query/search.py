@@ -1,19 +1,27 @@
-"""Searches the DIDs of a scope for a user of another instance, in place of Rucio's own `GET
-/dids/SCOPE/dids/search`, which also shows private DIDs."""
+"""Searches DIDs for a user of another instance: in place of Rucio's own `GET
+/dids/SCOPE/dids/search`, which also shows private DIDs, and for `GET /nsync/dids`."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
+from operator import itemgetter
+from typing import Any
 
+from more_itertools import map_reduce
 from rucio.common.types import InternalScope
-from sqlalchemy import select
+from sqlalchemy import Row, select
+from sqlalchemy.orm import Session
 
+from nsync.core.namespace.ops import Grant
 from nsync.rucio_access.filters import sql
-from nsync.rucio_access.tables import private_values
 from nsync.rucio_access.tables.metadata import DIDS, supports_json
 from nsync.rucio_access.tables.scope_names import stored_swaps
-from nsync.web.guests.rights import Rights, is_on
+from nsync.web.guests.rights import DidName, Rights, is_on
+from nsync.web.hidden_values import HiddenValues, filtered_keys
+from nsync.web.query.replies import Line
+from nsync.web.query.shared_dids import DIDS_MAX, DidSearch, page
 
 
 def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator[str]:
@@ -23,16 +31,40 @@ def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator
     """
     is_long = is_on(arguments.get("long"))
     groups = sql.parse_arguments(arguments)
-    sql.refuse_private(groups, private_values.hidden_from_guests(rights.session.connection()))
+    hidden, keys = HiddenValues(rights.session), filtered_keys(groups)
+    sql.refuse_private(groups, hidden.private)
     common = stored_swaps(rights.session.connection()).get(scope, scope)
     meets_filters = sql.where(groups, arguments.get("type", "collection"), common, supports_json(rights.session))
-    limit = arguments.get("limit", "")
+    asked = arguments.get("limit", "")
+    limit = int(asked) if asked.isdecimal() and asked != "0" else None
     query = (
         select(DIDS.c.scope, DIDS.c.name, DIDS.c.did_type, DIDS.c.bytes, DIDS.c.length)
         .where(DIDS.c.scope == InternalScope(scope), rights.is_seen(scope), meets_filters)
         .order_by(DIDS.c.name)
-        .limit(int(limit) if limit.isdecimal() and limit != "0" else None)
+        .limit(None if keys else limit)
     )
-    for row in rights.session.execute(query.execution_options(yield_per=1000)):
+
+    def found() -> Iterator[Row[Any]]:
+        with rights.session.execute(query.execution_options(yield_per=1000)) as result:
+            for rows in result.partitions():
+                doubtful = hidden.with_doubtful(scope, [row.name for row in rows], keys)
+                yield from (row for row in rows if row.name not in doubtful)
+
+    for row in islice(found(), limit):
         shown = {**row._mapping, "scope": scope, "did_type": row.did_type.name}
         yield json.dumps(shown if is_long else row.name) + "\n"
+
+
+def page_for_guest(
+    session: Session, search: DidSearch, names: Mapping[str, str], grants: Sequence[Grant]
+) -> list[Line]:
+    """Returns a `page` without the DIDs that have a doubtful value in a filtered key (R7.28)."""
+    hidden, keys, lines, rest = HiddenValues(session), filtered_keys(search.filters), list[Line](), search
+    while found := page(session, rest, names, grants):
+        for scope, of_scope in map_reduce(found, itemgetter("scope")).items():
+            doubtful = hidden.with_doubtful(names.get(scope, scope), [line["name"] for line in of_scope], keys)
+            lines += [line for line in of_scope if line["name"] not in doubtful]
+        if len(found) < rest.limit or len(lines) >= search.limit:
+            break
+        rest = search._replace(after=DidName(found[-1]["scope"], found[-1]["name"]), limit=DIDS_MAX)
+    return lines[: search.limit]

@@ -1,0 +1,68 @@
+"""Recognises texts that look personal: a mail address, the subject of a certificate, a telephone
+number or a home folder (R7.28).
+
+Each form is narrow enough that the names and numbers of physics pass.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Optional
+
+_MAIL = re.compile(
+    r"""
+    (?<=\w) (?<!\bgit) @                             # not git@github.com, which is a repository
+    (?! N*LO(?![a-z]) | [\dp.]+_?[kMGT]eV )          # not aMC@NLO.Herwig, or pp@13TeV.nominal
+    (?:[\w-]+\.)+
+    (?! (?:root|lhe|hepmc|tar|gz|tgz|txt|csv|dat|json|xml|yaml|log|cfg)\b )  # not the name of a file
+    [a-z]{2,} (?![a-z\d])
+    """,
+    re.IGNORECASE | re.VERBOSE,
+)
+_SUBJECT = re.compile(r"(?<![\w?&])CN ?= ?[^\W\d]", re.IGNORECASE)
+_TELEPHONE = re.compile(
+    r"""
+    (?<![\w.+]) \+ (?=[1-9])
+    (?: (?!\d{5,}[\ /-]+\d)                          # not the uncertainties +15000-12000
+        \d (?: (?:[\ /-]|\ ?\(|\)\ ?|\ [/-]\ )? \d ){8,14}  # 9 to 15 digits, and no decimal point
+      | \d{1,3} [\ .] \d{1,4} (?:\.\d{2,4}){2,4}     # +33.4.50.12.34.56
+    )
+    (?!\.?\d)
+    """,
+    re.VERBOSE,
+)
+_HOME = re.compile(r"/(?:home(?:s|\d+|-\w)?|users?)/\w|\\Users\\\w", re.IGNORECASE)
+_WEB_ADDRESS = re.compile(r"https?://(?:(?!/eos/|/afs/)\S)*")
+"""A URL, up to the path of a file system. Web sites have pages such as /home/index.html."""
+
+_SIGNS = re.compile(r"[@+]|cn ?=|[/\\](?:home|user)")
+"""What each of these forms has in lower case, also within JSON."""
+
+
+def may_be_personal(text: str) -> bool:
+    """Tells quickly whether a text, or a text within this JSON, needs a closer look."""
+    return _SIGNS.search(text.lower()) is not None
+
+
+def personal_at(text: str) -> Optional[int]:
+    """Returns a position at which `text` looks personal; None if there is none."""
+    if not may_be_personal(text):
+        return None
+    found = _MAIL.search(text) or _SUBJECT.search(text) or _TELEPHONE.search(text)
+    if found is None:
+        found = _HOME.search(_WEB_ADDRESS.sub(lambda address: " " * len(address[0]), text))
+    return None if found is None else found.start()
+
+
+def looks_personal(value: object) -> bool:
+    """Tells whether a JSON value has such a text at any depth, also as the name of a member."""
+    pending = [value]
+    while pending:
+        inner = pending.pop()
+        if isinstance(inner, dict):
+            pending += [*inner, *inner.values()]
+        elif isinstance(inner, list):
+            pending += inner
+        elif isinstance(inner, str) and personal_at(inner) is not None:
+            return True
+    return False
