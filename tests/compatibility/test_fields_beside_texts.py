@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,12 +11,14 @@ import pytest
 from sqlalchemy import create_engine
 
 from nsync import Namespace, NoEffectWarning, SigningKey, attach, trial_charter
+from nsync.cli.query import _fail_if_unanswered
 from nsync.core.log.heads import PeerStatusReport
 from nsync.peer_record import PeerRecord
 from nsync.store import schema
 from nsync.store.parked_codes import ReasonCode, code_from_peer
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.protocol.headers import decode_status_report, encode_status_report
+from nsync.web.query import other_instances
 from tests.support import released
 from tests.support.released import RELEASE_0_8
 
@@ -86,3 +89,25 @@ print(json.dumps(told[0].message.reasons))"""
     with Namespace.open(url, trial_charter({"lab": key}), key) as lab, pytest.warns(NoEffectWarning) as told:
         lab.publish(attach("lab:d", "lab:f"))
     assert told[0].message.reasons == reasons
+
+
+def test_a_query_that_timed_out_gets_its_advice_between_both_releases(monkeypatch, capsys) -> None:
+    async def never(get: object) -> None:
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(other_instances, "ANSWER_S_MAX", 0.01)
+    received, _ = asyncio.run(other_instances._ask(None, other_instances.Question("", "", never)))
+    ours = other_instances.reply_in(received).state()
+    program = """import contextlib, io
+from nsync.cli.query import _fail_if_unanswered
+from nsync.peer_texts import NO_ANSWER_IN
+with contextlib.suppress(SystemExit), contextlib.redirect_stderr(io.StringIO()) as said:
+    _fail_if_unanswered({"cms": json.loads(sys.argv[1])}, "files")
+print(json.dumps([said.getvalue(), f"{NO_ANSWER_IN} 4 s"]))"""
+    said, theirs = at_0_8(program, json.dumps(ours))
+    assert "use nsync files" in said
+
+    states = {"new": {**ours, "problem": "any words"}, "old": {"problem": theirs}, "not": {**ours, "timed_out": False}}
+    with pytest.raises(SystemExit):
+        _fail_if_unanswered(states, "files")
+    assert ["use nsync files" in line for line in capsys.readouterr().err.splitlines()] == [True, True, False]

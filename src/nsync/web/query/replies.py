@@ -26,6 +26,12 @@ class Reply(NamedTuple):
     """Tells whether more DIDs follow after these."""
     is_absent: bool = False
     """Tells whether it says that there is no such DID."""
+    timed_out: bool = False
+    """Tells whether the problem is that it did not answer this query in time."""
+
+    def state(self) -> dict[str, Any]:
+        """Returns what the header Nsync-Instances says of the instance."""
+        return {} if self.problem is None else {"problem": self.problem, "timed_out": self.timed_out}
 
 
 def read_lines(raw: bytes) -> list[Line]:

@@ -97,6 +97,7 @@ def test_the_others_answer_in_time(url: str, monkeypatch: pytest.MonkeyPatch) ->
     assert replies["has-none"].is_absent
     assert replies["has-none"].problem is None
     assert "cannot be reached" in str(replies["is-down"].problem)
+    assert {name for name, reply in replies.items() if reply.state().get("timed_out")} == {"hangs", "drips"}
     for name, (_, problem) in WAYS.items():
         assert problem in (replies[name].problem or ""), name
         assert problem == "" or not replies[name].lines
