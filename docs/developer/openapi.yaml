@@ -311,7 +311,12 @@ paths:
         required: true
         content: {application/json: {schema: {$ref: '#/components/schemas/upload'}}}
       responses:
-        '200': {description: '`bytes` says how much the RSE would get.', content: {application/json: {schema: {type: object}}}}
+        '200':
+          description: >-
+            `bytes` says how much the RSE would get. `doubts` has the `kind`, `subject` and `cause` of each reason for
+            which the next requests would refuse to share the files. Without `bytes_before` and `record`, also whether
+            the dataset `is_shared`, and the sizes and checksums of `withdrawn` files.
+          content: {application/json: {schema: {type: object}}}
         default: {$ref: '#/components/responses/error'}
   /nsync/uploads:
     post:
@@ -349,7 +354,7 @@ paths:
             whether anything `changes`, and `warnings` about what readers would miss. Also the true name, size and
             checksums of these DIDs (`files`), the detached ones (`former`), the sizes and checksums of `withdrawn`
             files, why none can leave (`why_fixed`), whether a draft `is_shared`, whether the record `is_published`
-            and `is_suspended`, and the `metadata` that its citation would take.
+            and `is_suspended`, the `metadata` that its citation would take, and the `doubts`.
           content: {application/json: {schema: {type: object}}}
         default: {$ref: '#/components/responses/error'}
     put:
@@ -576,12 +581,16 @@ components:
         keeps_files: {type: boolean, description: 'Keeps the stored true names, and ignores `paths`.'}
         take_doi: {type: boolean, description: Takes the DOI from a withdrawn record.}
         publish: {type: boolean, description: Closes the dataset and makes it PUBLIC.}
+        bytes: {type: integer, minimum: 0, description: The size of all files that the dataset will have.}
+        lists_doubts: {type: boolean, description: 'For the POST; it then returns the `doubts` of the checks before publishing, and does not refuse for them.'}
+        draft_doubts: {type: array, items: {type: string, enum: [link, exclude]}, description: 'What the client doubts in the folder of a draft, which is then not published with `keeps_files`.'}
     upload:
       type: object
       required: [rse, dataset]
       properties:
         create: {type: boolean, description: Makes the dataset if it is missing.}
         bytes_before: {type: integer, minimum: 0, description: For `/nsync/uploads/check`; the sum of `bytes` of the earlier parts.}
+        record: {type: string, enum: [draft, public], description: What the dataset becomes if the files are those of a record.}
         is_part: {type: boolean, description: For the POST; its answer then has the id `part`.}
         parts: {type: array, minItems: 1, maxItems: 100, items: {type: string}, description: For the PUT; in place of `files`.}
         rse: {type: string}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
@@ -11,7 +10,6 @@ import click
 
 from nsync.cli.output import Terminal, warn
 from nsync.errors import ConfigError
-from nsync.records import forms
 from nsync.wording import counted, printable, size
 
 if TYPE_CHECKING:
@@ -83,20 +81,10 @@ def show(record: UploadedRecord, yes: bool = False) -> None:
 
 def _warnings(record: UploadedRecord) -> Iterator[str]:
     is_public, citation = record.state == "PUBLIC", record.citation
-    hidden = [repr(path) for path in record.files if "/." in f"/{path}"]
-    if hidden and record.state != "SUSPENDED":
-        yield f"hidden files {'become public' if is_public else 'are uploaded'} too: {', '.join(hidden)}"
-    for path, target in record.outside.items():
-        yield f"{path!r} is a link, and its content comes from outside the folder: {target!r}"
     if is_public and citation.missing:
         yield f"the citation has no {', '.join(citation.missing)}; see --document and --doi"
     if not citation.licence:
         yield 'the record has no licence; give its document one, such as "license": "CC0-1.0"'
-    if forms.states_embargo(record.document, time.strftime("%Y-%m-%d")):
-        yield (
-            "the document states an embargo or restricted access, which nsync does not enforce: anybody can read a"
-            " PUBLIC record"
-        )
     if _is_shared_draft(record):
         yield "this draft is shared at once: users of all members can read its files, whose names stay in the logs"
     yield from record.warnings

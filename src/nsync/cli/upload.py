@@ -54,10 +54,10 @@ class _Options(NamedTuple):
             raise click.UsageError("Missing argument 'FILES...'.")
         if files and self.rse is None:
             raise click.UsageError("Missing option '--rse'.")
-        if not files and (self.exclude or self.include or self.replace):
-            raise click.UsageError("--exclude, --include and --replace need FILES")
-        if not self.is_record and (self.include or self.replace or self.take_doi or self.dry_run):
-            raise click.UsageError("--include, --replace, --take-doi and --dry-run are for records; add --record")
+        if not files and (self.exclude or self.replace):
+            raise click.UsageError("--exclude and --replace need FILES")
+        if not self.is_record and (self.replace or self.take_doi or self.dry_run):
+            raise click.UsageError("--replace, --take-doi and --dry-run are for records; add --record")
 
     def as_arguments(self) -> Iterator[str]:
         for name, given in self._asdict().items():
@@ -87,7 +87,7 @@ class _DryRun(Exception):
 @click.option(
     "--skip",
     is_flag=True,
-    help="Report and skip empty folders, special files, broken links, and files of a record that look like secrets.",
+    help="Report and leave out the files that would be refused, such as secrets and empty folders.",
 )
 @click.option(
     "--exclude",
@@ -101,7 +101,7 @@ class _DryRun(Exception):
     multiple=True,
     type=param_types.TEXT,
     metavar="PATTERN",
-    help="Add matching files to a record even if they look like secrets.",
+    help="Upload matching files although they are hidden, are links, or look like secrets.",
 )
 @click.option(
     "--record", is_flag=True, help="Make the dataset a draft record, which remembers the original path of each file."
@@ -116,7 +116,7 @@ class _DryRun(Exception):
 @click.option("--replace", is_flag=True, help="Replace and remove files of a draft without asking.")
 @click.option("--take-doi", is_flag=True, help="Move the DOI from a withdrawn record to this one.")
 @click.option("--dry-run", is_flag=True, help="Check and show the record with all its files, and change nothing.")
-@yes_option("Publish without asking for confirmation.")
+@yes_option("Publish without asking for confirmation. All checks still apply.")
 @json_option()
 @click.argument("dataset", type=param_types.DID)
 @click.argument("files", nargs=-1, type=click.Path(path_type=Path))
@@ -131,9 +131,12 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
     file begins with the record's name, as in muons-v1--raw--a.root, so two versions of a folder do
     not collide, and any file name works.
 
-    The document, the DOI and your permissions are checked before anything is stored. Without FILES,
-    the record keeps its files. A SUSPENDED record is corrected in that way, without --publish, and
-    stays SUSPENDED. With its unchanged folder, it also gets lost true names back.
+    Without FILES, the record keeps its files. A SUSPENDED record is corrected in that way, without
+    --publish, and stays SUSPENDED. With its unchanged folder, it also gets lost true names back.
+
+    All is checked before anything is stored. Secrets are always refused. Where data become public
+    or shared, so are hidden files, links that leave the folder, an --exclude that matches nothing,
+    embargoes, lifetimes, and a document that states more files than the record has.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
@@ -165,7 +168,7 @@ def _upload(dataset: str, files: Sequence[Path], options: _Options, report: _Upl
     scope, _, name = dataset.partition(":")
     where = (options.rse or "", scope, name)
     common: dict[str, Any] = {"exclude": options.exclude, "on_excluded": report.skip, "progress": report.advance}
-    common["on_skipped"] = report.skip if options.skip else None
+    common.update(include=options.include, on_skipped=report.skip if options.skip else None)
     if not options.is_record:
         NsyncClient().upload(*where, files, create=options.create, **common)
         return
@@ -176,7 +179,6 @@ def _upload(dataset: str, files: Sequence[Path], options: _Options, report: _Upl
         document,
         options.doi,
         options.publish,
-        include=options.include,
         replace=True,  # the review decides
         take_doi=options.take_doi,
         on_review=report.review,

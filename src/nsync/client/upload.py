@@ -61,13 +61,15 @@ class UploadTarget(NamedTuple):
     server: UploadRequests
 
 
-def check(target: UploadTarget, local_files: Sequence[FileToUpload], progress: OnUploadStep) -> None:
-    """Raises what would be refused by the names and sizes of the files, or by the RSE."""
-    target.server.check(_named(target, local_files), _step("checking", len(local_files), progress))
+def check(target: UploadTarget, local_files: Sequence[FileToUpload], progress: OnUploadStep) -> list[dict[str, Any]]:
+    """Raises what would be refused by the names and sizes of the files, or by the RSE. Returns the
+    server's answers, which have its doubts."""
+    answers = target.server.check(_named(target, local_files), _step("checking", len(local_files), progress))
     for protocol in rsemanager.get_protocols_ordered(_settings(target), "write")[:1]:
         is_direct = protocol["scheme"] not in (*WEB_SCHEMES, "file")
         if is_direct and (warning := net.bypass_warning(f"{protocol['scheme']}://{protocol['hostname']}")):
             LOG.warning("%s", warning)
+    return answers
 
 
 def run(target: UploadTarget, local_files: Sequence[FileToUpload], report: OnStored, progress: OnUploadStep) -> None:

@@ -19,9 +19,7 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.instance.checks import Fault, Subject
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.host.vouching import ORIGIN
 from nsync.rucio_access.tables import bystanders, lifetimes, scope_names
-from nsync.rucio_access.tables.accounts import account_of
 from nsync.rucio_access.tables.lookup import external, internal
 from nsync.rucio_access.tables.visibility import Audience, as_in_rucio, is_shared_sql
 from nsync.store import schema
@@ -78,12 +76,7 @@ def _expiring_dids(tx: RucioTransaction, sources: _Sources) -> Iterator[tuple[st
 
 
 def _expiring_rules(tx: RucioTransaction, sources: _Sources) -> Iterator[tuple[str, Fault]]:
-    """A file that was registered here should keep a copy here. For any other, each copy counts."""
-    is_foreign_rse = has_row("rse_attr_map", "a", f"a.rse_id = p.rse_id AND a.key = '{ORIGIN}'")
-    is_foreign_file = has_row(
-        "dids", "f", f"{same('f', 'scope', 'name', of='l')} AND f.account LIKE '{account_of('%')}'"
-    )
-    stays = lifetimes.has_lasting_copy_sql("l", unlocked=f"(NOT {is_foreign_rse} OR {is_foreign_file})")
+    stays = lifetimes.is_kept_sql("l")
     is_archive = has_row("archive_contents", "m", same("m", "scope", "name", of="l"))
     did_ends = f"(SELECT x.expired_at FROM dids x WHERE {same('x', 'scope', 'name', of='r')})"
     columns = (

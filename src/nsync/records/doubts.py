@@ -16,7 +16,7 @@ calls it.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from shlex import quote
@@ -47,6 +47,10 @@ class Kind(str, Enum):
     INCOMPLETE = "incomplete"
 
 
+OF_FOLDERS = {Kind.LINK: "a link that leaves its folder", Kind.EXCLUDE: "a pattern that left nothing out"}
+"""Describes the doubts that only the folder shows. A draft remembers them for its publication."""
+
+
 class Doubt(NamedTuple):
     """Holds one reason not to publish. Two doubts with the same kind and subject are the same."""
 
@@ -55,6 +59,8 @@ class Doubt(NamedTuple):
     """The path, pattern, key or DID."""
     cause: str
     """A sentence for people. It has the remedy, unless that depends on the command."""
+    label: str = ""
+    """What kind of file it is, such as "private key"; empty unless leaving files out ends it."""
 
 
 class File(NamedTuple):
@@ -73,8 +79,8 @@ class Lifetime(NamedTuple):
 
     did: str
     """The DID that has the lifetime, or the file whose last rule has it."""
-    ends: str
-    """The date, as people read it."""
+    ends: Optional[str]
+    """The date, as people read it; None for a file whose last rule has ended already."""
     remedy: str
     """What to do, such as "run: COMMAND"."""
     is_of_rule: bool = False
@@ -92,6 +98,8 @@ class Publication:
     lifetimes: Sequence[Lifetime] = ()
     amount: Optional[tuple[int, int]] = None
     """The number of files and bytes of a record that must have all that its document states."""
+    of_draft: Collection[Kind] = ()
+    """What the last upload of a draft has seen in its folder, which is not at hand now."""
     is_private: bool = False
     """Whether the data stay at this instance."""
 
@@ -104,6 +112,7 @@ def doubts(publication: Publication, today: str, before: Optional[Publication] =
     found = [
         *filter(None, map(doubt_about, publication.files)),
         *_of_excludes(publication.unused_excludes),
+        *_of_draft(publication.of_draft),
         *_of_document(publication.document, today),
         *map(_of_lifetime, publication.lifetimes),
         *_of_amount(publication.document, publication.amount),
@@ -125,13 +134,13 @@ def doubt_about(file: File) -> Optional[Doubt]:
             kind = file.secret[1]
         if kind is not None:
             path = "/".join(names[:depth])
-            return Doubt(Kind.SECRET, path, f"{path!r} looks like a secret ({kind})")
+            return Doubt(Kind.SECRET, path, f"{path!r} ({kind}) looks like a secret", kind)
     if file.link is not None:
-        return Doubt(Kind.LINK, file.path, f"{file.path!r} is a link to {file.link!r}")
+        return Doubt(Kind.LINK, file.path, f"{file.path!r} is a link to {file.link!r}", "link")
     for depth, name in enumerate(names, 1):
         if secret_files.is_hidden(name):
             path = "/".join(names[:depth])
-            return Doubt(Kind.HIDDEN, path, f"{path!r} is hidden")
+            return Doubt(Kind.HIDDEN, path, f"{path!r} is hidden", "hidden")
     return None
 
 
@@ -152,14 +161,26 @@ def causes(found: Sequence[Doubt]) -> list[str]:
     return sentences
 
 
+def refusal(did: str, sentences: Sequence[str], advice: Sequence[str] = ()) -> str:
+    """Returns the text that refuses an upload. Each command or option in it ends a line."""
+    return "\n".join([f"the upload to {did} is refused:", *(f"- {sentence}" for sentence in sentences), *advice])
+
+
 def _of_excludes(unused: Mapping[str, Sequence[str]]) -> Iterator[Doubt]:
     for pattern, meant in unused.items():
         if _ANY_WITH_EXTENSION.fullmatch(pattern):
             continue
         # The advice never is to drop the pattern, which would publish what it has missed.
         options = " ".join(f"--exclude {quote(other)}" for other in meant)
-        remedy = f"replace it with {options}" if meant else "compare it with the names in the folder"
-        yield Doubt(Kind.EXCLUDE, pattern, f"the pattern {pattern!r} of --exclude leaves nothing out; {remedy}")
+        remedy = f"replace it with {options}" if meant else "look in the folder for what it should match"
+        yield Doubt(Kind.EXCLUDE, pattern, f"the pattern {pattern!r} leaves nothing out; {remedy}")
+
+
+def _of_draft(kinds: Collection[Kind]) -> Iterator[Doubt]:
+    for kind, what in OF_FOLDERS.items():
+        if kind in kinds:
+            remedy = "repeat the whole command of that upload, with --publish"
+            yield Doubt(kind, "draft", f"the draft was uploaded with {what}; {remedy}")
 
 
 def _of_document(document: Any, today: str) -> Iterator[Doubt]:
@@ -175,7 +196,8 @@ def _of_document(document: Any, today: str) -> Iterator[Doubt]:
 
 def _of_lifetime(lifetime: Lifetime) -> Doubt:
     what = f"the last rule of {lifetime.did}" if lifetime.is_of_rule else lifetime.did
-    return Doubt(Kind.LIFETIME, what, f"{what} expires on {lifetime.ends}; to keep it, {lifetime.remedy}")
+    cause = f"{what} expires on {lifetime.ends}" if lifetime.ends else f"no rule keeps {what} from Rucio's reaper"
+    return Doubt(Kind.LIFETIME, what, f"{cause}; to keep the data, {lifetime.remedy}")
 
 
 def _of_amount(document: Any, amount: Optional[tuple[int, int]]) -> Iterator[Doubt]:

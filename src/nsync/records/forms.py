@@ -7,7 +7,6 @@ itself, since curators mix them. Nothing here raises an error. The forms of an a
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
@@ -17,7 +16,6 @@ DataCite's schema has it."""
 ENTRIES_MAX = 100
 """Limits the titles, subjects or other entries that are read from one list."""
 
-_NOT_OPEN = re.compile(r"embargoed|\b(closed|restricted)", re.IGNORECASE)
 _UNKNOWN_CODES = {UNAVAILABLE, ":unac", ":unal", ":unap", ":unas", ":unkn", ":none", ":null", ":tba", ":etal"}
 
 
@@ -40,21 +38,6 @@ def sources_of(plain_keys: Collection[str]) -> set[str]:
     """Returns these plain keys, the other keys that give one of them, and the envelopes."""
     others = (other_key for other_key, plain_key, _ in _TRANSLATIONS if plain_key in plain_keys)
     return {*plain_keys, *others, "attributes", "data", "metadata"}
-
-
-def states_embargo(document: Mapping[str, Any], today: str) -> bool:
-    """Tells whether a document says that its data are not open on `today`, a date of ISO 8601."""
-    fields = _unwrapped(document)
-    access = as_object(fields.get("access"))
-    embargo = fields.get("embargo") or access.get("embargo")
-    if embargo and as_object(embargo).get("active", True):
-        return True
-    rights = [entry.get("rightsUri") for entry in entries(fields.get("rightsList"))]
-    states = (access.get("status"), access.get("record"), access.get("files"), fields.get("access_right"), *rights)
-    if any(_NOT_OPEN.search(str(state)) for state in states):
-        return True
-    dates = [entry.get("date") for entry in entries(fields.get("dates")) if entry.get("dateType") == "Available"]
-    return any(isinstance(date, str) and date[: len(today)] > today for date in (fields.get("embargo_date"), *dates))
 
 
 def entries(value: Any) -> list[dict[str, Any]]:

@@ -25,6 +25,7 @@ _NAMES = {
     "token": r"(bt|vt)_u[0-9]+(-.+)?|krb5cc_.+|auth_token_for_.+",
 }
 _SECRET_NAME = re.compile("|".join(f"(?P<{kind.replace(' ', '_')}>{names})" for kind, names in _NAMES.items()))
+_BESIDE_THE_KEY = ("nsync.db", "tls.key", "tls.pem", "charter.json")
 _COPY = re.compile(r"(~|\.(bak|backup|old|orig|save))$")
 
 _HARMLESS = re.compile(
@@ -86,7 +87,7 @@ def by_content(name: str, content: bytes) -> Optional[str]:
 
 def by_children(names: Collection[str]) -> Optional[str]:
     """Returns the kind of secret that a folder with these entries is."""
-    is_state = "nsync.key" in names or ("nsync.db" in names and "tls.key" in names)
+    is_state = "nsync.key" in names and any(name in names for name in _BESIDE_THE_KEY)
     return "state folder of nsync" if is_state else None
 
 

@@ -45,7 +45,7 @@ LEFT_OUT = {
     "private/": {"private/notes", "sub/private/notes"},
     "*/private": {"sub/private/notes"},
     "!{folder}/private/": set(),
-    "{folder}/mistyped": set(),
+    "*.mistyped": set(),
 }
 """The files of the first folder that each pattern leaves out."""
 STEPS = st.sampled_from((None, None, "register", "write_record"))
@@ -122,11 +122,11 @@ class RecordLife(RuleBasedStateMachine):
     @rule()
     def add_a_key_by_a_plain_upload(self):
         name = f"plain{next(NUMBERS)}"
-        assert run("--create", self.did, planted(self.folder, {name: KEY}) / name).exit_code == 0
+        assert run("--create", "--include", name, self.did, planted(self.folder, {name: KEY}) / name).exit_code == 0
         self.let_in.add((name, KEY))
         self.upload(True, with_folder=False)
 
-    def wanted(self, included):
+    def wanted(self, included, becomes_public):
         """Returns the text at each true name that the record should have, and its secrets."""
         harmless, secrets = {}, {}
         for typed, folder in zip(self.typed, (self.folder, self.more)):
@@ -135,9 +135,10 @@ class RecordLife(RuleBasedStateMachine):
                     continue
                 inner, text = str(path.relative_to(folder)), path.read_text()
                 name = f"{Path(typed).name}/{inner}" if len(self.typed) > 1 else inner
-                if KEY not in text and not str(path.resolve()).endswith(SECRETS):
+                is_outside = len(self.typed) == 1 and self.folder not in path.resolve().parents
+                if KEY not in text and not str(path.resolve()).endswith(SECRETS) and not is_outside:
                     harmless[name] = text
-                elif inner == included or (name, text) in self.let_in:
+                elif inner == included or ((name, text) in self.let_in and not becomes_public):
                     secrets[name] = text
         return {**harmless, **secrets}, set(secrets.items())
 
@@ -153,11 +154,11 @@ class RecordLife(RuleBasedStateMachine):
     def upload(self, publish=False, with_folder=True, interrupted=None, included=None):
         """Runs the command, and follows the advice of each refusal."""
         (self.home / "record.json").write_text(json.dumps({"title": self.title}))
-        options = ["--yes", "--document", self.home / "record.json", *(["--publish"] if publish else [])]
+        options = ["--skip", "--yes", "--document", self.home / "record.json", *(["--publish"] if publish else [])]
         choice = [f"--exclude={pattern}" for pattern in self.patterns] + (
             [f"--include=/{included}"] if included else []
         )
-        for _ in range(7):
+        for _ in range(10):
             command = [*options, "--doi", self.doi, self.did, *([*choice, *self.typed] if with_folder else [])]
             with pytest.MonkeyPatch.context() as patch:
                 patch.chdir(self.home)
@@ -168,9 +169,11 @@ class RecordLife(RuleBasedStateMachine):
             said = str(done.exception)
             if done.exit_code == 0 or "Aborted" in done.stderr:
                 break
-            if option := re.search(r"(?<=add )--[a-z-]+|--skip", said):
+            if unused := re.search(r"the pattern '(.*)' leaves nothing out", said):
+                choice = [option for option in choice if option != f"--exclude={unused[1]}"]
+            elif option := re.search(r"(?<=add )--[a-z-]+", said):
                 options.append(option[0])
-            elif "the record's folder" in said or "--rse and a folder" in said:
+            elif re.search("(the record's|its|a) folder|the whole command", said):
                 with_folder = True
             else:
                 assert (self.did in self.public, "another name" in said) == (True, True), said
@@ -178,7 +181,7 @@ class RecordLife(RuleBasedStateMachine):
         else:
             pytest.fail(f"the advice does not work: {said}")
         if done.exit_code == 0 and with_folder:
-            self.drafted, self.let_in = self.wanted(included)
+            self.drafted, self.let_in = self.wanted(included, "--publish" in options and self.did not in self.public)
         if done.exit_code == 0 and "--publish" in options:
             listed = dict(re.findall(r"^  (.+)  (\d+) B$", listing, re.MULTILINE))
             assert listed == {path: str(len(text)) for path, text in self.drafted.items()}
@@ -248,7 +251,7 @@ def test_only_the_bytes_that_were_included_are_published(site, cms):
     life.rename(PRIVATE)
     life.include_a_key_once("sub/.env")
     planted(life.folder, {"a": KEY})
-    life.publish()
+    life.upload(publish=True, included="sub/.env")
     assert [path for path, text in life.drafted.items() if text == KEY] == ["sub/.env"]
 
 

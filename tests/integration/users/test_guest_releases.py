@@ -15,10 +15,11 @@ from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment
 from nsync.testbed.layout import Layout
 from tests.support.plugins.repetitions import sampled
-from tests.support.testbeds import NSYNC, operate, rucio, running, succeed
+from tests.support.testbeds import NSYNC, operate, rucio, run, running, succeed
 from tests.support.web.guest_commands import add_guest_rse, log_in
 from tests.support.web.recording_storage import WebDav, webdav
 from tests.support.web.released_server import RSE, SCOPE, await_server, of_release, server
+from tests.support.web.uploaded_records import planted
 
 pytestmark = [pytest.mark.servers, pytest.mark.timeout(600)]
 
@@ -74,3 +75,20 @@ def test_she_works_and_storage_gets_no_token(bed: Layout, storage: WebDav, tmp_p
         succeed(guest, stock.RUCIO, "download", did, "--dir", str(tmp_path / "rucio-download"))
         assert storage.tokens(RSE) == {""}
     assert [path.read_text() for path in tmp_path.glob(f"*-download/*/{file.name}")] == [released] * 2
+
+
+@pytest.mark.parametrize("released", ["client", "atlas"])
+def test_the_newer_side_refuses_a_doubtful_upload(bed: Layout, storage: WebDav, tmp_path: Path, released: str) -> None:
+    """The client sees the hidden file, and the server the lifetime."""
+    atlas, did = bed.instance("atlas"), f"{SCOPE}:of-{released}"
+    client = of_release(client_environment(atlas), released == "client")
+    command = [*NSYNC, "upload", "--rse", RSE, did, str(planted(tmp_path / f"by-{released}", {"a": "a", ".notes": ""}))]
+    with server(atlas, released == "atlas"):
+        rucio(atlas, "account", "limit", "set", "root", "--rse", RSE, "--bytes", "1000")
+        rucio(atlas, "did", "add", "--type", "dataset", "--lifetime", "86400", did)
+        storage.requests.clear()
+        refused = run(client, *command)
+        cause = {"atlas": ".notes' is hidden", "client": f"{did} expires"}[released]
+        assert (refused.returncode, cause in refused.stderr, storage.requests) == (1, True, [])
+        rucio(atlas, "did", "metadata", "set", did, "--key", "lifetime", "--value", "none")
+        succeed(client, *command, "--skip")

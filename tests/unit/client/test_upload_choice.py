@@ -29,19 +29,19 @@ def home(tmp_path, monkeypatch):
     return tmp_path
 
 
-def left_out(tops, *patterns, in_record=()):
+def left_out(tops, *patterns, is_record=True):
     """Returns the contents that come in under no name. A file's content is its path."""
-    whole, chosen = (find(tops, None, FileChoice(exclude), in_record) for exclude in ((), patterns))
+    whole, chosen = (find(tops, FileChoice(exclude), is_record).files for exclude in ((), patterns))
     return {Path(file.path).read_text() for file in whole} - {Path(file.path).read_text() for file in chosen}
 
 
 @pytest.mark.parametrize("typed", SPELLINGS)
-@pytest.mark.parametrize("in_record", [(), None], ids=["record", "plain"])
-def test_any_path_of_the_folder_can_begin_a_pattern(home, typed, in_record):
+@pytest.mark.parametrize("is_record", [True, False], ids=["record", "plain"])
+def test_any_path_of_the_folder_can_begin_a_pattern(home, typed, is_record):
     for start in (*SPELLINGS, "~/muons"):
         for others in ([], ["taus"]):
             tops, pattern = [typed.format(home=home), *others], f"{start.format(home=home)}/private/"
-            assert left_out(tops, pattern, in_record=in_record) == {NOTES}, pattern
+            assert left_out(tops, pattern, is_record=is_record) == {NOTES}, pattern
 
 
 def test_so_can_its_name_unless_that_is_not_shown_and_a_subfolder_has_it(monkeypatch):
@@ -104,11 +104,31 @@ def test_no_link_brings_in_what_is_left_out(home, link, patterns):
 
 def test_an_excluded_link_leaves_its_target_in():
     Path("muons/link").symlink_to("a")
-    assert "muons/link" in {file.name for file in find(["latest", "muons"], None, FileChoice(["latest"]))}
+    assert "muons/link" in {file.name for file in find(["latest", "muons"], FileChoice(["latest"])).files}
 
 
-def test_only_unused_patterns_are_warnings():
+def unused(tops, *patterns):
+    return find(tops, FileChoice(patterns), is_record=True).choice.unused()
+
+
+def test_a_pattern_is_unused_only_if_it_matches_nothing():
     plant("!new/x")
-    choice = FileChoice(["muons/private/", "taus/privat/", "!b", "!new/x"])
-    find(["muons", "taus", "!new"], None, choice, in_record=())
-    assert choice.warnings() == ["--exclude 'taus/privat/' leaves nothing out", "--exclude '!new/x' leaves nothing out"]
+    patterns = ["muons/private/", "muons/private/notes", "taus/other/", "!b", "!new/x"]
+    assert list(unused(["muons", "taus", "!new"], *patterns)) == ["taus/other/", "!new/x"]
+
+
+@pytest.mark.parametrize(
+    "typed",
+    ["Private/", "privat/", "PRIV*", "muons/privte/*", "Private/notes", "{home}/muons/Private/", "/raw/private/b/"],
+)
+def test_the_patterns_that_are_offered_leave_out_what_a_slip_has_missed(home, typed):
+    (meant,) = unused(["muons"], typed.format(home=home)).values()
+    assert "muons/raw/private/b" in left_out(["muons"], *meant)
+    assert unused(["muons"], *meant) == {}
+
+
+@pytest.mark.parametrize("name", ["!old[1]", "#old *"])
+def test_an_offered_pattern_is_literal(name):
+    plant(f"muons/{name}/x")
+    (meant,) = unused(["muons"], f"/{name.upper()[:-1]}").values()
+    assert left_out(["muons"], *meant) == {f"muons/{name}/x"}

@@ -7,7 +7,6 @@ import pytest
 from nsync.records.authors import Creator
 from nsync.records.citation import Citation
 from nsync.records.datacite import as_datacite
-from nsync.records.forms import states_embargo
 from tests.support.web.described_records import DOCUMENT, record
 
 ORCID, ISNI = "0000-0000-0000-0001", "0000-0000-0000-0002"
@@ -127,17 +126,3 @@ def test_a_value_of_another_type_raises_no_error(replacement):
     for document in FORMS.values():
         for changed in with_one_value_replaced(document, replacement):
             assert as_datacite(cite(changed))["titles"]
-
-
-@pytest.mark.parametrize(
-    ("right", "warns"),
-    [("embargoed", True), ("closed", True), ("Restricted", True), ("open", False), ("unrestricted", False)],
-)
-def test_closed_or_restricted_access_counts_as_an_embargo(right, warns):
-    for document in (
-        {"access_right": right},
-        {"metadata": {"access_right": right}},
-        {"access": {"record": "public", "files": right}},
-        {"rightsList": [{"rightsUri": f"info:eu-repo/semantics/{right}Access"}]},
-    ):
-        assert states_embargo(document, "2026-01-01") is warns

@@ -17,6 +17,8 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace.keys import Did
 from nsync.records.doubts import Lifetime
 from nsync.rucio_access.host import release
+from nsync.rucio_access.host.vouching import ORIGIN
+from nsync.rucio_access.tables.accounts import account_of
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.sql.bound_rows import has_row, same
 from nsync.store.sql.queries import using_indexes
@@ -39,6 +41,16 @@ def has_lasting_copy_sql(file: str, rules: str = "TRUE", unlocked: str = "TRUE")
     is_left_alone = f"coalesce(p.lock_cnt, 0) = 0 AND p.tombstone IS NULL AND {unlocked}"
     is_available = f"{same('p', 'scope', 'name', of=file)} AND CAST(p.state AS VARCHAR(1)) = 'A'"
     return has_row("replicas", "p", f"{is_available} AND (({is_left_alone}) OR {is_held})")
+
+
+def is_kept_sql(file: str) -> str:
+    """Returns the condition that a file has a copy which stays. One that was registered here needs
+    that copy here. For any other, each copy counts."""
+    is_foreign_rse = has_row("rse_attr_map", "a", f"a.rse_id = p.rse_id AND a.key = '{ORIGIN}'")
+    is_foreign_file = has_row(
+        "dids", "f", f"{same('f', 'scope', 'name', of=file)} AND f.account LIKE '{account_of('%')}'"
+    )
+    return has_lasting_copy_sql(file, unlocked=f"(NOT {is_foreign_rse} OR {is_foreign_file})")
 
 
 def without_lasting_copy(
@@ -72,10 +84,14 @@ def of_last_rules(session: Session, files: Collection[Did], rse_id: Optional[str
         f"l.scope, l.name, l.rse_id, l.rule_id, (SELECT r.expires_at {of_rule}) AS expires_at,"
         f" (SELECT {did_ends} {of_rule}) AS did_ends, (SELECT r.scope || ':' || r.name {of_rule}) AS did"
     )
-    at_stake = [*map(names_of, without_lasting_copy(session, files))]
     with using_indexes(session.connection()):
+        kept = f"d.scope, d.name, {is_kept_sql('d')} AS is_kept"
+        rows = look_up(session, kept, "dids d", ("d.scope", "d.name"), [*map(names_of, files)])
+        at_stake = [(row.scope, row.name) for row in rows if not row.is_kept]
         locks = list(look_up(session, columns, "locks l", ("l.scope", "l.name"), at_stake))
-    locks = [lock for lock in locks if lock.did is not None and rse_id in (None, _as_id(lock.rse_id))]
+    locks = [
+        lock for lock in locks if lock.did is not None and (rse_id is None or _as_id(rse_id) == _as_id(lock.rse_id))
+    ]
     last = {f"{lock.scope}:{lock.name}": lock for lock in sorted(locks, key=end_of_rule)}
     return [
         Lifetime(file, end_of_rule(lock), f"run: {keeping_rule(lock, lock.rule_id, lock.did)}", is_of_rule=True)

@@ -16,10 +16,11 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import open_data_key
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Did
+from nsync.instance import options
 from nsync.records.citation import CITED_KEYS
 from nsync.records.true_names import TrueNames, may_have_true_name
 from nsync.rucio_access.tables import private_values
-from nsync.rucio_access.tables.metadata import checksum
+from nsync.rucio_access.tables.metadata import checksum, supports_json
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store import documents, schema, withdrawn
 from nsync.store.catalogue import withdrawals
@@ -30,6 +31,7 @@ from nsync.store.transaction import Transaction
 from nsync.web.guests.record_uploads import any_is_published
 from nsync.web.guests.rights import DidName
 from nsync.web.guests.taking_back import with_ancestors
+from nsync.web.uploads.request import is_guest
 
 _LINK, _FORMER = models.DataIdentifierAssociation, models.DataIdentifierAssociationHistory
 
@@ -66,6 +68,12 @@ class RecordContent:
             files[did] = {"path": true_names.of(row.child_name), **_content_of(row)}
         return files
 
+    def document(self) -> Any:
+        """Returns the stored document; None if there is none."""
+        if not supports_json(self._session):
+            return None
+        return self._session.scalar(select(models.OpenDataMeta.meta).filter_by(**self._key))
+
     def unprotected(self) -> list[str]:
         """Returns the DIDs of the files all of whose replicas the reaper may delete."""
         replica = models.RSEFileAssociation
@@ -93,10 +101,11 @@ class RecordContent:
         as_content = {did for did, withdrawal in stated.items() if withdrawal.within is not None}
         return (listed | stated.keys()) - as_content
 
-    def withdrawn_content(self, of_other_datasets: bool) -> list[dict[str, Any]]:
+    def withdrawn_content(self) -> list[dict[str, Any]]:
         """Returns the size and checksums of the withdrawn files that are or were in this dataset,
         or in another of its scope. An upload would publish the same bytes under a new DID."""
         scope = self._key["scope"]
+        of_other_datasets = not is_guest()  # she may not see them
         within = {"scope": scope} if of_other_datasets else self._key
         rows: set[Any] = set()
         # A former link keeps its size and checksums, also after the reaper has deleted the file.
@@ -168,8 +177,8 @@ class RecordContent:
 
     def is_shared(self) -> bool:
         """Tells whether other members get the files at once, by their scope or by open data
-        above."""
-        scopes = self._session.scalars(select(schema.shared_scope.c.scope)).all()
+        above. A configured scope counts also while the node has yet to share it."""
+        scopes = {*options.words("shared_scopes"), *self._session.scalars(select(schema.shared_scope.c.scope))}
         return self.common(self._did).scope in scopes or self._is_published()
 
     def cited_metadata(self) -> dict[str, Any]:

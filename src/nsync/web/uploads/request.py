@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Optional
 
 import flask
 from rucio.common.constants import DEFAULT_VO
@@ -44,6 +44,8 @@ class Upload(NamedTuple):
     issuer: str
     owner: str
     """The user: the account here, or ACCOUNT@INSTANCE for a user of another instance."""
+    record: Optional[str] = None
+    """What the dataset becomes if these are the files of a record: "draft" or "public"."""
 
 
 def body() -> Mapping[str, Any]:
@@ -54,6 +56,11 @@ def body() -> Mapping[str, Any]:
     return given if isinstance(given, dict) else {}
 
 
+def is_guest() -> bool:
+    """Tells whether the present request comes from a user of another instance."""
+    return flask.g.get("nsync_visit") is not None
+
+
 def upload(files: UploadedFiles) -> Upload:
     """Returns the upload of these files that the request describes. Raises InvalidObject."""
     rse, dataset = body().get("rse"), body().get("dataset")
@@ -62,9 +69,11 @@ def upload(files: UploadedFiles) -> Upload:
     # A dataset that exists may have a name that only the schema of another instance allows.
     if not all(isinstance(text := dataset.get(key), str) and text and text.isprintable() for key in ("scope", "name")):
         raise InvalidObject("the dataset should have a scope and a name")
+    if (record := body().get("record")) not in (None, "draft", "public"):
+        raise InvalidObject('record should be "draft" or "public"')
     issuer, visit = str(flask.request.environ["issuer"]), flask.g.get("nsync_visit")
     owner = issuer if visit is None else visit.guest.visitor.name
-    return Upload(rse, dataset["scope"], dataset["name"], body().get("create") is True, files, issuer, owner)
+    return Upload(rse, dataset["scope"], dataset["name"], body().get("create") is True, files, issuer, owner, record)
 
 
 def files(fields: Mapping[str, type]) -> UploadedFiles:

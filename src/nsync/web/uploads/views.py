@@ -43,12 +43,15 @@ from sqlalchemy.exc import DatabaseError, TimeoutError
 from sqlalchemy.orm import Session
 
 from nsync.failpoints import failpoint
+from nsync.records.doubts import Doubt
 from nsync.rucio_access.host.engine import upload_engine
 from nsync.store.sql import lock_waits
 from nsync.store.sql.queries import using_indexes
 from nsync.web.guests.request_filter import refusal
-from nsync.web.uploads import record, request, reservations
+from nsync.web.guests.rights import DidName
+from nsync.web.uploads import checks, record, request, reservations
 from nsync.web.uploads.missing import Missing
+from nsync.web.uploads.record_content import RecordContent
 from nsync.web.uploads.registration import UploadRegistration
 from nsync.web.uploads.request import Upload
 
@@ -104,13 +107,34 @@ def _answered(work: Callable[[], Any]) -> flask.Response:
 
 
 def _check() -> dict[str, Any]:
-    return {"bytes": _try(request.upload(request.files(request.NAMED))).bytes}
+    """Returns the doubts, which `_reserve` raises. With the first part, the client also learns what
+    it needs to judge its folder."""
+    upload = request.upload(request.files(request.NAMED))
+
+    def describe(session: Session) -> Iterator[dict[str, Any]]:
+        missing, doubts = _rehearse(session, upload)
+        answer = {"bytes": missing.bytes, "doubts": checks.as_json(doubts)}
+        if not request.bytes_before() and upload.record is None:
+            content = RecordContent(session, DidName(upload.scope, upload.dataset))
+            answer.update(is_shared=content.is_shared(), withdrawn=content.withdrawn_content())
+        yield answer
+        raise _Undo
+
+    *_, answer = _giving_way(upload, describe)
+    return answer
 
 
 def _reserve() -> tuple[dict[str, Any], int]:
     """Tries the upload, and then reserves its names in another transaction, which commits."""
     upload = request.upload(request.files(request.DESCRIBED))
-    missing = _try(upload)
+
+    def rehearse(session: Session) -> Iterator[Missing]:
+        missing, doubts = _rehearse(session, upload)
+        checks.refuse(upload, doubts)
+        yield missing
+        raise _Undo
+
+    *_, missing = _giving_way(upload, rehearse)
     if missing.is_nothing:
         return _DONE, 200
 
@@ -125,21 +149,15 @@ def _reserve() -> tuple[dict[str, Any], int]:
     return answer, 201
 
 
-def _try(upload: Upload) -> Missing:
-    """Registers the files of a request and undoes that, so it raises what the real registration
-    would. Returns what is missing."""
-
-    def rehearse(session: Session) -> Iterator[Missing]:
-        registration = UploadRegistration(session, upload, request.bytes_before())
-        missing = registration.prepare(upload.files)
-        if not missing.is_nothing:
-            registration.write(missing, is_trial=True)
-            reservations.refuse_taken(session, upload, missing)
-        yield missing
-        raise _Undo
-
-    *_, missing = _giving_way(upload, rehearse)
-    return missing
+def _rehearse(session: Session, upload: Upload) -> tuple[Missing, list[Doubt]]:
+    """Registers the files of a request, which the caller undoes. So it raises what the real
+    registration would. Returns what is missing, and the doubts."""
+    registration = UploadRegistration(session, upload, request.bytes_before())
+    missing = registration.prepare(upload.files)
+    if not missing.is_nothing:
+        registration.write(missing, is_trial=True)
+        reservations.refuse_taken(session, upload, missing)
+    return missing, checks.of_files(session, upload, missing)
 
 
 def _record(is_trial: bool) -> dict[str, Any]:
@@ -186,6 +204,7 @@ def _write(upload: Upload, parts: Sequence[str]) -> Iterator[int]:
             if not missing.is_nothing:
                 reservations.end(session, upload.owner, missing.rse_id, files)
                 registration.write(missing, is_large=len(parts) > 1)
+                checks.refuse(upload, checks.of_files(session, upload, missing))
             yield number, len(files)
         failpoint("upload-rows")
 

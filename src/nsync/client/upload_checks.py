@@ -1,0 +1,164 @@
+"""Puts what the client sees of an upload before the checks of `records.doubts`, and refuses with
+its own doubts and those of the server at once (R9.9)."""
+
+from __future__ import annotations
+
+import errno
+import os
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any, Callable, Optional
+
+from rucio.common.exception import RucioException
+
+from nsync.client.upload_choice import FileChoice, OnSkipped
+from nsync.client.upload_files import FileToUpload, FoundFiles, UploadRefused, refuse_too_many
+from nsync.errors import some_of
+from nsync.records.doubts import (
+    LISTED_MAX,
+    Doubt,
+    File,
+    Kind,
+    Publication,
+    causes,
+    distinct,
+    doubt_about,
+    doubts,
+    refusal,
+)
+
+_SKIP = "To upload the rest without these files, add --skip"
+_SKIP_STORED = "To take these files out of the draft, run the command with --rse, its folder, and --skip --replace"
+_INCLUDE = "If you have read a file and anybody may have it, name it with --include PATH"
+"""Names no file, since the advice of a refusal must be safe to paste."""
+
+
+class Doubted(UploadRefused):
+    """Reports all that speaks against an upload."""
+
+    def __init__(self, text: str, doubts: Sequence[Doubt] = ()) -> None:
+        super().__init__(text)
+        self.doubts = list(doubts)
+
+
+class UploadChecks:
+    """Collects the doubts about one upload, until `refuse` raises them."""
+
+    def __init__(self, did: str) -> None:
+        self._did, self._advice = did, _SKIP
+        self._doubts: list[Doubt] = []
+        self._unfit: Mapping[str, str] = {}
+        self.postponed: list[Doubt] = []
+        """The doubts that do not count while the data stay private."""
+
+    def judge(self, publication: Publication, before: Optional[Publication] = None) -> None:
+        """Notes the doubts about a part of the upload."""
+        counting = doubts(publication, _today(), before)
+        self._doubts += counting
+        if publication.is_private:
+            known = set(counting)
+            if_public = doubts(replace(publication, is_private=False), _today(), before)
+            self.postponed += [doubt for doubt in if_public if doubt not in known]
+
+    def hear(self, answers: Iterable[Mapping[str, Any]]) -> None:
+        """Notes the doubts in answers of the server. It raises those of a later kind itself."""
+        kinds = {kind.value: kind for kind in Kind}
+        for told in (told for answer in answers for told in answer.get("doubts", ())):
+            if told["kind"] in kinds:
+                self._doubts.append(Doubt(kinds[told["kind"]], told["subject"], told["cause"]))
+
+    def sort_out(
+        self,
+        found: FoundFiles,
+        on_skipped: Optional[OnSkipped],
+        is_private: bool,
+        is_withdrawn: Callable[[FileToUpload], bool],
+        is_there: Callable[[FileToUpload], bool] = lambda file: False,
+    ) -> list[FileToUpload]:
+        """Returns the files that can be uploaded. The others are skipped, or else noted as doubts.
+        A file that `is_there` already adds no doubt. Raises UploadRefused or OSError."""
+        doubtful, new = [], []
+        for found_file in found.files:
+            file, is_readable = found_file, os.access(found_file.path, os.R_OK)
+            if is_readable and file.secret is None and is_withdrawn(file):
+                file = file._replace(secret=(file.name, "withdrawn file"))
+            if doubt_about_file(file, found.choice) is not None:
+                doubtful.append(file)
+                if not (is_readable and is_there(file)):
+                    new.append(file)
+        counting = doubts(Publication(files=list(map(_facts, new)), is_private=is_private), _today())
+        refused = set(counting)
+        left_out = {file.name: file for file in new if doubt_about(_facts(file)) in refused}
+        admitted = [_facts(file) for file in doubtful if file.name not in left_out]
+        self.postponed += doubts(Publication(files=admitted), _today())
+
+        if on_skipped is None:
+            self._doubts += counting
+            self._unfit = found.unfit
+        else:
+            for entry in {**dict(map(_as_skipped, left_out.values())), **found.unfit}.items():
+                on_skipped(*entry)
+        files = [file for file in found.files if file.name not in left_out]
+        with self.first():
+            _refuse_unfit(files)
+        return files
+
+    def judge_stored(self, true_names: Iterable[str], choice: FileChoice) -> None:
+        """Notes the doubts about the files of a draft, of which only the names are at hand."""
+        files = [FileToUpload(name, "", 0, 0, name) for name in true_names]
+        self.judge(Publication(files=[_facts(file) for file in files if doubt_about_file(file, choice)]))
+        self._advice = _SKIP_STORED
+
+    @contextmanager
+    def first(self) -> Iterator[None]:
+        """Lets the doubts so far go before an error of the block, which may follow from the files
+        that they have taken out."""
+        try:
+            yield
+        except RucioException:
+            self.refuse()
+            raise
+
+    def refuse(self) -> None:
+        """Raises Doubted if there is a doubt, or a path that Rucio cannot store."""
+        found = distinct(self._doubts)
+        sentences, are_files = causes(found), any(doubt.label for doubt in found)
+        if self._unfit:
+            paths = [f"{path!r} ({kind})" for path, kind in self._unfit.items()]
+            sentences.insert(0, f"Rucio cannot store {some_of(paths, LISTED_MAX)}")
+        if sentences:
+            advice = [self._advice] if are_files or self._unfit else []
+            raise Doubted(refusal(self._did, sentences, [*advice, _INCLUDE] if are_files else advice), found)
+
+
+def doubt_about_file(file: FileToUpload, choice: FileChoice) -> Optional[Doubt]:
+    """Returns the doubt about a file, unless --include names it."""
+    doubt = doubt_about(_facts(file))
+    return None if doubt is None or choice.includes(doubt, file.name, file.inner) else doubt
+
+
+def _facts(file: FileToUpload) -> File:
+    return File(file.name, file.secret, file.link)
+
+
+def _as_skipped(file: FileToUpload) -> tuple[str, str]:
+    """Returns the path of a doubtful file, or of the folder that makes it so, and its kind."""
+    doubt = doubt_about(_facts(file))
+    assert doubt is not None
+    below = file.name.removeprefix(doubt.subject)
+    return file.path.removesuffix(below), doubt.label
+
+
+def _refuse_unfit(files: Sequence[FileToUpload]) -> None:
+    if not files:
+        raise UploadRefused("there is no file to upload")
+    refuse_too_many(len(files))
+    for file in files:
+        if not os.access(file.path, os.R_OK):
+            raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), file.path)
+
+
+def _today() -> str:
+    return time.strftime("%Y-%m-%d", time.gmtime())

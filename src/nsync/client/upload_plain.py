@@ -1,0 +1,57 @@
+"""Checks an upload that makes no record (docs/user/uploading.md)."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from typing import Any, Optional
+
+from rucio.common.exception import RucioException
+
+from nsync.client.record_files import WithdrawnBytes
+from nsync.client.upload import OnUploadStep, UploadTarget, check
+from nsync.client.upload_checks import UploadChecks, doubt_about_file
+from nsync.client.upload_choice import OnSkipped
+from nsync.client.upload_files import FileToUpload, FoundFiles
+from nsync.records.doubts import Kind, Publication
+from nsync.records.file_lists import UNKNOWN_LENGTH
+
+LOG = logging.getLogger(__name__)
+
+
+def checked(
+    target: UploadTarget, did: str, found: FoundFiles, on_skipped: Optional[OnSkipped], progress: OnUploadStep
+) -> list[FileToUpload]:
+    """Returns the files to upload. Raises Doubted, or what the server would refuse."""
+    # The server's answer tells whether the dataset is shared, and so whether hidden files and links
+    # can go. Mostly there are none, and one check is enough.
+    by_kind: dict[Optional[Kind], list[FileToUpload]] = {}
+    for file in found.files:
+        doubt = doubt_about_file(file, found.choice)
+        by_kind.setdefault(None if doubt is None else doubt.kind, []).append(file)
+    asked = by_kind.get(None) or by_kind.get(Kind.LINK, by_kind.get(Kind.HIDDEN, []))[:1]
+    answers = check(target, asked, progress) if asked else [{"is_shared": False}]
+    dataset = answers[0] if "is_shared" in answers[0] else _as_told_by_old_server(target)
+
+    checks, is_private = UploadChecks(did), not dataset["is_shared"]
+    checks.judge(Publication(dataset.get("document"), unused_excludes=found.choice.unused(), is_private=is_private))
+    files = checks.sort_out(found, on_skipped, is_private, WithdrawnBytes(dataset).has)
+    if not {file.name for file in asked}.issuperset(file.name for file in files):
+        with checks.first():
+            answers = check(target, files, progress)
+    checks.hear(answers)
+    checks.refuse()
+    for doubt in checks.postponed:
+        if doubt.kind is Kind.EXCLUDE:
+            LOG.warning("Warning: %s", doubt.cause)
+    return files
+
+
+def _as_told_by_old_server(target: UploadTarget) -> Mapping[str, Any]:
+    """Asks a server of 0.8.0, which describes a dataset only as a record and only to curators. If
+    it does not, the dataset counts as shared."""
+    try:
+        return target.server.try_record({"length": UNKNOWN_LENGTH})
+    except RucioException as error:
+        LOG.info("the dataset counts as shared, since the server does not describe it: %s", error)
+        return {"is_shared": True}

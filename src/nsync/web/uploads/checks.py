@@ -1,0 +1,90 @@
+"""Gathers what only the server sees of an upload, for the checks before publishing (R9.9).
+
+The requests that write raise the doubts, so no client gets past them. A trial can return them, so
+that the client lists them together with those about its folder.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
+from shlex import quote
+from typing import Any, Optional
+
+from rucio.common.exception import UnsupportedOperation
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace.keys import Did
+from nsync.records.doubts import Doubt, Kind, Lifetime, Publication, causes, distinct, doubts, refusal
+from nsync.rucio_access.tables import lifetimes
+from nsync.web.guests.rights import DidName
+from nsync.web.uploads.missing import Missing
+from nsync.web.uploads.record_content import RecordContent
+from nsync.web.uploads.request import Upload, UploadedFiles, is_guest
+
+_UNTOLD = Doubt(
+    Kind.RESTRICTED, "", "the stored document states an embargo or restricted access; its curator can correct it"
+)
+"""Stands for what a guest may not read: the document of a draft, or a private key (R7.2)."""
+
+
+def of_files(session: Session, upload: Upload, missing: Missing) -> list[Doubt]:
+    """Returns the doubts about the files that a dataset gains, after their rows were written."""
+    dataset = DidName(upload.scope, upload.dataset)
+    content = RecordContent(session, dataset)
+    if not missing.to_attach or not (upload.record == "public" or content.is_shared()):
+        return []
+    gained, stored = _dids(missing.to_attach), set(map(str, _dids(missing.to_store)))
+    # A trial leaves out the new rules of files that have lost theirs.
+    with_rules = gained - _dids(missing.to_protect)
+    # A rule that this upload makes has no id yet that a command could name.
+    elsewhere = f"choose another RSE than {upload.rse}, where each new rule gets a lifetime"
+    of_rules = [
+        rule._replace(remedy=elsewhere) if rule.did in stored else rule
+        for rule in lifetimes.of_last_rules(session, with_rules)
+    ]
+    ending = [*lifetimes.of_dids(session, {Did(*dataset), *gained}), *of_rules]
+    found = judged(Publication(lifetimes=ending))
+    # The requests of a record judge the document that it brings. A guest's word is not enough.
+    if content.is_shared() and (upload.record is None or is_guest()):
+        correction = f"nsync upload --document FILE {quote(str(dataset))}"
+        for doubt in judged(Publication(content.document())):
+            found.append(doubt._replace(cause=f"{doubt.cause}, with: {correction}"))
+    return found
+
+
+def lifetimes_of_record(
+    session: Session, record: DidName, files: Iterable[str], rse_id: Optional[str]
+) -> list[Lifetime]:
+    """Returns the lifetimes of a record, of its files and of their last rules. While an upload to
+    `rse_id` is still to come, a rule elsewhere is not the last one."""
+    dids = {Did(*file.split(":", 1)) for file in files}
+    return [*lifetimes.of_dids(session, {Did(*record), *dids}), *lifetimes.of_last_rules(session, dids, rse_id)]
+
+
+def judged(publication: Publication, before: Optional[Publication] = None, readable: Any = None) -> list[Doubt]:
+    """Returns the doubts as the user may read them. Of the document, a guest knows `readable`."""
+    today = time.strftime("%Y-%m-%d", time.gmtime())
+    if not is_guest():
+        return doubts(publication, today, before)
+    # A command could name a private collection (R9.2).
+    ending = [lifetime._replace(remedy="ask the operator of this Rucio") for lifetime in publication.lifetimes]
+    found = doubts(replace(publication, lifetimes=ending), today, before)
+    known = doubts(Publication(readable), today)
+    return distinct(_UNTOLD if doubt.kind is Kind.RESTRICTED and doubt not in known else doubt for doubt in found)
+
+
+def refuse(upload: Upload, found: Sequence[Doubt]) -> None:
+    """Raises UnsupportedOperation if there is a doubt."""
+    if found:
+        raise UnsupportedOperation(refusal(f"{upload.scope}:{upload.dataset}", causes(found)))
+
+
+def as_json(found: Collection[Doubt]) -> list[dict[str, str]]:
+    """Returns doubts as an answer has them."""
+    return [{"kind": doubt.kind.value, "subject": doubt.subject, "cause": doubt.cause} for doubt in found]
+
+
+def _dids(files: UploadedFiles) -> set[Did]:
+    return {Did(file["scope"], file["name"]) for file in files}
