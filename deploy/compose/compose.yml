@@ -14,6 +14,7 @@ x-health: &health {interval: 5s, timeout: 30s, start_period: 15m}
 x-settings: &settings
   X509_CERT_DIR: /testbed/certificates  # those of the storages
   RUCIO_CFG_NSYNC_PUBLIC: ${NSYNC_PUBLIC:-true}  # the servers answer readers without an account
+  RUCIO_CFG_NSYNC_GUESTS: ${NSYNC_GUESTS:-true}  # and admit the users of other instances
   RUCIO_CFG_NSYNC_METRICS: 0.0.0.0:9440
   RUCIO_SERVER_TYPE: all
   RUCIO_WSGI_DAEMON_PROCESSES: 1  # each one takes seconds to import Rucio

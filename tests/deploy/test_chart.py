@@ -156,6 +156,7 @@ def test_arguments_for_the_node_reach_only_the_node() -> None:
         ({"jobs": {"one": {"args": "invite"}}}, "args"),
         (job("init", "--mirrors=all"), "set config.nsync.mirrors"),
         (job("join", "X", "--public"), "set config.nsync.public"),
+        (job("join", "X", "--guests"), "set config.nsync.guests"),
         (job("init", "--readers", "https://data.example.org"), "config.nsync.readers_listen"),
         (job("init", "--serve"), "the chart starts the node"),
         (job("init", rootSecret="nsync-keys"), "must not have the root key"),

@@ -196,7 +196,7 @@ class ProductionSite(Instance):
         listen = f"{LOOPBACK}:{self.planned.node_port}"
         where = ["--url", self.url, "--listen", listen, *([] if listen in self.url else ["--proxy"])]
         owned = ["--scope", f"{self.name}.", "--doi", f"10.5072/{self.name}"]
-        return [*where, "--rucio", self.rucio_url, "--public", *owned, "--yes"]
+        return [*where, "--rucio", self.rucio_url, "--public", "--guests", *owned, "--yes"]
 
     def found(self) -> None:
         self.install()

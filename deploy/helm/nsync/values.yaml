@@ -29,6 +29,7 @@ config:
     # For readers without an account, set config.nsync.public in the values of rucio-server. The node
     # gets it by serverConfigSecret, for 'nsync doctor'. Without that Secret, repeat it here:
     # public: true
+    # To admit the users of other instances, set config.nsync.guests in the values of rucio-server.
     # without a proxy that does TLS:
     # tls_cert: /opt/nsync/tls.pem
     # tls_key: /opt/nsync/tls.key

@@ -71,6 +71,12 @@ def _describes_site(command: Callable[..., Any]) -> Callable[..., Any]:
             help="Let people without an account search and list all PUBLIC data at your Rucio server. Default:"
             " unchanged. For a new instance the command asks; with --yes, it stays off.",
         ),
+        click.option(
+            "--guests/--no-guests",
+            default=None,
+            help="Let the users of all other members work at your Rucio server. Default: unchanged. For a new instance"
+            " the command asks; with --yes, it stays off.",
+        ),
         click.option("--readers-key", type=FILE, help="The key of --readers-certificate, in PEM and with mode 600."),
         click.option(
             "--readers-certificate",

@@ -121,16 +121,24 @@ def _line_end(text: str) -> str:
 
 
 def _with_value(lines: Sequence[str], section: str, name: str, value: str, line_end: str) -> list[str]:
-    """Gives an option of one line another value. One that [DEFAULT] sets gets a line of its
-    own."""
-    option, value = re.compile(rf"(\s*{name}\s*[=:][ \t]*)[^\r\n]*", re.IGNORECASE), value.replace("%", "%%")
-    changed, is_inside = list(lines), False
-    for number, line in enumerate(lines):
+    """Gives an option another value, also in place of its further lines. One that [DEFAULT] sets
+    gets a line of its own."""
+    option, escaped = re.compile(rf"(\s*{name}\s*[=:][ \t]*)[^\r\n]*", re.IGNORECASE), value.replace("%", "%%")
+    changed: list[str] = []
+    is_inside, option_indent = False, None
+    for line in lines:
+        if option_indent is not None and _has_content(line):
+            if len(_first_indent([line])) > len(option_indent):
+                continue  # it continues the old value
+            option_indent = None
         if line.lstrip().startswith("["):
             is_inside = line.lstrip().startswith(f"[{section}]")
-        elif is_inside and (match := option.match(line)):
-            changed[number] = match[1] + value + line[match.end() :]
-    return changed if changed != lines else _with_lines(lines, section, [f"{name} = {value}"], line_end)
+        if is_inside and (match := option.match(line)):
+            option_indent = _first_indent([line])
+            changed.append(match[1] + escaped + line[match.end() :])
+        else:
+            changed.append(line)
+    return changed if changed != lines else _with_lines(lines, section, [f"{name} = {escaped}"], line_end)
 
 
 def _with_lines(lines: Sequence[str], section: str, new: Sequence[str], line_end: str) -> list[str]:
@@ -147,11 +155,11 @@ def _with_lines(lines: Sequence[str], section: str, new: Sequence[str], line_end
 
 def _first_indent(lines: Sequence[str]) -> str:
     """Returns the indent of the first line that is neither blank nor a comment."""
-    for line in lines:
-        content = line.lstrip()
-        if content and not content.startswith(("#", ";")):
-            return line.removesuffix(content)
-    return ""
+    return next((line.removesuffix(line.lstrip()) for line in lines if _has_content(line)), "")
+
+
+def _has_content(line: str) -> bool:
+    return line.lstrip()[:1] not in ("", "#", ";")
 
 
 def as_text(sections: Mapping[str, Mapping[str, str]]) -> str:

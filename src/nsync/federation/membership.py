@@ -184,6 +184,7 @@ def _decide_options(site: InstanceSetup, known: KnownDocuments) -> None:
     """Asks the questions whose answers `site.install` writes into rucio.cfg."""
     site.decide_public(known)
     site.decide_mirrors(known)
+    site.decide_guests(known)
     site.decide_istape(known)
     site.advise_limit(known)
 

@@ -52,6 +52,8 @@ class SiteOptions(NamedTuple):
     directory: Optional[Path] = None
     public: Optional[bool] = None
     """Turns the routes for readers on or off. None leaves them as they are."""
+    guests: Optional[bool] = None
+    """Admits or refuses the users of other instances. None leaves that as it is."""
     mirrors: Optional[str] = None
     """The value for `[nsync] mirrors`. None leaves it as it is."""
     readers: ReadersOptions = ReadersOptions()
@@ -76,6 +78,7 @@ class DesiredSetup(NamedTuple):
     scopes: tuple[str, ...]
     dois: tuple[str, ...]
     public: Optional[bool]
+    guests: Optional[bool]
     mirrors: Optional[str]
     readers: Mapping[str, str]
     """The options for the port of a sidecar's readers, if they change."""
@@ -95,6 +98,8 @@ def desired_setup(known: KnownDocuments, given: SiteOptions, has_documents: bool
     instance. A given option wins. `has_documents` tells whether the database is in a federation.
     Raises ConfigError."""
     _check_readers(given.readers, given.rucio, given.public)
+    if given.guests and is_sidecar():
+        raise ConfigError("a sidecar has no Rucio server at which guests could work; leave out --guests")
     name = _instance_name(given)
     charter = known.charter() if len(known) else None
     _require_same_name(name, charter, has_documents)
@@ -130,6 +135,7 @@ def desired_setup(known: KnownDocuments, given: SiteOptions, has_documents: bool
         scopes=scopes,
         dois=given.dois,
         public=public,
+        guests=given.guests,
         mirrors=mirrors,
         readers=_readers_section(given.readers, listen),
         publish_max=PUBLISH_MAX if needs_limit else None,

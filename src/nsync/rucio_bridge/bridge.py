@@ -20,7 +20,7 @@ from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
-from nsync.rucio_bridge import comparer
+from nsync.rucio_bridge import comparer, stale
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, outbox, polling, triggers
 from nsync.rucio_bridge.comparer import Compared
@@ -29,6 +29,7 @@ from nsync.rucio_bridge.drift import repair
 from nsync.rucio_bridge.drift.compare import Comparison
 from nsync.rucio_bridge.drift.repair import Repair, RepairResult
 from nsync.rucio_bridge.grants.upkeep import GrantUpkeep
+from nsync.rucio_bridge.materialise import route_guard
 from nsync.rucio_bridge.operations import commands, hidden_dids, merging_twins
 from nsync.rucio_bridge.operations.commands import Accepted, Commands
 from nsync.rucio_bridge.publisher import Publisher
@@ -36,6 +37,8 @@ from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting.catching_up import BATCH as WAITED_BATCH
+from nsync.rucio_bridge.waiting.catching_up import RELEASED_MAX
 from nsync.rucio_bridge.waiting.retry_schedule import RetrySchedule
 from nsync.rucio_bridge.waiting.retrying import Retrying
 from nsync.rucio_bridge.worker import HOLD_MS_MAX, IDLE, Turn, Worker, WorkReport, count_ops
@@ -183,6 +186,29 @@ class Bridge:
         rows prevent it."""
         with self.database.writing() as tx:
             self.publisher.map_scopes(tx, scope_map)
+
+    # ---- Rucio's own public route
+
+    def review_route(self) -> route_guard.RouteReview:
+        """Searches for what the route lists against the will of this site. It takes no lock."""
+        with self.database.reading() as tx:
+            return route_guard.review(tx) if self.database.is_known(tx) else route_guard.RouteReview()
+
+    @lock_waits.hurried()
+    @retried
+    def guard_route(self, review: route_guard.RouteReview, now_ms: int) -> None:
+        """Does what a review has found, as far as the rows still call for it."""
+
+        def write(tx: RucioTransaction) -> None:
+            with triggers.not_captured(tx.connection):
+                with_rows = tx.rows.read(review.crossings)
+                guarded = route_guard.guard(tx, [link for link in review.crossings if link in with_rows], now_ms)
+            stale.mark_facts(tx, guarded)
+            # A held state is a field that is still to be written, and is then guarded again.
+            tx.catalogue.changes.add(sorted(review.harmless)[:RELEASED_MAX])
+            self._writer.write(tx, parked.Batch(WAITED_BATCH), now_ms)
+
+        self.publisher.merge(write, now_ms, [])
 
     # ---- documents
 

@@ -175,6 +175,7 @@ def _server_sections(instance: RucioInstance) -> Sections:
             "listen": f"{instance.listen_address}:{instance.node_port}",
             **({} if instance.in_containers else {"source_address": instance.source_address}),
             "public": "true",
+            "guests": "true",
             "derive_istape": "true",
             "replica_interval": "1",  # people watch a testbed, and its history is short
             "shared_scopes": ", ".join(instance.shared_scopes),

@@ -6,7 +6,7 @@ judged by all that it will change, whatever the site's policy has answered about
     Rucio's function        changes, beyond what its permission check names
     set_metadata(_bulk)     the columns of the children, with `recursive`
     delete_metadata         any DID: Rucio asks for no permission
-    *_opendata_did          any DID: Rucio 39 and 40 ask for none
+    *_opendata_did          any DID that the site's policy lets the account change
     add_replicas            the files that it creates, also for `attach_dids` and `add_did`
     attach_dids_to_dids     the members that it creates in an archive, and DIRAC's parents
     add_dids                DIRAC's parents

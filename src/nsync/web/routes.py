@@ -11,9 +11,19 @@ from rucio.common.exception import DatabaseException
 from rucio.web.rest.flaskapi.v1.common import response_headers
 from sqlalchemy.exc import SQLAlchemyError
 
-from nsync.web import did_paths, documents, granted_scopes, listing_cache, malformed, rucio_calls, storage_credentials
+from nsync.web import (
+    did_paths,
+    documents,
+    granted_scopes,
+    listing_cache,
+    malformed,
+    opendata_permission,
+    rucio_calls,
+    storage_credentials,
+)
 from nsync.web.guests import login, permission, request_filter
 from nsync.web.limits import turns
+from nsync.web.presence import Presence
 from nsync.web.public import routes as public
 from nsync.web.public import rucio_listing
 from nsync.web.query import views
@@ -41,6 +51,7 @@ def hook_into_rucio() -> None:
     release, so an error leaves none of them behind."""
     permission.guard(DEFAULT_VO)
     did_paths.tell_rucio()
+    opendata_permission.guard()
     granted_scopes.guard()
     documents.guard()
     storage_credentials.guard()
@@ -62,6 +73,7 @@ def blueprint() -> Blueprint:
     made.after_app_request(request_filter.leave)
     made.after_app_request(rucio_calls.with_status)
     made.after_app_request(rucio_listing.filter_answer)
+    made.after_app_request(Presence().after_request)
     made.teardown_app_request(turns.end)
     made.after_request(_rucio_headers)
     made.register_error_handler(SQLAlchemyError, request_filter.failure)

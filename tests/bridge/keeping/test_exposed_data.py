@@ -6,7 +6,7 @@ import pytest
 
 from nsync.core.namespace.keys import Did
 from nsync.curation import exposed_data
-from nsync.monitoring.checks import installation
+from nsync.instance import rucio_server
 from nsync.store.inheritance import Inheritance
 from tests.support.bridge.curating import status
 from tests.support.bridge.foreign_links import audit, collection, container, files, make_public, suspend
@@ -100,7 +100,7 @@ def test_data_that_the_home_had_shared_by_itself_are_not_named(federation):
 def test_a_server_without_nsync_is_told_what_rucio_lists(either, monkeypatch):
     atlas, cms, belle2 = either
     options = {"endpoints": [], "endpoints_add": [], "endpoints_remove": []}
-    monkeypatch.setattr(installation, "_api", options.get)
+    monkeypatch.setattr(rucio_server, "endpoints", options.get)
     collection(atlas, WORK, files(atlas, "atlas.private", "secret"))
     settle(either)
     make_public(cms, container(cms, MIX, [WORK]))
@@ -109,10 +109,12 @@ def test_a_server_without_nsync_is_told_what_rucio_lists(either, monkeypatch):
         search(at)
         (problem,) = problems(at, "listed-by-rucio")
         assert "atlas:work in cms:mix" in problem.text
-    for option, value in (("endpoints_add", "nsync"), ("endpoints_remove", "opendata_public")):
-        options[option] = [value]
-        assert problems(atlas, "listed-by-rucio") == []
-        options[option] = []
+    options["endpoints_remove"] = ["opendata_public"]
+    assert problems(atlas, "listed-by-rucio") == []
+    options["endpoints_remove"] = []
+    with belle2.bridge.database.writing() as tx:
+        rucio_server.note_seen(tx.connection, belle2.now_ms)
+    assert problems(belle2, "listed-by-rucio") == []
     suspend(cms, MIX)
     settle(either)
     assert problems(atlas, "listed-by-rucio") == []

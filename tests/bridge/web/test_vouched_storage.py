@@ -17,6 +17,7 @@ from rucio.rse import rsemanager
 
 from nsync.client.download import account as account_sources
 from nsync.core.namespace.keys import Did, Rse
+from nsync.instance import rucio_server
 from nsync.instance.checks import Subject
 from nsync.monitoring.checks.table import CHECKS
 from nsync.preservation.verify import local_copies
@@ -216,4 +217,6 @@ def test_doctor_says_what_a_server_without_nsync_lets_through(instances, monkeyp
     assert "ATLAS_DISK" in tokens
     assert "atlas.shared" in grants
     assert found() == [grants]
-    assert found(eos_proxy_path="/proxy", endpoints_add="archives, nsync") == []
+    with cms.bridge.database.writing() as tx:
+        rucio_server.note_seen(tx.connection, 0)
+    assert found(eos_proxy_path="/proxy") == []

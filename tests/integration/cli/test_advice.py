@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.postgres, pytest.mark.timeout(600)]
 
 WITHOUT_A_COMMAND = {
     *("unsuitable-database", "clone", "public-differs", "corrected-log", "listed-by-rucio", "misnamed-rse"),
-    *("closed-rse", "token-rse", "no-istape", "unlisted-rse", "erased", "anybody-publishes", "rucio-release"),
+    *("closed-rse", "token-rse", "no-istape", "unlisted-rse", "erased", "held-record", "rucio-release"),
     *("unshared-metadata", "absent-scope", "pooler", "open-redirect", "peer-stalled", "unknown-state"),
     "unguarded-server",
     "overlapping-rse",

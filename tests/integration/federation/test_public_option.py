@@ -70,13 +70,15 @@ def test_only_the_flags_change_it(ska: NewMember) -> None:
 
 @pytest.mark.long
 def test_a_new_instance_is_asked_at_a_terminal(ska: NewMember) -> None:
-    assert "without an account" in answering(ska, "y\ny\ny\n", at_terminal=True)
+    assert "without an account" in answering(ska, "y\ny\ny\ny\n", at_terminal=True)
+    assert option(ska, "guests") == "true"
     assert option(ska) == "true"
     assert option(ska, "mirrors") == "all"
 
 
 def test_answers_from_a_pipe_never_turn_it_on(ska: NewMember) -> None:
     assert answering(ska, "y\ny\n", at_terminal=False).count("[y/N]") == 1
+    assert option(ska, "guests") is None
     assert option(ska) is None
     assert option(ska, "mirrors") is None
 
@@ -89,6 +91,7 @@ class Answers(BaseHTTPRequestHandler):
         self.send_response(200 if me else 403)
         if not me:
             self.send_header("ExceptionClass", "AccessDenied")
+        self.send_header("Nsync-Guests", getattr(self.server, "guests", "true"))
         self.end_headers()
         self.wfile.write(json.dumps({"instances": [{"name": me, "rucio": None, "me": True}]}).encode())
 
@@ -97,8 +100,6 @@ class Answers(BaseHTTPRequestHandler):
 
 
 def test_doctor_asks_the_server_whether_guests_can_work_there(ska: NewMember) -> None:
-    """The rucio.cfg here has no [api], as that of a node's pod."""
-
     def problem() -> str:
         findings = json.loads(nodes.run(["nsync", "doctor", "--json"], ska.environment()).stdout)
         return next(one["problem"] or "" for one in findings if one["check"] == "users of other instances")
@@ -109,6 +110,8 @@ def test_doctor_asks_the_server_whether_guests_can_work_there(ska: NewMember) ->
             ska.says("init", *ska.described, "--rucio", f"http://{LOOPBACK}:{server.server_port}")
             server.me = "ska"
             assert problem() == ""
+            server.guests = "false"
+            assert "nsync init --guests" in problem()
             server.me = None
             assert "endpoints_add = nsync" in problem()
         finally:

@@ -230,11 +230,8 @@ def test_two_releases_federate(release: str, with_dependencies: bool) -> None:
         assert said["rucio"]["release"] == release
         assert ("no record ids" in (said["rucio"]["problem"] or "")) == release.startswith("38.")
         assert [name for name, one in said.items() if one["problem"] and not one["is_note"]] == []
-        fixed_by = {"38.5.5": "38.6.3", "38.6.1": "38.6.3", "39.4.2": "41.5.0", "40.4.2": "41.5.0"}.get(release)
-        for told in (said["who may publish"]["problem"] or "", cms.instance.log("join").read_text()):
-            assert f"Rucio {fixed_by} fixes this" in told if fixed_by else "any account" not in told
         if with_dependencies:
-            _try_what_the_warning_says(cms, is_allowed=fixed_by is not None)
+            _try_to_publish_as_a_user(cms)
             _upload_as_guests(atlas, cms)
 
 
@@ -263,11 +260,11 @@ def test_the_newest_rucio_federates() -> None:
     test_two_releases_federate(rucio_releases.newest(), with_dependencies=True)
 
 
-def _try_what_the_warning_says(cms: Member, is_allowed: bool) -> None:
+def _try_to_publish_as_a_user(cms: Member) -> None:
     did = f"{cms.scope}:private"
     cms.run(cms.user(), stock.RUCIO, "did", "add", "--type", "dataset", did)
     cms.run(cms.user("alice"), stock.RUCIO, "opendata", "did", "add", did, codes=(0, 1, 2))
-    assert bool(cms.sql("SELECT name FROM dids_opendata WHERE name = 'private'")) == is_allowed
+    assert cms.sql("SELECT name FROM dids_opendata WHERE name = 'private'") == []
 
 
 def _upload_as_guests(atlas: Member, cms: Member) -> None:

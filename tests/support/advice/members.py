@@ -35,7 +35,7 @@ class Member(NewMember):
         self.rucio_port = free_ports(1)[0]
         self.rucio_url = f"http://{LOOPBACK}:{self.rucio_port}"
         self.node = self._server = None
-        self.configure(replica_interval="0", gossip_interval="1")
+        self.configure(replica_interval="0", gossip_interval="1", guests="true")
         self.configure("cache", url=str(self.home / "no-cache"))
         self.configure("api", endpoints_add="nsync")
         self.edit("DELETE FROM rse_attr_map WHERE key = 'OpenData'")  # of DISK, which has no bytes

@@ -27,7 +27,7 @@
 {{- end }}
 
 {{- /* 'init' and 'join' write these flags into rucio.cfg, where the node of a chart never finds them. */}}
-{{- $optionOfFlag := dict "--mirrors" "mirrors" "--public" "public" "--no-public" "public" "--listen" "listen" "--name" "instance" "--dir" "key" }}
+{{- $optionOfFlag := dict "--mirrors" "mirrors" "--public" "public" "--no-public" "public" "--guests" "guests" "--no-guests" "guests" "--listen" "listen" "--name" "instance" "--dir" "key" }}
 
 {{- range $name, $job := .Values.jobs }}
 {{- if $job }}

@@ -13,9 +13,8 @@ from nsync.curation import exposed_data
 from nsync.curation.exposed_data import ExposedData
 from nsync.errors import ConfigError, some_of
 from nsync.federation.other_branches import OtherBranch, other_branches
-from nsync.instance import config
+from nsync.instance import config, rucio_server
 from nsync.instance.checks import Fault, Needs, Subject
-from nsync.monitoring.checks import installation
 from nsync.net import DIRECT
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import scope_names
@@ -200,11 +199,11 @@ def _leak_fault(leak: Leak) -> Fault:
 def listed_by_rucio(subject: Subject) -> Iterator[Fault]:
     """Finds data that are not public, and that Rucio's own public route lists (R5.9)."""
     cases = subject.cached(_exposed_data).listed
-    if cases and installation.has_unfiltered_listing():
+    if cases and rucio_server.has_unfiltered_route(subject.connection, subject.now_ms):
         named = some_of([f"{case.did} in {case.collection}" for case in cases])
         yield Fault(
             f"Rucio's /opendata/public lists data that their home has not made public, with all their files: {named}."
-            " Set '[api] endpoints_add = nsync' here and for Rucio's servers, and restart them"
+            f" {rucio_server.HOW_TO_LOAD}"
         )
 
 

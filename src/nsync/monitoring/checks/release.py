@@ -29,12 +29,6 @@ def mixed_releases(_: Subject) -> Iterator[Fault]:
         yield Fault(text)
 
 
-def anybody_publishes(_: Subject) -> Iterator[Fault]:
-    """Finds that this Rucio asks for no permission when open data are changed."""
-    if text := release.anybody_publishes():
-        yield Fault(text)
-
-
 def installed_release(subject: Subject) -> Iterator[Fault]:
     """Finds what this release of Rucio cannot do, and what an upgrade of it would change."""
     name = f"release {release.installed()}"

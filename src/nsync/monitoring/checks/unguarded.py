@@ -1,4 +1,4 @@
-"""Finds what Rucio's server lets through if it does not load nsync (R9.6, R9.7)."""
+"""Finds what Rucio's server lets through if it does not load nsync (R9.4, R9.6, R9.7)."""
 
 from __future__ import annotations
 
@@ -8,20 +8,33 @@ from pathlib import Path
 from sqlalchemy.orm import Session
 
 from nsync.errors import some_of
-from nsync.instance import config
+from nsync.instance import config, rucio_server
 from nsync.instance.checks import Fault, Subject
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.vouching import is_vouched_for
+from nsync.rucio_bridge.waiting import waiting_states
 
-_LOAD = "Set '[api] endpoints_add = nsync' here and for Rucio's servers, and restart them"
+_LOAD = rucio_server.HOW_TO_LOAD
+
+
+def held_records(subject: Subject) -> Iterator[Fault]:
+    """Finds the records of other members that are not PUBLIC here, for want of a filter."""
+    if held := waiting_states.held(subject.connection):
+        named = some_of(sorted(map(str, held)))
+        yield Fault(
+            f"Rucio's public route would list data that you have not published through {named}; 'nsync explain DID'"
+            f" names them. {_LOAD}",
+            things=len(held),
+        )
 
 
 def without_nsync(subject: Subject) -> Iterator[Fault]:
-    """Judges by this rucio.cfg. `no-guests` asks the server itself."""
-    endpoints = ",".join(config.rucio_option("api", option) or "" for option in ("endpoints", "endpoints_add"))
-    if "nsync" in map(str.strip, endpoints.split(",")):
+    """Finds what anybody can do while no server is known to load nsync."""
+    if rucio_server.is_guarded(subject.connection, subject.now_ms):
         return
+    if release.lets_anybody_publish():
+        yield Fault(f"Rucio {release.installed()} lets any account make any closed dataset PUBLIC. {_LOAD}")
     me = subject.settings.me
     tx = RucioTransaction(Session(bind=subject.connection), subject.settings.charter, me)
     rses = [rse for rse in tx.rows.all_rses() if not rse.deleted]

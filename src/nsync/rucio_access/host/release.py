@@ -34,9 +34,6 @@ from nsync.errors import ConfigError
 TESTED = ("38.6.4", "39.4.2", "40.4.2", "41.5.1")
 """The releases with which the tests run, one of each line."""
 
-_ASKS_PERMISSION_SINCE = ("38.6.3", "41.5.0")
-"""The releases that first ask who may change open data. The lines 39 and 40 have none."""
-
 _SERVER, _CLIENT = "rucio", "rucio-clients"
 
 
@@ -109,21 +106,13 @@ def pins() -> list[str]:
     return [f"{name}=={release}" for name in ((_SERVER, _CLIENT) if _SERVER in releases else releases)]
 
 
-def anybody_publishes() -> Optional[str]:
-    """Says that this Rucio lets any account make data PUBLIC, and which release fixes it; None if
-    it asks for a permission. It reads the code, so a site's own patch counts too."""
+def lets_anybody_publish() -> bool:
+    """Tells whether this Rucio asks for no permission when open data are changed. It reads the
+    code, so a site's own patch counts too."""
     package = find_spec("rucio")
     assert package is not None and package.origin is not None, "Rucio is installed"
     gateway = Path(package.origin).parent / "gateway" / "opendata.py"
-    if not gateway.exists() or "has_permission" in gateway.read_text(encoding="utf-8"):
-        return None
-    fixed = next(
-        (release for release in _ASKS_PERMISSION_SINCE if _numbers(release) > _numbers(installed())), TESTED[-1]
-    )
-    return (
-        f"Rucio {installed()} lets any account make any closed dataset PUBLIC, also a private one of somebody else,"
-        f" and nsync then shares it with all members for ever; Rucio {fixed} fixes this"
-    )
+    return gateway.exists() and "has_permission" not in gateway.read_text(encoding="utf-8")
 
 
 # ---- tables

@@ -99,6 +99,8 @@ class Attempt:
         self.to_read_again: set[Fact] = set()
         """The drafts here that others have made open data, the suspensions that were never
         captured, and the own replicas that have changed while their files were not shown."""
+        self.made_public: set[Did] = set()
+        """The DIDs whose rows this try has made PUBLIC."""
         self._added: dict[Fact, DidEntry] = {}
         """The rows of up to PART_FACTS DIDs that this try has added, and that are still to be
         closed or to become open data. They need not be read."""
@@ -460,6 +462,7 @@ class Attempt:
             shown = {did: entry for did, entry in self.changed.later(part, rows).items() if isinstance(entry, DidEntry)}
             self.parking.refuse(self.checks.taken_names(shown, fields.DOI))
             waiting_states.postpone(self.tx, shown, rows)
+            self.made_public.update(waiting_states.becoming_public_among(shown, rows))
             # A record id that a local DID has delays only that id, and parks nothing (R7.6).
             for did, reason in self.checks.taken_names(shown, fields.RECORD).items():
                 self.changed.note_record_id(did, reason.text)

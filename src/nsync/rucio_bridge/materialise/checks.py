@@ -34,7 +34,7 @@ from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, rse_name
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import twins
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting import exposure, parked
 from nsync.store import schema
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.watch import BY_KEY
@@ -83,8 +83,10 @@ class EntryChecks:
             fields.RSE: self._rse_reason,
             fields.REPLICA: lambda fact, entry: _path_reason(entry.path),
         }
-        reasons = {}
-        if kind in checks:
+        reasons: dict[Fact, Reason] = {}
+        if kind == fields.ATTACHMENT:
+            reasons.update(exposure.still_refused(self._tx, desired).items())
+        elif kind in checks:
             check = checks[kind]
             for fact, entry in desired.items():
                 reason = check(fact, entry)

@@ -26,7 +26,7 @@ from nsync.rucio_access.failures import RowsInUse, UnpublishedChanges
 from nsync.rucio_bridge import stale
 from nsync.rucio_bridge.changed_fields import ChangedFields, RowTarget
 from nsync.rucio_bridge.completeness import grantee_removals
-from nsync.rucio_bridge.materialise import private_content, row_locks
+from nsync.rucio_bridge.materialise import private_content, route_guard, row_locks
 from nsync.rucio_bridge.materialise.attempt import Attempt, DoesNotFit
 from nsync.rucio_bridge.materialise.checks import EntryChecks
 from nsync.rucio_bridge.materialise.joining import IsLocked
@@ -105,6 +105,8 @@ class Materialise:
         if not self.is_captured:
             outdated.add_replayed(self.tx)
         self._follow_up(last_attempt, to_read_again)
+        if guarded := route_guard.after_writing(self.tx, last_attempt.made_public, now_ms):
+            stale.mark_facts(self.tx, guarded)
         self.catalogue.changes.clear()  # last, since the follow-up reads them
         return self.parking.is_whole
 

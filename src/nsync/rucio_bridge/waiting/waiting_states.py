@@ -4,13 +4,16 @@ Such a state is not written into Rucio. It is noted in `nsync_unwritten`, like t
 parked DID. A DID that is no open data here yet also waits with its document, DOI and record id,
 unless it comes back in the own log. Then it waits as SUSPENDED, since its rows must be whole if a
 withdrawal follows (R4.5).
+
+A state that is *held* for Rucio's public route (`materialise.route_guard`) is noted in the same
+way, with a reason of its own.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from sqlalchemy import Connection, func, select, update
+from sqlalchemy import Connection, delete, func, select, update
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import codec, fields
@@ -29,12 +32,13 @@ _OF_OPEN_DATA = (fields.OPENDATA, fields.DOI, fields.RECORD, fields.OPENDATA_MET
 _ROW = schema.unwritten.c
 _WAITS = (_ROW.field == fields.OPENDATA) & _ROW.reason.is_not(None)
 """The condition for a postponed state. No other row of this field has a reason."""
+_FOR_LOGS, _IS_HELD = _WAITS & (_ROW.reason == REASON), _WAITS & (_ROW.reason != REASON)
 
 
 def postpone(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[Fact, Entry]) -> None:
     """Changes the `targets` that must not become PUBLIC yet, so that their state stays. Notes their
     fields as unwritten, and their scopes in the backlog."""
-    becoming_public = _becoming_public(targets, rows)
+    becoming_public = becoming_public_among(targets, rows)
     if not becoming_public:
         return
     lagging_scopes = tx.backlog.blocked_scopes(tx.catalogue, (did.scope for did in becoming_public))
@@ -55,7 +59,7 @@ def postpone(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[
     backlog.save(tx.connection, tx.backlog)
 
 
-def _becoming_public(targets: Mapping[Fact, DidEntry], rows: Mapping[Fact, Entry]) -> dict[Did, DidEntry]:
+def becoming_public_among(targets: Mapping[Fact, DidEntry], rows: Mapping[Fact, Entry]) -> dict[Did, DidEntry]:
     """Returns the rows that are not PUBLIC, and whose targets are."""
     becoming_public = {}
     for did, target in targets.items():
@@ -100,12 +104,30 @@ def release(connection: Connection, scope: str, most: int) -> list[Did]:
     """Ends the wait of some DIDs of a scope, and returns them. Their fields stay noted until the
     caller has written or parked their rows."""
     prefix = bytes([0x93, fields.DID]) + codec.pack(scope)  # a key is msgpack's array (kind, scope, name)
-    query = select(_ROW.id, _ROW.key, _ROW.whole).where(_WAITS, _ROW.key > prefix, _ROW.key < prefix + b"\xff")
+    query = select(_ROW.id, _ROW.key, _ROW.whole).where(_FOR_LOGS, _ROW.key > prefix, _ROW.key < prefix + b"\xff")
     rows = connection.execute(query.limit(most)).all()
     connection.execute(update(schema.unwritten).where(_ROW.id.in_([row.id for row in rows])).values(reason=None))
     return [Did(*key_in(row)[1:]) for row in rows]
 
 
 def count(connection: Connection) -> int:
-    """Returns how many states wait."""
-    return connection.execute(select(func.count()).select_from(schema.unwritten).where(_WAITS)).scalar_one()
+    """Returns how many states wait for logs."""
+    return connection.execute(select(func.count()).select_from(schema.unwritten).where(_FOR_LOGS)).scalar_one()
+
+
+# ---- states that are held for Rucio's public route
+
+
+def hold(connection: Connection, reasons: Mapping[Did, str]) -> None:
+    """Notes that these rows are SUSPENDED in place of PUBLIC."""
+    for some in chunks(sorted(map(key_column, reasons))):
+        is_state = is_among(connection, _ROW.key, some) & (_ROW.field == fields.OPENDATA)
+        connection.execute(delete(schema.unwritten).where(is_state))
+    rows = [(*key_columns(did), fields.OPENDATA, reason) for did, reason in reasons.items()]
+    bulk_insert(connection, schema.unwritten.name, ("key", "whole", "field", "reason"), rows)
+
+
+def held(connection: Connection) -> dict[Did, str]:
+    """Returns the DIDs whose state is held, with the reasons."""
+    rows = connection.execute(select(_ROW.key, _ROW.whole, _ROW.reason).where(_IS_HELD))
+    return {Did(*key_in(row)[1:]): row.reason for row in rows}

@@ -19,7 +19,7 @@ from datetime import datetime, timezone
 from hashlib import blake2b
 from typing import NamedTuple, Optional
 
-from rucio.common.exception import CannotAuthenticate, Duplicate
+from rucio.common.exception import AccessDenied, CannotAuthenticate, Duplicate
 from rucio.common.types import InternalAccount
 from rucio.core.account import add_account, add_account_attribute
 from rucio.db.sqla import models
@@ -32,6 +32,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError, NotAuthorised
+from nsync.instance import rucio_server
 from nsync.rucio_access.host.engine import server_engine
 from nsync.store import documents, migrations, token_key
 from nsync.store.sql import lock_waits, named_values
@@ -107,13 +108,19 @@ def admit(token: str) -> tuple[Guest, str]:
     """Checks a token from another instance, and makes the user's account if it is missing.
 
     Returns the user, and the token by which Rucio knows this user. Raises NotAuthorised; its text
-    is for the log only. Raises OverLimit if she or her instance sends too many requests.
-    ConfigError and the errors of the database say nothing about the token.
+    is for the log only. Raises AccessDenied if this instance admits no guests, and OverLimit if
+    she or her instance sends too many requests. ConfigError and the errors of the database say
+    nothing about the token.
     """
     turns.check(tokens.claimed(token))
     with reading() as session:
         here = host(session.connection())
         visitor = tokens.check(here.charter, here.me, token)
+        if not rucio_server.admits_guests(session.connection()):
+            raise AccessDenied(
+                f"{here.me.name} admits no users of other instances; its operator allows that with 'nsync init"
+                " --guests'. Your own instance has its shared data too"
+            )
         if visitor.name in banned(session.connection()):
             raise NotAuthorised(f"{visitor.name} is banned ('nsync guest unban' lifts the ban)")
         account = InternalAccount(account_of(visitor.instance.name))

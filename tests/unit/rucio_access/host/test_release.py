@@ -62,15 +62,6 @@ def test_a_release_without_open_data_is_refused(old: str, command: str, tmp_path
 
 
 @pytest.mark.installation
-@pytest.mark.parametrize(
-    ("installed", "fixed"), [("38.6.2", "38.6.3"), ("38.6.3", None), ("41.4.0", "41.5.0"), ("41.5.0", None)]
-)
-def test_the_release_is_named_that_asks_who_may_publish(installed: str, fixed: Optional[str], tmp_path: Path) -> None:
-    said = nsync(tmp_path, rucio_releases.installed(installed), "doctor").stdout
-    assert f"Rucio {fixed} fixes this" in said if fixed else "ok      who may publish" in said
-
-
-@pytest.mark.installation
 @pytest.mark.parametrize("installed", release.TESTED[:-1])
 def test_the_commands_in_messages_exist_in_each_release(installed: str) -> None:
     program = """
