@@ -614,7 +614,8 @@ components:
       schema: {type: string}
       description: |
         A JSON object with an object for each instance: `age_s` says how many seconds old its data
-        are, and `problem` why it has not answered.
+        are, and `problem` why it has not answered. With a problem, `timed_out` says whether it was
+        too slow for this query.
   responses:
     error:
       description: An error of Rucio.

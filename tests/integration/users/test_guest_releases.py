@@ -15,13 +15,13 @@ from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment
 from nsync.testbed.layout import Layout
 from tests.support.plugins.repetitions import sampled
-from tests.support.testbeds import NSYNC, operate, rucio, run, running, succeed
+from tests.support.testbeds import NSYNC, open_directory, operate, rucio, run, running, succeed
 from tests.support.web.guest_commands import add_guest_rse, log_in
 from tests.support.web.recording_storage import WebDav, webdav
 from tests.support.web.released_server import RSE, SCOPE, await_server, of_release, server
 from tests.support.web.uploaded_records import planted
 
-pytestmark = [pytest.mark.servers, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(600)]
 
 DATASET = f"{SCOPE}:data"
 
@@ -33,10 +33,10 @@ def storage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebDav]:
 
 
 @pytest.fixture(scope="module")
-def bed(tmp_path_factory: pytest.TempPathFactory, storage: WebDav) -> Iterator[Layout]:
+def bed(storage: WebDav) -> Iterator[Layout]:
     """Provides a testbed without servers, where alice of cms can store files at atlas."""
-    directory = tmp_path_factory.mktemp("releases")
-    with running(layout.plan(directory, 2).sharing({"atlas": (SCOPE,)})) as made:
+    shares = {"atlas": (SCOPE,)}
+    with open_directory() as directory, running(layout.plan(directory, 2, "postgresql").sharing(shares)) as made:
         atlas, cms = made.instances
         rucio(atlas, "scope", "add", SCOPE, "--account", "root")
         rucio(atlas, "did", "add", "--type", "dataset", DATASET)
@@ -92,3 +92,17 @@ def test_the_newer_side_refuses_a_doubtful_upload(bed: Layout, storage: WebDav, 
         assert (refused.returncode, cause in refused.stderr, storage.requests) == (1, True, [])
         rucio(atlas, "did", "metadata", "set", did, "--key", "lifetime", "--value", "none")
         succeed(client, *command, "--skip")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("released", ["client", "atlas", "neither"])
+def test_a_record_with_a_taken_name_gets_advice_that_fits(bed: Layout, tmp_path: Path, released: str) -> None:
+    atlas, name = bed.instance("atlas"), f"paper-{released}"
+    client = of_release(client_environment(atlas), released == "client")
+    with server(atlas, released == "atlas"):
+        rucio(atlas, "account", "limit", "set", "root", "--rse", RSE, "--bytes", "1000")
+        rucio(atlas, "did", "add", "--type", "dataset", f"{SCOPE}:{name}--a")
+        folder = planted(tmp_path / "data", {"a": "a"})
+        refused = run(client, *NSYNC, "upload", "--rse", RSE, "--record", f"{SCOPE}:{name}", str(folder))
+    assert refused.returncode == 1
+    assert "container; a file never changes, so give this version of the record another name" in refused.stderr

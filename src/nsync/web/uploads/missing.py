@@ -10,7 +10,7 @@ from rucio.common.exception import DataIdentifierAlreadyExists, UnsupportedOpera
 from rucio.db.sqla.constants import OBSOLETE, DIDAvailability, DIDType, ReplicaState
 from sqlalchemy.orm import Session
 
-from nsync.peer_texts import RENAME_YOUR_FILE
+from nsync.peer_texts import RENAME_THE_VERSION, RENAME_YOUR_FILE
 from nsync.rucio_access.tables.lookup import Names, look_up
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.web.uploads import rse_errors
@@ -55,7 +55,7 @@ def find(session: Session, upload: Upload) -> Missing:
 
     for name, row in existing.items():
         did = ":".join(name)
-        _refuse_other(did, row, files[name])
+        _refuse_other(did, row, files[name], is_of_record=upload.record is not None)
         if name in replicas:
             _refuse_in_transit(did, replicas[name], upload.rse)
         if row.availability == DIDAvailability.LOST.value and name not in attached:
@@ -106,7 +106,7 @@ def differs(row: Any, file: Mapping[str, Any], is_read: bool = True) -> bool:
     return False
 
 
-def _refuse_other(did: str, row: Any, file: Mapping[str, Any]) -> None:
+def _refuse_other(did: str, row: Any, file: Mapping[str, Any], is_of_record: bool) -> None:
     if row.did_type != DIDType.FILE.value:
         why = "is the name of a dataset or container"
     elif differs(row, file, is_read="md5" in file):
@@ -115,4 +115,6 @@ def _refuse_other(did: str, row: Any, file: Mapping[str, Any]) -> None:
         why = "exists without a checksum, so it cannot be compared"
     else:
         return
+    if is_of_record:  # the name of its file follows from the dataset
+        raise DataIdentifierAlreadyExists(f"{did} {why}; {RENAME_THE_VERSION}")
     raise DataIdentifierAlreadyExists(f"{did} {why}{RENAME_YOUR_FILE} or its folder another name")
