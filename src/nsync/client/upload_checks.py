@@ -30,7 +30,7 @@ from nsync.records.doubts import (
 )
 
 _SKIP = "To upload the rest without these files, add --skip"
-_SKIP_STORED = "To take these files out of the draft, run the command with --rse, its folder, and --skip --replace"
+_SKIP_STORED = "To take these files out of the draft, repeat the whole command of its upload, with --skip --replace"
 _INCLUDE = "If you have read a file and anybody may have it, name it with --include PATH"
 """Names no file, since the advice of a refusal must be safe to paste."""
 
@@ -47,7 +47,7 @@ class UploadChecks:
     """Collects the doubts about one upload, until `refuse` raises them."""
 
     def __init__(self, did: str) -> None:
-        self._did, self._advice = did, _SKIP
+        self._did, self._advice = did, [_SKIP]
         self._doubts: list[Doubt] = []
         self._unfit: Mapping[str, str] = {}
         self.postponed: list[Doubt] = []
@@ -101,6 +101,8 @@ class UploadChecks:
             for entry in {**dict(map(_as_skipped, left_out.values())), **found.unfit}.items():
                 on_skipped(*entry)
         files = [file for file in found.files if file.name not in left_out]
+        if not files:  # --skip would leave nothing
+            self._advice = []
         with self.first():
             _refuse_unfit(files)
         return files
@@ -109,7 +111,7 @@ class UploadChecks:
         """Notes the doubts about the files of a draft, of which only the names are at hand."""
         files = [FileToUpload(name, "", 0, 0, name) for name in true_names]
         self.judge(Publication(files=[_facts(file) for file in files if doubt_about_file(file, choice)]))
-        self._advice = _SKIP_STORED
+        self._advice = [_SKIP_STORED]
 
     @contextmanager
     def first(self) -> Iterator[None]:
@@ -129,7 +131,7 @@ class UploadChecks:
             paths = [f"{path!r} ({kind})" for path, kind in self._unfit.items()]
             sentences.insert(0, f"Rucio cannot store {some_of(paths, LISTED_MAX)}")
         if sentences:
-            advice = [self._advice] if are_files or self._unfit else []
+            advice = self._advice if are_files or self._unfit else []
             raise Doubted(refusal(self._did, sentences, [*advice, _INCLUDE] if are_files else advice), found)
 
 

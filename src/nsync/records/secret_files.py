@@ -52,9 +52,9 @@ class _Content(NamedTuple):
 _BEGIN = r"-----BEGIN [A-Z0-9 ]*PRIVATE KEY( BLOCK)?-----"
 _LOGIN = (
     r"(?im)^[ \t]*(export )?[\w.-]*(password|passwd|secret|token|(api|access|secret)_?key)"
-    r"[ \t]*[=:][ \t]*[\"']?[^\s\"'$<{/]|://[^\s/:@]+:[^\s/@$<{][^\s/@]*@"
+    r"[ \t]*[=:][ \t]*[\"']?(?!(true|false|yes|no|none)\b)[^\s\"'$<{/]|://[^\s/:@]+:[^\s/@$<{][^\s/@]*@"
 )
-"""Matches a password in an option or a URL, but no variable, placeholder or path in its place."""
+"""Matches a password in an option or a URL, but no switch, variable, placeholder or path."""
 _CONTENTS = (
     # A key on lines of its own or within a string, but no code that only names the header.
     _Content("private key", rf"(?m)^[ \t]*{_BEGIN}|{_BEGIN}(\s|\\[nr])+[A-Za-z0-9+/]{{20}}", word="PRIVATE KEY"),

@@ -32,6 +32,7 @@ def test_similar_names_are_no_secrets(name):
         ("rucio.cfg", b"[client]\nauth_type = oidc\npassword =\nauth_token_file_path = /tmp/t\n", None),
         ("prod.env", b"export API_KEY='made-up'\n", "credentials"),
         ("setup.env", b"export ROOTSYS=/opt/root\nTOKEN=$OTHER\n", None),
+        ("job.cfg", b"use_token = True\n", None),
         ("bearer", b"eyJhbGciOiJ9.eyJzdWIiOiJ9.c2ln\n", "token"),
         ("config.json", b'{"auths": {"registry": {}}}', "credentials"),
         ("chunk", bytes(range(256)), None),
