@@ -159,6 +159,21 @@ def test_a_peer_and_readers_get_what_is_imported_and_nothing_needs_attention(atl
 
 
 @pytest.mark.long
+def test_a_doubtful_value_waits_for_the_command_that_status_prints(atlas, cms, node):
+    with atlas.engine.begin() as connection:
+        connection.exec_driver_sql(
+            "UPDATE dids SET campaign = 'ann@example.org', project = 'p' WHERE name = 'record-1'"
+        )
+    wait_until(lambda: cms.query("SELECT 1 FROM dids WHERE project = 'p' AND campaign IS NULL"), atlas.said)
+    assert "ann@" not in get(f"{atlas.readers}/nsync/public/record?scope=atlas.open&name=record-1")[1]
+    said = nodes.run(["nsync", "status"], atlas.environment()).stdout
+    assert "nsync bridge allow --metadata campaign" in " ".join(said.split())
+    assert "ann@" not in said + node.said()
+    atlas.says("bridge", "allow", "--metadata", "campaign", "--yes")
+    wait_until(lambda: cms.query("SELECT 1 FROM dids WHERE campaign = 'ann@example.org'"), atlas.said)
+
+
+@pytest.mark.long
 def test_no_queue_of_rucio_keeps_a_row(atlas, cms):
     cms.add_scope("cms.open")
     for _ in cycle(cms, "cms.open", 1):

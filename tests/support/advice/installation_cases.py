@@ -9,12 +9,14 @@ from rucio.common.types import InternalScope
 from rucio.core import did as core_did
 from sqlalchemy import text
 
+from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import triggers
 from nsync.store import migrations
 from nsync.testbed.layout import free_ports
 from nsync.transport.http import tls
 from tests.support.advice.bed import cures
 from tests.support.bridge import storage, subscriptions
+from tests.support.bridge.curating import set_meta
 from tests.support.nodes import LOOPBACK
 from tests.support.scenarios.daemons import FTS, judge_cleaner
 from tests.support.stores.database import set_back_to_0012
@@ -188,6 +190,15 @@ def pattern_that_has_left_the_option(bed):
     bed.published()
     bed.atlas.restart(private_metadata=None)
     bed.advice(bed.atlas, "still-private").paste("nsync bridge allow --metadata")
+
+
+@cures("doubtful", "missed-key", is_slow=True)
+def doubtful_value_and_slip(bed):
+    data = bed.published()
+    set_meta(bed.atlas, Did(data.scope, data.name), {"campaign": "ann@example.org", "project": "muons"})
+    bed.advice(bed.atlas, "doubtful").paste("nsync bridge allow --metadata")
+    bed.atlas.restart(private_metadata="Project")
+    bed.advice(bed.atlas, "missed-key").paste("nsync bridge allow --metadata")
 
 
 @cures("wrong-option", "key-file", is_slow=True)

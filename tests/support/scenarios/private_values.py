@@ -242,6 +242,39 @@ class History:
         }
 
 
+class DoubtfulHistory(History):
+    """Plays the same steps with values that are doubtful, and not private (R7.28): those of
+    `hush_a` by a slip, and the others as mail addresses."""
+
+    def __init__(self, pair: Sequence[Instance], seed: int) -> None:
+        super().__init__(pair, seed)
+        self.marks: dict[Place, str] = {}
+
+    def _list(self, patterns: set[str]) -> None:
+        keep_private(self.atlas, "Hush_A")
+
+    def _mark(self, did: Did, kind: str, key: str) -> None:
+        if (kind, key) != ("document", "hush_b"):
+            mark = twins.mark(next(self._numbers))
+            value = mark if key == "hush_a" else f"{mark}@a.org"
+            _set(self.atlas, did, kind, key, value)
+            if values_at(self.atlas).get((did, kind, key)) == value:
+                self.marks[did, kind, key] = value
+
+    def _step(self, act) -> None:
+        super()._step(act)
+        now = values_at(self.atlas)
+        assert {place: now.get(place) for place in self.marks} == self.marks
+
+    def _end(self) -> None:
+        self._step(self.finish)
+        repair_all(self.cms)
+        assert causes(self.pair, HOMES) == causes(self.pair, GRANTEES) == ["", ""]
+        log = signed(self.atlas)
+        self._step(self.repair)
+        assert signed(self.atlas) == log
+
+
 def _run(at: Instance, sql: str) -> None:
     with at.engine.begin() as connection:
         connection.exec_driver_sql(sql)

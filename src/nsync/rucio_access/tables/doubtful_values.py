@@ -14,6 +14,7 @@ its entry and the `KeyNotes`, so Rucio's server can give it before the node has 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
 from functools import lru_cache
@@ -95,6 +96,7 @@ class Doubts:
         unseen = (pattern for pattern in private.patterns if pattern not in notes.matched)
         self.unmatched = tuple(pattern for pattern in unseen if not matches_any(pattern, DIDS.c.keys()))
         """The patterns that may be slips."""
+        self._words = [max(re.split(r"[*?.]", _folded(pattern)), key=len) for pattern in self.unmatched]
 
     # ---- values as Rucio's server returns them
 
@@ -126,9 +128,14 @@ class Doubts:
         key = field.removeprefix(fields.JSON_PREFIX)
         if key == field:
             return self._judge(field, key, value) if self.unmatched or field in TEXT_COLUMNS else None
-        if may_be_personal(f"{key} {value}") or (self.unmatched and "{" in value):
+        if may_be_personal(f"{key} {value}") or (self.unmatched and self._may_have_named_part(key, value)):
             return self._judge(field, key, _decoded(value))
         return self._slip(field, key, None) if self.unmatched else None
+
+    def _may_have_named_part(self, key: str, text: str) -> bool:
+        """Tells without parsing whether a pattern can name something within a JSON text."""
+        folded = _folded(f"{key} {text}")
+        return "{" in text and any(word in folded for word in self._words)
 
     def suspect_files(self, field: str, names: Iterable[str], values: Collection[Any]) -> set[str]:
         """Returns those of many files whose value of `field` is suspect."""

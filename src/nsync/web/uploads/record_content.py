@@ -19,7 +19,6 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.instance import options
 from nsync.records.citation import CITED_KEYS
 from nsync.records.true_names import TrueNames, may_have_true_name
-from nsync.rucio_access.tables import private_values
 from nsync.rucio_access.tables.metadata import checksum, supports_json
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store import documents, schema, withdrawn
@@ -31,6 +30,7 @@ from nsync.store.transaction import Transaction
 from nsync.web.guests.record_uploads import any_is_published
 from nsync.web.guests.rights import DidName
 from nsync.web.guests.taking_back import with_ancestors
+from nsync.web.hidden_values import HiddenValues
 from nsync.web.uploads.request import is_guest
 
 _LINK, _FORMER = models.DataIdentifierAssociation, models.DataIdentifierAssociationHistory
@@ -193,8 +193,8 @@ class RecordContent:
                 rows.metadata_of(rows.as_published(self.catalogue, {did: entry})[did]),
             )
             values = {key: cited.get(key) if value == stated.get(key) else value for key, value in values.items()}
-        private = private_values.stored(self._session.connection())
-        return {key: value for key, value in values.items() if key in CITED_KEYS and value and not private.has(key)}
+        hidden = HiddenValues(self._session).in_metadata(*self._did, values)
+        return {key: value for key, value in values.items() if key in CITED_KEYS and value and key not in hidden}
 
 
 def _content_of(link: Any) -> dict[str, Any]:
