@@ -375,6 +375,9 @@ paths:
         '200':
           description: The instances.
           headers:
+            Nsync-Guests:
+              schema: {type: string}
+              description: Whether this server admits guests, `true` or `false`. A server without this header does.
             Nsync-Token-Forms:
               schema: {type: string}
               description: The forms of guests' tokens that this server reads, `jwt, opaque`. A server without this header reads only `jwt`.
