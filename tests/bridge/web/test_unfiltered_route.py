@@ -163,9 +163,11 @@ def test_a_grantee_states_nothing_of_the_guard_and_can_still_suspend(federation,
     run_nodes(federation)
     make_public(cms, container(cms, MIX, [WORK]))
     settle(federation)
+    assert atlas.bridge.missed_suspensions() == []
     set_meta(atlas, MIX, {"campaign": "c"})
     audit(atlas)
     settle(federation)
+    assert atlas.bridge.missed_suspensions() == []
     assert listed(atlas, MIX) == at_atlas
     assert listed(cms, MIX) == set()
     assert cms.children(*MIX.names) == {"work"}

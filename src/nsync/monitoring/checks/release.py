@@ -12,7 +12,7 @@ from nsync.instance.config import rucio_option
 from nsync.rucio_access.host import release
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.rows import Rows
-from nsync.rucio_access.tables.rse_rows import with_wan_priority_zero, without_null
+from nsync.rucio_access.tables.rse_rows import ZERO_IS_OFF, with_wan_priority_zero, without_null
 from nsync.wording import counted
 
 _SHARED_PLUGINS = (
@@ -55,6 +55,13 @@ def unknown_states(subject: Subject) -> Iterator[Fault]:
 
 def _priorities(rows: Rows) -> Iterator[Fault]:
     if not release.zero_is_off():
+        marked = {rse.id for rse in rows.all_rses() if rse.attributes.get(ZERO_IS_OFF) and not rse.deleted}
+        if names := with_wan_priority_zero(rows.session, marked):
+            yield Fault(
+                f"protocols of {', '.join(names)} with priority 0 for the WAN are not shared, since 0 meant off in"
+                " Rucio 38; this Rucio itself now prefers them. Turn them off (docs/operator/installing.md), or remove"
+                f" the RSE attribute {ZERO_IS_OFF} to share them"
+            )
         if without_null(rows.session):
             yield Fault(
                 f"release {release.installed()} cannot disable an operation of a protocol, as the priorities in"

@@ -154,7 +154,7 @@ def _taken_back(tx: RucioTransaction, dids: Collection[Did]) -> list[Did]:
 
 def _without_written_state(tx: RucioTransaction, states: Mapping[Did, Optional[str]]) -> set[Did]:
     """Returns the DIDs into whose rows the node may not have written the shared state yet, because
-    it is parked (R7.6) or postponed (R7.21). `states` has the state of each row."""
+    it is parked (R7.6), postponed (R7.21) or held (ADR 71). `states` has the state of each row."""
     unwritten = changed_fields.fields_of(tx.connection, states)
     lacking = {did for did in states if fields.OPENDATA in unwritten.get(did, ())}
     # The DOI waits only with a row that had no state, so this suspension is not the node's own.
