@@ -113,7 +113,7 @@ def test_the_node_alone_upgrades_the_tables_after_the_old_pods_have_ended(everyt
 
 def test_the_answers_of_the_operator_reach_the_node() -> None:
     config = json.loads(rendered({"config": {"nsync": {"mirrors": "all"}}})["Secret"]["stringData"]["nsync.json"])
-    assert (config["nsync"]["mirrors"], str(config["nsync"]["publish_max"])) == ("all", "1000000")
+    assert config["nsync"]["mirrors"] == "all"
 
 
 @pytest.mark.parametrize(

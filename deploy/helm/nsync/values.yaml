@@ -24,7 +24,6 @@ config:
     key: /opt/nsync/nsync.key
     listen: 0.0.0.0:8440
     metrics: 0.0.0.0:9440
-    publish_max: 1000000  # a change that would share more new files is paused; 0 turns this off
     # mirrors: all  # who may offer copies of your PUBLIC data: all, none, or names of members
     # For readers without an account, set config.nsync.public in the values of rucio-server. The node
     # gets it by serverConfigSecret, for 'nsync doctor'. Without that Secret, repeat it here:

@@ -186,7 +186,6 @@ def _decide_options(site: InstanceSetup, known: KnownDocuments) -> None:
     site.decide_mirrors(known)
     site.decide_guests(known)
     site.decide_istape(known)
-    site.advise_limit(known)
 
 
 def _store_and_send(

@@ -21,9 +21,6 @@ from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_bridge.grants.mirror_grants import NONE
 from nsync.transport.http import tls
 
-PUBLISH_MAX = 1_000_000
-"""`[nsync] publish_max` of a new instance. The largest record of CERN's portal has 70 611 files."""
-
 READERS_BEHIND_PROXY = ("127.0.0.1", 8441)
 READERS_OPTIONS = (READERS_LISTEN, READERS_CERTIFICATE, READERS_KEY)
 
@@ -82,8 +79,6 @@ class DesiredSetup(NamedTuple):
     mirrors: Optional[str]
     readers: Mapping[str, str]
     """The options for the port of a sidecar's readers, if they change."""
-    publish_max: Optional[int]
-    """The limit for a new instance. None leaves the option as it is."""
     derive_istape: bool = False
     """Whether to turn that option on. False leaves it as it is."""
 
@@ -121,8 +116,6 @@ def desired_setup(known: KnownDocuments, given: SiteOptions, has_documents: bool
     if given.readers.url is not None:
         rucio, public = given.readers.url, True
 
-    # Only the first setup writes a limit, so that repeating the command adds none.
-    needs_limit = configured_listen is None and configured_option("publish_max") is None
     return DesiredSetup(
         name=name,
         url=url,
@@ -138,7 +131,6 @@ def desired_setup(known: KnownDocuments, given: SiteOptions, has_documents: bool
         guests=given.guests,
         mirrors=mirrors,
         readers=_readers_section(given.readers, listen),
-        publish_max=PUBLISH_MAX if needs_limit else None,
     )
 
 

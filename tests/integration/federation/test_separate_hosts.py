@@ -82,7 +82,7 @@ def test_a_command_names_each_key_that_it_makes_and_each_answer_that_the_node_ne
     for name in ("root.key", "nsync.key", "tls.key"):
         (line,) = (line for line in said.splitlines() if line.startswith(f"Created {ska.home}/nsync/{name}"))
         assert "Keep a copy" in line
-    for variable in ("MIRRORS=all", "PUBLIC=true", "PUBLISH_MAX=1000000", "DERIVE_ISTAPE=true", "INSTANCE=ska"):
+    for variable in ("MIRRORS=all", "PUBLIC=true", "DERIVE_ISTAPE=true", "INSTANCE=ska"):
         assert f"\nRUCIO_CFG_NSYNC_{variable}\n" in said
 
     said = ska.says("init", "--yes")
@@ -119,7 +119,6 @@ def test_a_job_founds_and_rotates_with_nothing_to_write_to(member: Members, tmp_
     assert "'nsync charter keygen FILE', and give it as --root" in job.says_read_only(*found, code=1)
     said = job.says_read_only(*found, "--root", root, "--mirrors", "all")
     assert "RUCIO_CFG_NSYNC_MIRRORS=all" in said
-    assert "publish_max = 1000000" in said
     assert "systemctl" not in said
     assert "is in effect" not in job.says(*found), "a repetition signs nothing, and needs no root key"
 

@@ -250,8 +250,7 @@ def test_imported_data_are_curated_only_at_their_source(atlas):
 @pytest.mark.long
 def test_a_large_import_waits_until_it_is_allowed_and_can_get_a_tombstone(atlas, cms):
     written, path = atlas.config.read_text(), atlas.home / "large.json"
-    assert "publish_max = 1000000" in written
-    atlas.config.write_text(written.replace("publish_max = 1000000", "publish_max = 2"))
+    atlas.config.write_text(written.replace("[nsync]\n", "[nsync]\npublish_max = 2\n"))
     large, allow = record(71, "l1", "l2", "l3"), "bridge allow atlas.open:record-71"
     importing = ("import", "records", str(path), "--scope", "atlas.open")
     page = f"{atlas.readers}/nsync/public/page?scope=atlas.open&name=record-71"

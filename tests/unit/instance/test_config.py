@@ -54,6 +54,12 @@ def test_the_expression_in_rucios_table_is_used_unless_nsync_has_its_own(options
     assert config.read().rse_expression == "lent=True"
 
 
+def test_large_publications_are_limited_unless_that_is_turned_off(options: Options) -> None:
+    assert config.read().publish_max == 1_000_000
+    options["publish_max"] = "0"
+    assert config.read().publish_max == 0
+
+
 def test_who_polls_audits_by_itself(options: Options) -> None:
     options["capture"] = "poll"
     settings = config.read()
