@@ -127,7 +127,7 @@ def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(si
     assert state_of(cms, did) == "PUBLIC"
     assert [one[0] for one in replicas(cms, did)] == [7, 11]
 
-    for options, state in ((["--suspend"], "SUSPENDED"), ([], "SUSPENDED"), (["--publish"], "PUBLIC")):
+    for options, state in ((["--suspend"], "SUSPENDED"), ([], "SUSPENDED"), (["--republish"], "PUBLIC")):
         imported(atlas, records[0], *options)
         settle(sites)
         assert state_of(cms, did) == state
@@ -227,6 +227,26 @@ def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
     assert states() == {"SUSPENDED"}
     assert "2 changed" in imported(atlas, records, "--republish")
     assert states() == {"PUBLIC"}
+
+
+def test_a_doubtful_record_is_refused_and_can_still_be_taken_back(sites):
+    atlas, _ = sites
+    clean, embargo = record(170, file("doubt/a")), {"embargo_date": "2099-01-01"}
+    records = [record(171, file("doubt/b"), file("doubt/sub/.env"), **embargo), clean]
+    for options in (["--dry-run"], []):
+        refused, created = imported(atlas, records, "--publish", "--yes", "--json", *options, code=4)["records"]
+        ((code, text),) = (problem.values() for problem in refused["problems"])
+        assert (code, created["result"]) == ("doubt", "created")
+        assert "sub/.env" in text
+        assert "2099-01-01" in text
+    assert not {"record-171", "eos--open--doubt--b"} & atlas.names("atlas.open")
+
+    did = Did("atlas.open", "record-170")
+    assert "2099-01-01" in imported(atlas, {**clean, **embargo}, code=4)
+    assert (state_of(atlas, did), record_of(atlas, did)["meta"]) == ("PUBLIC", clean)
+    imported(atlas, {**clean, **embargo}, "--suspend")
+    imported(atlas, {**clean, **embargo}, "--republish", code=4)
+    assert (state_of(atlas, did), record_of(atlas, did)["meta"]) == ("SUSPENDED", {**clean, **embargo})
 
 
 @pytest.mark.long

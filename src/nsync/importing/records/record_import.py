@@ -33,10 +33,12 @@ from nsync.importing.writer.items import (
     ImportOutcome,
     OpenDataValues,
 )
+from nsync.importing.writer.publishing import today
 from nsync.importing.writer.rses import RECORDS, PrefixTaken, RseTaken
 from nsync.importing.writer.same_paths import OTHER_SCOPE
 from nsync.instance import config
 from nsync.instance.dialogue import Dialogue
+from nsync.records.doubts import Publication, doubts
 from nsync.records.file_lists import has_indexes, is_expanded, shortfall
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
@@ -128,14 +130,17 @@ class RecordImport:
             self._dialogue.warn(text)
 
     def _with_corrected_document(self, record: RecordOutcome) -> RecordOutcome:
-        """Writes the document of a published record although the record is refused. If that is
-        impossible, and the document has lost a value, it suspends the record."""
+        """Writes the document of a published record although the record is refused, unless it adds
+        a doubt. If it cannot be stored, and has lost a value, it suspends the record."""
         read, outcome = self._published.pop(record.recid, None), record.outcome
         if read is None or outcome.result != REFUSED:
             return record
         try:
             opendata = OpenDataValues(None, mapping.plain_document(read.record))
         except BadRecord:
+            return record
+        stays_public = read.before.state == fields.PUBLIC and self._options.state != fields.SUSPENDED
+        if stays_public and doubts(Publication(opendata.document), today(), Publication(read.before.document)):
             return record
         changes = outcome.changes
         for done in self._importer.correct(
@@ -300,7 +305,9 @@ class RecordImport:
         """Writes a batch in one transaction, without the records that would lose published data.
         Yields the outcome of each record."""
         items = [
-            prepared.item._replace(how_to_rename=f"{_CORRECT}; {OTHER_SCOPE}", how_to_separate=OTHER_SCOPE)
+            prepared.item._replace(
+                how_to_rename=f"{_CORRECT}; {OTHER_SCOPE}", how_to_separate=OTHER_SCOPE, is_checked=True
+            )
             for prepared in batch
         ]
         try:

@@ -47,6 +47,7 @@ LISTINGS_MAX = 5
 
 _ROW = "did_type is_open length bytes created_at updated_at closed_at"
 _FILE = "parent_scope parent_name scope name bytes guid events"
+_RULE = "id scope name expires_at locked child_rule_id"
 _FLAGS = (fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)
 _TERM = re.compile(r"\w+=[\w-]+", re.ASCII)
 """Matches an attribute with a value that an RSE expression can name."""
@@ -90,7 +91,7 @@ class RucioCalls:
         self.release = ""
         self.unknown_states: dict[Did, str] = {}
         """The DIDs of the last list whose states nsync does not know."""
-        self._rules: dict[str, Did] = {}
+        self._rules: dict[str, Any] = {}
 
     def ping(self) -> None:
         """Learns the release of the source. Raises SourceUnreachable and ConfigError."""
@@ -287,14 +288,30 @@ class RucioCalls:
 
     def ruled(self, rule_id: str) -> set[Did]:
         """Returns the DID of a rule; nothing if the rule has ended."""
+        rule = self._rule(rule_id)
+        return set() if rule is None else {did_of(rule)}
+
+    def rules_of(self, file: Did) -> list[Any]:
+        """Returns the rules that lock a file; none if the server cannot read its name in a URL."""
+        try:
+            ids = [line["id"] for line in self.connection.lines(f"/dids/{_path(file)}/associated_rules", keys="id")]
+        except SourceRefusal:
+            if "/" not in file.name:
+                raise
+            return []
+        return [rule for rule in map(self._rule, ids) if rule is not None]
+
+    def _rule(self, rule_id: str) -> Any:
+        """Returns the columns of a rule that are needed; None if it has ended."""
         if rule_id not in self._rules:
             try:
-                self._rules[rule_id] = did_of(self.connection.document(f"/rules/{quote(rule_id, safe='')}"))
+                rule = self.connection.document(f"/rules/{quote(rule_id, safe='')}", keys=_RULE)
             except SourceRefusal as error:
                 if error.kind == "RuleNotFound":
-                    return set()
+                    return None
                 raise
-        return {self._rules[rule_id]}
+            self._rules[rule_id] = {key: rule[key] for key in _RULE.split()}
+        return self._rules[rule_id]
 
     def _until_steady(self, ask: Callable[[], Iterable[T]]) -> set[T]:
         """Returns the union of several answers, since any one may be cut. It stops asking when an

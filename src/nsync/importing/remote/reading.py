@@ -21,6 +21,7 @@ from nsync.core.namespace.keys import Did
 from nsync.importing.remote.calls import DIDS_MAX, IN_UNKNOWN_STATE, RucioCalls, SourceRow
 from nsync.importing.remote.choice import ALL, COLUMNS, LocalScopes, SourceChoice, UnfitData
 from nsync.importing.remote.connection import SourceError, UnsureAnswer
+from nsync.importing.remote.lifetimes import lifetimes_of
 from nsync.importing.remote.plan import FAILURES_MAX, PlannedDid
 from nsync.importing.remote.storage import SourceStorage
 from nsync.importing.writer.items import ImportedDid, ImportedFile, ImportedReplica, OpenDataValues
@@ -152,6 +153,8 @@ class SourceReader:
         """The last error, once too many DIDs in a row have failed."""
         self._failures = 0
         self._newer: dict[Did, Optional[SourceRow]] = {}
+        self.checked: Mapping[Did, bool] = {}
+        """The DIDs that --publish makes public, each with whether it has done so before."""
 
     def read(self, batch: Sequence[PlannedDid], spool: Spool) -> list[Reading]:
         """Returns each DID whole, or the error for which it cannot be read. A batch that fails is
@@ -185,11 +188,13 @@ class SourceReader:
             values = self._in_parallel(self._values, batch)
         finally:  # a change also explains an error
             self._require_unchanged(with_files)
-        self._failures = 0
-        return [
+        read = [
             self._item(planned, files.get(planned.did, SpooledFiles(spool)), metadata, entry)
             for planned, (metadata, entry) in zip(batch, values)
         ]
+        for_checks = self._in_parallel(self._for_checks, read)
+        self._failures = 0
+        return for_checks
 
     def _with_newest_row(self, planned: PlannedDid) -> PlannedDid:
         row = self._newer.get(planned.did, planned.row)
@@ -347,6 +352,15 @@ class SourceReader:
             self._scopes.did(planned.did), planned.row.did_type, content, children, is_open, metadata, entry
         )
         return ReadDid(planned, item, files, state)
+
+    def _for_checks(self, read: ReadDid) -> ReadDid:
+        """Marks an item that --publish makes public, and adds its lifetimes the first time."""
+        did = read.planned.did
+        if read.item is None or did not in self.checked or read.state in (PUBLIC, SUSPENDED):
+            return read
+        files = (Did(scope, file.name) for file in read.files for scope in self._scopes.at_source(file.scope))
+        lifetimes = [] if self.checked[did] else list(lifetimes_of(self._calls, did, files))
+        return read._replace(item=read.item._replace(is_checked=True, lifetimes=lifetimes))
 
     def _in_parallel(self, work: Callable[[T], U], things: Sequence[T]) -> list[U]:
         """Works on things side by side. After an error, nothing of it goes on."""

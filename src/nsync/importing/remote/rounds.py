@@ -35,7 +35,8 @@ from nsync.importing.remote.suspensions import Suspensions
 from nsync.importing.remote.tables import Amount, SourceDid, total
 from nsync.importing.remote.taken_back import Cause, Hiding
 from nsync.importing.writer.importer import Importer
-from nsync.importing.writer.items import CHANGED, CREATED, REFUSED, UNCHANGED, ImportedDid, ImportOutcome
+from nsync.importing.writer.items import CHANGED, CREATED, DRAFT, REFUSED, UNCHANGED, ImportedDid, ImportOutcome
+from nsync.importing.writer.publishing import public_among
 from nsync.store.inheritance import reached_from
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import writing_unlocked
@@ -151,6 +152,7 @@ class ImportRound:
             public = [did for did, planned in selected.items() if PUBLIC in (planned.state, planned.default_state)]
             report.preview.in_public = set(map(self._local, reached_from(public, self._children)))
         self._reader = SourceReader(self._calls, self._asking, storage, self._terms.choice, self._scopes)
+        self._reader.checked = self._published_by_option()
         report.selected, report.files_read = len(selected), lambda: self._reader.files_read
         for scope in sorted(set(self._terms.choice.scopes) - {did.scope for did in (*selected, *planner.failed)}):
             report.warnings.append(f"nothing is selected in --scope {scope}; is that its name at the source?")
@@ -249,6 +251,16 @@ class ImportRound:
         self._going = renamed | {imported[did].did for did in planner.gone(selected)}
         self._drop(self._rows.keys() - self._here - set(map(self._local, selected)))
         return planner, selected
+
+    def _published_by_option(self) -> dict[Did, bool]:
+        """Returns the DIDs that --publish makes public, also as content, and that the source has
+        not published itself. Tells for each whether it is public here already."""
+        unpublished = {did: planned for did, planned in self._selected.items() if planned.state in (None, DRAFT)}
+        marked = [did for did, planned in unpublished.items() if planned.default_state == PUBLIC and not planned.state]
+        here = {did: self._local(did) for did in reached_from(marked, self._children) & unpublished.keys()}
+        with self._database.reading() as tx:
+            public = public_among(tx, self._here.intersection(here.values()))
+        return {did: local in public for did, local in here.items()}
 
     def _imported_by_source_name(self) -> dict[Did, SourceDid]:
         """Returns the imported DIDs, except those to which the options now give another name."""
@@ -381,11 +393,25 @@ class ImportRound:
                     self._postponed[read.item.did] = (planned, Amount())
                 elif not self._report.is_cut:  # otherwise the child may only be waiting for the next round
                     self._leave(planned, SKIPPED, f"it waits for {min(lacking)}, which is not imported", is_read=False)
+            elif unchecked := self._unchecked_content(planned):
+                if not self._report.is_cut:
+                    self._leave_or_postpone(planned, f"{min(unchecked)} in it cannot be published", allowed)
             elif cause := self._would_show(planned, read.item):
                 self._leave_or_postpone(planned, cause, allowed)
             elif not self._must_wait(read, allowed):
                 ready.append(read)
         return ready
+
+    def _unchecked_content(self, container: PlannedDid) -> list[Did]:
+        """Returns the drafts here that a container would make public, although they have not passed
+        the checks before publishing: they were refused, or this pass has not written them."""
+        checked, unchecked = self._reader.checked, []
+        for did in reached_from(container.children, self._children) if container.did in checked else ():
+            if did in checked and not checked[did] and self._local(did) not in self._equal:
+                row = self._row(self._selected[did])
+                if row.problem or row.read_ms < self._terms.pass_ms:
+                    unchecked.append(row.did)
+        return unchecked
 
     def _write_items(self, items: Sequence[ImportedDid], suspended: Sequence[Did]) -> list[ImportOutcome]:
         """Writes items. In a dry run, a container is written without the children that earlier

@@ -41,6 +41,7 @@ from nsync.importing.writer.items import (
 from nsync.importing.writer.ownership import HasScope
 from nsync.importing.writer.parts import AT_ROW, ImportCase
 from nsync.importing.writer.previews import ImportPreview
+from nsync.importing.writer.publishing import PublishingChecks
 from nsync.importing.writer.refusals import Refusals, shared_identities
 from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.importing.writer.rses import RECORDS, RseWriter, sharing_warnings, subscription_warnings, tape_warnings
@@ -438,7 +439,7 @@ class _Import:
                 report.refuse(*refusal.args)
 
     def _check(self, writer: ImportWriter, items: Sequence[ImportedDid], reports: Sequence[ItemReport]) -> Refusals:
-        """Refuses the items that cannot be written whole, and finds the corrected files.
+        """Refuses the items that are doubtful or cannot be written whole, and finds corrections.
 
         A file is corrected only if none of its items is refused. So with corrections, the checks
         are repeated until they refuse no further item.
@@ -449,8 +450,11 @@ class _Import:
                 if item.did_type == fields.CONTAINER and not report.is_refused:
                     report.child_noun = "collection"
                     refusals.check_container(item, report)
+            publishing = PublishingChecks(self._tx, writer.parts, items, reports)
             for cases in writer.parts.cases(without=refused_before):
                 refusals.check(cases)
+                publishing.add(cases)
+            publishing.refuse()
             if not refusals.corrected or refused_before == _refused(reports):
                 return refusals
 

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Optional
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.storage import Attributes, StorageProtocol
+from nsync.records.doubts import Lifetime
 
 DRAFT = "DRAFT"
 CREATED, CHANGED, UNCHANGED, REMOVED, REFUSED = "created", "changed", "unchanged", "removed", "refused"
@@ -76,6 +77,11 @@ class ImportedDid(NamedTuple):
     """The files that it may have had at the addresses of new ones. Readers lose nothing by them."""
     how_to_rename: str = "give it a new name"
     """The advice if one of its files was shared with other content."""
+    is_checked: bool = False
+    """Tells whether the import decides that it is public, and no curator at the source. Then it
+    must pass the checks before publishing."""
+    lifetimes: Sequence[Lifetime] = ()
+    """What lets the source erase it or its files, for these checks."""
     how_to_separate: str = "give it another name"
     """The advice if a row or another item has the name of one of its files, with other content."""
 

@@ -1,0 +1,188 @@
+"""Gathers what checked items would publish, and refuses those about which there is a doubt (R9.9).
+
+the item                                             is refused for
+is or stays SUSPENDED                                nothing
+becomes PUBLIC                                       each doubt
+is PUBLIC already, or lies in PUBLIC data            the doubts that it adds
+has no state, and is meant for a PUBLIC container    each doubt
+is a draft                                           nothing
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timezone
+from typing import Any, Optional
+
+from more_itertools import chunked
+
+from nsync.core.catalogue.entries import DidEntry, ReplicaEntry
+from nsync.core.namespace.fields import CONTAINER, FILE, OPENDATA, OPENDATA_META, PUBLIC, SUSPENDED
+from nsync.core.namespace.keys import Did
+from nsync.importing.writer.desired_state import AT, Values
+from nsync.importing.writer.items import ImportedDid
+from nsync.importing.writer.parts import AT_ROW, DIDS_MAX, ImportCase, PartStore
+from nsync.importing.writer.reports import ItemReport
+from nsync.records import secret_files
+from nsync.records.doubts import File, Kind, Lifetime, Publication, causes, doubt_about, doubts
+from nsync.records.true_names import TrueNames
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import lifetimes
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.store.inheritance import reached_from
+from nsync.store.records.rows import document_of, metadata_of
+
+DOUBT = "doubt"
+"""The code of the refusal."""
+
+_ADDED_HERE = """(
+    SELECT c.scope, c.name, c.child_scope, c.child_name
+    FROM contents c JOIN nsync_imported i ON i.scope = c.scope AND i.name = c.name
+    WHERE NOT EXISTS (
+        SELECT 1 FROM nsync_imported_part p WHERE p.item = i.id AND p.scope = c.child_scope AND p.name = c.child_name
+    )) c"""
+"""The content of items that users here have attached."""
+
+
+@dataclass
+class _Review:
+    """Collects what one item would publish. Of its files, it keeps only the doubtful ones."""
+
+    item: ImportedDid
+    report: ItemReport
+    row: Optional[DidEntry]
+    is_correction: bool
+    document: Any
+    names: TrueNames
+    names_before: TrueNames
+    files: list[File] = field(default_factory=list)
+    files_before: list[File] = field(default_factory=list)
+    lifetimes: list[Lifetime] = field(default_factory=list)
+
+
+class PublishingChecks:
+    """Checks one batch: `add` gets all its cases, and then `refuse` decides."""
+
+    def __init__(
+        self, tx: RucioTransaction, parts: PartStore, items: Sequence[ImportedDid], reports: Sequence[ItemReport]
+    ) -> None:
+        self._tx, self._parts = tx, parts
+        checked = {index: item for index, item in enumerate(items) if item.is_checked and not reports[index].is_refused}
+        own_cases = parts.read([ImportCase(item.did) for item in checked.values()]) if checked else []
+        stateless = [case.did for case in own_cases if case.row is not None and case.row.opendata is None]
+        in_public = public_among(tx, stateless)
+        self._reviews = {
+            index: review
+            for (index, item), case in zip(checked.items(), own_cases)
+            if (review := _review(item, reports[index], case, case.did in in_public)) is not None
+        }
+
+    def add(self, cases: Sequence[ImportCase]) -> None:
+        """Looks at some DIDs of the items."""
+        by_item: dict[int, list[tuple[ImportCase, Values]]] = defaultdict(list)
+        for case in cases if self._reviews else ():
+            for index, state in case.desired:
+                by_item[index].append((case, state.values))
+        for index in by_item.keys() & self._reviews.keys():
+            self._look_at(self._reviews[index], by_item[index])
+
+    def refuse(self) -> None:
+        """Refuses each doubtful item, with all its causes."""
+        for review, cases in self._added_here():
+            self._look_at(review, [(case, {}) for case in cases])
+        for review in self._reviews.values():
+            item, row, before = review.item, review.row, None
+            if review.is_correction and row is not None:
+                before = Publication({**metadata_of(row), **document_of(row)}, review.files_before)
+            description = {**item.metadata, **(review.document or {})}
+            ending = [*review.lifetimes, *item.lifetimes]
+            if found := doubts(Publication(description, review.files, lifetimes=ending), today(), before):
+                sentences = causes(found)
+                if any(doubt.kind in (Kind.SECRET, Kind.HIDDEN) for doubt in found):
+                    sentences.append("take such files out of it")
+                if review.is_correction:
+                    sentences.append("it stays public as it was, unless you suspend it")
+                review.report.refuse(DOUBT, "; ".join(sentences))
+
+    def _look_at(self, review: _Review, cases: Sequence[tuple[ImportCase, Values]]) -> None:
+        """Notes the doubtful names and the lifetimes of DIDs, each with its desired values."""
+        existing, unprotected = [], []
+        for case, desired in cases:
+            was_published = review.is_correction and review.report.id in case.parts
+            identity = case.desired_identity if case.row is None else case.row.identity
+            is_file = identity is not None and identity.type == FILE
+            if is_file and doubt_about(file := _file(review.names, case.did, desired)):
+                review.files.append(file)
+                if was_published:
+                    review.files_before.append(_file(review.names_before, case.did, case.values))
+            if case.row is not None and not was_published:
+                existing.append(case.did)
+                if is_file and not _has_imported_replica(case, desired):
+                    unprotected.append(case.did)
+        if existing:
+            review.lifetimes += lifetimes.of_dids(self._tx.session, existing)
+        if unprotected:
+            review.lifetimes += lifetimes.of_last_rules(self._tx.session, unprotected)
+
+    def _added_here(self) -> Iterator[tuple[_Review, list[ImportCase]]]:
+        """Yields in parts what users have put into the items that are about to be published."""
+        reviews = self._reviews.values()
+        drafts = {names_of(review.item.did): review for review in reviews if review.row and not review.is_correction}
+        added: dict[Any, set[Did]] = defaultdict(set)
+        columns = "c.scope, c.name, c.child_scope, c.child_name"
+        for row in list(look_up(self._tx.session, columns, _ADDED_HERE, AT_ROW, list(drafts))):
+            child, draft = Did(external(row.child_scope), row.child_name), (row.scope, row.name)
+            added[draft] |= self._tx.rows.with_content(child) if drafts[draft].item.did_type == CONTAINER else {child}
+        for draft, dids in added.items():
+            for some in chunked(sorted(dids), DIDS_MAX):
+                yield drafts[draft], self._parts.read(list(map(ImportCase, some)))
+
+
+def public_among(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` that are PUBLIC or inherit that state. Only the rows count, since the
+    node may not have published them yet."""
+    if not dids:
+        return set()
+    content = tx.rows.ancestors_of(dids)
+    states = {did: row.opendata for did, row in tx.rows.read_states({*dids, *content}).items() if row.opendata}
+    inheriting = {parent: children - states.keys() for parent, children in content.items()}
+    return reached_from([did for did, state in states.items() if state == PUBLIC], inheriting).intersection(dids)
+
+
+def today() -> str:
+    """Returns the date by which embargoes are judged."""
+    return datetime.now(timezone.utc).date().isoformat()
+
+
+def _review(item: ImportedDid, report: ItemReport, own: ImportCase, is_in_public: bool) -> Optional[_Review]:
+    """Begins the review of an item, by the table above; None if it publishes nothing."""
+    state, asked = own.row and own.row.opendata, item.opendata and item.opendata.state
+    can_lift = asked == PUBLIC and any(part.values.get(OPENDATA) == SUSPENDED for part in own.parts.values())
+    if asked == SUSPENDED or (state == SUSPENDED and not can_lift):
+        return None
+    is_correction = state == PUBLIC or (is_in_public and asked != PUBLIC)
+    if not (asked == PUBLIC or is_correction or item.opendata is None):
+        return None
+    stored: Mapping[str, Any] = document_of(own.row) if own.row else {}
+    written = own.parts[report.id].values if report.id in own.parts else {}
+    is_edited = bool(stored) and own.values.get(OPENDATA_META) != written.get(OPENDATA_META)
+    document = stored if is_edited else item.opendata and item.opendata.document  # a curator's document stays
+    published = document if PUBLIC in (state, asked) else None
+    return _Review(item, report, own.row, is_correction, published, TrueNames(document), TrueNames(stored))
+
+
+def _file(names: TrueNames, did: Did, values: Values) -> File:
+    """Describes a file by its true name. Its name on storage may show a secret too."""
+    true_name = names.of(did.name)
+    for key, value in values.items():
+        if key.startswith(AT) and (kind := secret_files.by_name(ReplicaEntry(*value).path.rpartition("/")[2])):
+            return File(true_name, secret=(true_name, kind))
+    return File(true_name)
+
+
+def _has_imported_replica(case: ImportCase, desired: Values) -> bool:
+    """Tells whether an import has written a replica of the file, or is about to. No reaper deletes
+    such a replica, whatever rules end."""
+    return any(key.startswith(AT) for key in case.imported_keys() | (desired.keys() - case.values.keys()))

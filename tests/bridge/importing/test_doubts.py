@@ -1,0 +1,91 @@
+"""Tests that an import publishes nothing about which there is a doubt, and refuses no taking back
+(R9.9)."""
+
+from __future__ import annotations
+
+import pytest
+from rucio.db.sqla.constants import OpenDataDIDState
+
+from nsync.core.namespace import fields
+from nsync.importing.writer.items import OpenDataValues
+from tests.support.bridge.curating import set_open_data
+from tests.support.bridge.importing import ImportSite
+
+pytestmark = pytest.mark.postgres
+
+EMBARGO = {"embargo_date": "2099-01-01"}
+
+
+def checked(site: ImportSite, *files, state=fields.PUBLIC, document=None, name="d"):
+    return site.dataset(name, *files, opendata=OpenDataValues(state, document), is_checked=True)
+
+
+def give_lifetime(site: ImportSite, name: str, table: str = "dids", column: str = "expired_at") -> None:
+    where = "WHERE scope = :scope AND name = :name"
+    site.home.edit(f"UPDATE {table} SET {column} = '2099-01-01' {where}", scope=site.scope, name=name)
+
+
+def test_only_the_doubtful_items_are_refused_and_nothing_of_them_is_written(site: ImportSite) -> None:
+    assert site.write(
+        checked(site, "a", "id_rsa", name="secret"),
+        checked(site, "b", site.file("renamed", "home/.netrc"), name="on_storage"),
+        checked(site, "c", "x--.notes", document={"_nsync": {"folder": "x/"}}, name="hidden"),
+        checked(site, "e", document=EMBARGO, name="embargoed"),
+        checked(site, "f", document={"embargo_date": "2001-01-01"}, name="clean"),
+    ) == [*["refused doubt"] * 4, "created"]
+    assert site.home.names(site.scope) == {"clean", "f"}
+
+
+def test_a_correction_is_refused_only_for_a_doubt_that_it_adds(site: ImportSite) -> None:
+    assert site.write(checked(site, "id_rsa", state=None, document=EMBARGO)) == ["created"]
+    set_open_data(site.home, site.did("d"), state=OpenDataDIDState.PUBLIC)
+    give_lifetime(site, "d")
+    assert site.write(checked(site, "id_rsa", "a", document={**EMBARGO, "title": "New"})) == ["changed"]
+    assert site.write(checked(site, "id_rsa", "a", "id_dsa", state=None, document=EMBARGO)) == ["refused doubt"]
+    assert site.write(checked(site, "id_rsa", "a", document={"access": "restricted"})) == ["refused doubt"]
+    assert site.write(checked(site, "a", document=EMBARGO)) == ["changed"]
+
+
+@pytest.mark.parametrize("by_curator", [False, True])
+def test_a_suspended_record_takes_each_correction(site: ImportSite, by_curator: bool) -> None:
+    site.write(checked(site, "a"))
+    if by_curator:
+        set_open_data(site.home, site.did("d"), state=OpenDataDIDState.SUSPENDED)
+    else:
+        assert site.write(checked(site, "a", state=fields.SUSPENDED, document=EMBARGO)) == ["changed"]
+    assert site.write(checked(site, "a", "id_rsa", state=None, document=EMBARGO)) == ["changed"]
+    expected = "unchanged left" if by_curator else "refused doubt"
+    assert site.write(checked(site, "a", "id_rsa", document=EMBARGO)) == [expected]
+    assert site.column(site.home, "dids_opendata", "state") == {"d": "S"}
+
+
+def test_a_draft_in_public_data_gains_no_secret(site: ImportSite) -> None:
+    site.write(checked(site, "a", state=None), site.container("c", "d"))
+    assert site.write(checked(site, "a", "b", state=None, document=EMBARGO)) == ["changed"]
+    assert site.write(checked(site, "a", "b", "id_rsa", state=None)) == ["refused doubt"]
+
+
+@pytest.mark.parametrize("doubt", ["lifetime", "lifetime of a file", "last rule", "attached secret", "document"])
+def test_what_users_have_done_to_a_draft_counts_too(site: ImportSite, doubt: str) -> None:
+    at = site.home
+    site.write(checked(site, "a", state=None)._replace(is_open=True))
+    name = "id_rsa" if doubt == "attached secret" else "own"
+    at.add_files(site.scope, [name])
+    at.attach(site.scope, "d", [(site.scope, name)])
+    if doubt.startswith("lifetime"):
+        give_lifetime(site, "d" if doubt == "lifetime" else "a")
+    elif doubt == "last rule":
+        at.add_rule(site.scope, name)
+        give_lifetime(site, name, "rules", "expires_at")
+    elif doubt == "document":
+        set_open_data(at, site.did("d"), meta=EMBARGO)
+    assert site.write(checked(site, "a")) == ["refused doubt"]
+    assert site.column(at, "dids_opendata", "state") == {"d": "D"}
+
+
+def test_a_draft_is_published_once_its_secret_is_out_whatever_rules_end(site: ImportSite) -> None:
+    site.write(checked(site, site.at_disk("a"), "id_rsa", state=None))
+    site.home.add_rule(site.scope, "a")
+    give_lifetime(site, "a", "rules", "expires_at")
+    assert site.write(checked(site, site.at_disk("a"))) == ["changed"]
+    assert site.home.children(site.scope, "d") == {"a"}

@@ -1,0 +1,52 @@
+"""Tests that `nsync import rucio --publish` publishes nothing about which there is a doubt
+(R9.9)."""
+
+from __future__ import annotations
+
+from tests.support.bridge.remote import RemoteSite
+
+BY_SCOPE = ("--select", "scope")
+
+
+def set_end(site: RemoteSite, table: str, column: str, name: str, value: str = "'2099-01-01'") -> None:
+    where = "WHERE scope = :scope AND name = :name"
+    site.source.edit(f"UPDATE {table} SET {column} = {value} {where}", scope=site.scope, name=name)
+
+
+def with_secret(site: RemoteSite, name: str, file: str, state: str | None) -> None:
+    site.source.add_did(site.scope, name)
+    site.add_replicas([file])
+    site.source.attach(site.scope, name, [(site.scope, file)])
+    site.close(name, state)
+
+
+def test_data_that_would_expire_or_hold_a_secret_are_refused(site: RemoteSite) -> None:
+    for name in ("clean", "expires", "file_expires", "rule_ends"):
+        site.dataset(name, 2, None)
+        site.add_rule(name)
+    set_end(site, "dids", "expired_at", "expires")
+    set_end(site, "dids", "expired_at", "file_expires.f1")
+    set_end(site, "rules", "expires_at", "rule_ends")
+    with_secret(site, "secret", "id_rsa", None)
+    with_secret(site, "curators_decision", "id_dsa", "PUBLIC")
+    expected = dict.fromkeys(["expires", "file_expires", "rule_ends", "secret"], "refused")
+    expected |= {"clean": "created", "curators_decision": "created"}
+    assert site.results(*BY_SCOPE, "--publish", "--dry-run", code=4) == expected
+    assert site.results(*BY_SCOPE, "--publish", code=4) == expected
+    assert (
+        site.at_peer()
+        == site.home.names(site.scope)
+        == {"clean", "clean.f0", "clean.f1", "curators_decision", "id_dsa"}
+    )
+
+    set_end(site, "rules", "expires_at", "rule_ends", "NULL")
+    assert site.results(*BY_SCOPE, "--publish", code=4)["rule_ends"] == "created"
+
+
+def test_no_container_publishes_a_draft_that_was_refused(site: RemoteSite) -> None:
+    with_secret(site, "secret", "id_rsa", None)
+    site.container("inner", "secret", state=None)
+    site.container("outer", "inner", state=None)
+    site.run(*BY_SCOPE)
+    assert site.results(*BY_SCOPE, "--publish", code=4) == {"secret": "refused", "inner": "failed", "outer": "failed"}
+    assert site.at_peer() == set()
