@@ -107,7 +107,7 @@ def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
         return statistics.median(spent[1:] or spent)
 
     def ours(scope: str | None, name: str, type_: str = "all") -> float:
-        return ms(lambda session: page(session, DidSearch(scope, name, type_, limit=PAGE), {}, ()))
+        return ms(lambda session: page(session, DidSearch(scope, name, type_, limit=PAGE), {}))
 
     def rucios(name: str, type_: str) -> float:
         scope = InternalScope("bench3")
@@ -128,7 +128,7 @@ def measure_filled(atlas: Any, dids: int) -> Iterator[Row]:
 
     def ask_too_much(session: Any) -> None:
         with suppress(OperationalError):
-            page(session, DidSearch(None, "*", filters=parse("run_number=1")), {}, ())
+            page(session, DidSearch(None, "*", filters=parse("run_number=1")), {})
 
     yield Row(
         NAMES[4],

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from datetime import datetime
+from functools import partial
 from typing import Any, Callable, NamedTuple, Union
 
 from rucio.common.exception import DIDFilterSyntaxError, UnsupportedOperation
@@ -25,7 +26,7 @@ from nsync.store import schema
 from nsync.store.records.rows import index_key
 from nsync.store.sql.name_patterns import matches
 
-__all__ = ["TYPES", "Groups", "parse", "parse_arguments", "refuse_private", "where", "where_record"]
+__all__ = ["TYPES", "Groups", "parse", "parse_arguments", "refuse_private", "stored_column", "where", "where_record"]
 
 TYPES = {
     "all": (DIDType.CONTAINER, DIDType.DATASET, DIDType.FILE),
@@ -49,17 +50,27 @@ _OF_RECORDS = ("name", "length", "bytes", "created_at")
 _RECORD = schema.record.c
 
 _Test = ColumnElement[bool]
+Column = Callable[[str], ColumnElement[Any]]
+"""Returns a column of `dids` as the user may filter by it."""
 
 
 class _KeySources(NamedTuple):
     """Says where the values of keys are."""
 
-    column: Callable[[str], ColumnElement[Any]]
+    column: Column
     json: Callable[[str], ColumnElement[Any]]
     """Returns the list of values in the JSON metadata, or else in the document."""
 
 
-def where(groups: Groups, type_: str, scope: Union[str, ColumnElement[str]], has_json: bool) -> _Test:
+def stored_column(key: str) -> ColumnElement[Any]:
+    """Returns a column of `dids` as Rucio has it."""
+    column: ColumnElement[Any] = DIDS.c[key]
+    return column
+
+
+def where(
+    groups: Groups, type_: str, scope: Union[str, ColumnElement[str]], has_json: bool, column: Column = stored_column
+) -> _Test:
     """Returns the SQL condition on the rows of one scope in Rucio's table `dids`.
 
     `type_` applies to each group that names none. `scope` is the name that all instances use.
@@ -74,16 +85,16 @@ def where(groups: Groups, type_: str, scope: Union[str, ColumnElement[str]], has
         shared = of_record.correlate(DIDS).scalar_subquery()
         return func.coalesce(own.correlate(DIDS).scalar_subquery(), shared) if has_json else shared
 
-    return _any_of(groups, type_, _KeySources(lambda key: DIDS.c[key], json))
+    return _any_of(groups, type_, _KeySources(column, json))
 
 
-def where_record(groups: Groups, type_: str) -> _Test:
+def where_record(groups: Groups, type_: str, column: Column = stored_column) -> _Test:
     """Returns the SQL condition on `schema.record`, joined with Rucio's table `dids`.
 
     It reads only what the federation shares, so no answer tells of a private or a local value.
     Raises DIDFilterSyntaxError or UnsupportedOperation.
     """
-    return _any_of(groups, type_, _KeySources(_record_column, _in_record))
+    return _any_of(groups, type_, _KeySources(partial(_record_column, column), _in_record))
 
 
 def refuse_private(groups: Groups, private: PrivateKeys) -> None:
@@ -98,11 +109,10 @@ def _in_record(key: str) -> ColumnElement[Any]:
     return func.coalesce(values_of(_RECORD.metadata, key), values_of(_RECORD.document_keys, index_key(key)))
 
 
-def _record_column(key: str) -> ColumnElement[Any]:
+def _record_column(column: Column, key: str) -> ColumnElement[Any]:
     """Returns what a column of `dids` has at the home of a record."""
     if key in _OF_RECORDS:
-        column: ColumnElement[Any] = DIDS.c[key]
-        return column
+        return column(key)
     if key in later_columns.HERE:  # a record has it as a JSON key, of any type
         return cast(null(), DIDS.c[key].type)
     if key not in SHARED_COLUMNS:

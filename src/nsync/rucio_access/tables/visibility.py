@@ -25,7 +25,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum, auto
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import ColumnElement, Connection, bindparam, exists, select, text
+from sqlalchemy import ColumnElement, Connection, String, bindparam, case, exists, select, text, type_coerce
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
@@ -401,6 +401,12 @@ def is_shared(session: Session, common_scope: Any, name: Any) -> ColumnElement[b
     its_type = select(did.type).where(did.name == (name.collate("C") if _collate(session) else name))
     its_type = its_type.where(did.scope == common_scope, ~is_parked(did.scope, did.name))
     return its_type.correlate_except(schema.did).scalar_subquery().is_not(None)
+
+
+def common_scope_of(scope: Any, swaps: Mapping[str, str]) -> ColumnElement[str]:
+    """Returns Rucio's column `scope` as the catalogue names it."""
+    local = type_coerce(scope, String)
+    return case(dict(swaps), value=local, else_=local) if swaps else local
 
 
 def is_parked(common_scope: Any, name: Any) -> ColumnElement[bool]:

@@ -36,23 +36,25 @@ _DID, _CONTENT = models.DataIdentifier, models.DataIdentifierAssociation
 
 
 def show_did(call: Call) -> None:
-    """Admits a question about a DID, and answers it if it asks for the present size."""
+    """Admits a question about a DID, and answers it with the totals that the guest may see."""
     call.see([call.did])
     rights, arguments = call.rights, flask.request.args
     depth = arguments.get("dynamic_depth", "FILE" if "dynamic" in arguments else "").upper()
-    if depth not in ("FILE", "DATASET"):
-        return
     try:
         described = core_did.get_did(InternalScope(call.did.scope), call.did.name, session=rights.session)
     except DataIdentifierNotFound as error:  # a grant also covers names that are not in use
         raise NotSeen(error) from error
     if described["type"] == DIDType.FILE:
         return
-    datasets = {call.did} if described["type"] == DIDType.DATASET else _datasets_in(rights, call.did)
-    described["length"] = described["bytes"] = 0
-    for length, size in _counted_sizes(rights, datasets) if depth == "FILE" else _stored_sizes(rights, datasets):
-        described["length"] += length
-        described["bytes"] += size
+    if depth in ("FILE", "DATASET"):
+        datasets = {call.did} if described["type"] == DIDType.DATASET else _datasets_in(rights, call.did)
+        if depth == "DATASET":  # Rucio adds up what it has stored when each was closed
+            datasets = {did for did, row in rights.rows(datasets, _DID.length).items() if row.length is not None}
+        sizes = list(_counted_sizes(rights, datasets))
+        described.update(length=sum(length for length, _ in sizes), bytes=sum(size for _, size in sizes))
+    else:
+        described.update(call.did._asdict(), type=described["type"].name)
+        rights.totals.correct([described])
     call.answer = flask.Response(render_json(**described), mimetype="application/json")
 
 
@@ -82,12 +84,6 @@ def list_dataset_replicas(call: Call) -> None:
 def _datasets_in(rights: Rights, container: DidName) -> set[DidName]:
     below = core_did.list_child_datasets(InternalScope(container.scope), container.name, session=rights.session)
     return rights.seen(DidName(dataset["scope"].external, dataset["name"]) for dataset in below)
-
-
-def _stored_sizes(rights: Rights, datasets: Collection[DidName]) -> Iterator[tuple[int, int]]:
-    """Yields the numbers of files and bytes that Rucio stored when each dataset was closed."""
-    for row in rights.rows(datasets, _DID.length, _DID.bytes).values():
-        yield row.length or 0, row.bytes or 0
 
 
 def _counted_sizes(rights: Rights, datasets: Collection[DidName]) -> Iterator[tuple[int, int]]:

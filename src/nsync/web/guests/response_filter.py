@@ -58,13 +58,14 @@ def rules(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
 def metadata(guest: Guest, chunks: Chunks) -> Iterator[bytes]:
     """Returns the metadata of the DID in the path, without private and doubtful values."""
     # The path is read now, since the answer is streamed after the request has ended.
-    return _shown_metadata(DidName(*did_in((flask.request.view_args or {})["scope_name"])), chunks)
+    return _shown_metadata(guest, DidName(*did_in((flask.request.view_args or {})["scope_name"])), chunks)
 
 
-def _shown_metadata(did: DidName, chunks: Chunks) -> Iterator[bytes]:
+def _shown_metadata(guest: Guest, did: DidName, chunks: Chunks) -> Iterator[bytes]:
     for values in map(json.loads, _split(chunks, "\n")):
         with reading() as session:
             hidden = PRIVATE_COLUMNS | HiddenValues(session).in_metadata(*did, values)
+            Rights(session, guest).totals.correct([values])
         shown = {}
         for key, value in values.items():
             if key not in hidden:

@@ -10,6 +10,7 @@ grant ends at its time, also if the node is down and has not revoked it.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -37,14 +38,16 @@ from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace import fields
 from nsync.core.namespace.ops import Grant
 from nsync.rucio_access.host import release
-from nsync.rucio_access.tables.rse_names import ORIGIN
+from nsync.rucio_access.tables.rse_names import FOREIGN, ORIGIN
+from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES
 from nsync.rucio_access.tables.scope_names import stored_swaps
-from nsync.rucio_access.tables.visibility import is_shared
+from nsync.rucio_access.tables.visibility import common_scope_of, is_shared
 from nsync.store import schema
 from nsync.store.sql.queries import CHUNK
 from nsync.store.transaction import Transaction
 from nsync.web.did_paths import did_in
 from nsync.web.guests.accounts import Guest
+from nsync.web.guests.totals import Totals
 from nsync.web.uploads import rse_errors
 
 _DIDS, _SHARED = models.DataIdentifier, schema.shared.c
@@ -53,6 +56,18 @@ _DIDS, _SHARED = models.DataIdentifier, schema.shared.c
 EXPRESSION_CHARS_MAX = 1000
 """How long an RSE expression may be. Rucio needs a minute for one of some hundred
 kilobytes."""
+
+_RSE_KEYS = frozenset(
+    (
+        *(*SHARED_ATTRIBUTES, ORIGIN, FOREIGN),
+        *("rse", "rse_type", "deterministic", "volatile", "staging_area", "qos_class"),
+        *("availability_read", "availability_write", "availability_delete"),
+    )
+)
+"""The attributes and columns by which a guest can select RSEs. She can read all of them anyway."""
+_TERM = re.compile(r"[^()|&\\]+")
+"""Matches what stands between the operators and brackets of an RSE expression."""
+_NO_RSE = "rse=-"
 
 
 class DidName(NamedTuple):
@@ -116,6 +131,20 @@ class Rights:
         queries = self.queries if by_grants else ()
         granted = [_DIDS.name.startswith(grant.prefix, autoescape=True) for grant in queries if grant.scope == scope]
         return or_(_DIDS.account == self.guest.account, shared, *granted)
+
+    @cached_property
+    def totals(self) -> Totals:
+        """Returns what counts the files that the guest may see in collections."""
+        return Totals(self.session, self._sees)
+
+    def _sees(self, dids: Any) -> ColumnElement[bool]:
+        """Returns the same condition as `is_seen`, for an alias of `dids` with any scopes."""
+        shared = is_shared(self.session, common_scope_of(dids.c.scope, self._swaps), dids.c.name)
+        granted = [
+            (dids.c.scope == InternalScope(grant.scope)) & dids.c.name.startswith(grant.prefix, autoescape=True)
+            for grant in self.queries
+        ]
+        return or_(dids.c.account == self.guest.account, shared, *granted)
 
     def scopes(self) -> list[str]:
         """Returns the scopes in which the guest may see or do something."""
@@ -250,14 +279,30 @@ class Call:
         return not_for_guests(self.rights.guest, what)
 
     def narrowed(self, expression: Optional[str], names: Optional[set[str]] = None) -> str:
-        """Returns an RSE expression for those RSEs of `expression` that are in `names`, by default
-        those that the guest may see."""
-        names = self.rights.rses() if names is None else names
+        """Returns an RSE expression for those RSEs of the guest's `expression` that are in `names`,
+        by default those that she may see. No private attribute has a part in the result."""
         if expression and len(expression) > EXPRESSION_CHARS_MAX:
             raise InvalidRSEExpression(f"an RSE expression has at most {EXPRESSION_CHARS_MAX} characters")
+        seen = self.rights.rses()
+        shared_terms = _TERM.sub(lambda term: self._shared_term(term[0], seen), expression or "")
+        return self.selected(shared_terms, seen if names is None else names)
+
+    def _shared_term(self, term: str, seen: set[str]) -> str:
+        """Returns a term of an expression as it is evaluated. A plain word can be a private RSE or
+        a private flag, and then selects nothing, as a mistyped name does. Raises AccessDenied for a
+        comparison with any other key than the shared ones, whether or not an RSE has it."""
+        key = re.split("[=<>]", term)[0]
+        if term == "*" or term in seen or key in _RSE_KEYS:
+            return term
+        if key != term:
+            raise self.refused(f"select RSEs by {key[:50]!r}; name the RSEs instead")
+        return _NO_RSE
+
+    def selected(self, expression: Optional[str], names: set[str]) -> str:
+        """Returns an RSE expression for those of `names` that a trusted `expression` selects."""
         if expression:
             try:
-                names &= {rse["rse"] for rse in parse_expression(expression, session=self.rights.session)}
+                names = names & {rse["rse"] for rse in parse_expression(expression, session=self.rights.session)}
             except (InvalidRSEExpression, RSENotFound):
                 names = set()
         if not names:

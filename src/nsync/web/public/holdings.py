@@ -162,7 +162,7 @@ def _incomplete(view: PublicView, located: Located, hidden_files: int) -> Option
     collections = _hidden_collections(view, located.did) if located.did_type == fields.CONTAINER else 0
     reasons = []
     if hidden := hidden_files + collections:
-        reasons.append(not_public(hidden))
+        reasons.append("a part of it is not shared" if view.audience is Audience.GUEST else not_public(hidden))
     if located.did_type == fields.CONTAINER and _lacks_one_type(view, located.did):
         reasons.append("it has both datasets and containers, and only one of the two types is shared")
     # The files of a hidden dataset would count as missing too.

@@ -4,17 +4,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from itertools import islice
 from operator import itemgetter
 from typing import Any
 
 from more_itertools import map_reduce
 from rucio.common.types import InternalScope
-from sqlalchemy import Row, select
-from sqlalchemy.orm import Session
+from sqlalchemy import select
 
-from nsync.core.namespace.ops import Grant
 from nsync.rucio_access.filters import sql
 from nsync.rucio_access.tables.metadata import DIDS, supports_json
 from nsync.rucio_access.tables.scope_names import stored_swaps
@@ -34,7 +32,8 @@ def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator
     hidden, keys = HiddenValues(rights.session), filtered_keys(groups)
     sql.refuse_private(groups, hidden.private)
     common = stored_swaps(rights.session.connection()).get(scope, scope)
-    meets_filters = sql.where(groups, arguments.get("type", "collection"), common, supports_json(rights.session))
+    type_, has_json = arguments.get("type", "collection"), supports_json(rights.session)
+    meets_filters = sql.where(groups, type_, common, has_json, rights.totals.column)
     asked = arguments.get("limit", "")
     limit = int(asked) if asked.isdecimal() and asked != "0" else None
     query = (
@@ -44,23 +43,24 @@ def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator
         .limit(None if keys else limit)
     )
 
-    def found() -> Iterator[Row[Any]]:
+    def found() -> Iterator[dict[str, Any]]:
         with rights.session.execute(query.execution_options(yield_per=1000)) as result:
             for rows in result.partitions():
                 doubtful = hidden.with_doubtful(scope, [row.name for row in rows], keys)
-                yield from (row for row in rows if row.name not in doubtful)
+                shown = (row for row in rows if row.name not in doubtful)
+                lines = [{**row._mapping, "scope": scope, "did_type": row.did_type.name} for row in shown]
+                if is_long:
+                    rights.totals.correct(lines)
+                yield from lines
 
-    for row in islice(found(), limit):
-        shown = {**row._mapping, "scope": scope, "did_type": row.did_type.name}
-        yield json.dumps(shown if is_long else row.name) + "\n"
+    for line in islice(found(), limit):
+        yield json.dumps(line if is_long else line["name"]) + "\n"
 
 
-def page_for_guest(
-    session: Session, search: DidSearch, names: Mapping[str, str], grants: Sequence[Grant]
-) -> list[Line]:
+def page_for_guest(rights: Rights, search: DidSearch, names: Mapping[str, str]) -> list[Line]:
     """Returns a `page` without the DIDs that have a doubtful value in a filtered key (R7.28)."""
-    hidden, keys, lines, rest = HiddenValues(session), filtered_keys(search.filters), list[Line](), search
-    while found := page(session, rest, names, grants):
+    hidden, keys, lines, rest = HiddenValues(rights.session), filtered_keys(search.filters), list[Line](), search
+    while found := page(rights.session, rest, names, rights):
         for scope, of_scope in map_reduce(found, itemgetter("scope")).items():
             doubtful = hidden.with_doubtful(names.get(scope, scope), [line["name"] for line in of_scope], keys)
             lines += [line for line in of_scope if line["name"] not in doubtful]

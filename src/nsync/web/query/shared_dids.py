@@ -20,8 +20,9 @@ from nsync.rucio_access.filters.sql import TYPES, Groups, where
 from nsync.rucio_access.tables.metadata import DIDS
 from nsync.store import schema
 from nsync.store.sql.name_patterns import matches_later, parameters, prefix_range
+from nsync.web.guests import totals
 from nsync.web.guests.accounts import QUERY_S_MAX
-from nsync.web.guests.rights import DidName
+from nsync.web.guests.rights import DidName, Rights
 from nsync.web.query.replies import Line
 
 DIDS_MAX = 1000
@@ -43,14 +44,20 @@ class DidSearch(NamedTuple):
     limit: int = DIDS_MAX
 
 
-def page(session: Session, search: DidSearch, names: Mapping[str, str], grants: Sequence[Grant]) -> list[Line]:
+def page(session: Session, search: DidSearch, names: Mapping[str, str], guest: Optional[Rights] = None) -> list[Line]:
     """Returns the next DIDs, with the columns of `rucio did list`.
 
-    `names` are the scopes that have another name in this Rucio. `grants` also show private DIDs.
+    `names` are the scopes that have another name in this Rucio. The grants of a `guest` also show
+    private DIDs.
     """
     lines: list[Line] = []
     after = search.after or DidName("", "")
     is_postgresql = session.connection().dialect.name == "postgresql"
+    grants = () if guest is None else guest.queries
+    if guest is not None and any(condition.key in totals.KEYS for group in search.filters for condition in group):
+        meets = where(search.filters, "all", bindparam("scope"), is_postgresql, guest.totals.column)
+    else:
+        meets = _meets(is_postgresql, search.filters)
     began_s = monotonic()
     for scope in _scopes(session, search, grants):
         if scope < after.scope:
@@ -65,16 +72,18 @@ def page(session: Session, search: DidSearch, names: Mapping[str, str], grants: 
             "after": after.name if scope == after.scope else "",
             "limit": search.limit - len(lines),
         }
-        rows = set(session.execute(_shared(is_postgresql, search.type, search.filters), values).all())
+        rows = set(session.execute(_shared(is_postgresql, search.type).where(meets), values).all())
         for prefix in {grant.prefix for grant in grants if grant.scope == scope}:
             low, high = prefix_range(prefix)
-            private = _private(is_postgresql, search.type, search.filters)
+            private = _private(is_postgresql, search.type).where(meets)
             rows.update(session.execute(private, {**values, "low": low, "high": high}).all())
         for row in sorted(rows, key=lambda row: row.name)[: values["limit"]]:
-            lines.append({"scope": scope, **row._mapping, "did_type": row.did_type.name})
+            lines.append({"scope": names.get(scope, scope), **row._mapping, "did_type": row.did_type.name})
         if len(lines) == search.limit:
             break
-    return lines
+    if guest is not None:
+        guest.totals.correct(lines)
+    return [{**line, "scope": names.get(line["scope"], line["scope"])} for line in lines]
 
 
 def _scopes(session: Session, search: DidSearch, grants: Sequence[Grant]) -> list[str]:
@@ -86,14 +95,14 @@ def _scopes(session: Session, search: DidSearch, grants: Sequence[Grant]) -> lis
 
 
 @lru_cache(maxsize=100)
-def _shared(is_postgresql: bool, type_: str, filters: Groups) -> Select[Any]:
+def _shared(is_postgresql: bool, type_: str) -> Select[Any]:
     """Returns the query for the shared DIDs of a scope. To make it takes longer than to run it."""
     types = [kind.value for kind in TYPES[type_]]
     # With another collation, PostgreSQL does not use Rucio's index.
     name = _DID.name.collate("default") if is_postgresql else _DID.name
     is_parked = exists().where(_PARKED.scope == _DID.scope, _PARKED.name == _DID.name)
     return (
-        _dids(is_postgresql, filters)
+        _dids()
         .join(schema.did, DIDS.c.name == name)
         .where(_DID.scope == bindparam("scope"), _in_page(_DID.name))
         .where(_DID.type.is_not(None) if type_ == "all" else _DID.type.in_(types), ~is_parked)
@@ -102,18 +111,22 @@ def _shared(is_postgresql: bool, type_: str, filters: Groups) -> Select[Any]:
 
 
 @lru_cache(maxsize=100)
-def _private(is_postgresql: bool, type_: str, filters: Groups) -> Select[Any]:
+def _private(is_postgresql: bool, type_: str) -> Select[Any]:
     """Returns the query for the DIDs of a scope that a grant shows."""
     name = DIDS.c.name.collate("C") if is_postgresql else DIDS.c.name
     covered = and_(name >= bindparam("low"), name < bindparam("high"))
     is_of_type = DIDS.c.did_type.in_(TYPES[type_])
-    return _dids(is_postgresql, filters).where(_in_page(name), covered, is_of_type).order_by(name)
+    return _dids().where(_in_page(name), covered, is_of_type).order_by(name)
 
 
-def _dids(is_postgresql: bool, filters: Groups) -> Select[Any]:
+@lru_cache(maxsize=100)
+def _meets(is_postgresql: bool, filters: Groups) -> ColumnElement[bool]:
+    return where(filters, "all", bindparam("scope"), has_json=is_postgresql)
+
+
+def _dids() -> Select[Any]:
     query = select(DIDS.c.name, DIDS.c.did_type, DIDS.c.bytes, DIDS.c.length)
-    meets = where(filters, "all", bindparam("scope"), has_json=is_postgresql)
-    return query.where(DIDS.c.scope == bindparam("local"), meets).limit(bindparam("limit"))
+    return query.where(DIDS.c.scope == bindparam("local")).limit(bindparam("limit"))
 
 
 def _in_page(name: ColumnElement[Any]) -> ColumnElement[bool]:

@@ -21,12 +21,12 @@ from rucio.common.utils import render_json
 from rucio.core.did import list_files
 from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.gateway.replica import list_replicas
-from sqlalchemy import Select, String, case, func, select, type_coerce
+from sqlalchemy import Select, func, select
 from sqlalchemy.orm import Session
 
 from nsync.rucio_access.tables.opendata import OPEN
 from nsync.rucio_access.tables.scope_names import stored_swaps
-from nsync.rucio_access.tables.visibility import is_shared
+from nsync.rucio_access.tables.visibility import common_scope_of, is_shared
 from nsync.web.did_paths import did_in
 from nsync.web.guests.accounts import Guest, reading
 from nsync.web.guests.response_filter import LINES
@@ -72,7 +72,7 @@ def show_record(call: Call) -> None:
     expression = None
     with suppress(InvalidRSEExpression):  # the guest may see no such RSE
         configured = config_get("opendata", "rse_expression", raise_exception=False, default=None, session=session)
-        expression = call.narrowed(configured)
+        expression = call.selected(configured, call.rights.rses())
     record["files_summary"] = summary = {"length": 0, "bytes": 0, "extensions": [], "replicas_missing": 0}
     call.answer = _streamed(record, "files", _summed(_files(call.rights.guest, did, expression), summary))
 
@@ -85,8 +85,7 @@ def _shown(session: Session) -> Select[Any]:
         if asked_state.upper() not in OpenDataDIDState.__members__:
             raise InvalidObject(f"{asked_state[:20]!r} is not a valid state; use public or suspended")
         states = [state for state in states if state.name == asked_state.upper()]
-    swaps, scope = stored_swaps(session.connection()), type_coerce(OPEN.c.scope, String)
-    common = case(swaps, value=scope, else_=scope) if swaps else scope
+    common = common_scope_of(OPEN.c.scope, stored_swaps(session.connection()))
     columns = (OPEN.c[name] for name in ("scope", "name", "state", "created_at", "updated_at"))
     return select(*columns).where(OPEN.c.state.in_(states), is_shared(session, common, OPEN.c.name))
 
