@@ -318,6 +318,8 @@ _NODE_VALUES = (
     "basis of the counts",
     "calls of peers",
     "token key",
+    "no guests by default",
+    "public route is unfiltered",
     "storage settings",
     "connected RSEs",
     "lent RSEs",
