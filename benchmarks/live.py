@@ -152,13 +152,13 @@ def publish(source: Member, targets: Sequence[Member], turn: int) -> float:
 
 def _latency(server: Any, template: str, directory: Path, size: Size) -> Iterator[Row]:
     """Lets the present code, the release and logical replication take turns."""
-    from tests.support.released import RELEASED
+    from tests.support.released import RELEASE_0_8
 
     files, rng = FILES * (WARM_TURNS + size.turns), random.Random(1)
     with ExitStack() as opened:
         pairs = [
             opened.enter_context(federation_of(server, template, directory / name, EIGHT[:2], files, commit))
-            for name, commit in (("present", None), ("released", RELEASED))
+            for name, commit in (("present", None), ("released", RELEASE_0_8))
         ]
         pairs.append(opened.enter_context(_replicated(server, pairs[0][0])))
         spent: list[list[float]] = [[] for _ in pairs]
@@ -171,7 +171,7 @@ def _latency(server: Any, template: str, directory: Path, size: Size) -> Iterato
     extremes = f"{min(spent[0][WARM_TURNS:]):.0f} to {slowest:.0f} in {size.turns} turns"
     what = f"ms from the COMMIT of a public dataset of {FILES} files until a peer shows it, median; {extremes}"
     yield Row(NAMES[0], ours, f"{what}; logical replication {rival:.2g} ms", {"rival": rival, "slowest": slowest})
-    yield Row(NAMES[1], ours / released, f"of the {released:.0f} ms of release 0.2.0")
+    yield Row(NAMES[1], ours / released, f"of the {released:.0f} ms of release 0.8.0")
 
 
 @contextmanager

@@ -1,7 +1,7 @@
 """Runs the workloads of the family `life`, and makes its rows.
 
 The bulk workloads run twice, first with a tenth of the files. Single changesets are the family
-`life.single`, in turn with release 0.2.0. Attaching and detaching are slow, so they are the family
+`life.single`, in turn with release 0.8.0. Attaching and detaching are slow, so they are the family
 `life.attachments`, with fewer files.
 """
 
@@ -39,7 +39,7 @@ GOALS = {
     "life_memory_mib": Goal(most=512),
     "life_memory_growth": Goal(most=10),
     **{f"life_{name}_statements": Goal(most=150) for name in SINGLE},
-    "life_one_file_vs_released": Goal(most=1 / 3),
+    "life_one_file_vs_released": Goal(most=1.1),
 }
 FILES_MIN, CHANGESETS_MIN, CHANGESETS_MAX = 500, 5, 30
 
@@ -193,7 +193,7 @@ def _single(count: int) -> Iterator[Row]:
     warm_up, first, changes = writer.warm_up(), list(writer.single(2)), list(writer.single(count))
     with ExitStack() as stack:
         lab = Lab(stack, writer.used, warm_up)
-        old = Federation(stack, lab.main, "released", released.source())
+        old = Federation(stack, lab.main, "released", released.source(released.RELEASE_0_8))
         rows.stage(old.atlas.user, writer.used)
         write(old.atlas.user, warm_up.transactions)
         exchange(old.atlas, old.cms)
@@ -233,5 +233,5 @@ def _beside_release(name: str, ours: list[Work], theirs: list[Work]) -> Iterator
     ratios = [one.cpu_s / other.cpu_s for one, other in zip(ours, theirs)]
     now, then = (statistics.median(work.cpu_s for work in works) * 1000 for works in (ours, theirs))
     extremes = f"{number(min(ratios))} to {number(max(ratios))} in {len(ratios)} rounds"
-    what = f"of the CPU of release 0.2.0 for {SINGLE[name].title}: {now:.0f} and {then:.0f} ms; {extremes}"
+    what = f"of the CPU of release 0.8.0 for {SINGLE[name].title}: {now:.0f} and {then:.0f} ms; {extremes}"
     yield Row(f"life_{name}_vs_released", statistics.median(ratios), what)
