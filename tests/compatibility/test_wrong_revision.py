@@ -26,7 +26,7 @@ print(answer.status_code, answer.text)
 def test_init_and_rucios_server_ask_for_the_upgrade(
     postgres_server: Server, rucio_on_postgres: str, tmp_path: Path
 ) -> None:
-    with released.mixed(postgres_server, rucio_on_postgres, tmp_path) as (old, _):
+    with released.mixed(postgres_server, rucio_on_postgres, tmp_path, [released.RELEASED]) as (old,):
         old.says("serve", "--run-once", codes=(5,))
         before, old.commit = everything(old), None
         environment = {**old.environment(), "PYTHONWARNINGS": "ignore"}
