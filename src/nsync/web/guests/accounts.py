@@ -118,8 +118,7 @@ def admit(token: str) -> tuple[Guest, str]:
         visitor = tokens.check(here.charter, here.me, token)
         if not rucio_server.admits_guests(session.connection()):
             raise AccessDenied(
-                f"{here.me.name} admits no users of other instances; its operator allows that with 'nsync init"
-                " --guests'. Your own instance has its shared data too"
+                f"{here.me.name} admits no users of other instances; its operator can run 'nsync init --guests'"
             )
         if visitor.name in banned(session.connection()):
             raise NotAuthorised(f"{visitor.name} is banned ('nsync guest unban' lifts the ban)")
