@@ -82,6 +82,13 @@ def test_one_refusal_lists_all_causes_and_its_advice_lets_none_through(site, tmp
     assert site.atlas.children(PRIVATE, "all") == {"all--a"}
 
 
+def test_a_folder_without_any_fit_file_gets_all_causes_and_no_advice_to_skip(site, tmp_path):
+    folder = planted(tmp_path / "data", {".notes": ""})
+    refusal = refused(site, document(tmp_path, EMBARGOED), "--exclude=old/", "--publish", f"{PRIVATE}:none", folder)
+    assert kinds(refusal) == [Kind.HIDDEN, Kind.EXCLUDE, Kind.RESTRICTED]
+    assert "--skip" not in str(refusal)
+
+
 def test_a_plain_upload_is_judged_by_who_gets_its_files(site, tmp_path):
     inner, folder = Did(PRIVATE, "runs"), planted(tmp_path / "run1", {"a": "a", ".notes": ""})
     assert files_of("--create", "--exclude=old/", inner, folder) == 2
