@@ -106,7 +106,7 @@ def test_an_rse_expression_cannot_ask_for_a_private_attribute(atlas):
             token, rule = guest_token("cms", "atlas"), {"dids": [FILE], "rse_expression": expression}
             requests = [
                 ("GET", f"/rses/?expression={quote(expression)}", None),
-                ("POST", "/replicas/list", rule),
+                ("POST", "/replicas/list", {**rule, "sort": "random"}),  # the default needs a GeoIP database
                 ("POST", "/rules/", {**rule, "copies": 1}),
             ]
             return [ask(client, token, *request).status_code for request in requests]

@@ -94,16 +94,19 @@ class Totals:
         is_child = (child.c.scope == link.c.child_scope) & (child.c.name == link.c.child_name)
         is_seen = select(child.c.name).where(is_child, self._sees(child)).correlate(link).scalar_subquery().is_not(None)
 
-        start = select(*(cast(literal_column(f"{DIDS.name}.{name}"), Text).label(name) for name in ("scope", "name")))
-        below = start.cte(recursive=True, nesting=True)
-        is_content = (link.c.scope == below.c.scope) & (link.c.name == below.c.name)
-        inner = select(cast(link.c.child_scope, Text), cast(link.c.child_name, Text))
-        below = below.union(inner.where(is_content, link.c.child_type != DIDType.FILE, is_seen))
+        start = (
+            cast(literal_column(f"{DIDS.name}.{name}"), Text).label(name) for name in ("scope", "name", "did_type")
+        )
+        below = select(*start).cte(recursive=True, nesting=True)
+        in_container = (below.c.did_type == DIDType.CONTAINER.value, link.c.scope == below.c.scope)
+        inner = select(*(cast(link.c[name], Text) for name in ("child_scope", "child_name", "child_type")))
+        below = below.union(inner.where(*in_container, link.c.name == below.c.name, is_seen))
 
-        is_content = (link.c.scope == below.c.scope) & (link.c.name == below.c.name)
-        total = func.count() if key == "length" else func.coalesce(func.sum(link.c[key]), 0)
-        files = select(cast(total, BigInteger)).where(is_content, link.c.child_type == DIDType.FILE, is_seen)
-        return files.scalar_subquery()
+        # A subquery for each dataset, since for a join PostgreSQL may read all attachments.
+        total = func.count() if key == "length" else func.sum(link.c[key])
+        of_dataset = select(total).where(link.c.scope == below.c.scope, link.c.name == below.c.name, is_seen)
+        of_all = func.coalesce(func.sum(of_dataset.correlate(below).scalar_subquery()), 0)
+        return select(cast(of_all, BigInteger)).where(below.c.did_type == DIDType.DATASET.value).scalar_subquery()
 
 
 def _has_totals(line: Mapping[str, Any]) -> bool:
