@@ -19,6 +19,7 @@ DID."""
 
 _PROGRAM = """
 import json, logging, pickle, sys
+from nsync import Charter
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.bridge import Bridge
 from nsync.signing import SigningKey, verify
@@ -29,7 +30,8 @@ logging.disable(logging.WARNING)
 for line in sys.stdin:
     home = Instance.__new__(Instance)
     path, name, pickled, home.now_ms, verb, *did = json.loads(line)
-    charter, second_seed = pickle.loads(bytes.fromhex(pickled))
+    fields, second_seed = pickle.loads(bytes.fromhex(pickled))
+    charter = Charter(*fields)
     key = KEYS.get(name) or SigningKey(second_seed)
     home.engine = engine_of(path, durable=False)
     home.bridge = Bridge(home.engine, charter, charter.by_name(name), key.sign, verify, EXPRESSION)
@@ -58,7 +60,9 @@ def old_node(commit: str) -> Iterator[OldNode]:
     ) as process:
 
         def ask(instance: Instance, *words: str) -> None:
-            pickled = pickle.dumps((instance.bridge.charter, SECOND_SEED)).hex()
+            charter = instance.bridge.charter
+            fields = (charter.name, charter.version, charter.federation, charter.organisations, charter.hash)
+            pickled = pickle.dumps((fields, SECOND_SEED)).hex()
             request = [str(instance.path), instance.name, pickled, instance.now_ms, *words]
             print(json.dumps(request), file=process.stdin, flush=True)
             instance.now_ms = int(process.stdout.readline())
