@@ -11,7 +11,7 @@ from typing import Optional
 
 _MAIL = re.compile(
     r"""
-    (?<=\w) (?<!\bgit) @                             # not git@github.com, which is a repository
+    @ (?<=\w@) (?<!\bgit@)                           # not git@github.com, which is a repository
     (?! N*LO(?![a-z]) | [\dp.]+_?[kMGT]eV )          # not aMC@NLO.Herwig, or pp@13TeV.nominal
     (?:[\w-]+\.)+
     (?! (?:root|lhe|hepmc|tar|gz|tgz|txt|csv|dat|json|xml|yaml|log|cfg)\b )  # not the name of a file
@@ -22,7 +22,7 @@ _MAIL = re.compile(
 _SUBJECT = re.compile(r"(?<![\w?&])CN ?= ?[^\W\d]", re.IGNORECASE)
 _TELEPHONE = re.compile(
     r"""
-    (?<![\w.+]) \+ (?=[1-9])
+    \+ (?<![\w.+]\+) (?=[1-9])
     (?: (?!\d{5,}[\ /-]+\d)                          # not the uncertainties +15000-12000
         \d (?: (?:[\ /-]|\ ?\(|\)\ ?|\ [/-]\ )? \d ){8,14}  # 9 to 15 digits, and no decimal point
       | \d{1,3} [\ .] \d{1,4} (?:\.\d{2,4}){2,4}     # +33.4.50.12.34.56
@@ -46,11 +46,13 @@ def may_be_personal(text: str) -> bool:
 
 def personal_at(text: str) -> Optional[int]:
     """Returns a position at which `text` looks personal; None if there is none."""
-    if not may_be_personal(text):
+    # Each form is tried only if its sign is there, since a bulk change has millions of values.
+    for sign, form in (("@", _MAIL), ("=", _SUBJECT), ("+", _TELEPHONE)):
+        if sign in text and (found := form.search(text)):
+            return found.start()
+    if "/" not in text and "\\" not in text:
         return None
-    found = _MAIL.search(text) or _SUBJECT.search(text) or _TELEPHONE.search(text)
-    if found is None:
-        found = _HOME.search(_WEB_ADDRESS.sub(lambda address: " " * len(address[0]), text))
+    found = _HOME.search(_WEB_ADDRESS.sub(lambda address: " " * len(address[0]), text))
     return None if found is None else found.start()
 
 
