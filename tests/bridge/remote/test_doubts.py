@@ -43,6 +43,15 @@ def test_data_that_would_expire_or_hold_a_secret_are_refused(site: RemoteSite) -
     assert site.results(*BY_SCOPE, "--publish", code=4)["rule_ends"] == "created"
 
 
+def test_each_file_with_a_rule_of_its_own_is_judged(site: RemoteSite) -> None:
+    for name in ("lasts", "ends"):
+        site.dataset(name, 3, None)
+        for number in range(3):
+            site.add_rule(f"{name}.f{number}")
+    set_end(site, "rules", "expires_at", "ends.f2")
+    assert site.results(*BY_SCOPE, "--publish", code=4) == {"lasts": "created", "ends": "refused"}
+
+
 def test_no_container_publishes_a_draft_that_was_refused(site: RemoteSite) -> None:
     with_secret(site, "secret", "id_rsa", None)
     site.container("inner", "secret", state=None)
