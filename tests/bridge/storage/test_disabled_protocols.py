@@ -6,6 +6,7 @@ import pytest
 from rucio.core import rse
 
 from nsync.core.namespace.keys import Did
+from nsync.monitoring.checks.release import _priorities
 from nsync.rucio_access.host import release, rows_release
 from nsync.rucio_access.tables.rse_rows import ZERO_IS_OFF
 from nsync.rucio_bridge.bridge import Bridge
@@ -48,6 +49,10 @@ def test_priority_zero_stays_off_until_the_operator_says_otherwise(federation, m
 
     assert LAN_HOST not in signed(atlas)
     assert len(cms.addresses("atlas", "d")) == 1
+    with atlas.bridge.database.reading() as tx:
+        (note,) = _priorities(tx.rows)
+    assert "DISK" in note.text
+    assert ZERO_IS_OFF in note.text
     with daemons.as_rucio(atlas), atlas.session() as session:
         ((_, for_readers),) = PfnMaker(session, disk, all_protocols=True).of(Did("atlas", "d.f0"), None)
         assert LAN_HOST not in for_readers

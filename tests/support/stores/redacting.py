@@ -155,7 +155,7 @@ class Member:
         known = self.known
         version = open_orders.version_with(known, order)
         with self.engine.connect() as connection:
-            redaction_votes.review(connection, known, version, self.name, True, Dialogue())
+            redaction_votes.review(connection, known, version, self.name, Dialogue())
         self.learn([signed(version, [ROOTS[self.name.partition("-")[0]]])])
 
 
