@@ -5,11 +5,15 @@ import pytest
 from nsync.records.secret_files import by_children, by_content, by_name, is_hidden
 
 HEX = "0123456789abcdef" * 4
+SETTINGS = ("#rucio.cfg#", "rucio.cfg.rpmsave", "rucio.cfg_old", "server.cfg.txt", "config.ini", "settings.toml")
 
 
 @pytest.mark.parametrize(
     "name",
-    [".git", ".ENV", ".env.production", ".pgpass", ".aws", "root.key.bak", "nsync.db-wal", "bt_u1000", "id_rsa~"],
+    [
+        *(".git", ".ENV", ".env.production", ".pgpass", ".aws", "root.key.bak", "nsync.db-wal", "bt_u1000", "id_rsa~"),
+        *("#id_rsa#", "root.key.2026-01-01", "nsync.key_old", "netrc", "password.txt"),
+    ],
 )
 def test_a_secret_is_known_by_its_name(name):
     assert by_name(name) is not None
@@ -35,6 +39,21 @@ def test_similar_names_are_no_secrets(name):
         ("job.cfg", b"use_token = True\n", None),
         ("bearer", b"eyJhbGciOiJ9.eyJzdWIiOiJ9.c2ln\n", "token"),
         ("config.json", b'{"auths": {"registry": {}}}', "credentials"),
+        *[(name, b"[db]\npassword = made-up\n", "credentials") for name in SETTINGS],
+        ("secrets.json", b'{"user": "a", "password":"made-up"}', "credentials"),
+        ("token.json", b'{"access_token": "made-up-made-up-made-up"}', "credentials"),
+        ("openrc.sh", b"export OS_PASSWORD=made-up\n", "credentials"),
+        ("login.sh", b'read -p "Password: " PASSWORD\nexport OS_PASSWORD=$PASSWORD\n', None),
+        ("release.yml", b"permissions:\n  id-token: write\n  token: ${{ secrets.TOKEN }}\n", None),
+        ("tokenizer_config.json", b'{"pad_token": "[PAD]", "eos_token": "endoftext", "secret": null}', None),
+        ("gitlab_token", b"made-up-made-up-made-up\n", "token"),
+        ("tokens.csv", b"muon,electron,photon,jet\n", None),
+        ("root", f"root-/CN=Ann Smith-unknown-{HEX[:32]}".encode(), "token"),
+        ("notes.md", b"use ghp_" + b"x" * 36, "token"),
+        ("keys.csv", b"AKIA" + b"X" * 16 + b",made-up\n", "credentials"),
+        ("keys.txt", b"# created\nAGE-SECRET-KEY-1" + b"Q" * 58, "private key"),
+        ("host.der", bytes.fromhex("308204be020100300d06092a864886f70d"), "private key"),
+        ("certificate.der", bytes.fromhex("3082030d308201f5a003020102"), None),
         ("chunk", bytes(range(256)), None),
         ("empty", b"", None),
     ],
