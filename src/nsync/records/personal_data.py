@@ -1,5 +1,5 @@
 """Recognises texts that look personal: a mail address, the subject of a certificate, a telephone
-number or a home folder (R7.28).
+number, a home folder or a password (R7.28).
 
 Each form is narrow enough that the names and numbers of physics pass.
 """
@@ -31,11 +31,18 @@ _TELEPHONE = re.compile(
     """,
     re.VERBOSE,
 )
-_HOME = re.compile(r"/(?:home(?:s|\d+|-\w)?|users?)/\w|\\Users\\\w", re.IGNORECASE)
+_HOME = re.compile(
+    r"/(?:[a-z]*home(?:s|\d+|-\w)?|users?|work/[a-z])/\w|\\Users\\\w|(?<![^\s=:])~[a-z]\w{2,}/", re.IGNORECASE
+)
+_PASSWORD_KEYS = ("password", "passwd", "api_key", "apikey", "access_token", "secret_key", "client_secret")
+"""The endings of the names of keys that hold a password."""
+_PASSWORD_OPTION = re.compile(rf"(?:{'|'.join(_PASSWORD_KEYS)})=\S", re.IGNORECASE)
+_PASSWORD_IN_URL = re.compile(r"://[^\s/:@]+:[^\s/@]+@")
 _WEB_ADDRESS = re.compile(r"https?://(?:(?!/eos/|/afs/)\S)*")
 """A URL, up to the path of a file system. Web sites have pages such as /home/index.html."""
 
-_SIGNS = re.compile(r"[@+]|cn ?=|[/\\](?:home|user)")
+_FORMS_BY_SIGN = (("@", _MAIL), ("@", _PASSWORD_IN_URL), ("=", _SUBJECT), ("=", _PASSWORD_OPTION), ("+", _TELEPHONE))
+_SIGNS = re.compile(rf"[@+~]|cn ?=|home|[/\\](?:user|work/)|{'|'.join(_PASSWORD_KEYS)}")
 """What each of these forms has in lower case, also within JSON."""
 
 
@@ -47,9 +54,11 @@ def may_be_personal(text: str) -> bool:
 def personal_at(text: str) -> Optional[int]:
     """Returns a position at which `text` looks personal; None if there is none."""
     # Each form is tried only if its sign is there, since a bulk change has millions of values.
-    for sign, form in (("@", _MAIL), ("=", _SUBJECT), ("+", _TELEPHONE)):
+    for sign, form in _FORMS_BY_SIGN:
         if sign in text and (found := form.search(text)):
             return found.start()
+    if text.lower().endswith(_PASSWORD_KEYS) and " " not in text:
+        return 0
     if "/" not in text and "\\" not in text:
         return None
     found = _HOME.search(_WEB_ADDRESS.sub(lambda address: " " * len(address[0]), text))

@@ -61,10 +61,15 @@ def assert_at_rest(pair, at=None, did=D):
     assert "SECRET" not in log
 
 
+def key_in(problem):
+    (pattern,) = shlex.split(problem.text.partition("nsync bridge allow --metadata ")[2])
+    return pattern
+
+
 def decide(at, problem):
-    """Releases what the command of a problem names, as the operator does after its question."""
-    *command, pattern = shlex.split(problem.command)
-    assert command == ["nsync", "bridge", "allow", "--metadata"]
+    """Releases what a problem names, as the operator does after its question."""
+    assert "allow" not in problem.command, "the command that stands alone is safe to paste"
+    pattern = key_in(problem)
     with at.bridge.database.writing_rucio(snapshot=False) as tx:
         operations.release_pattern(tx, pattern, [key.key for key in operations.leaving_with(tx, pattern).keys])
 
@@ -79,10 +84,10 @@ def test_personal_values_wait_for_the_operator_and_the_rest_is_complete(pair):
     assert keys_of(cms, D) == {"generator": "MadGraph5_aMC@NLO.2.6.5"}
     assert record_of(cms, D)["meta"] == {"title": "Muons", "shift": "ann@example.org"}
     assert "SECRET" not in repr(status(atlas, pair))
-    by_command = {problem.command: problem for problem in problems(atlas, pair)}
-    assert sorted(by_command) == [f"nsync bridge allow --metadata {key}" for key in ("campaign", "shift")]
+    by_key = {key_in(problem): problem for problem in problems(atlas, pair)}
+    assert sorted(by_key) == ["campaign", "shift"]
 
-    decide(atlas, by_command["nsync bridge allow --metadata shift"])
+    decide(atlas, by_key["shift"])
     keep_private(atlas, "campaign")
     set_meta(atlas, Did(SCOPE, "d.f0"), {"shift": "bob@example.org"})
     assert causes(pair, D) == ["", ""]
@@ -97,7 +102,7 @@ def test_the_advice_releases_an_unusual_key_and_no_other(pair, key):
     atlas.publish_dataset(*D.names, files=1)
     set_meta(atlas, D, {key: "ann@example.org", "zz": MAIL})
     settle(pair)
-    decide(atlas, next(problem for problem in problems(atlas, pair) if not problem.command.endswith(" zz")))
+    decide(atlas, next(problem for problem in problems(atlas, pair) if key_in(problem) != "zz"))
     settle(pair)
     assert keys_of(cms, D) == {key: "ann@example.org"}
 
@@ -322,7 +327,7 @@ def test_an_upgrade_takes_nothing_back_and_status_names_the_keys_that_a_slip_has
     assert record_of(cms, D)["meta"] == {"title": "Muons", "internal_note": "old"}
     assert cms.query("SELECT count(campaign) FROM dids") == [(FILES_MIN,)]
     missed = problems(atlas, pair, "missed-key")
-    assert sorted(problem.command.split()[-1] for problem in missed) == ["campaign", "internal_note"]
+    assert sorted(map(key_in, missed)) == ["campaign", "internal_note"]
 
     if decision == "private":
         keep_private(atlas, "campaign", "internal_note")

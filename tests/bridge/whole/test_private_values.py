@@ -192,7 +192,7 @@ def test_a_pattern_that_leaves_the_option_stays_in_effect_until_it_is_released(p
         answer = ask(server, guest_token("cms", "atlas"), "GET", f"/dids/{SCOPE}/d/meta?plugin=ALL")
     assert answer.status_code == 200
     assert "SECRET" not in answer.text
-    assert [note.command for note in status(atlas, pair).notes if note.code == "still-private"] == [
+    assert [note.text.rpartition(": ")[2] for note in status(atlas, pair).notes if note.code == "still-private"] == [
         "nsync bridge allow --metadata campaign",
         "nsync bridge allow --metadata 'ph*'",
     ]

@@ -34,6 +34,12 @@ PERSONAL = [
     "/store/user/ann/skim.root",
     "https://door.example.org/eos/user/a/ann/f.root",
     "see https://example.org and /home/ann",
+    "/afs/cern.ch/work/a/ann/skim",
+    "/nashome/a/ann",
+    "cd ~ann/analysis",
+    "db_password",
+    "--password=made-up",
+    "oracle://ann:made-up@db/conditions",
 ]
 PHYSICS = [
     "MadGraph5_aMC@NLO.2.6.5",
@@ -84,6 +90,10 @@ PHYSICS = [
     "git@github.com:cms-sw/cmssw.git",
     "ssh://git@gitlab.cern.ch:7999/atlas/athena.git",
     "CN=6",
+    "~140/fb",
+    "https://example.org/~higgs/plots",
+    "readable without a password",
+    "/eos/work/skims/a.root",
 ]
 
 
