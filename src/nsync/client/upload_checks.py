@@ -30,7 +30,7 @@ from nsync.records.doubts import (
 )
 
 _SKIP = "To upload the rest without these files, add --skip"
-_SKIP_STORED = "To take these files out of the draft, repeat the whole command of its upload, with --skip --replace"
+_SKIP_STORED = "To take these files out of the draft, add --rse, its folder and its patterns, and --skip --replace"
 _INCLUDE = "If you have read a file and anybody may have it, name it with --include PATH"
 """Names no file, since the advice of a refusal must be safe to paste."""
 
@@ -142,7 +142,7 @@ def doubt_about_file(file: FileToUpload, choice: FileChoice) -> Optional[Doubt]:
 
 
 def _facts(file: FileToUpload) -> File:
-    return File(file.name, file.secret, file.link)
+    return File(file.name, file.secret, file.link, file.missed_by)
 
 
 def _as_skipped(file: FileToUpload) -> tuple[str, str]:

@@ -31,9 +31,6 @@ LISTED_MAX = 20
 VALUE_CHARS_MAX = 100
 """Limits what a refusal quotes of a document."""
 
-_ANY_WITH_EXTENSION = re.compile(r"\*(\.[\w-]+)+")
-"""Matches `*.EXT`, which scripts give whether or not a folder has such files."""
-
 
 class Kind(str, Enum):
     """Names what is doubted."""
@@ -47,7 +44,7 @@ class Kind(str, Enum):
     INCOMPLETE = "incomplete"
 
 
-OF_FOLDERS = {Kind.LINK: "a link that leaves its folder", Kind.EXCLUDE: "a pattern that left nothing out"}
+OF_FOLDERS = {Kind.LINK: "a link that leaves its folder", Kind.EXCLUDE: "a pattern that missed its files"}
 """Describes the doubts that only the folder shows. A draft remembers them for its publication."""
 
 
@@ -72,6 +69,8 @@ class File(NamedTuple):
     """A secret that the name does not show: `path` or a folder in it, and the kind."""
     link: Optional[str] = None
     """The target of a link that leaves the folder, or that leads to a hidden file."""
+    missed_by: Optional[str] = None
+    """A pattern of --exclude that matches the file except for its capitals."""
 
 
 class Lifetime(NamedTuple):
@@ -100,6 +99,8 @@ class Publication:
     """The number of files and bytes of a record that must have all that its document states."""
     of_draft: Collection[Kind] = ()
     """What the last upload of a draft has seen in its folder, which is not at hand now."""
+    metadata: Mapping[str, Any] = field(default_factory=dict)
+    """The JSON metadata of the collection, which can state an embargo as its document can."""
     is_private: bool = False
     """Whether the data stay at this instance."""
 
@@ -113,7 +114,8 @@ def doubts(publication: Publication, today: str, before: Optional[Publication] =
         *filter(None, map(doubt_about, publication.files)),
         *_of_excludes(publication.unused_excludes),
         *_of_draft(publication.of_draft),
-        *_of_document(publication.document, today),
+        *_of_restrictions(publication.document, "the document", today),
+        *_of_restrictions(publication.metadata, "a key of 'rucio did metadata'", today),
         *map(_of_lifetime, publication.lifetimes),
         *_of_amount(publication.document, publication.amount),
     ]
@@ -141,6 +143,9 @@ def doubt_about(file: File) -> Optional[Doubt]:
         if secret_files.is_hidden(name):
             path = "/".join(names[:depth])
             return Doubt(Kind.HIDDEN, path, f"{path!r} is hidden", "hidden")
+    if file.missed_by is not None:
+        cause = f"the pattern {file.missed_by!r} misses {file.path!r} only by its capitals"
+        return Doubt(Kind.EXCLUDE, file.path, cause, "other capitals")
     return None
 
 
@@ -166,13 +171,18 @@ def refusal(did: str, sentences: Sequence[str], advice: Sequence[str] = ()) -> s
     return "\n".join([f"the upload to {did} is refused:", *(f"- {sentence}" for sentence in sentences), *advice])
 
 
+def is_any_with_extension(pattern: str) -> bool:
+    """Tells whether a pattern is `*.EXT`, which scripts give even if no file matches."""
+    return re.fullmatch(r"\*(\.[\w-]+)+", pattern) is not None
+
+
 def _of_excludes(unused: Mapping[str, Sequence[str]]) -> Iterator[Doubt]:
     for pattern, meant in unused.items():
-        if _ANY_WITH_EXTENSION.fullmatch(pattern):
+        if is_any_with_extension(pattern):
             continue
         # The advice never is to drop the pattern, which would publish what it has missed.
         options = " ".join(f"--exclude {quote(other)}" for other in meant)
-        remedy = f"replace it with {options}" if meant else "look in the folder for what it should match"
+        remedy = f"replace it with {options}" if meant else "look in the folder, and give one --exclude for each name"
         yield Doubt(Kind.EXCLUDE, pattern, f"the pattern {pattern!r} leaves nothing out; {remedy}")
 
 
@@ -183,14 +193,14 @@ def _of_draft(kinds: Collection[Kind]) -> Iterator[Doubt]:
             yield Doubt(kind, "draft", f"the draft was uploaded with {what}; {remedy}")
 
 
-def _of_document(document: Any, today: str) -> Iterator[Doubt]:
-    for key, value in restrictions(document, today):
+def _of_restrictions(description: Any, where: str, today: str) -> Iterator[Doubt]:
+    for key, value in restrictions(description, today):
         stated = f"{key} = {value[:VALUE_CHARS_MAX]!r}"
         yield Doubt(
             Kind.RESTRICTED,
             stated,
-            f"the document states an embargo or restricted access ({stated}); wait until the data are open, and"
-            " correct the document if they are",
+            f"{where} states an embargo or restricted access ({stated}); wait until the data are open, and correct"
+            " it if they are",
         )
 
 

@@ -8,11 +8,13 @@ A document can be any JSON, and nothing here raises an error.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from nsync.records.forms import as_object, in_english
 
+_ENVELOPES = ("metadata", "attributes", "data", "hits")
 _EMBARGO_KEY = re.compile(r"embargo(ed)?(until|end)?(date)?")
 _ACCESS_KEY = re.compile(r"access(rights?|status|level)?")
 _RIGHTS_KEY = re.compile(r"rights(list)?")
@@ -21,7 +23,7 @@ _DATE = re.compile(r"[0-9]{4}(-[0-9]{2}(-[0-9]{2}([T ].*)?)?)?")
 
 # The codes are those of COAR's vocabulary of access rights.
 _EMBARGOED = re.compile(r"(?<![a-z])embargo|/c_f1cf", re.IGNORECASE)
-_RESTRICTED = re.compile(r"(?<![a-z])(closed|restricted|private|confidential)|/c_16ec|/c_14cb", re.IGNORECASE)
+_RESTRICTED = re.compile(r"(?<![a-z])(closed|restricted|private|confidential|internal)|/c_16ec|/c_14cb", re.IGNORECASE)
 _ACCESS_TERM = re.compile(r"(https?://|info:)\S*access\S*|[a-z]+([ _-]?access)?", re.IGNORECASE)
 """Matches a term of a vocabulary, and not the text of a licence, in which any word can occur."""
 
@@ -51,19 +53,28 @@ def restrictions(document: Any, today: str) -> list[Restriction]:
 
 def _fields(document: Any) -> Iterator[tuple[str, str, Any]]:
     """Yields the path, the name in plain letters and the value of each key that may matter."""
-    top = as_object(document)
-    envelopes = {
-        "": top,
-        "metadata.": as_object(top.get("metadata")),
-        "attributes.": as_object(top.get("attributes")),
-        "data.attributes.": as_object(as_object(top.get("data")).get("attributes")),
-    }
-    for prefix, envelope in envelopes.items():
+    for prefix, envelope in _envelopes(document):
         for key, value in envelope.items():
             yield f"{prefix}{key}", _plain(key), value
         for key, value in as_object(envelope.get("access")).items():  # InvenioRDM
             name = "access" if key in ("status", "record", "files") else _plain(key)
             yield f"{prefix}access.{key}", name, value
+
+
+def _envelopes(document: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    """Yields the document, and the objects that a repository's answer wraps, each with its path."""
+    pending = deque([("", document)])
+    while pending:
+        prefix, value = pending.popleft()
+        for envelope in map(as_object, _as_list(value)):
+            yield prefix, envelope
+            pending += [(f"{prefix}{key}.", envelope[key]) for key in _ENVELOPES if key in envelope]
+
+
+def stating_keys(envelope: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the keys by which an envelope itself limits the access to its record, at any time."""
+    own = {key: value for key, value in envelope.items() if key not in _ENVELOPES}
+    return {key: value for key, value in own.items() if restrictions({key: value}, "0000-01-01")}
 
 
 def _plain(key: object) -> str:

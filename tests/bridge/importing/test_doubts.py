@@ -29,10 +29,12 @@ def test_only_the_doubtful_items_are_refused_and_nothing_of_them_is_written(site
     assert site.write(
         checked(site, "a", "id_rsa", name="secret"),
         checked(site, "b", site.file("renamed", "home/.netrc"), name="on_storage"),
+        checked(site, site.file("config", "home/.ssh/config"), name="in_a_secret_folder"),
+        checked(site, site.file("g", ".private/g"), name="in_a_hidden_folder"),
         checked(site, "c", "x--.notes", document={"_nsync": {"folder": "x/"}}, name="hidden"),
         checked(site, "e", document=EMBARGO, name="embargoed"),
         checked(site, "f", document={"embargo_date": "2001-01-01"}, name="clean"),
-    ) == [*["refused doubt"] * 4, "created"]
+    ) == [*["refused doubt"] * 6, "created"]
     assert site.home.names(site.scope) == {"clean", "f"}
 
 

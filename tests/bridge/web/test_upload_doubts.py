@@ -118,6 +118,28 @@ def test_a_draft_is_judged_again_when_it_is_published_without_its_folder(site, t
     assert files_of("--publish", "--include=.notes", did) == 3
 
 
+def test_a_file_that_a_pattern_misses_by_its_capitals_is_refused_or_skipped(site, tmp_path):
+    command = ["--publish", "--exclude=*.csv", f"{PRIVATE}:capitals", planted(tmp_path, {"a": "a", "b.CSV": "b"})]
+    assert kinds(refused(site, *command)) == [Kind.EXCLUDE]
+    assert files_of("--skip", *command) == 1
+
+
+def test_an_embargo_in_the_metadata_counts_like_one_in_the_document(site, tmp_path):
+    did = f"{PRIVATE}:by-key"
+    files_of("--record", did, planted(tmp_path, {"a": "a"}))
+    Client().set_metadata(PRIVATE, "by-key", "embargo_until", "2099-01-01")
+    assert kinds(refused(site, "--publish", did)) == [Kind.RESTRICTED]
+    Client().set_metadata(PRIVATE, "by-key", "embargo_until", "2001-01-01")
+    assert files_of("--publish", did) == 1
+
+
+def test_the_advice_takes_a_hidden_file_out_of_a_plain_dataset(site, tmp_path):
+    did, folder = f"{PRIVATE}:plain-first", planted(tmp_path / "first", {"a": "a", ".notes": "b"})
+    files_of("--create", did, folder)
+    assert "its folder" in str(refused(site, "--publish", did))
+    assert files_of("--publish", "--skip", "--replace", did, folder) == 1
+
+
 @pytest.mark.parametrize("ending", ["file", "rule", "rule of a container"])
 def test_nothing_is_published_that_will_expire(site, tmp_path, ending):
     name, client = ending.replace(" ", "-"), Client()

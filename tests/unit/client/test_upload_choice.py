@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from nsync.client.upload_choice import FileChoice
-from nsync.client.upload_files import find
+from nsync.client.upload_files import UploadRefused, find
 
 NOTES = "muons/private/notes"
 SPELLINGS = ("muons", "./muons", "muons/", "muons/.", "{home}/muons", "taus/../muons", "latest", "deep/..")
@@ -99,7 +99,8 @@ def test_a_pattern_can_be_one_of_several_named_paths():
 def test_no_link_brings_in_what_is_left_out(home, link, patterns):
     Path(link).symlink_to(home / NOTES)
     plant("taus/kept")
-    assert NOTES in left_out(["taus", link, "muons"], *patterns)
+    Path("named").symlink_to(link)
+    assert NOTES in left_out(["taus", "named", "muons"], *patterns)
 
 
 def test_an_excluded_link_leaves_its_target_in():
@@ -132,3 +133,30 @@ def test_an_offered_pattern_is_literal(name):
     plant(f"muons/{name}/x")
     (meant,) = unused(["muons"], f"/{name.upper()[:-1]}").values()
     assert left_out(["muons"], *meant) == {f"muons/{name}/x"}
+
+
+@pytest.mark.parametrize("pattern", ["private/,raw/b", "private/notes raw/b", "private,raw", "{private,raw}"])
+def test_no_single_name_is_offered_for_several_patterns_in_one(pattern):
+    assert unused(["muons"], pattern) == {pattern: []}
+
+
+@pytest.mark.parametrize("folder", ["muons", ".", "latest"])
+def test_the_further_matches_of_a_pattern_without_quotes_are_refused(folder):
+    plant("muons/1.log", "muons/2.log")
+    with pytest.raises(UploadRefused, match="quotes"):  # as of: FOLDER --exclude muons/*.log
+        find([folder, "muons/2.log"], FileChoice(["muons/1.log"]))
+
+
+@pytest.mark.parametrize(
+    ("patterns", "missed"),
+    [
+        (["*.csv"], {"b.CSV": "*.csv"}),
+        (["private/"], {"old/Private/c": "private/"}),
+        (["*.csv", "*.CSV", "[P]rivate/"], {}),
+        (["PRIVATE/"], {}),  # it is refused as unused
+    ],
+)
+def test_a_file_that_a_pattern_misses_only_by_its_capitals_is_marked(patterns, missed):
+    plant("muons/b.CSV", "muons/old/Private/c")
+    files = find(["muons"], FileChoice(patterns), is_record=True).files
+    assert {file.name: file.missed_by for file in files if file.missed_by} == missed

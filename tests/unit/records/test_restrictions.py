@@ -25,6 +25,8 @@ def datacite(right, available=None):
         (invenio("public", active=True), ["access.embargo"]),
         ({"access": {"status": "embargoed"}}, ["access.status"]),
         ({"access": "Restricted"}, ["access"]),
+        ({"access": "internal"}, ["access"]),
+        ({"hits": {"hits": [{"metadata": {"access_right": "closed"}}]}}, ["hits.hits.metadata.access_right"]),
         ({"access": {}, "metadata": {"access": {"files": "restricted"}}}, ["metadata.access.files"]),
         ({"metadata": {"dates": [{"date": "2099", "type": {"id": "available"}}]}}, ["metadata.dates"]),
         ({"metadata": {"access_right": "closed"}}, ["metadata.access_right"]),

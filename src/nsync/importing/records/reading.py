@@ -13,6 +13,7 @@ from typing import Any, NoReturn, Optional
 
 from nsync.errors import ConfigError
 from nsync.importing.records.pages import Pages
+from nsync.records.restrictions import stating_keys
 from nsync.records.saved_json import UnreadableFile as UnreadableFile
 from nsync.records.saved_json import values_in
 
@@ -89,6 +90,6 @@ def _unwrapped(value: Any) -> Iterator[Any]:
     elif _is_answer(value):
         yield from _unwrapped(value["hits"])
     elif isinstance(value, dict) and "recid" not in value and isinstance(value.get("metadata"), dict):
-        yield value["metadata"]
+        yield {**value["metadata"], **stating_keys(value)}  # InvenioRDM states the access outside
     else:
         yield value

@@ -25,7 +25,6 @@ from nsync.importing.writer.desired_state import AT, Values
 from nsync.importing.writer.items import ImportedDid
 from nsync.importing.writer.parts import AT_ROW, DIDS_MAX, ImportCase, PartStore
 from nsync.importing.writer.reports import ItemReport
-from nsync.records import secret_files
 from nsync.records.doubts import File, Kind, Lifetime, Publication, causes, doubt_about, doubts
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
@@ -95,10 +94,10 @@ class PublishingChecks:
         for review in self._reviews.values():
             item, row, before = review.item, review.row, None
             if review.is_correction and row is not None:
-                before = Publication({**metadata_of(row), **document_of(row)}, review.files_before)
-            description = {**item.metadata, **(review.document or {})}
+                before = Publication(document_of(row), review.files_before, metadata=metadata_of(row))
             ending = [*review.lifetimes, *item.lifetimes]
-            if found := doubts(Publication(description, review.files, lifetimes=ending), today(), before):
+            publication = Publication(review.document, review.files, lifetimes=ending, metadata=item.metadata)
+            if found := doubts(publication, today(), before):
                 sentences = causes(found)
                 if any(doubt.kind in (Kind.SECRET, Kind.HIDDEN) for doubt in found):
                     sentences.append("take such files out of it")
@@ -174,12 +173,10 @@ def _review(item: ImportedDid, report: ItemReport, own: ImportCase, is_in_public
 
 
 def _file(names: TrueNames, did: Did, values: Values) -> File:
-    """Describes a file by its true name. Its name on storage may show a secret too."""
-    true_name = names.of(did.name)
-    for key, value in values.items():
-        if key.startswith(AT) and (kind := secret_files.by_name(ReplicaEntry(*value).path.rpartition("/")[2])):
-            return File(true_name, secret=(true_name, kind))
-    return File(true_name)
+    """Describes a file by its true name, or by a doubtful path on storage: readers see that too."""
+    paths = [ReplicaEntry(*value).path for key, value in values.items() if key.startswith(AT)]
+    files = [File(names.of(did.name)), *map(File, paths)]
+    return next(filter(doubt_about, files), files[0])
 
 
 def _has_imported_replica(case: ImportCase, desired: Values) -> bool:

@@ -24,7 +24,7 @@ from nsync.web.uploads.record_content import RecordContent
 from nsync.web.uploads.request import Upload, UploadedFiles, is_guest
 
 _UNTOLD = Doubt(
-    Kind.RESTRICTED, "", "the stored document states an embargo or restricted access; its curator can correct it"
+    Kind.RESTRICTED, "", "the stored description states an embargo or restricted access; its curator can correct it"
 )
 """Stands for what a guest may not read: the document of a draft, or a private key (R7.2)."""
 
@@ -51,6 +51,7 @@ def of_files(session: Session, upload: Upload, missing: Missing) -> list[Doubt]:
         correction = f"nsync upload --document FILE {quote(str(dataset))}"
         for doubt in judged(Publication(content.document())):
             found.append(doubt._replace(cause=f"{doubt.cause}, with: {correction}"))
+        found += judged(Publication(metadata=content.metadata()))
     return found
 
 

@@ -74,6 +74,12 @@ class RecordContent:
             return None
         return self._session.scalar(select(models.OpenDataMeta.meta).filter_by(**self._key))
 
+    def metadata(self) -> dict[str, Any]:
+        """Returns the JSON metadata."""
+        if not supports_json(self._session):
+            return {}
+        return dict(self._session.scalar(select(models.DidMeta.meta).filter_by(**self._key)) or {})
+
     def unprotected(self) -> list[str]:
         """Returns the DIDs of the files all of whose replicas the reaper may delete."""
         replica = models.RSEFileAssociation
@@ -184,7 +190,7 @@ class RecordContent:
     def cited_metadata(self) -> dict[str, Any]:
         """Returns the metadata that a citation would take."""
         did = self.common(self._did)
-        values = dict(self._session.scalar(select(models.DidMeta.meta).filter_by(**self._key)) or {})
+        values = self.metadata()
         if version := self._session.scalar(select(models.DataIdentifier.version).filter_by(**self._key)):
             values["version"] = version
         if self.catalogue is not None and isinstance(entry := self.catalogue.entries([did]).get(did), DidEntry):

@@ -86,3 +86,11 @@ def test_a_folder_is_read_at_any_depth_and_each_file_once(tmp_path):
     (tmp_path / "empty").mkdir()
     with pytest.raises(ConfigError, match=r"empty has no file that ends with \.json"):
         files_in([tmp_path / "empty"])
+
+
+def test_a_record_keeps_the_restriction_that_its_envelope_states(tmp_path):
+    answers = [{"id": 1, "metadata": ONE, "access": {"files": files}} for files in ("restricted", "public")]
+    assert records_in(saved(tmp_path, json.dumps(answers).encode())) == [
+        {**ONE, "access": {"files": "restricted"}},
+        ONE,
+    ]
