@@ -47,7 +47,7 @@ def test_peers_lose_an_address_that_only_a_copy_has(federation: list[Instance], 
     assert not is_staged(atlas)
     assert not is_staged(cms)
     (branch,) = described(cms)
-    assert "set protocols of RSE DISK of cms to" in branch
+    assert "set storage of RSE DISK of cms to" in branch
     assert "/staging" in branch
 
     settle([atlas, cms, clone])  # it ends, although both correct each other

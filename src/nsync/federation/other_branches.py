@@ -12,7 +12,7 @@ from nsync.core.catalogue.entries import time_of
 from nsync.core.catalogue.readings import shown
 from nsync.core.charter.charter import Charter, Instance, Place
 from nsync.core.log.branches import LogPosition, path_to
-from nsync.core.namespace import checks, fields, holds
+from nsync.core.namespace import checks, fields, holds, storage
 from nsync.core.namespace.keys import Attribute, Did, Key, Rse, fact_of
 from nsync.core.namespace.ops import Assert, Grant, OpContent, Retract, Revoke, decode_ops
 from nsync.core.namespace.sheets import SHEET_KIND
@@ -149,6 +149,8 @@ def _text(change: OpContent) -> str:
 def _assertion(key: Key, value: Any) -> str:
     if not isinstance(key, Attribute):
         return f"added {key}"
+    if key.field == fields.STORAGE and storage.is_storage(value):
+        value = value[1]  # its protocols, without the digest
     if _has_bytes(value):
         return f"changed {key}"
     text = shown(value)

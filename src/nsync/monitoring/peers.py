@@ -55,12 +55,13 @@ class PeerReport(NamedTuple):
             **{
                 name: value
                 for name, value in status_report._asdict().items()
-                if name not in ("parked_codes", "withdrawn", "reached", "unwritten", "redacted")
+                if name not in ("parked_codes", "parked_authors", "withdrawn", "reached", "unwritten", "redacted")
             },
             "applied": status_report.applied.hex(),
             "examples": [{"did": did, "cause": cause} for did, cause in status_report.examples],
         }
-        return {**record._asdict(), "heads": heads, "version": self.release or None, "compared": compared}
+        shown = {name: value for name, value in record._asdict().items() if name != "refusal"}  # `reason` says it
+        return {**shown, "heads": heads, "version": self.release or None, "compared": compared}
 
 
 class PingResult(NamedTuple):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from contextlib import closing
 from dataclasses import replace
@@ -26,7 +27,6 @@ from nsync.core.namespace.keys import Did
 from nsync.instance.server_limits import ServerLimits
 from nsync.peer_record import PeerRecord
 from nsync.store import migrations, schema
-from nsync.store.migrations import COLUMNS_OF_0001
 from nsync.store.peers import peer_table, running_nodes
 from nsync.store.schema.records import WORDS
 from nsync.web.limits import shares, turns
@@ -244,9 +244,13 @@ def test_an_error_within_rucio_is_not_called_a_wrong_request(atlas, monkeypatch)
 
 
 TABLES_OF_0003 = {
-    *COLUMNS_OF_0001,
-    *("nsync_comparison", "nsync_expired", "nsync_unwritten", "nsync_withheld"),
-    *("nsync_keeping", "nsync_kept_file", "nsync_withdrawn"),
+    f"nsync_{name}"
+    for name in re.findall(
+        r"\w+",
+        "about audit branch conflict damaged decider did entry grant kept lent node op outbox parked peer returned "
+        "revocation scope_name segment shared_scope step upload comparison expired unwritten withheld keeping "
+        "kept_file withdrawn ",
+    )
 }
 
 
