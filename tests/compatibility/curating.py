@@ -73,7 +73,10 @@ def _keep(ska: Operator, dune: Operator) -> None:
 def _take_back(ska: Operator, dune: Operator) -> None:
     ska.publish_dataset("ska.open", "d2")
     ska.edit("UPDATE dids SET events = -1 WHERE name = 'd2.f0'")
-    wait_until(lambda: ska.json("did withheld")["withheld"], ska.said)
+    # Changes that the node has yet to read would be listed by chance.
+    wait_until(lambda: ska.query("SELECT 1 FROM nsync_withheld"), ska.said)
+    wait_until(lambda: not ska.query("SELECT 1 FROM nsync_outbox"), ska.said)
+    ska.json("did withheld")
     ska.call("did withheld", when="something is withheld")
     ska.json("did withdraw", "ska.open:d2", "--reason", "embargo")
     ska.json("did withdrawn")
