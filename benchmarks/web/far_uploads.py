@@ -29,7 +29,7 @@ RSE = "FAR"
 _WITH_FOUR_THREADS = (
     sys.executable,
     "-c",
-    "from nsync.client import upload; upload.SMALL_BYTES = -1; from nsync.cli.main import main; main()",
+    "from nsync.client.upload import steps; steps.SMALL_BYTES = -1; from nsync.cli.main import main; main()",
 )
 _ADD_RSE = """
 import json, sys

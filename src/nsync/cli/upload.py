@@ -163,7 +163,7 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
 
 def _upload(dataset: str, files: Sequence[Path], options: _Options, report: _UploadReport) -> None:
     from nsync.client import NsyncClient
-    from nsync.client.upload_record import read_document
+    from nsync.client.upload.record import read_document
 
     scope, _, name = dataset.partition(":")
     where = (options.rse or "", scope, name)
@@ -244,7 +244,7 @@ class _UploadReport:
 
 
 def _uploaded(dataset: str, files: Sequence[Path], report: _UploadReport) -> str:
-    from nsync.client.upload_files import name_of
+    from nsync.client.upload.files import name_of
 
     left_out = {file["path"] for file in report.skipped}
     names = [f"{name_of(path)}/" if path.is_dir() else name_of(path) for path in files if str(path) not in left_out]

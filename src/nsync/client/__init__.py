@@ -29,18 +29,18 @@ from nsync.records.funding import Funder
 
 if TYPE_CHECKING:
     from nsync.client.client import Found, NsyncClient
-    from nsync.client.upload import OnStored, OnUploadStep
-    from nsync.client.upload_files import OnSkipped
-    from nsync.client.upload_record import OnPublish, UploadedRecord
+    from nsync.client.upload.files import OnSkipped
+    from nsync.client.upload.record import OnPublish, UploadedRecord
+    from nsync.client.upload.steps import OnStored, OnUploadStep
 
 _MODULE_OF = {
     "Found": "client",
     "NsyncClient": "client",
-    "OnPublish": "upload_record",
-    "OnSkipped": "upload_files",
-    "OnStored": "upload",
-    "OnUploadStep": "upload",
-    "UploadedRecord": "upload_record",
+    "OnPublish": "upload.record",
+    "OnSkipped": "upload.files",
+    "OnStored": "upload.steps",
+    "OnUploadStep": "upload.steps",
+    "UploadedRecord": "upload.record",
 }
 
 __all__ = [

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule, run_state_machine_as_test
 from rucio.client import Client
 
-from nsync.client.upload_requests import UploadRequests
+from nsync.client.upload.requests import UploadRequests
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation.taking_back import TakingBack

@@ -19,7 +19,7 @@ from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import DIDType
 
 from nsync.client import NsyncClient
-from nsync.client.upload_checks import Doubted
+from nsync.client.upload.checks import Doubted
 from nsync.core.namespace.keys import Did
 from nsync.records.doubts import Kind
 from tests.support.bridge.taking_back import publish, withdraw

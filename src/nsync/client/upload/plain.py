@@ -8,11 +8,11 @@ from typing import Any, Optional
 
 from rucio.common.exception import RucioException
 
-from nsync.client.record_files import WithdrawnBytes
-from nsync.client.upload import OnUploadStep, UploadTarget, check
-from nsync.client.upload_checks import UploadChecks, doubt_about_file
-from nsync.client.upload_choice import OnSkipped
-from nsync.client.upload_files import FileToUpload, FoundFiles
+from nsync.client.upload.checks import UploadChecks, doubt_about_file
+from nsync.client.upload.choice import OnSkipped
+from nsync.client.upload.files import FileToUpload, FoundFiles
+from nsync.client.upload.record_files import WithdrawnBytes
+from nsync.client.upload.steps import OnUploadStep, UploadTarget, check
 from nsync.records.doubts import Kind, Publication
 from nsync.records.file_lists import UNKNOWN_LENGTH
 

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from rucio.common.checksum import adler32, md5
 
-from nsync.client import upload_files
-from nsync.client.record_files import StoredFiles
-from nsync.client.upload_checks import Doubted, UploadChecks
-from nsync.client.upload_choice import FileChoice
-from nsync.client.upload_files import UploadRefused, find
+from nsync.client.upload import files as upload_files
+from nsync.client.upload.checks import Doubted, UploadChecks
+from nsync.client.upload.choice import FileChoice
+from nsync.client.upload.files import UploadRefused, find
+from nsync.client.upload.record_files import StoredFiles
 from nsync.records.doubts import Kind
 from nsync.signing import SigningKey
 

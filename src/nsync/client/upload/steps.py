@@ -25,8 +25,8 @@ from rucio.rse.protocols import webdav
 
 from nsync import net
 from nsync.client.storage.facts import DIGITS, as_hex, checksum_wait_s, digests_in
-from nsync.client.upload_files import FileToUpload, UploadRefused
-from nsync.client.upload_requests import UploadRequests
+from nsync.client.upload.files import FileToUpload, UploadRefused
+from nsync.client.upload.requests import UploadRequests
 from nsync.failpoints import failpoint
 from nsync.records.pfn import WEB_SCHEMES
 

@@ -19,8 +19,8 @@ from typing import Any, NamedTuple, Optional, Union
 
 from rucio.common.exception import InvalidObject
 
-from nsync.client.upload_choice import FileChoice
-from nsync.client.upload_choice import OnSkipped as OnSkipped
+from nsync.client.upload.choice import FileChoice
+from nsync.client.upload.choice import OnSkipped as OnSkipped
 from nsync.errors import NsyncError
 from nsync.records import secret_files
 

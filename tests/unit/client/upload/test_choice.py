@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from nsync.client.upload_choice import FileChoice
-from nsync.client.upload_files import UploadRefused, find
+from nsync.client.upload.choice import FileChoice
+from nsync.client.upload.files import UploadRefused, find
 
 NOTES = "muons/private/notes"
 SPELLINGS = ("muons", "./muons", "muons/", "muons/.", "{home}/muons", "taus/../muons", "latest", "deep/..")

@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any, Optional
 
-from nsync.client.upload import OnUploadStep, with_checksums
-from nsync.client.upload_files import FileToUpload, UploadRefused
+from nsync.client.upload.files import FileToUpload, UploadRefused
+from nsync.client.upload.steps import OnUploadStep, with_checksums
 from nsync.errors import some_of
 from nsync.records.file_lists import ADDED
 from nsync.records.true_names import MARK_CHARS, TrueNames, is_plain, name_for

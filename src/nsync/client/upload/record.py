@@ -12,11 +12,11 @@ from typing import Any, Callable, Optional
 
 from rucio.common.exception import DataIdentifierAlreadyExists, UnsupportedOperation
 
-from nsync.client.record_files import RecordFiles, StoredFiles
-from nsync.client.upload import OnUploadStep, UploadTarget, check, run
-from nsync.client.upload_checks import UploadChecks
-from nsync.client.upload_choice import FileChoice, OnSkipped
-from nsync.client.upload_files import FileToUpload, FoundFiles, UploadRefused
+from nsync.client.upload.checks import UploadChecks
+from nsync.client.upload.choice import FileChoice, OnSkipped
+from nsync.client.upload.files import FileToUpload, FoundFiles, UploadRefused
+from nsync.client.upload.record_files import RecordFiles, StoredFiles
+from nsync.client.upload.steps import OnUploadStep, UploadTarget, check, run
 from nsync.peer_texts import RENAME_THE_VERSION, why_name_is_taken
 from nsync.records import doi as dois
 from nsync.records import forms

@@ -13,8 +13,8 @@ from typing import Any, Callable, Optional
 
 from rucio.common.exception import RucioException
 
-from nsync.client.upload_choice import FileChoice, OnSkipped
-from nsync.client.upload_files import FileToUpload, FoundFiles, UploadRefused, refuse_too_many
+from nsync.client.upload.choice import FileChoice, OnSkipped
+from nsync.client.upload.files import FileToUpload, FoundFiles, UploadRefused, refuse_too_many
 from nsync.errors import some_of
 from nsync.records.doubts import (
     LISTED_MAX,
