@@ -174,6 +174,18 @@ def test_a_doubtful_value_waits_for_the_command_that_status_prints(atlas, cms, n
 
 
 @pytest.mark.long
+def test_a_suspension_that_no_trigger_has_reported_reaches_the_peer(atlas, cms, node):
+    atlas.imports(record(9, "i.root"))
+    wait_until(lambda: "record-9" in cms.shows("atlas.open"), atlas.said)
+    wait_until_idle(atlas, cms)
+    with atlas.engine.begin() as connection:
+        connection.exec_driver_sql("SET LOCAL session_replication_role = replica")
+        connection.exec_driver_sql("UPDATE dids_opendata SET state = 'S' WHERE name = 'record-9'")
+    wait_until(lambda: "record-9" not in cms.shows("atlas.open"), atlas.said, 120)
+    assert "record-1" in cms.shows("atlas.open")
+
+
+@pytest.mark.long
 def test_no_queue_of_rucio_keeps_a_row(atlas, cms):
     cms.add_scope("cms.open")
     for _ in cycle(cms, "cms.open", 1):
