@@ -19,6 +19,7 @@ from nsync.web import (
     malformed,
     opendata_permission,
     rucio_calls,
+    stock_downloads,
     storage_credentials,
 )
 from nsync.web.guests import login, permission, request_filter
@@ -55,6 +56,7 @@ def hook_into_rucio() -> None:
     granted_scopes.guard()
     documents.guard()
     storage_credentials.guard()
+    stock_downloads.guard()
     malformed.watch_databases()
 
 
@@ -67,9 +69,11 @@ def blueprint() -> Blueprint:
     _set_log_level()
     turns.shares()  # a wrong option is logged at the start
     made = Blueprint("nsync", __name__, url_prefix="/nsync")
+    made.before_app_request(stock_downloads.enter)
     made.before_app_request(request_filter.enter)
     made.before_app_request(rucio_listing.ask_gate)
     made.before_app_request(listing_cache.refresh)
+    made.after_app_request(stock_downloads.leave)
     made.after_app_request(request_filter.leave)
     made.after_app_request(rucio_calls.with_status)
     made.after_app_request(rucio_listing.filter_answer)

@@ -34,7 +34,7 @@ def guard() -> None:
 
 def _signed_url(sign: Callable[..., str], arguments: dict[str, Any]) -> str:
     """Returns a signed URL. A list of replicas gets the plain one in its place."""
-    if _is_vouched_for(arguments["rse_id"]):
+    if is_vouched_for(arguments["rse_id"]):
         return sign(**arguments)
     if flask.request.blueprint == "credentials":
         raise rucio_calls.refusal(f"no URL of a foreign or imported RSE is signed without its attribute {VOUCHED}")
@@ -52,10 +52,11 @@ def _noting_rses(list_replicas: Callable[..., Any], arguments: dict[str, Any]) -
 
 def _download_urls(with_tokens: Callable[..., list[str]], arguments: dict[str, Any]) -> list[str]:
     rse_ids = flask.g.get("nsync_rse_of_address", {})
-    return with_tokens([uri for uri in arguments["uris"] if uri in rse_ids and _is_vouched_for(rse_ids[uri])])
+    return with_tokens([uri for uri in arguments["uris"] if uri in rse_ids and is_vouched_for(rse_ids[uri])])
 
 
-def _is_vouched_for(rse_id: str) -> bool:
+def is_vouched_for(rse_id: str) -> bool:
+    """Tells whether this site vouches for an RSE. Each request reads that once."""
     known: dict[str, bool] = flask.g.setdefault("nsync_vouched", {})
     if rse_id not in known:
         with reading() as session:
