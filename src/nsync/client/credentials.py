@@ -1,35 +1,52 @@
-"""Decides which token a storage gets (R9.6, docs/reference/client.md).
+"""Finds a user's token for storage, and hands it to Rucio's protocols (R9.6,
+docs/reference/client.md). `storage.tokens` decides which request carries it.
 
-    the user's token at Rucio is        storage vouched for             any other storage
-    one of Rucio's own                  none                            none
-    one for another instance            none                            none
-    one of an identity provider         this token                      none
+    the user's token at Rucio is        storage vouched for                 any other storage
+    one of an identity provider         this token                          none
+    one of Rucio's own                  the one that gfal2 would find       none
+    one for another instance            none                                none
 
-Without a token, Rucio's protocols use the X.509 proxy. With any token they do not (xrootd.py,
-gfal.py).
+Of Rucio's protocols only XRootD's gets a token. WebDAV's verifies no certificate, and nsync cannot
+see where gfal2 follows a redirect.
 """
 
 from __future__ import annotations
 
 import json
+import logging
 import os
+import time
 from base64 import urlsafe_b64decode
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager, nullcontext
+from copy import deepcopy
+from functools import lru_cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Optional
+from typing import Any, Optional, TypeVar
+from urllib.parse import quote
 
-from rucio.common.config import config_remove_option, config_set
-from rucio.common.exception import RucioException
+from rucio.common.config import config_get, config_remove_option, config_set
+from rucio.common.exception import RSEAccessDenied, RucioException, ServiceUnavailable
 from rucio.common.utils import wlcg_token_discovery
 from rucio.rse import rsemanager
 
-from nsync.client.storage.facts import user_proxy
+from nsync.client.storage import Retries, StorageClient
+from nsync.client.storage.facts import X509Files, user_proxy
+from nsync.client.storage.tokens import Tokens, libraries_find
+from nsync.records.pfn import WEB_SCHEMES
+from nsync.rucio_access.host.vouching import is_vouched_for
+
+VOUCHING_S = 300
+"""Limits how long the attributes of an RSE count before the server is asked again."""
 
 _TOKEN_FILE = ("client", "auth_token_file_path")
-_WITHOUT_DISCOVERY = {f"rucio.rse.protocols.{name}" for name in ("webdav", "xrootd", "posix")}
+_PROTOCOLS = "rucio.rse.protocols"
+_WITHOUT_DISCOVERY = {f"{_PROTOCOLS}.{name}" for name in ("webdav", "xrootd", "posix")}
 """The protocols that send only the token which they are given."""
+
+log = logging.getLogger("nsync.client")
+_T = TypeVar("_T")
 
 
 def looks_like_jwt(token: str) -> bool:
@@ -49,9 +66,90 @@ def is_for_storage(token: str) -> bool:
     return isinstance(header, dict) and header.get("typ") != "nsync"
 
 
-def would_discover_token(protocol: object) -> bool:
-    """Tells whether one of Rucio's protocols may now find a token by itself, and send it."""
-    return type(protocol).__module__ not in _WITHOUT_DISCOVERY and wlcg_token_discovery() is not None
+def user_storage(client: Any, retries: Optional[Retries] = None) -> StorageClient:
+    """Returns a client for storage with the credentials of the user of a `NsyncClient`."""
+    return StorageClient(_UserTokens(client).token_for, x509=None if user_proxy() else _other_x509(), retries=retries)
+
+
+def _other_x509() -> Optional[X509Files]:
+    """Returns the certificate that Rucio's protocol for gfal2 takes in place of the usual proxy."""
+    if certificate := os.environ.get("X509_USER_CERT"):
+        return X509Files(certificate, os.environ.get("X509_USER_KEY") or certificate)
+    proxy = os.path.expandvars(config_get("client", "client_x509_proxy", raise_exception=False, default=""))
+    return X509Files(proxy, proxy) if Path(proxy).is_file() else None
+
+
+class _UserTokens:
+    """Looks up the token for an RSE, by the table in the header."""
+
+    def __init__(self, client: Any) -> None:
+        self._client = client
+        self._cached = lru_cache(lambda path, period: client._read(f"{client.host}/rses/{path}").json())
+        self._own_organisation = lru_cache(client._own_organisation)
+
+    def token_for(self, rse: str) -> Optional[str]:
+        client = self._client
+        try:
+            if client.auth_type == "oidc":
+                client._BaseClient__read_token()  # her agent, or Rucio, may have renewed it
+            if is_for_storage(client.auth_token):
+                return str(client.auth_token) if self._takes_token(rse) else None
+            is_guest = "/nsync/at/" in client.auth_host  # cli.login
+            token: Optional[str] = None if is_guest else wlcg_token_discovery()
+            has_gfal = token and any(".gfal." in protocol["impl"] for protocol in self._about(rse)["protocols"])
+            return token if has_gfal and self._takes_token(rse) else None
+        except RucioException as error:
+            log.warning(f"{rse} gets no token, since its owner is unknown: {error}")
+            return None
+
+    def _takes_token(self, rse: str) -> bool:
+        attributes = self._about(rse, "/attr/")
+        if not is_vouched_for(attributes, self._own_organisation):
+            return False
+        # An object store has no use for a token, also at an address that is not signed.
+        return not attributes.get("sign_url") or any(
+            protocol["scheme"] not in WEB_SCHEMES for protocol in self._about(rse)["protocols"]
+        )
+
+    def _about(self, rse: str, part: str = "") -> Any:
+        return self._cached(quote(rse, safe="") + part, time.monotonic() // VOUCHING_S)
+
+
+def with_protocol(
+    tokens: Tokens,
+    settings: Mapping[str, Any],
+    operation: str,
+    scheme: str,
+    work: Callable[[Any], _T],
+    domain: str = "wan",
+    impl: Optional[str] = None,
+) -> _T:
+    """Calls `work` with one of Rucio's protocols, connected with the credentials that it may have.
+
+    XRootD's protocol shows a token or the X.509 proxy, never both, and has one error for all
+    causes. So after a failure with a token, `work` is called again with the next credential.
+    """
+    own_settings = deepcopy(dict(settings))  # Rucio passes the token on within them
+    if not (os.environ.get("X509_USER_PROXY") or user_proxy()) and operation == "read":
+        # Rucio's WebDAV protocol connects without any credential only to an RSE with signed URLs.
+        own_settings["sign_url"] = own_settings["sign_url"] or "anonymous"
+    protocol = rsemanager.create_protocol(own_settings, operation, scheme, domain, logger=_debug, impl=impl)
+    module, failures = type(protocol).__module__, []
+    is_xrootd = module == f"{_PROTOCOLS}.xrootd"
+    for token in tokens.tries(settings["rse"], f"{scheme}://", ends_without=True) if is_xrootd else [None]:
+        protocol.auth_token = token
+        try:
+            with nullcontext() if module in _WITHOUT_DISCOVERY else libraries_find(None):
+                protocol.connect()
+                with closing(protocol):
+                    return work(protocol)
+        except (RSEAccessDenied, ServiceUnavailable) as error:
+            failures.append(error.with_traceback(None))  # its frames would hold an open connection
+    raise failures[0]
+
+
+def _debug(level: int, text: object, *values: object, **options: Any) -> None:
+    log.debug(text, *values)
 
 
 def no_discovery(directory: Path) -> dict[str, Optional[str]]:
@@ -96,18 +194,3 @@ def _set_environment(variables: Mapping[str, Optional[str]]) -> None:
         os.environ.pop(name, None)
         if value is not None:
             os.environ[name] = value
-
-
-def allow_anonymous(rses: Iterable[str], vo: str) -> None:
-    """Lets a user without an X.509 proxy read at RSEs that get no token.
-
-    Rucio's WebDAV protocol refuses to connect without any credential, unless the RSE has signed
-    URLs. So this is noted in the settings that the client has cached. A download reads them for
-    nothing else.
-    """
-    if os.environ.get("X509_USER_PROXY") or user_proxy():
-        return
-    for rse in rses:
-        with suppress(RucioException):  # the download asks again, and reports it
-            settings = rsemanager.get_rse_info(rse, vo=vo)
-            settings["sign_url"] = settings["sign_url"] or "anonymous"

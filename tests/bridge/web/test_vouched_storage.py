@@ -5,7 +5,6 @@ The storages and EOS note what arrives. Rucio's server and its functions are the
 
 from __future__ import annotations
 
-import os
 from types import SimpleNamespace
 
 import fsspec
@@ -13,7 +12,6 @@ import pytest
 from rucio.common.config import get_config
 from rucio.core import credential, opendata
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
-from rucio.rse import rsemanager
 
 from nsync.client.download import account as account_sources
 from nsync.core.namespace.keys import Did, Rse
@@ -94,31 +92,6 @@ def test_no_token_follows_a_redirect_to_another_host(site, tmp_path, monkeypatch
         site.log_in(OIDC)
         assert site.download("OWN") == {"OWN": b"OWN"}
     assert (site.dav.tokens("OWN"), elsewhere.tokens("moved")) == ({OIDC}, {""})
-
-
-def test_no_library_finds_a_token_for_storage_that_is_not_vouched_for(site, tmp_path, monkeypatch):
-    """The user logs in by a password, and has a token for her own storage. Like gfal2, the protocol
-    would look for it in the environment."""
-    site.log_in(SESSION)
-    monkeypatch.setenv("BEARER_TOKEN", OIDC)
-    found, upload = [], rsemanager.upload
-
-    def noting_upload(*arguments, **options):
-        found.append(os.environ.get("BEARER_TOKEN"))
-        return upload(*arguments, **options)
-
-    monkeypatch.setattr(rsemanager, "upload", noting_upload)
-    site.upload("OWN", "a")
-    site.upload("EARLY", "b")
-    assert found == [OIDC, None]
-
-    gfal = type("Default", (), {"__module__": "rucio.rse.protocols.gfal"})
-    monkeypatch.setattr(rsemanager, "create_protocol", lambda *_, **__: gfal())
-    sources = account_sources.AccountSources(tmp_path, account_sources.Retries())
-    reasons = {rse: sources.why_unreadable({"rse": rse, "pfn": "gsiftp://host.invalid/f"}) for rse in RSES}
-    sources.close()
-    assert {rse for rse, reason in reasons.items() if reason is None} == VOUCHED
-    assert "BEARER_TOKEN" in reasons["OTHER"]
 
 
 @pytest.mark.skipif(not release.makes_eos_tokens(), reason="this Rucio has no download_urls")

@@ -103,6 +103,7 @@ def webdav(directory: Path) -> Iterator[WebDav]:
 _XROOTD = """#!/bin/sh
 found=$BEARER_TOKEN
 [ -z "$found" ] && [ -f "$BEARER_TOKEN_FILE" ] && found=$(cat "$BEARER_TOKEN_FILE")
+case $XrdSecPROTOCOL in *ztn*) ;; *) found= ;; esac
 echo "$XrdSecPROTOCOL|$found|$*" >> {log}
 here() {{ echo "$1" | sed 's,^root://[^/]*,,'; }}
 case "$(basename "$0") $2 $3" in
@@ -116,8 +117,8 @@ esac
 
 
 class XRootD:
-    """Holds the stand-ins for XRootD's commands. They note the token that a library would find in
-    their environment, whichever way to log in they are told to use."""
+    """Holds the stand-ins for XRootD's commands. They note how they are told to log in, and the
+    token that XRootD would then find in their environment."""
 
     def __init__(self, directory: Path) -> None:
         self.directory, self._log = directory, directory / "log"

@@ -46,6 +46,7 @@ class Site:
         patch.setenv("PATH", self.xrootd.path)
         patch.setattr("nsync.client.storage.xrootd.find_spec", lambda name: None)  # the bindings would connect
         patch.setenv("X509_USER_PROXY", str(dav.proxy))
+        patch.setenv("SSL_CERT_FILE", str(dav.proxy))  # the storage's certificate
         for name in ("BEARER_TOKEN", "BEARER_TOKEN_FILE", "RUCIO_ACCOUNT"):
             patch.delenv(name, raising=False)
 

@@ -126,15 +126,6 @@ def test_a_member_elsewhere_cannot_name_this_machine(server: MadeUpServer) -> No
     assert read(f"{server.url}/f", member=server.url) == DATA
 
 
-def test_a_token_stays_at_its_host(server: MadeUpServer, members: MadeUpFederation) -> None:  # noqa: F811
-    ways = {"/first": "/second", "/second": f"{members.cms.url}/back"}
-    server.fault = lambda route, asked: Said(307, headers={"Location": ways[route]}) if route in ways else None
-    members.cms.fault = lambda route, asked: Said(302, headers={"Location": f"{server.url}/f"})
-    assert read(f"{server.url}/first", 5, token_for={"DISK": "token"}.get) == DATA[5:]
-    assert [one.get("Authorization") for one in server.headers] == ["Bearer token", "Bearer token", None]
-    assert [one.get("Authorization") for one in members.cms.headers] == [None]
-
-
 def test_a_reader_sends_no_credential(server: MadeUpServer, monkeypatch: pytest.MonkeyPatch) -> None:
     (Path.home() / ".netrc").write_text("default login alice password secret\n")
     monkeypatch.setenv("BEARER_TOKEN", "a.b.c")

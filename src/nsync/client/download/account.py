@@ -5,9 +5,8 @@
     a signed URL, or `[download] preferred_impl`    Rucio's protocol    `StorageClient`
     any other                                       Rucio's protocol    `StorageClient`, for root://
 
-With NSYNC_STORAGE_CA or a token, only `StorageClient` reads HTTP and WebDAV. Rucio's protocols
-verify no certificate, and nsync cannot see where gfal2 follows a redirect. Both get the same
-credentials (client.credentials).
+With NSYNC_STORAGE_CA, a token or a file without a checksum, only `StorageClient` reads HTTP and
+WebDAV, since Rucio's protocol verifies no certificate. client.credentials has the credentials.
 """
 
 from __future__ import annotations
@@ -25,6 +24,7 @@ import uuid
 import zipfile
 from collections.abc import Sequence
 from contextlib import ExitStack, closing, suppress
+from copy import deepcopy
 from functools import cache, partial
 from pathlib import Path
 from queue import Empty, Queue
@@ -39,12 +39,12 @@ from rucio.version import version_string
 
 from nsync import net
 from nsync.client.client import NsyncClient, lines_of
-from nsync.client.credentials import allow_anonymous, token_hidden, would_discover_token
+from nsync.client.credentials import user_storage, with_protocol
 from nsync.client.download import disk
 from nsync.client.download.results import FileResult
 from nsync.client.download.sources import ReplicaSources, ReplicaWay
 from nsync.client.reader.shapes import Json
-from nsync.client.storage import ReplicaFailed, StorageClient, StorageDown, can_read, https, xrootd
+from nsync.client.storage import ReplicaFailed, StorageDown, can_read, https, xrootd
 from nsync.client.storage.failures import origin
 from nsync.client.storage.retries import Retries
 from nsync.records.pfn import scheme_of
@@ -63,24 +63,19 @@ log = logging.getLogger("nsync.client")
 
 
 class AccountSources(ReplicaSources):
-    """Reads replicas with the user's credentials. While it is open, the libraries of the protocols
-    cannot find her token. Temporary files lie in `folder`."""
+    """Reads replicas with the user's credentials. Temporary files lie in `folder`."""
 
     def __init__(self, folder: Path, retries: Retries) -> None:
         self._client, self._folder = NsyncClient(), folder
         self._lock, self._archive_lock = threading.RLock(), threading.Lock()
-        self._token, self._why_not = cache(self._ask_for_token), cache(self._why_no_protocol)
-        super().__init__(storage := StorageClient(self._token_for, retries=retries))
-        self._warn_of_bypass = storage.warn_of_bypass
+        self._why_not = cache(self._why_no_protocol)
+        super().__init__(user_storage(self._client, retries))
         self._retries, self._traces = retries, TraceSender(self._client)
         self._archives: dict[str, Path] = {}
         self._scratch: Optional[Path] = None
         names = config_get("download", "preferred_impl", raise_exception=False, default="").replace(",", " ").split()
         self._preferred = [f"rucio.rse.protocols.{name}{'' if '.' in name else '.Default'}" for name in names]
         self._open = ExitStack()
-        self._is_vouched_for = cache(self._client._is_vouched_for)
-        if self._client.auth_type == "oidc":  # any other user may need her token at her own storage
-            self._open.enter_context(token_hidden(self._client))
 
     def replicas(self, file: Json) -> Sequence[Json]:
         """Returns the replicas of a file, or else those of the archives that contain it."""
@@ -108,7 +103,9 @@ class AccountSources(ReplicaSources):
         pfn, impl = replica["pfn"], self._preferred_impl(replica)
         own = list(super().ways(replica, size)) if can_read(pfn) else []
         is_web = scheme_of(pfn) in https.SCHEMES
-        if is_web and (os.environ.get(net.STORAGE_CA) or self._token_for(replica["rse"])):
+        if is_web and (os.environ.get(net.STORAGE_CA) or self._storage.tokens.chosen(replica["rse"], pfn)):
+            return own
+        if own and replica.get("needs_tls"):
             return own
         by_rucio: list[ReplicaWay] = [partial(self._by_rucio, replica, impl)]
         may_be_signed = "?" in pfn
@@ -123,42 +120,23 @@ class AccountSources(ReplicaSources):
         with self._open, closing(self._client.session), closing(self._traces):
             super().close()
 
-    def _token_for(self, rse: str) -> Optional[str]:
-        with self._lock:
-            return self._token(rse)
-
-    def _ask_for_token(self, rse: str) -> Optional[str]:
-        try:
-            return self._client._storage_token(rse)
-        except RucioException as error:
-            log.warning(f"{rse} gets no token, since its owner is unknown: {error}")
-            return None
-
     def _preferred_impl(self, replica: Json) -> Optional[str]:
         if self._preferred:
-            with suppress(RucioException), self._lock:  # reading the replica reports it
-                protocols = rsemanager.get_rse_info(replica["rse"], vo=self._client.vo)["protocols"]
+            with suppress(RucioException):  # reading the replica reports it
+                protocols = self._settings(replica["rse"])["protocols"]
                 offered = {
                     protocol["impl"] for protocol in protocols if protocol["scheme"] == scheme_of(replica["pfn"])
                 }
                 return next((impl for impl in self._preferred if impl in offered), None)
         return None
 
-    def _protocol(self, rse: str, scheme: str, impl: Optional[str] = None) -> Any:
+    def _settings(self, rse: str) -> Any:
         with self._lock:
-            if (token := self._token_for(rse)) is None:
-                allow_anonymous([rse], self._client.vo)
-            settings = rsemanager.get_rse_info(rse, vo=self._client.vo)
-            protocol = rsemanager.create_protocol(settings, "read", scheme, auth_token=token, logger=_debug, impl=impl)
-            if would_discover_token(protocol) and not self._is_vouched_for(rse):
-                raise ReplicaFailed(
-                    "it would send your bearer token; run 'BEARER_TOKEN= BEARER_TOKEN_FILE=/ nsync ...'"
-                )
-            return protocol
+            return rsemanager.get_rse_info(rse, vo=self._client.vo)
 
     def _why_no_protocol(self, rse: str, scheme: str) -> Optional[str]:
         try:
-            protocol = self._protocol(rse, scheme)
+            protocol = rsemanager.create_protocol(deepcopy(self._settings(rse)), "read", scheme)
         except Exception as error:  # each protocol imports its own libraries
             return f"its protocol is {scheme}, which Rucio's client cannot use here: {_line(error)}"
         return xrootd.MISSING if type(protocol).__module__.endswith(".xrootd") else None
@@ -168,15 +146,16 @@ class AccountSources(ReplicaSources):
         temporary file. Raises ReplicaFailed, or OSError if the disk is full."""
         rse, pfn, path = replica["rse"], replica["pfn"], self._new_path()
         if scheme_of(pfn) in xrootd.SCHEMES:
-            self._warn_of_bypass(origin(pfn))
+            self._storage.warn_of_bypass(origin(pfn))
+
+        def get(protocol: Any) -> None:
+            protocol.get(pfn, str(path), transfer_timeout=None if _is_web(protocol) else TRANSFER_S)
+
         # These failures are counted apart from those of `StorageClient`, which may still work.
         with self._retries.asking(rse, f"{rse} {scheme_of(pfn)}"):
             began_s = time.monotonic()
             try:
-                protocol = self._protocol(rse, scheme_of(pfn), impl)
-                protocol.connect()
-                with closing(protocol):
-                    protocol.get(pfn, str(path), transfer_timeout=None if _is_web(protocol) else TRANSFER_S)
+                with_protocol(self._storage.tokens, self._settings(rse), "read", scheme_of(pfn), get, impl=impl)
                 path.stat()  # raises if the protocol has written no file
                 return path
             except Exception as error:  # each protocol has the errors of its libraries
@@ -248,10 +227,6 @@ def _member(stack: ExitStack, archive: Path, name: str, size: int) -> IO[bytes]:
 def _is_web(protocol: Any) -> bool:
     """Tells whether the timeout of a protocol limits a silence, and not the whole transfer."""
     return type(protocol).__module__.endswith(".webdav")
-
-
-def _debug(level: int, text: object, *values: object, **options: Any) -> None:
-    log.debug(text, *values)
 
 
 def _line(error: Exception) -> str:

@@ -5,7 +5,8 @@
 
 `https` reads HTTP and WebDAV, and `xrootd` reads `root://`. No other address is ever opened, so a
 member cannot name a file of the reader's own machine. `ranges` and `http_ranges` read many
-parts of a file at once. `retries` decides when a storage that has failed is asked again.
+parts of a file at once. `retries` decides when a storage that has failed is asked again, and
+`tokens` which token a request gets.
 """
 
 from __future__ import annotations
@@ -15,17 +16,18 @@ import logging
 import socket
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import AbstractContextManager, closing, contextmanager
-from functools import cache, partial
-from typing import Any, Callable, Optional
+from functools import cache
+from typing import Any, Callable, Optional, TypeVar
 from urllib.parse import urlsplit
 
 from nsync import net
 from nsync.client.storage import https, xrootd
 from nsync.client.storage.facts import FileFacts, X509Files, user_proxy
-from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
+from nsync.client.storage.failures import NO_CHECKSUM, AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
 from nsync.client.storage.http_ranges import HttpFile
 from nsync.client.storage.ranges import OpenFiles, RemoteFile, WantedRanges
 from nsync.client.storage.retries import Retries
+from nsync.client.storage.tokens import TokenFor, Tokens
 from nsync.records.pfn import address, scheme_of
 
 __all__ = [
@@ -41,6 +43,8 @@ __all__ = [
     "can_read",
     "why_unreadable",
 ]
+
+_T = TypeVar("_T")
 
 
 def why_unreadable(pfn: str) -> Optional[str]:
@@ -66,26 +70,28 @@ class StorageClient:
     names the replicas: unless it is on this machine, no storage on this machine is read. `x509` is
     shown in place of the user's proxy. With `is_strict`, a storage must prove who it is. `retries`
     decides what follows a failure.
+
+    A replica has the keys `rse` and `pfn`. With `needs_tls`, it is read only over verified TLS.
     """
 
     def __init__(
         self,
-        token_for: Optional[Callable[[str], Optional[str]]] = None,
+        token_for: Optional[TokenFor] = None,
         member: Optional[str] = None,
         *,
         x509: Optional[X509Files] = None,
         is_strict: bool = False,
         retries: Optional[Retries] = None,
     ) -> None:
-        self._token_for, self._member = token_for, urlsplit(member or "//localhost").hostname or ""
+        self.tokens, self._shows_x509 = Tokens(token_for), bool(token_for or x509)
+        self._member = urlsplit(member or "//localhost").hostname or ""
         self._is_local = cache(_is_local)
         self.warn_of_bypass = cache(_warn_of_bypass)
         """Says once for SCHEME://HOST:PORT that it is called without the proxy of the shell."""
         self._x509 = x509
         self.retries = retries or Retries(patience_s=0)
-        self._https = https.Connections(
-            x509 or (user_proxy() if token_for else None), self._check_host, is_strict, retries=self.retries
-        )
+        shown = x509 or (user_proxy() if token_for else None)
+        self._https = https.Connections(shown, self._check_host, is_strict, retries=self.retries, tokens=self.tokens)
         self._open_files = OpenFiles()
 
     def __enter__(self) -> StorageClient:
@@ -108,19 +114,41 @@ class StorageClient:
         With the `size` of the file, it is unpacked if its storage sends it only compressed.
         """
         rse, pfn = replica["rse"], replica["pfn"]
+
+        def begin(chunks: Generator[bytes, None, None]) -> tuple[bytes, Generator[bytes, None, None]]:
+            return next(chunks, b""), chunks
+
         with _at_rse(rse, pfn):
-            if end is None or start < end:
-                yield from self._watched(rse, pfn, self._read(rse, pfn, start, end, size))
+            if end is not None and start >= end:
+                return
+            with self._asking(rse, pfn):  # only the wait for the first bytes tells whether a storage is down
+                if scheme_of(pfn) in https.SCHEMES:
+                    first, rest = begin(self._https.read(address(pfn), _access(replica), start, end, size))
+                else:
+                    first, rest = self._by_xrootd(
+                        replica, lambda url, login: begin(xrootd.read(url, login, start, end))
+                    )
+            with closing(rest):
+                if first:
+                    yield first
+                    yield from rest
 
     def read_ranges(self, replica: Mapping[str, Any], wanted: WantedRanges, size: int) -> None:
         """Fetches what is missing of ranges within a file of `size` bytes, and keeps the replica
         open. Raises as `read`; what has come until then stays in `wanted`."""
         if not wanted.missing():
             return
-        rse, pfn = replica["rse"], replica["pfn"]
-        with _at_rse(rse, pfn), self._asking(rse, pfn):
-            with self._open_files.using((rse, pfn, size), self._remote_file(rse, pfn, size)) as file:
+        rse, pfn, access = replica["rse"], replica["pfn"], _access(replica)
+
+        def fill(terms: object, new_file: RemoteFile) -> None:
+            with self._open_files.using((pfn, size, access, terms), new_file) as file:
                 file.fill(wanted)
+
+        with _at_rse(rse, pfn), self._asking(rse, pfn):
+            if scheme_of(pfn) in https.SCHEMES:
+                fill(None, HttpFile(self._https, address(pfn), access, size))
+            else:
+                self._by_xrootd(replica, lambda url, login: fill(login, xrootd.remote_file(url, login, size)))
             if missing := wanted.missing():
                 raise ReplicaFailed(f"it ends at byte {missing[0].start} of {size}")
 
@@ -133,8 +161,8 @@ class StorageClient:
         rse, pfn = replica["rse"], replica["pfn"]
         with _at_rse(rse, pfn), self._asking(rse, pfn):
             if scheme_of(pfn) in https.SCHEMES:
-                return self._https.stat(address(pfn), self._token(rse), algorithm, size)
-            return xrootd.stat(pfn, self._login(rse, pfn), algorithm, size)
+                return self._https.stat(address(pfn), _access(replica), algorithm, size)
+            return self._by_xrootd(replica, lambda url, login: xrootd.stat(url, login, algorithm, size))
 
     def read_one_byte(self, replica: Mapping[str, Any], size: int) -> None:
         """Makes a storage open a replica of `size` bytes on its disk. Raises as `read`.
@@ -144,51 +172,53 @@ class StorageClient:
         rse, pfn = replica["rse"], replica["pfn"]
         with _at_rse(rse, pfn), self._asking(rse, pfn):
             if scheme_of(pfn) in https.SCHEMES:
-                byte = self._https.one_byte(address(pfn), self._token(rse), size)
+                byte = self._https.one_byte(address(pfn), _access(replica), size)
             else:
-                byte = xrootd.one_byte(pfn, self._login(rse, pfn), size)
+                byte = self._by_xrootd(replica, lambda url, login: xrootd.one_byte(url, login, size))
             if not byte:
                 raise ReplicaFailed("it does not send the last byte of the file")
+
+    def request(
+        self,
+        replica: Mapping[str, Any],
+        method: str,
+        headers: Optional[Mapping[str, str]] = None,
+        body: https.Body = None,
+        wait_s: float = https.SILENCE_S,
+    ) -> https.Answer:
+        """Sends any request to an address of HTTP or WebDAV, such as PUT with a file. Raises
+        AccessRefused for the status 401 or 403, and StorageDown if no answer comes."""
+        with _at_rse(replica["rse"], replica["pfn"]):
+            return self._https.request(method, address(replica["pfn"]), _access(replica), headers or {}, body, wait_s)
 
     def _asking(self, rse: str, pfn: str) -> AbstractContextManager[None]:
         return self.retries.asking(rse, origin(address(pfn)))
 
-    def _read(
-        self, rse: str, pfn: str, start: int, end: Optional[int], size: Optional[int]
-    ) -> Generator[bytes, None, None]:
-        if scheme_of(pfn) in https.SCHEMES:
-            return self._https.read(address(pfn), self._token(rse), start, end, size)
-        return xrootd.read(pfn, self._login(rse, pfn), start, end)
-
-    def _remote_file(self, rse: str, pfn: str, size: int) -> RemoteFile:
-        if scheme_of(pfn) in https.SCHEMES:
-            return HttpFile(self._https, address(pfn), partial(self._token, rse), size)
-        return xrootd.remote_file(pfn, self._login(rse, pfn), size)
-
-    def _token(self, rse: str) -> Optional[str]:
-        return self._token_for(rse) if self._token_for else None
-
-    def _login(self, rse: str, pfn: str) -> xrootd.XrootdLogin:
+    def _by_xrootd(self, replica: Mapping[str, Any], read: Callable[[str, xrootd.XrootdLogin], _T]) -> _T:
+        """Calls `read` with an address and each login, until one is not refused."""
+        rse, pfn = replica["rse"], replica["pfn"]
         self._check_host(urlsplit(origin(pfn)).hostname or "")
         self.warn_of_bypass(origin(pfn))
-        ways = ["ztn"] if self._token(rse) else []
-        if self._token_for or self._x509:
-            ways.append("gsi")
-        ways.append("unix")
-        return xrootd.XrootdLogin(",".join(ways), self._x509)
-
-    def _watched(self, rse: str, pfn: str, chunks: Generator[bytes, None, None]) -> Generator[bytes, None, None]:
-        """Passes bytes on. Only the wait for the first tells whether a storage is down."""
-        with closing(chunks):
-            with self._asking(rse, pfn):
-                first = next(chunks, b"")
-            if first:
-                yield first
-                yield from chunks
+        if replica.get("needs_tls"):
+            pfn = f"roots://{pfn.partition('://')[2]}"
+        refusals = []
+        for token in self.tokens.tries(rse, pfn, ends_without=True):
+            ways = ["ztn"] if token else []
+            if self._shows_x509:
+                ways.append("gsi")
+            try:
+                return read(pfn, xrootd.XrootdLogin(",".join([*ways, "unix"]), self._x509, token))
+            except AccessRefused as refusal:
+                refusals.append(str(refusal))
+        raise AccessRefused(f"{refusals[0]}; {NO_CHECKSUM}" if replica.get("needs_tls") else refusals[0])
 
     def _check_host(self, host: str) -> None:
         if host != self._member and not _names_this_machine(self._member) and self._is_local(host):
             raise ReplicaFailed(f"{host} is a local address, which {self._member} is not allowed to refer to")
+
+
+def _access(replica: Mapping[str, Any]) -> https.Access:
+    return https.Access(replica["rse"], bool(replica.get("needs_tls")))
 
 
 @contextmanager

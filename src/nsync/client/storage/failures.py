@@ -11,6 +11,7 @@ from nsync.wording import one_line
 _PORTS = {"http": 80, "https": 443}
 TEXT_CHARS_MAX = 2000
 """Limits the text of a failure. It has room for the longest path."""
+NO_CHECKSUM = "a file without a checksum is read only over verified TLS"
 
 
 class ReplicaFailed(NsyncError):

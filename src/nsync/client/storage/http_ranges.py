@@ -12,14 +12,14 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Optional
 
 from more_itertools import chunked
 
 from nsync.client.storage.failures import Interrupted, ReplicaFailed, StorageBusy, StorageDown, origin
-from nsync.client.storage.https import CHUNK_BYTES, Connections, is_compressed
+from nsync.client.storage.https import CHUNK_BYTES, Access, Connections, is_compressed
 from nsync.client.storage.ranges import ByteRange, WantedRanges, check_size
 
 RANGES_MAX = 64
@@ -36,8 +36,8 @@ class HttpFile:
     """Is a `RemoteFile`. It remembers where a redirect has led: the front end of dCache or EOS
     selects a pool for each request that it gets."""
 
-    def __init__(self, connections: Connections, url: str, token: Callable[[], Optional[str]], size: int) -> None:
-        self._connections, self._url, self._token, self._size = connections, url, token, size
+    def __init__(self, connections: Connections, url: str, access: Access, size: int) -> None:
+        self._connections, self._url, self._access, self._size = connections, url, access, size
         self._host = origin(url)
         self._location: Optional[str] = None
         self._location_works_twice: Optional[bool] = None
@@ -114,7 +114,7 @@ class HttpFile:
         header = "bytes=" + ",".join(f"{start}-{end - 1}" for start, end in ranges)
         if location := self._location:
             try:
-                with self._connections.get(location, None, header) as (answer, _):
+                with self._connections.get(location, self._access._replace(rse=None), header) as (answer, _):
                     self._location_works_twice = True
                     self._take(answer, ranges, wanted)
                 return
@@ -124,10 +124,9 @@ class HttpFile:
                 self._location = None
                 if self._location_works_twice is None:
                     self._location_works_twice = False
-        token = self._token()
-        with self._connections.get(self._url, token, header) as (answer, location):
+        with self._connections.get(self._url, self._access, header) as (answer, location):
             # A location never gets the token, since another host may have named it.
-            needs_token = token is not None and origin(location) == self._host
+            needs_token = origin(location) == self._host and self._connections.has_token(location, self._access)
             if location != self._url and not needs_token and self._location_works_twice is not False:
                 self._location = location
             self._take(answer, ranges, wanted)
@@ -156,12 +155,12 @@ class HttpFile:
     def _take_unpacked(self, wanted: WantedRanges) -> None:
         """Reads the whole of a replica that seems to have another size, if it comes compressed.
         Nothing is taken before its size is known to be right."""
-        with self._connections.get(self._url, self._token(), "bytes=0-0") as (answer, _):
+        with self._connections.get(self._url, self._access, "bytes=0-0") as (answer, _):
             if answer.status == 416 or not is_compressed(answer, self._url, self._size):
                 raise ReplicaFailed(f"it is damaged: it has fewer than {self._size} bytes")
         missing = wanted.missing()
         unchecked, offset = WantedRanges(missing), 0
-        for chunk in self._connections.read(self._url, self._token(), 0, self._size + 1, self._size):
+        for chunk in self._connections.read(self._url, self._access, 0, self._size + 1, self._size):
             unchecked.add(offset, chunk)
             offset += len(chunk)
         check_size(offset, self._size)
@@ -212,7 +211,7 @@ class HttpFile:
         """Checks the size at a server that does not tell it, by reading across the file's end."""
         if not self._has_right_size:
             last = self._size - 1
-            chunks = self._connections.read(self._url, self._token(), last, last + 2, None)
+            chunks = self._connections.read(self._url, self._access, last, last + 2, None)
             check_size(last + sum(map(len, chunks)), self._size)
             self._has_right_size = True
 

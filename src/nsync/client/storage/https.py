@@ -1,9 +1,10 @@
-"""Reads ranges of files over HTTP and WebDAV.
+"""Reads ranges of files over HTTP and WebDAV, and sends the other requests to such storage.
 
 It uses urllib3 and not requests, which would look for passwords in ~/.netrc. A certificate is
 checked against the authorities of the system and of the grid. Rucio checks none, and much storage
-has one that is unknown here. So after a warning it is read all the same, unless the user has named
-the authorities in NSYNC_STORAGE_CA. A strict client reads such storage only at a loopback address.
+has one that is unknown here. So after a warning it is used all the same, but without a token,
+unless the user has named the authorities in NSYNC_STORAGE_CA. A strict client uses such storage
+only at a loopback address.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ import ssl
 import threading
 import warnings
 import zlib
-from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, Callable, Optional
+from typing import Any, Callable, NamedTuple, Optional, TypeVar, Union
 from urllib.parse import unquote, urlsplit
 
 import urllib3  # type: ignore[import-untyped]
@@ -32,6 +33,7 @@ from urllib3.util.ssl_match_hostname import CertificateError  # type: ignore[imp
 from nsync import net
 from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
 from nsync.client.storage.failures import (
+    NO_CHECKSUM,
     AccessRefused,
     FileAbsent,
     Interrupted,
@@ -42,6 +44,8 @@ from nsync.client.storage.failures import (
     origin,
 )
 from nsync.client.storage.retries import Retries
+from nsync.client.storage.tokens import Tokens, may_get_token
+from nsync.client.storage.unverified import UnverifiedTls, why_unverified
 from nsync.net import HttpPolicy
 from nsync.records.pfn import WEB_SCHEMES, is_signed
 
@@ -62,6 +66,8 @@ _STATUS = {
     403: (AccessRefused, "it denies access to the file"),
     404: (FileAbsent, "it does not have the file"),
 }
+_REFUSED = (401, 403)
+_READING = ("GET", "HEAD", "PROPFIND")
 _BUSY = (429, 502, 503, 504)
 _NOT_ENCODED = ("identity", "aws-chunked", "")
 """SeaweedFS repeats the `aws-chunked` of an upload, and sends the plain bytes."""
@@ -71,6 +77,28 @@ _ASK_LOCALITY = (
 )
 _LOCALITY = re.compile(rb"FileLocality[^<>]{0,200}>\s*([A-Z_]+)\s*<")
 _log = logging.getLogger("nsync.storage")
+_Tls = TypeVar("_Tls", bound=ssl.SSLContext)
+
+Body = Union[bytes, Path, None]
+"""What a request sends. A file is opened anew for each try and each redirect."""
+
+
+class Access(NamedTuple):
+    """Says on which terms a storage is asked."""
+
+    rse: Optional[str] = None
+    """The RSE whose token it may get."""
+    needs_tls: bool = False
+    """Tells whether each host must prove who it is, since no checksum covers the bytes."""
+
+
+class Answer(NamedTuple):
+    """Holds the answer to `Connections.request`."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes
+    """Its first SMALL_BODY_BYTES."""
 
 
 class Connections:
@@ -83,14 +111,15 @@ class Connections:
         is_strict: bool,
         policy: HttpPolicy = HttpPolicy.STORAGE,
         retries: Optional[Retries] = None,
+        tokens: Optional[Tokens] = None,
     ) -> None:
-        self._policy = policy
+        self._policy, self._tokens = policy, tokens or Tokens()
         self.retries = retries or Retries(patience_s=0)
         self._check_host, self._is_strict, self._lock = check_host, is_strict, threading.Lock()
-        self._tls = cache(lambda verifies: _tls(policy, verifies, x509))
+        self._verified_tls = cache(lambda: _with_x509(net.tls_context(policy), x509))
         self._proxy_for = cache(lambda host: net.proxy_for(policy, host))
-        self._managers: dict[tuple[Optional[str], bool], Any] = {}
-        self._unverified: set[str] = set()
+        self._managers: dict[tuple[Optional[str], ssl.SSLContext], Any] = {}
+        self._unverified: dict[str, UnverifiedTls] = {}
         self._x509, self._x509_version = x509, _version_of(x509)
         self._tells_locality: dict[str, bool] = {}
         self.takes_several_ranges: dict[str, bool] = {}
@@ -105,57 +134,74 @@ class Connections:
                 manager.pools[key].close()
 
     def read(
-        self, url: str, token: Optional[str], start: int, end: Optional[int], size: Optional[int]
+        self, url: str, access: Access, start: int, end: Optional[int], size: Optional[int]
     ) -> Generator[bytes, None, None]:
         """Yields a range of a file. After a broken connection it goes on where it was."""
-        return self.retries.resume(lambda offset: self._read_once(url, token, offset, end, size), start, end)
+        return self.retries.resume(lambda offset: self._read_once(url, access, offset, end, size), start, end)
 
     @contextmanager
-    def get(self, url: str, token: Optional[str], ranges: str) -> Iterator[tuple[Any, str]]:
+    def get(self, url: str, access: Access, ranges: str) -> Iterator[tuple[Any, str]]:
         """Asks once with the header Range. Provides an answer with the status 200, 206 or 416, and
         the address that gave it."""
-        chain = net.RedirectChain(self._policy, url)
-        answer = self._follow("GET", url, token, {"Range": ranges}, SILENCE_S, chain=chain)
+        answer, location = self._follow_to("GET", url, access, {"Range": ranges}, SILENCE_S)
         try:
             if answer.status not in (200, 206, 416):
                 raise _refusal(answer, origin(url))
-            yield answer, chain.url
+            yield answer, location
         except (exceptions.HTTPError, OSError) as error:
             raise _failure(origin(url), error) from error
         finally:
             _release(answer)
 
-    def stat(self, url: str, token: Optional[str], algorithm: Optional[str], size: int) -> FileFacts:
+    def stat(self, url: str, access: Access, algorithm: Optional[str], size: int) -> FileFacts:
         """Returns what a storage says of a file, with a checksum if it gives one (RFC 3230)."""
         if is_signed(url):
             return self.retries.repeat(lambda: self._stat_by_get(url))
-        facts = self.retries.repeat(lambda: self._stat_by_head(url, token, algorithm, size))
+        facts = self.retries.repeat(lambda: self._stat_by_head(url, access, algorithm, size))
         # After HEAD, whose answer tells whether the server is dCache.
-        locality = self._locality(url, token)
+        locality = self._locality(url, access)
         return facts._replace(is_offline=locality == "NEARLINE", is_lost=locality in ("LOST", "UNAVAILABLE"))
 
-    def one_byte(self, url: str, token: Optional[str], size: int) -> bytes:
+    def one_byte(self, url: str, access: Access, size: int) -> bytes:
         """Returns the last byte of a file, or the first if the server knows no ranges."""
-        return self.retries.repeat(lambda: self._one_byte_once(url, token, size))
+        return self.retries.repeat(lambda: self._one_byte_once(url, access, size))
+
+    def request(
+        self, method: str, url: str, access: Access, headers: Mapping[str, str], body: Body, wait_s: float
+    ) -> Answer:
+        """Sends any request once. Raises ReplicaFailed if it is refused, or gets no answer."""
+        answer = self._follow(method, url, access, headers, wait_s, body)
+        try:
+            if answer.status in _REFUSED:
+                raise _refusal(answer, origin(url))
+            return Answer(answer.status, answer.headers, answer.read(SMALL_BODY_BYTES))
+        except (exceptions.HTTPError, OSError) as error:
+            raise _failure(origin(url), error) from error
+        finally:
+            _release(answer)
+
+    def has_token(self, url: str, access: Access) -> bool:
+        """Tells whether there is a token for an address."""
+        return access.rse is not None and self._tokens.chosen(access.rse, url) is not None
 
     def first_byte_status(self, url: str, wait_s: float) -> int:
         """Asks once for the first byte of a file, without a token. Returns the HTTP status."""
-        answer = self._follow("GET", url, None, {"Range": "bytes=0-0"}, wait_s)
+        answer = self._follow("GET", url, Access(), {"Range": "bytes=0-0"}, wait_s)
         _release(answer)
         return int(answer.status)
 
     def head_status(self, url: str, wait_s: float) -> int:
         """Asks once with HEAD, without a token. Returns the HTTP status."""
-        answer = self._follow("HEAD", url, None, {}, wait_s)
+        answer = self._follow("HEAD", url, Access(), {}, wait_s)
         _release(answer)
         return int(answer.status)
 
-    def _stat_by_head(self, url: str, token: Optional[str], algorithm: Optional[str], size: int) -> FileFacts:
+    def _stat_by_head(self, url: str, access: Access, algorithm: Optional[str], size: int) -> FileFacts:
         headers = {"Want-Digest": algorithm} if algorithm else {}
-        answer = self._follow("HEAD", url, token, headers, SILENCE_S + (checksum_wait_s(size) if algorithm else 0))
+        answer = self._follow("HEAD", url, access, headers, SILENCE_S + (checksum_wait_s(size) if algorithm else 0))
         _release(answer)
         if algorithm and answer.status not in (200, 404, *_BUSY):  # so XRootD answers without that algorithm
-            return self._stat_by_head(url, token, None, size)
+            return self._stat_by_head(url, access, None, size)
         if answer.status != 200:
             raise _refusal(answer, origin(url))
         if answer.headers.get("Server", "").startswith("dCache"):
@@ -164,7 +210,7 @@ class Connections:
 
     def _stat_by_get(self, url: str) -> FileFacts:
         """Asks for one byte, since an address that is signed for GET is refused for HEAD."""
-        answer = self._follow("GET", url, None, {"Range": "bytes=0-0"}, SILENCE_S)
+        answer = self._follow("GET", url, Access(), {"Range": "bytes=0-0"}, SILENCE_S)
         _release(answer)
         if answer.status == 416:  # it has no first byte
             return FileFacts(0, {})
@@ -174,14 +220,14 @@ class Connections:
             return _facts_in(answer.headers, answer.headers.get("Content-Length", ""))
         raise _refusal(answer, origin(url))
 
-    def _locality(self, url: str, token: Optional[str]) -> Optional[str]:
+    def _locality(self, url: str, access: Access) -> Optional[str]:
         """Returns dCache's locality of a file, such as NEARLINE for one that is only on tape. A
         storage that does not tell it is not asked again. A failure counts only at one that does."""
         host = origin(url)
         if self._tells_locality.get(host) is False:
             return None
         try:
-            locality = self.retries.repeat(lambda: self._ask_locality(url, token))
+            locality = self.retries.repeat(lambda: self._ask_locality(url, access))
         except ReplicaFailed:
             if self._tells_locality.get(host):
                 raise
@@ -189,10 +235,10 @@ class Connections:
         self._tells_locality.setdefault(host, locality is not None)
         return locality
 
-    def _ask_locality(self, url: str, token: Optional[str]) -> Optional[str]:
+    def _ask_locality(self, url: str, access: Access) -> Optional[str]:
         """Asks once with PROPFIND. Returns None if the answer has no locality."""
         headers = {"Depth": "0", "Content-Type": "application/xml"}
-        answer = self._follow("PROPFIND", url, token, headers, SILENCE_S, _ASK_LOCALITY)
+        answer = self._follow("PROPFIND", url, access, headers, SILENCE_S, _ASK_LOCALITY)
         try:
             text = f"{origin(url)} does not say whether the file is on disk (HTTP {answer.status})"
             if answer.status in _BUSY:
@@ -206,8 +252,8 @@ class Connections:
         finally:
             _release(answer)
 
-    def _one_byte_once(self, url: str, token: Optional[str], size: int) -> bytes:
-        answer = self._follow("GET", url, token, {"Range": f"bytes={size - 1}-{size - 1}"}, SILENCE_S)
+    def _one_byte_once(self, url: str, access: Access, size: int) -> bytes:
+        answer = self._follow("GET", url, access, {"Range": f"bytes={size - 1}-{size - 1}"}, SILENCE_S)
         try:
             _, told_size = _position(answer, size - 1, origin(url))
             return b"" if _is_other_file(answer, told_size, size) else bytes(answer.read(1))
@@ -217,11 +263,11 @@ class Connections:
             _release(answer)
 
     def _read_once(
-        self, url: str, token: Optional[str], start: int, end: Optional[int], file_size: Optional[int]
+        self, url: str, access: Access, start: int, end: Optional[int], file_size: Optional[int]
     ) -> Generator[bytes, None, None]:
         """Yields a range of a file from one answer. With `file_size`, it unpacks a file that the
         server has compressed. Raises Interrupted if the answer ends early."""
-        answer = self._answer_with_range(url, token, start, end, file_size)
+        answer = self._answer_with_range(url, access, start, end, file_size)
         if answer is None:
             return
         try:
@@ -247,7 +293,7 @@ class Connections:
             _release(answer)
 
     def _answer_with_range(
-        self, url: str, token: Optional[str], start: int, end: Optional[int], file_size: Optional[int]
+        self, url: str, access: Access, start: int, end: Optional[int], file_size: Optional[int]
     ) -> Any:
         """Asks for a range, and asks in another way if the server cannot serve it as it was asked.
         Returns the answer, or None if the file ends before `start`."""
@@ -256,100 +302,133 @@ class Connections:
             headers["Range"] = f"bytes={start}-{end - 1}"
         elif start:
             headers["Range"] = f"bytes={start}-"
-        answer = self._follow("GET", url, token, headers, SILENCE_S)
+        answer = self._follow("GET", url, access, headers, SILENCE_S)
         if (true_end := _end_of_uncut_range(answer)) is not None:
             _release(answer)
             if start >= true_end:
                 return None
-            answer = self._follow("GET", url, token, {"Range": f"bytes={start}-{true_end - 1}"}, SILENCE_S)
+            answer = self._follow("GET", url, access, {"Range": f"bytes={start}-{true_end - 1}"}, SILENCE_S)
         if headers and file_size is not None and _may_be_compressed(answer, url, start, file_size):
             _release(answer)  # a part of the compressed bytes cannot be unpacked, so all are read
-            answer = self._follow("GET", url, token, {}, SILENCE_S)
+            answer = self._follow("GET", url, access, {}, SILENCE_S)
         return answer
 
     def _follow(
+        self, method: str, url: str, access: Access, headers: Mapping[str, str], wait_s: float, body: Body = None
+    ) -> Any:
+        return self._follow_to(method, url, access, headers, wait_s, body)[0]
+
+    def _follow_to(
+        self, method: str, url: str, access: Access, headers: Mapping[str, str], wait_s: float, body: Body = None
+    ) -> tuple[Any, str]:
+        """Returns the answer after all tries and redirects, and the address that gave it. Raises
+        AccessRefused if the cause of a refusal may be that the token had to stay here."""
+        first = origin(url)
+        tokens = self._tokens.tries(access.rse, url, ends_without=method in _READING) if access.rse else [None]
+        for token in tokens:
+            chain, carried = net.RedirectChain(self._policy, url), token
+            while True:
+                if origin(chain.url) != first or not may_get_token(chain.url):
+                    carried = None  # for good, also if a later redirect leads back
+                answer = self._ask(method, chain.url, carried, access.needs_tls, headers, wait_s, body)
+                if not (location := answer.get_redirect_location()):
+                    break
+                _release(answer)
+                try:
+                    chain.follow(location)
+                except net.AnswerRefused as error:
+                    raise ReplicaFailed(f"{first} {error}") from None
+            if answer.status not in _REFUSED:
+                break
+            _release(answer)
+            if token and first in self._unverified:
+                why = self._unverified[first].advice()
+                raise AccessRefused(f"{_refusal(answer, first)}, and gets no token, since {why}")
+        return answer, chain.url
+
+    def _ask(
         self,
         method: str,
         url: str,
         token: Optional[str],
-        more: dict[str, str],
+        needs_tls: bool,
+        more: Mapping[str, str],
         wait_s: float,
-        body: Optional[bytes] = None,
-        chain: Optional[net.RedirectChain] = None,
+        body: Body,
     ) -> Any:
-        """Returns the answer after all redirects. Only the first host gets the token."""
-        headers = {"User-Agent": net.USER_AGENT, "Accept-Encoding": "identity", **more}
-        if token:
-            headers["Authorization"] = f"Bearer {token}"
-        first, chain = origin(url), chain or net.RedirectChain(self._policy, url)
-        while True:
-            answer = self._ask(method, chain.url, dict(headers), wait_s, body)
-            if not (location := answer.get_redirect_location()):
-                return answer
-            _release(answer)
-            try:
-                chain.follow(location)
-            except net.AnswerRefused as error:
-                raise ReplicaFailed(f"{first} {error}") from None
-            if origin(chain.url) != first:
-                headers.pop("Authorization", None)  # for good, also if a later redirect leads back
-
-    def _ask(self, method: str, url: str, headers: dict[str, str], wait_s: float, body: Optional[bytes]) -> Any:
         """Sends one request. If the server's certificate cannot be verified, and `_distrust` allows
-        it, the request is sent again without verification."""
+        it, the request is sent again without verification, and so without the token."""
         host = origin(url)
         self._check_host(urlsplit(host).hostname or "")
         self._notice_new_certificate()
-        verifies = host not in self._unverified
-        try:
-            return self._manager(self._proxy_for(host), verifies).urlopen(
-                method,
-                url,
-                body=body,
-                headers=headers,
-                timeout=urllib3.Timeout(connect=min(CONNECT_S, wait_s), read=wait_s),
-                redirect=False,
-                preload_content=False,
-                decode_content=False,
-            )
-        except (exceptions.HTTPError, OSError, ValueError) as error:
-            cause = net.root_cause(error)
-            if not (verifies and isinstance(cause, (ssl.SSLCertVerificationError, CertificateError))):
-                raise _failure(host, error) from error
-            self._distrust(host, getattr(cause, "verify_message", str(cause)))
-            return self._ask(method, url, headers, wait_s, body)
+        if needs_tls and not host.startswith("https:"):
+            raise AccessRefused(f"{NO_CHECKSUM}, and {host} has no TLS")
+        unverified = self._unverified.get(host)
+        headers = {"User-Agent": net.USER_AGENT, "Accept-Encoding": "identity", **more}
+        if token and not unverified:
+            headers["Authorization"] = f"Bearer {token}"
+        with ExitStack() as stack:
+            content: Any = body
+            if isinstance(body, Path):
+                content = stack.enter_context(body.open("rb"))
+                headers["Content-Length"] = str(body.stat().st_size)
+            try:
+                answer = self._manager(self._proxy_for(host), unverified).urlopen(
+                    method,
+                    url,
+                    body=content,
+                    headers=headers,
+                    timeout=urllib3.Timeout(connect=min(CONNECT_S, wait_s), read=wait_s),
+                    redirect=False,
+                    preload_content=False,
+                    decode_content=False,
+                )
+            except (exceptions.HTTPError, OSError, ValueError) as error:
+                cause = net.root_cause(error)
+                if unverified or not isinstance(cause, (ssl.SSLCertVerificationError, CertificateError)):
+                    raise _failure(host, error) from error
+                self._distrust(host, cause, needs_tls)
+                return self._ask(method, url, token, needs_tls, more, wait_s, body)
+        if needs_tls and unverified:  # only now, since the connection has shown the name of the CA
+            _release(answer)
+            raise AccessRefused(f"{NO_CHECKSUM}, and {unverified.advice()}")
+        return answer
 
     def _notice_new_certificate(self) -> None:
         """Connects anew when the X.509 proxy was renewed. A long job outlives the first."""
         version = _version_of(self._x509)
         if version is not None and version != self._x509_version:
             with self._lock:
-                self._tls.cache_clear()
+                self._verified_tls.cache_clear()
+                for tls in self._unverified.values():
+                    _with_x509(tls, self._x509)
             self.close()
             self._x509_version = version
 
-    def _distrust(self, host: str, why: str) -> None:
+    def _distrust(self, host: str, cause: Exception, needs_tls: bool) -> None:
         """Raises AccessRefused for a host whose certificate cannot be verified, if this client must
-        verify it. Otherwise it warns once, and notes that the host is read unverified."""
-        text = f"the certificate of {host} cannot be verified ({why})"
+        verify it. Otherwise it warns once, and notes that the host is used unverified."""
+        text = why_unverified(host, cause)
         if os.environ.get(net.STORAGE_CA):
             raise AccessRefused(f"{text} with the CA certificates in {net.STORAGE_CA}")
         if self._is_strict and not _is_loopback(host):
             raise AccessRefused(f"{text}; put its CA certificate into the folder X509_CERT_DIR")
         with self._lock:
             if host not in self._unverified:
-                if self._policy is HttpPolicy.STORAGE and not self._is_strict:
-                    _log.warning(f"{text}; the storage is read anyway. Set {net.STORAGE_CA} to refuse such storage.")
+                if self._policy is HttpPolicy.STORAGE and not (self._is_strict or needs_tls):
+                    _log.warning(f"{text}; it gets no token. Set {net.STORAGE_CA} to refuse such storage.")
                 for called in (host, self._proxy_for(host) or host):  # urllib3 names a web proxy in its place
                     peer = re.escape(urlsplit(called).hostname or "")
                     warnings.filterwarnings("ignore", f"Unverified HTTPS request is being made to host '{peer}'")
-                self._unverified.add(host)
+                self._unverified[host] = _with_x509(UnverifiedTls.after(host, cause), self._x509)
 
-    def _manager(self, proxy: Optional[str], verifies: bool) -> Any:
+    def _manager(self, proxy: Optional[str], unverified: Optional[UnverifiedTls]) -> Any:
+        """Returns the pool for a context, so a verified request never takes another connection."""
         with self._lock:
-            if (proxy, verifies) not in self._managers:
-                self._managers[proxy, verifies] = _new_manager(proxy, self._tls(verifies))
-            return self._managers[proxy, verifies]
+            tls = unverified or self._verified_tls()
+            if (proxy, tls) not in self._managers:
+                self._managers[proxy, tls] = _new_manager(proxy, tls)
+            return self._managers[proxy, tls]
 
 
 def _facts_in(headers: Any, length: str) -> FileFacts:
@@ -403,11 +482,8 @@ def _new_manager(proxy: Optional[str], tls: ssl.SSLContext) -> Any:
     return SOCKSProxyManager(address, user or None, password or None, **options)
 
 
-def _tls(policy: HttpPolicy, verifies: bool, x509: Optional[X509Files]) -> ssl.SSLContext:
-    tls = net.tls_context(policy) if verifies else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+def _with_x509(tls: _Tls, x509: Optional[X509Files]) -> _Tls:
     tls.check_hostname = False  # urllib3 compares the name itself, also an IP address
-    if not verifies:
-        tls.verify_mode = ssl.CERT_NONE
     if x509:
         try:
             tls.load_cert_chain(x509.certificate, x509.key, password="")

@@ -1,7 +1,8 @@
 """Reads `root://` with XRootD's Python bindings, or else with the commands `xrdcp` and `xrdfs`.
 
 XRootD looks for proxies, tokens and tickets by itself. So each address says which ways to log in
-are allowed (`xrd.wantprot`). The way `unix` tells only the name of the user.
+are allowed (`xrd.wantprot`). The way `unix` tells only the name of the user. The way `ztn` sends a
+token, and XRootD allows it only over TLS that it has verified.
 """
 
 from __future__ import annotations
@@ -13,17 +14,19 @@ import subprocess
 import threading
 import time
 from collections import deque
-from collections.abc import Generator, Iterable
+from collections.abc import Generator, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import closing
-from functools import partial
+from contextlib import closing, contextmanager
+from functools import lru_cache, partial
 from importlib.util import find_spec
-from tempfile import TemporaryFile
-from typing import Any, NamedTuple, Optional
+from pathlib import Path
+from tempfile import NamedTemporaryFile, TemporaryFile
+from typing import IO, Any, NamedTuple, Optional
 
 from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
 from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, ServerError, StorageDown, origin
 from nsync.client.storage.ranges import ByteRange, RemoteFile, WantedRanges, check_size
+from nsync.client.storage.tokens import discovery, libraries_find
 
 SCHEMES = frozenset({"root", "roots", "xroot", "xroots"})
 MISSING = "its protocol is XRootD; install it with 'pip install xrootd', or install the command xrdcp"
@@ -38,6 +41,8 @@ VECTOR_RANGES_MAX, VECTOR_RANGE_BYTES_MAX = 1024, (1 << 18) - 16
 """Limit a vector read to what servers with small buffers take. Asking would cost a round trip."""
 CLOSE_S = 5
 """Limits the wait for closing a file. Nothing depends on the answer."""
+TOKEN_FILES_MAX = 64
+"""Limits the tokens that are kept for the bindings. Each RSE may have its own."""
 _TIMEOUTS = {"XRD_CONNECTIONWINDOW": "10", "XRD_CONNECTIONRETRY": "1", "XRD_STREAMTIMEOUT": "60"}
 """Limits the waits in seconds, unless the user has. By itself XRootD tries for ten minutes."""
 _NO_ANSWER = range(100, 200)
@@ -58,6 +63,7 @@ class XrootdLogin(NamedTuple):
     ways: str
     """Names the allowed ways, with commas between them."""
     x509: Optional[X509Files] = None
+    token: Optional[str] = None
 
     def url(self, pfn: str) -> str:
         """Returns an address with the options for this login. Raises ReplicaFailed."""
@@ -76,7 +82,8 @@ class XrootdLogin(NamedTuple):
 
     def environment(self) -> dict[str, str]:
         """Returns the environment for a command."""
-        return {**_TIMEOUTS, **os.environ, **self.x509_variables(), "XrdSecPROTOCOL": self.ways}
+        variables = {**_TIMEOUTS, **os.environ, **self.x509_variables(), **discovery(self.token)}
+        return {name: value for name, value in variables.items() if value is not None} | {"XrdSecPROTOCOL": self.ways}
 
 
 def is_installed() -> bool:
@@ -138,6 +145,30 @@ def _bindings(login: XrootdLogin) -> Any:
     return client
 
 
+@contextmanager
+def _logging_in(url: str, login: XrootdLogin) -> Iterator[str]:
+    """Provides an address at which the bindings find the token of a login.
+
+    They look into the environment first, and then into the file `xrd.ztn`. So the token enters the
+    environment, where all libraries see it, only in place of another one. A connection stays logged
+    in, so each token has its own (`xrdcl.intent`).
+    """
+    if login.token is None:
+        yield url
+        return
+    file = Path(_token_file(login.token).name)
+    with libraries_find(login.token):
+        yield f"{url}&xrd.ztn={file}&xrdcl.intent={file.name}"
+
+
+@lru_cache(TOKEN_FILES_MAX)
+def _token_file(token: str) -> IO[bytes]:
+    """Returns a private file with a token. It stays, since XRootD may have to log in again."""
+    file = NamedTemporaryFile(prefix="nsync-", buffering=0)  # noqa: SIM115
+    file.write(token.encode())
+    return file
+
+
 def _checked(url: str, status: Any, result: Any) -> Any:
     """Returns the result of a call of the bindings, or raises the failure that its status means."""
     if status.ok:
@@ -150,11 +181,12 @@ def _checked(url: str, status: Any, result: Any) -> Any:
 def _ask_bindings(server: str, login: XrootdLogin, path: str, algorithm: Optional[str], wait_s: int) -> str:
     """Returns what `xrdfs` would print."""
     client, wait_s = _bindings(login), min(wait_s, 0xFFFF)
-    files = client.FileSystem(login.url(server))
-    if algorithm is None:
-        info = _checked(server, *files.stat(path, timeout=wait_s))
-        return f"Size: {info.size}\nFlags: {info.flags}"
-    answer = files.query(client.flags.QueryCode.CHECKSUM, f"{path}?cks.type={algorithm}", timeout=wait_s)
+    with _logging_in(login.url(server), login) as url:
+        files = client.FileSystem(url)
+        if algorithm is None:
+            info = _checked(server, *files.stat(path, timeout=wait_s))
+            return f"Size: {info.size}\nFlags: {info.flags}"
+        answer = files.query(client.flags.QueryCode.CHECKSUM, f"{path}?cks.type={algorithm}", timeout=wait_s)
     return str(_checked(server, *answer).rstrip(b"\0").decode(errors="replace"))
 
 
@@ -164,7 +196,8 @@ class _Handle:
 
     def __init__(self, url: str, login: XrootdLogin) -> None:
         self._url, self._file = url, _bindings(login).File()
-        self._call("open", url)
+        with _logging_in(url, login) as with_token:
+            self._call("open", with_token)
         self.size: int = self._call("stat").size  # it came with the answer to `open`
 
     def read(self, part: ByteRange) -> bytes:

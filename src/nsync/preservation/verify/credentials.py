@@ -7,8 +7,8 @@
 | token       | BEARER_TOKEN; BEARER_TOKEN_FILE; Rucio's client of the issuer, | own RSEs with  |
 |             | as the reaper, but for `storage.read` alone                    | `oidc_support` |
 
-A token is sent only over TLS, to storage that the site vouches for (R9.6), and never after a
-redirect to another host. A certificate cannot be used by the storage that sees it.
+A token goes only to storage that the site vouches for (R9.6), and `client.storage.tokens` decides
+which request carries it. A certificate cannot be used by the storage that sees it.
 """
 
 from __future__ import annotations
@@ -16,8 +16,6 @@ from __future__ import annotations
 import logging
 import os
 import ssl
-import threading
-import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Callable, Optional
@@ -26,9 +24,6 @@ from nsync import files
 from nsync.client.storage.facts import X509Files, user_proxy
 from nsync.errors import ConfigError
 from nsync.rucio_access.host.vouching import VOUCHED
-
-TOKEN_S = 60
-"""Limits how long a token is used before it is looked up again. Tokens live for some minutes."""
 
 _log = logging.getLogger("nsync.storage")
 
@@ -49,7 +44,7 @@ def operator_access(own_url: Optional[str] = None) -> StorageAccess:
     for a certificate that is named and cannot be used."""
     from nsync.instance.config import rucio_option
 
-    return StorageAccess(find_x509(rucio_option("conveyor", "usercert")), RseTokens(), own_url)
+    return StorageAccess(find_x509(rucio_option("conveyor", "usercert")), _rucios_token, own_url)
 
 
 def find_x509(of_conveyor: Optional[str]) -> Optional[X509Files]:
@@ -107,24 +102,3 @@ def _given_token() -> Optional[str]:
     if not all("!" <= character <= "~" for character in token):
         raise ConfigError("BEARER_TOKEN or BEARER_TOKEN_FILE should hold one token, and nothing else")
     return token or None
-
-
-class RseTokens:
-    """Caches the token of each own RSE for a short time. Threads can share it."""
-
-    def __init__(
-        self, ask: Callable[[str], Optional[str]] = _rucios_token, now_s: Callable[[], float] = time.monotonic
-    ) -> None:
-        self._ask, self._now_s, self._lock = ask, now_s, threading.Lock()
-        self._cached: dict[str, tuple[float, Optional[str]]] = {}
-
-    def __call__(self, rse: str) -> Optional[str]:
-        with self._lock:
-            if rse in self._cached:
-                expires_s, token = self._cached[rse]
-                if self._now_s() < expires_s:
-                    return token
-            expires_s = self._now_s() + TOKEN_S
-            token = self._ask(rse)
-            self._cached[rse] = (expires_s, token)
-            return token

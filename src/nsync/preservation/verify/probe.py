@@ -34,7 +34,7 @@ from nsync.client.storage import (
 )
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.preservation.verify.credentials import StorageAccess
-from nsync.records.pfn import WEB_SCHEMES, is_signed, scheme_of, without_signature
+from nsync.records.pfn import is_signed, scheme_of, without_signature
 
 # ---- Defines what can be found out about one replica.
 
@@ -496,10 +496,9 @@ class Prober:
     ) -> None:
         access = access or StorageAccess()
         self._by_reading, self._again_s = by_reading, again_s
-        self._with_token = StorageClient(
+        self._own = StorageClient(
             access.token_for, x509=access.x509, is_strict=True, retries=Retries(0, backs_off=False)
         )
-        self._own = StorageClient(x509=access.x509, is_strict=True, retries=Retries(0, backs_off=False))
         self._foreign = StorageClient(
             member=access.own_url, x509=access.x509, is_strict=True, retries=Retries(0, backs_off=False)
         )
@@ -512,7 +511,7 @@ class Prober:
 
     def close(self) -> None:
         """Closes the connections."""
-        for client in (self._with_token, self._own, self._foreign):
+        for client in (self._own, self._foreign):
             client.close()
 
     def probe(
@@ -551,12 +550,9 @@ class Prober:
         ]
 
     def _client_for(self, rse: str, pfn: str, is_own: bool) -> ProtocolClient:
-        scheme = scheme_of(pfn)
-        if scheme == "file":
+        if scheme_of(pfn) == "file":
             return FileSystemClient()
-        if not is_own:
-            return NetworkClient(self._foreign, rse)
-        return NetworkClient(self._with_token if WEB_SCHEMES.get(scheme) == "https" else self._own, rse)
+        return NetworkClient(self._own if is_own else self._foreign, rse)
 
 
 def _without_address(rse: str, pfns: Sequence[str], is_own: bool) -> Probed:

@@ -21,7 +21,7 @@ import pytest
 
 from nsync.client.storage import https
 from nsync.errors import ConfigError
-from nsync.preservation.verify.credentials import TOKEN_S, RseTokens, StorageAccess, find_x509
+from nsync.preservation.verify.credentials import StorageAccess, find_x509
 from nsync.preservation.verify.probe import (
     DAMAGED,
     DOWN,
@@ -291,7 +291,8 @@ def test_the_caller_counts_the_bytes_and_can_stop(server: Any) -> None:
 # ---- credentials
 
 
-def test_only_own_storage_with_tls_gets_a_token(dav: WebDav, server: Any) -> None:
+def test_only_own_storage_with_tls_gets_a_token(dav: WebDav, server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", str(dav.proxy))
     access, pfn = StorageAccess(token_for={"DISK": "secret"}.get), f"davs://127.0.0.1:{dav.port}/f #?%"
     for is_own, sent in ((True, "Bearer secret"), (False, "")):
         dav.requests.clear()
@@ -327,14 +328,6 @@ def test_the_certificate_is_found_where_rucio_has_it(dav: WebDav, monkeypatch: p
             find_x509(None)
         monkeypatch.setenv(name, str(dav.proxy))
         assert find_x509(__file__) == (str(dav.proxy), str(dav.proxy))
-
-
-def test_a_token_is_renewed() -> None:
-    now, numbers = [0], count()
-    tokens = RseTokens(lambda rse: f"{rse}{next(numbers)}", lambda: now[0])
-    assert [tokens("A"), tokens("B"), tokens("A")] == ["A0", "B1", "A0"]
-    now[0] = TOKEN_S
-    assert tokens("A") == "A2"
 
 
 # ---- mounted storage
