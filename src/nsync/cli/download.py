@@ -19,12 +19,13 @@ from rich.progress import BarColumn, DownloadColumn, Task, TimeRemainingColumn, 
 
 from nsync import exit_codes
 from nsync.cli import param_types, progress
-from nsync.cli.options import examples, from_option, json_option, parts_option, suspended_option
+from nsync.cli.options import examples, from_option, json_option, suspended_option
 from nsync.cli.output import fail, warn
-from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
-from nsync.client.download import Download, FileResult, results
+from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, parts_choice
+from nsync.client.download import Download, FileResult, FilesMissing, results
 from nsync.client.download.download import PARALLEL, PARALLEL_MAX
 from nsync.client.reader import Reader
+from nsync.client.reader.name_filter import name_filter
 from nsync.client.storage import retries
 from nsync.wording import counted, printable, size
 
@@ -38,6 +39,7 @@ _COUNTED = {
 }
 """Gives the label in the summary for the state of a file."""
 _MAY_BE_LOST = "may be lost"
+_UNVERIFIED = "cannot be verified"
 
 
 @click.command(
@@ -76,7 +78,7 @@ _MAY_BE_LOST = "may be lost"
     help="How many files to fetch at a time.",
 )
 @click.option("--true-names", is_flag=True, help="Store files under the paths that their record gives them.")
-@parts_option()
+@parts_choice
 @suspended_option()
 @click.option("--dry-run", is_flag=True, help="Only list the files, and where they would come from.")
 @click.option("--verify", is_flag=True, help="Only verify the checksums of the local files.")
@@ -93,7 +95,7 @@ def download(
     patience_s: Optional[float],
     parallel: int,
     true_names: bool,
-    with_parts: bool,
+    with_parts: Optional[bool],
     allow_suspended: bool,
     dry_run: bool,
     verify: bool,
@@ -105,8 +107,8 @@ def download(
     Existing files are skipped if their checksums match. After an interruption, run the same command
     to resume. Each missing file is reported with the cause.
 
-    Exit codes: 0 all files are downloaded, 1 failed, or a file is missing, 2 wrong usage, 130
-    Ctrl-C.
+    Exit codes: 0 all files are downloaded; 1 failed, a file is missing, a record is incomplete, or
+    its parts are left out; 2 wrong usage; 130 Ctrl-C.
     """
     if not dids and not doi:
         fail("name what to download: SCOPE:NAME, a DOI or a record id", exit_codes.USAGE)
@@ -143,7 +145,7 @@ def download(
                         report.add(result)
     except KeyboardInterrupt:
         fail("interrupted; run the same command to resume", exit_codes.INTERRUPTED)
-    if report.has_missing or job.incomplete:
+    except FilesMissing:  # the report has named each gap
         sys.exit(exit_codes.FAILED)
 
 
@@ -155,10 +157,6 @@ class _Report:
         self._counts: Counter[str] = Counter()
         self._problems: Counter[str] = Counter()
         self._fetched_bytes = 0
-
-    @property
-    def has_missing(self) -> bool:
-        return bool(self._problems)
 
     @contextmanager
     def of(self, job: Download) -> Iterator[Callable[[int], object]]:
@@ -195,6 +193,8 @@ class _Report:
             print(printable("  ".join(filter(None, cells))), flush=True)  # the progress bar takes over sys.stdout
         if result.may_be_lost:
             self._counts[_MAY_BE_LOST] += 1
+        elif result.problem == results.NO_CHECKSUM:
+            self._counts[_UNVERIFIED] += 1
         else:
             self._counts[_COUNTED[result.state]] += 1
         if result.problem:
@@ -207,7 +207,7 @@ class _Report:
         return f"{files}, {size(int(task.completed))} of {size(job.bytes)}, after {task.elapsed or 0:.0f} s"
 
     def _summary(self, job: Download, seconds: float) -> str:
-        counts = {label: self._counts[label] for label in (*_COUNTED.values(), _MAY_BE_LOST)}
+        counts = {label: self._counts[label] for label in (*_COUNTED.values(), _MAY_BE_LOST, _UNVERIFIED)}
         counts["not finished"] = job.length - sum(counts.values())
         text = ", ".join(f"{count} {label}" for label, count in counts.items() if count)
         if self._problems:
@@ -215,7 +215,7 @@ class _Report:
         if job.beyond_limit:
             text += f"; --limit leaves out {job.beyond_limit} more"
         if job.incomplete:
-            text += "; more files exist, which cannot be listed"
+            text += "; that is not all that was asked for"
         if self._fetched_bytes:
             text += f"; {size(self._fetched_bytes)} in {seconds:.1f} s"
         noun = "file" if job.length == 1 else "files"

@@ -11,11 +11,13 @@ import click
 
 from nsync import exit_codes
 from nsync.cli import param_types
-from nsync.cli.options import examples, from_option, json_option, parts_option, suspended_option
+from nsync.cli.options import examples, from_option, json_option, suspended_option
 from nsync.cli.output import as_json, fail, stream_json, warn
-from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, name_filter
-from nsync.client.reader import Reader, did_of, families, why_unreadable
-from nsync.client.reader.reader import datasets_in
+from nsync.cli.selection import FILTER_NAME_HELP, SelectingCommand, parts_choice
+from nsync.client.reader import Reader, check_suspension, did_of, why_unreadable
+from nsync.client.reader.name_filter import is_chosen, name_filter
+from nsync.client.reader.reader import datasets_in, index_files_in
+from nsync.client.reader.selection import Selection, require_whole
 from nsync.client.reader.shapes import Json
 from nsync.errors import some_of
 from nsync.records import root_files
@@ -55,7 +57,7 @@ SCHEMES = {
     "--fileset", "tree", type=param_types.NAME, metavar="TREE", help="Print a fileset for coffea, for this tree."
 )
 @click.option("--by-dataset", is_flag=True, help="With --fileset: make a sample of each dataset in a container.")
-@parts_option()
+@parts_choice
 @suspended_option()
 @json_option("Print JSON, with sizes, checksums and all replicas.")
 def files(
@@ -65,7 +67,7 @@ def files(
     filter_name: Optional[str],
     tree: Optional[str],
     by_dataset: bool,
-    with_parts: bool,
+    with_parts: Optional[bool],
     allow_suspended: bool,
     json_: bool,
 ) -> None:
@@ -74,7 +76,8 @@ def files(
 
     The URL is that of the best replica. Files without a replica are reported on standard error.
 
-    Exit codes: 0 each file has a URL, 1 failed, or a file has none, 2 wrong usage.
+    Exit codes: 0 each file has a URL; 1 failed, a file has none, a record is incomplete, or its
+    parts are left out; 2 wrong usage.
     """
     if tree is not None and json_:
         fail("use --fileset or --json, not both", exit_codes.USAGE)
@@ -85,15 +88,16 @@ def files(
             fail(
                 "--scheme file needs an account: only your own instance may give paths of local files", exit_codes.USAGE
             )
-        by_did = {did_of(record): record for what in data for record in reader.records(what)}  # each once
-        listing = AddressListing(reader, schemes, filter_name)
-        records = list(families.chosen(reader, list(by_did.values()), with_parts, allow_suspended, warn, listing.say))
+        listing = AddressListing(reader, schemes, filter_name, with_parts)
+        records = list(listing.selection.records(record for what in data for record in reader.records(what)))
+        for record in records:
+            check_suspension(record, allow_suspended)
         if tree is not None:
             as_json(_fileset(reader, listing, records, tree, by_dataset))
         elif json_:
-            stream_json({"problems": listing.problems}, "files", listing.files(records))
+            stream_json({"problems": listing.problems}, "files", listing.all_files(records))
         else:
-            for file in listing.files(records):
+            for file in listing.all_files(records):
                 if file["address"] is not None:
                     click.echo(file["address"])
     if listing.problems:
@@ -103,24 +107,38 @@ def files(
 class AddressListing:
     """Chooses an address for each file, and says on standard error what is missing."""
 
-    def __init__(self, reader: Reader, schemes: Sequence[str], filter_name: Optional[str]) -> None:
+    def __init__(
+        self, reader: Reader, schemes: Sequence[str], filter_name: Optional[str], with_parts: Optional[bool]
+    ) -> None:
         self._reader, self._schemes, self._filter_name = reader, schemes, filter_name
         self._is_wanted = name_filter(filter_name)
+        self.selection = Selection(reader, with_parts, self._is_wanted)
         self._usual = {*SCHEMES["https"], *SCHEMES["http"], *SCHEMES["root"]}
         if not reader.is_anonymous:
             self._usual.add("file")
         self.problems: list[str] = []
         """What was said so far."""
 
+    def all_files(self, records: Sequence[Json]) -> Iterator[Json]:
+        """Yields the `files` of all records, and then reports the gaps."""
+        yield from self.files(records)
+        self.say_gaps()
+
+    def say_gaps(self) -> None:
+        """Reports what the listed files lack. Call it after the last one."""
+        require_whole(self.selection.gaps(), self.say)
+        for remark in self.selection.remarks():
+            warn(remark)
+
     def files(self, records: Sequence[Json], without: Collection[str] = ()) -> Iterator[Json]:
         """Yields once each file of the records that matches the filter, with `did` and `address`.
         It leaves out the DIDs in `without`. If there is no such file, that is a problem."""
         file_count = match_count = 0
-        for file in self._reader.files(records, self.say):
+        for file in self._reader._files_of(records):
             if did_of(file) in without:
                 continue
             file_count += 1
-            if any(map(self._is_wanted, [file["name"], *paths_of(file)])):
+            if is_chosen(file, self._is_wanted, self._is_wanted):
                 match_count += 1
                 replicas = [{**replica, "address": address(replica["pfn"])} for replica in file["replicas"]]
                 yield {"did": did_of(file), "address": self._address(file, replicas), **file, "replicas": replicas}
@@ -161,11 +179,13 @@ def _fileset(reader: Reader, listing: AddressListing, records: Sequence[Json], t
         samples: Iterable[Json] = [record]
         if by_dataset and record["did_type"] == "CONTAINER":
             samples = datasets_in(reader, record)
-            if record["incomplete"] or not record["length"]:  # none of its datasets may tell of that
-                listing.say(f"{did_of(record)} is incomplete: {record['incomplete'] or 'it has no files'}")
+            if not record["length"]:  # it may have no dataset to tell of that
+                listing.say(f"there are no files in {did_of(record)}")
         for sample in samples:
-            data_files = listing.files([sample], without=families.index_files_in(reader, sample))
+            listing.selection.note(sample)
+            data_files = listing.files([sample], without=index_files_in(reader, sample))
             fileset[did_of(sample)] = _dataset(sample, data_files, tree)
+    listing.say_gaps()
     return fileset
 
 

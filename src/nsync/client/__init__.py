@@ -6,7 +6,7 @@ files = reader.files("10.5072/atlas.d1")                        # with the addre
 client = NsyncClient()                                          # wherever Rucio's client works
 client.list_dids(name="data15*")                                # what your own instance knows
 found = client.list_files("atlas.open", "d1", instance="all")   # what each instance says now
-found.problems                                                  # which of them did not answer
+list(found)                                                     # raises if one did not answer
 client.upload("MY_DISK", "atlas.open", "d1", ["a.root"])        # all files are there, or none
 
 Rucio's client is imported when `NsyncClient` or `Found` is used first.
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from nsync.client.citing import cite
 from nsync.client.download import Download, FileResult, FilesMissing, download_files
-from nsync.client.reader import DataNotFound, Reader, WrongRequest
+from nsync.client.reader import DataIncomplete, DataNotFound, Reader, WrongRequest
 from nsync.client.reader.shapes import Json
 from nsync.records.authors import Creator
 from nsync.records.bibtex import as_bibtex
@@ -46,6 +46,7 @@ _MODULE_OF = {
 __all__ = [
     "Citation",
     "Creator",
+    "DataIncomplete",
     "DataNotFound",
     "Download",
     "FileResult",

@@ -90,7 +90,7 @@ def blueprint() -> Blueprint:
     made.add_url_rule("/record", view_func=public.show_record)
     made.add_url_rule("/lookup", view_func=public.look_up)
     made.add_url_rule("/dids", view_func=views.find)
-    made.add_url_rule("/did", view_func=views.show_named)
+    made.add_url_rule("/did", view_func=public.show_did)
     made.add_url_rule("/dids/<path:scope_name>", view_func=views.show)
     made.add_url_rule(f"/dids/<path:scope_name>/<any({', '.join(views.PARTS)}):part>", view_func=views.show)
     made.add_url_rule("/replicas/<path:scope_name>", view_func=views.replicas)

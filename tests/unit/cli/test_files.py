@@ -61,8 +61,8 @@ def test_json_has_all_replicas_and_what_is_missing(bed: MadeUpFederation) -> Non
     assert (found["did"], found["bytes"], found["replicas"][2]["address"]) == ("atlas.open:b.root", 2, ROOT)
     assert done.returncode == 1
     assert shown["problems"] == done.stderr.splitlines()
-    assert "1 file is withheld" in shown["problems"][0]
-    assert "only on tape" in shown["problems"][1]
+    assert "1 file is withheld" in shown["problems"][1]
+    assert "only on tape" in shown["problems"][0]
 
 
 def test_a_fileset_has_the_form_that_coffea_takes(bed: MadeUpFederation) -> None:

@@ -105,6 +105,19 @@ def test_each_kind_of_checksum_is_compared(world: MadeUpFederation) -> None:
     assert "more than 4 bytes" in said["long"]["reason"]
 
 
+def test_a_file_without_a_checksum_is_never_verified_nor_already_here(world: MadeUpFederation) -> None:
+    world.publish("s:d", {"none": b"123", "adler": b"4"})["none"]["adler32"] = None
+    for state in ("DONE", "ALREADY_DONE"):
+        said = {name: (file["state"], file["is_verified"]) for name, file in download("s:d").items()}
+        assert said == {"none": ("DONE", False), "adler": (state, True)}
+    assert set(here()) == {"d/none", "d/adler"}, "the same bytes need no backup"
+    Path("d/none").write_bytes(bytes(3))
+    assert download("s:d", "--verify", code=1)["none"]["problem"] == "no-checksum"
+    assert "1 already here and verified, 1 cannot be verified" in cli.run("download", "s:d", "--verify").stderr
+    download("s:d")
+    assert here() == {"d/none": b"123", "d/none.old": bytes(3), "d/adler": b"4"}
+
+
 @pytest.mark.usefixtures("threads")
 @pytest.mark.parametrize(
     ("part", "ranges"),

@@ -88,9 +88,9 @@ def test_a_pattern_finds_files(fs: Any, pattern: str, names: list[str]) -> None:
     assert fs.glob(pattern) == [f"atlas.open:{name}" for name in names]
 
 
-def test_a_pattern_in_no_collection_says_so(fs: Any, caplog: Any) -> None:
-    assert fs.glob("atlas.open:none/*.root") == []
-    assert "no data match atlas.open:none/*.root" in caplog.text
+def test_a_pattern_in_no_collection_says_so(fs: Any) -> None:
+    with pytest.raises(FileNotFoundError, match=r"no data match atlas\.open:none/"):
+        fs.glob("atlas.open:none/*.root")
 
 
 def test_any_name_opens_its_own_file_before_and_after_a_listing(bed: MadeUpFederation, fs: Any) -> None:
@@ -204,13 +204,6 @@ def test_nothing_can_be_written(fs: Any) -> None:
     ):
         with pytest.raises(PermissionError, match="read-only"):
             write()
-
-
-def test_each_listing_of_an_incomplete_record_warns(bed: MadeUpFederation, fs: Any) -> None:
-    bed.ska.records[D1]["incomplete"] = "2 files are withheld"
-    for listing in (fs.ls, fs.find, lambda path: fs.glob(f"{path}/*")):
-        with pytest.warns(UserWarning, match=f"{D1} is incomplete: 2 files are withheld"):
-            assert len(listing(D1)) == 4
 
 
 def test_old_answers_serve_only_while_no_member_does(bed: MadeUpFederation, fs: Any, monkeypatch: Any) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import filecmp
 import os
 import shutil
 import sys
@@ -35,8 +36,8 @@ OnBytes = Callable[[int], None]
 
 
 def has_checksum(listed: Json) -> bool:
-    """Tells whether more than the size of a file can be checked."""
-    return bool(_checksum(listed).expected.checksums)
+    """Tells whether the bytes of a file can be verified. Those of an empty one always can."""
+    return listed["bytes"] == 0 or bool(_checksum(listed).expected.checksums)
 
 
 def chunks_of(path: Path) -> Iterator[bytes]:
@@ -68,9 +69,11 @@ def make_room(folder: Path, path: Path) -> None:
 
 def install(source: Path, path: Path) -> Optional[Path]:
     """Gives a complete file its name. What had this name may be the user's own work, so it is
-    renamed, and its new path is returned."""
+    renamed, and its new path is returned, unless it has the same bytes."""
     backup = None
-    if os.path.lexists(path):
+    if path.is_file() and filecmp.cmp(source, path, shallow=False):
+        path.unlink()
+    elif os.path.lexists(path):
         stem = os.fsencode(path.name)[: FILE_BYTES_MAX - len(".old")].decode(errors="ignore")
         names = (path.with_name(f"{stem}.old{number or ''}") for number in count())
         backup = next(name for name in names if not os.path.lexists(name))

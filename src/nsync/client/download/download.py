@@ -6,6 +6,7 @@ import os
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Optional, Union
@@ -16,13 +17,13 @@ from nsync.client.download.sources import ReplicaSources
 from nsync.client.download.speeds import RseSpeeds
 from nsync.client.download.transfer import FilePostponed, FileTransfer, TransferContext
 from nsync.client.reader import Reader, WrongRequest, did_of
-from nsync.client.reader.shapes import Json
+from nsync.client.reader.name_filter import every_name, is_chosen
+from nsync.client.reader.selection import Selection
 from nsync.client.storage import StorageClient
 from nsync.client.storage.https import CONNECTIONS_MAX
 from nsync.client.storage.retries import Retries
 from nsync.errors import NsyncError
 from nsync.files import with_home
-from nsync.records.true_names import paths_of
 
 PARALLEL = 4
 """How many files are fetched at a time, unless the user chooses."""
@@ -44,15 +45,16 @@ class Download:
 
     `what` holds DIDs, patterns, DOIs and record ids. `is_wanted` chooses files by their names. An
     NsyncError says why there is no file, or that data are SUSPENDED. Each method yields one result
-    for each file, as soon as it is known. All files are here only if none has a `problem`, and
-    `incomplete` is empty.
+    for each file, as soon as it is known. After the last one it raises FilesMissing if one has a
+    `problem`, or if `incomplete` names other gaps.
 
     `limit` takes only the first files, and `beyond_limit` counts the others. `rses` names the only
     RSEs to read from. `patience_s` is how long failing storage is tried, in place of
     NSYNC_PATIENCE.
 
     `true_names` stores files under their paths within their records, and `or_path` chooses more
-    files by these. `with_parts` takes the parts of records too.
+    files by these. `with_parts` says whether the parts of records are wanted too. If nothing is
+    said, parts that are left out are a gap, unless a filter or the limit has left them out.
     """
 
     def __init__(
@@ -60,14 +62,14 @@ class Download:
         reader: Reader,
         what: Sequence[str],
         directory: Union[str, Path] = ".",
-        is_wanted: Callable[[str], bool] = lambda name: True,
+        is_wanted: Callable[[str], bool] = every_name,
         allow_suspended: bool = False,
         *,
         limit: Optional[int] = None,
         rses: Sequence[str] = (),
         patience_s: Optional[float] = None,
         true_names: bool = False,
-        with_parts: bool = False,
+        with_parts: Optional[bool] = None,
         or_path: Callable[[str], bool] = lambda path: False,
     ) -> None:
         if limit is not None and limit < 1:
@@ -75,14 +77,12 @@ class Download:
         self._rses = [rses] if isinstance(rses, str) else list(rses)
         self._patience_s = patience_s
         self._reader, self._folder = reader, with_home(Path(directory))
-
-        def is_chosen(file: Json) -> bool:
-            return is_wanted(file["name"]) or any(map(or_path, paths_of(file)))
-
-        self._plan = DownloadPlan(reader, what, is_chosen, allow_suspended, limit, true_names, with_parts)
+        selection = Selection(reader, with_parts, is_wanted)
+        takes = partial(is_chosen, by_name=is_wanted, by_path=or_path)
+        self._plan = DownloadPlan(reader, selection, what, takes, allow_suspended, limit, true_names)
         self.beyond_limit = len(self._plan.beyond_limit)
         self.length, self.bytes = len(self._plan), self._plan.bytes
-        self.incomplete, self.empty = self._plan.incomplete, self._plan.empty
+        self.incomplete, self.empty = selection.gaps(), self._plan.empty
 
     def __enter__(self) -> Download:
         return self
@@ -126,6 +126,7 @@ class Download:
         workers = _Workers(min(parallel, self.length))
         retries = Retries(self._patience_s, sleep=workers.sleep)
         postponed: set[str] = set()
+        missing: list[FileResult] = []
 
         def handle(file: PlannedFile) -> Optional[FileResult]:
             """Works on one file in a thread. Returns None if it is postponed."""
@@ -146,6 +147,8 @@ class Download:
                 reached(0)  # its next transfer counts the part again
                 return None
             on_bytes(result.bytes - reported_bytes)
+            if result.problem:
+                missing.append(result)
             return result
 
         with closing(self._sources(retries)) as sources, workers:
@@ -153,6 +156,8 @@ class Download:
             yield from workers.results(handle, self._plan)
             if postponed:
                 yield from workers.results(handle, (file for file in self._plan if did_of(file.listed) in postponed))
+        if missing or self.incomplete:
+            raise FilesMissing(missing, self.incomplete)
 
 
 class _Workers:
@@ -222,14 +227,14 @@ def download_files(
     *what: Union[str, int],
     directory: Union[str, os.PathLike[str]] = ".",
     url: Optional[str] = None,
-    is_wanted: Callable[[str], bool] = lambda name: True,
+    is_wanted: Callable[[str], bool] = every_name,
     allow_suspended: bool = False,
     parallel: int = PARALLEL,
     limit: Optional[int] = None,
     rses: Sequence[str] = (),
     patience_s: Optional[float] = None,
     true_names: bool = False,
-    with_parts: bool = False,
+    with_parts: Optional[bool] = None,
 ) -> list[Path]:
     """Downloads all files of DIDs, patterns, DOIs or record ids, and returns their paths in order.
     `url` is that of `Reader`. Raises FilesMissing after it has fetched all that it can."""
@@ -248,7 +253,4 @@ def download_files(
             with_parts=with_parts,
         ) as download,
     ):
-        results = list(download.fetch(parallel))
-    if (missing := [result for result in results if result.problem]) or download.incomplete:
-        raise FilesMissing(missing, download.incomplete)
-    return sorted(path for result in results for path in result.paths)
+        return sorted(path for result in download.fetch(parallel) for path in result.paths)

@@ -13,9 +13,10 @@ from tempfile import TemporaryFile
 from typing import NamedTuple, Optional
 
 from nsync.client.local_names import WantedFile, local_paths
-from nsync.client.reader import DataNotFound, Reader, did_of, families
+from nsync.client.reader import DataIncomplete, DataNotFound, Reader, check_suspension, did_of
+from nsync.client.reader.selection import Selection
 from nsync.client.reader.shapes import Json
-from nsync.errors import some_of
+from nsync.errors import NsyncError, some_of
 from nsync.records.true_names import paths_of
 from nsync.wording import printable
 
@@ -41,19 +42,17 @@ class DownloadPlan:
     def __init__(
         self,
         reader: Reader,
+        selection: Selection,
         what: Sequence[str],
         is_wanted: Callable[[Json], bool],
         allow_suspended: bool,
         limit: Optional[int],
         true_names: bool,
-        with_parts: bool,
     ) -> None:
         self._limit, self._true_names = limit, true_names
         self.beyond_limit: set[str] = set()
         """The wanted files that come after the first `limit` ones."""
         self.bytes = 0
-        self.incomplete: list[str] = []
-        """A sentence for each record that has files which cannot be listed."""
         self.empty: list[str] = []
         """A sentence for each record that gives no file."""
         self._files: list[WantedFile] = []
@@ -61,17 +60,21 @@ class DownloadPlan:
         self._paths: dict[str, tuple[str, ...]] = {}
         self._spool = TemporaryFile("w+", encoding="ascii")  # noqa: SIM115 - `close` closes it
         try:
-            named = (record for text in what for record in reader.records(text))
-            chosen = families.chosen(reader, named, with_parts, allow_suspended, log.warning, self.incomplete.append)
-            # All records are found before the first is listed, so their large values are dropped.
-            for record in [{**record, "document": None, "metadata": {}, "copies": []} for record in chosen]:
-                self._add(record, reader.files(record, self.incomplete.append), is_wanted)
+            records = []
+            for record in selection.records(record for text in what for record in reader.records(text)):
+                check_suspension(record, allow_suspended)
+                # All are found before the first is listed, so their large values are dropped.
+                records.append({**record, "document": None, "metadata": {}, "copies": []})
+            for record in records:
+                self._add(record, reader._files_of([record]), is_wanted)
                 for inner in record["suspended"]:
-                    self._suspended.update(map(did_of, reader.files(inner, on_incomplete=str)))
+                    self._suspended.update(map(did_of, reader._files_of([reader.record(inner)])))
+            if len(self._paths) == limit:
+                selection.is_narrowed = True
             if not self._paths:
-                raise DataNotFound(
-                    "; ".join(filter(None, [some_of(self.empty), *self.incomplete])) or "name what to download"
-                )
+                raise _no_files(some_of(self.empty), selection)
+            for remark in selection.remarks():
+                log.warning(remark)
             self._assign_paths()
         except BaseException:
             self.close()
@@ -122,6 +125,12 @@ class DownloadPlan:
         for file, path in zip(self._files, local_paths(self._files)):
             if file.did in self._paths and path not in self._paths[file.did]:
                 self._paths[file.did] += (path,)
+
+
+def _no_files(why_empty: str, selection: Selection) -> NsyncError:
+    gaps = selection.gaps()
+    text = "; ".join(filter(None, [why_empty, *gaps, *selection.remarks()])) or "name what to download"
+    return DataIncomplete(text, gaps) if gaps else DataNotFound(text)
 
 
 def _why_empty(record: Json, unwanted: Sequence[str]) -> str:

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import NamedTuple, Optional
+from typing import Any, NamedTuple, Optional
 
+from nsync.client.reader import DataIncomplete
 from nsync.errors import NsyncError, some_of
 
 DONE, ALREADY_DONE, AVAILABLE = "DONE", "ALREADY_DONE", "AVAILABLE"
 FILE_NOT_FOUND, FAIL_VALIDATE, FAILED = "FILE_NOT_FOUND", "FAIL_VALIDATE", "FAILED"
 """Names the states of a file. All but AVAILABLE are those of Rucio's download client."""
+
+NO_CHECKSUM = "no-checksum"
+"""The problem of a local file that cannot be verified."""
 
 ABSENT_HOLDERS = "all its holders have left the federation or are silent, so their storage may be gone"
 """The reason that a preview gives for a file that is AVAILABLE only there."""
@@ -38,15 +42,20 @@ class FileResult(NamedTuple):
     may_be_lost: bool = False
     """Whether a preview has found it only at holders that have left the federation or are
     silent."""
+    is_verified: bool = False
+    """Whether the local file was compared with a checksum, and is right."""
 
 
-class FilesMissing(NsyncError):
+class FilesMissing(DataIncomplete):
     """Reports a download after which not all files are here. The others are."""
 
     def __init__(self, missing: Sequence[FileResult], incomplete: Sequence[str]) -> None:
         files = [f"missing: {some_of([f'{result.did} ({result.reason})' for result in missing])}"] if missing else []
-        super().__init__("; ".join([*files, *incomplete]))
-        self.missing, self.incomplete = missing, incomplete
+        super().__init__("; ".join([*files, *incomplete]), incomplete)
+        self.missing = missing
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.missing, self.incomplete)  # a worker's error is pickled
 
 
 class NotFetched(NsyncError):

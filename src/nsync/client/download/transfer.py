@@ -81,11 +81,13 @@ class FileTransfer:
     def _result(self, work: Callable[[], str]) -> FileResult:
         """Does `work`, which returns the state of the file, and turns a failure of this one file
         into a result. A full disk raises NsyncError, since it ends the whole download."""
-        problem = None
+        problem, is_verified = None, False
         try:
             state = work()
-            if not disk.has_checksum(self._listed):
-                self._notes.append("it has no checksum, so only its size is compared")
+            if disk.has_checksum(self._listed):
+                is_verified = state != results.AVAILABLE
+            else:
+                self._notes.append("it has no checksum, so only its size is compared, and each download fetches it")
         except NotFetched as error:
             state, problem, self._notes = error.state, error.problem, [str(error)]
         except OSError as error:
@@ -97,7 +99,9 @@ class FileTransfer:
             state, problem, self._notes = results.FAILED, "local", [f"{self._paths[0]}: {error.strerror or error}"]
         rses, reason = tuple(replica["rse"] for replica in self._replicas), printable("; ".join(self._notes)) or None
         did, size = did_of(self._listed), self._listed["bytes"]
-        return FileResult(did, state, size, rses, self._paths, self._file.suspended, problem, reason, self._may_be_lost)
+        return FileResult(
+            did, state, size, rses, self._paths, self._file.suspended, problem, reason, self._may_be_lost, is_verified
+        )
 
     def _verify(self) -> str:
         for path in self._paths:
@@ -106,6 +110,9 @@ class FileTransfer:
                 raise NotFetched("absent", f"{path} is not here{why}", results.FILE_NOT_FOUND)
             if difference := disk.difference(path, self._listed, self._on_bytes):
                 raise NotFetched("local-damaged", f"{path} is damaged: {difference}", results.FAIL_VALIDATE)
+        if not disk.has_checksum(self._listed):
+            why = "it has no checksum, and its size is right; to be sure of its bytes, download it again"
+            raise NotFetched(results.NO_CHECKSUM, why)
         return results.ALREADY_DONE
 
     def _preview(self) -> str:
@@ -141,6 +148,8 @@ class FileTransfer:
         return results.ALREADY_DONE if intact else results.DONE
 
     def _is_right(self, path: Path) -> bool:
+        if not disk.has_checksum(self._listed):  # after a crash, a file of zeros has the right size too
+            return False
         return path.is_file() and disk.difference(path, self._listed, self._on_bytes) is None
 
     def _readable(self) -> list[Json]:

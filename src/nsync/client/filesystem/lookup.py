@@ -12,6 +12,8 @@ Outside `tree/`, a listed file is named by its DID, which another process can op
 listing.
 
 A path is absent only if it was understood (records.pasted). Otherwise it raises InvalidName.
+A directory with a gap (reader.selection) gives only files that are named: a listing, and a name
+that it lacks, raise DataIncomplete.
 """
 
 from __future__ import annotations
@@ -19,7 +21,6 @@ from __future__ import annotations
 import re
 import threading
 import time
-import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from fnmatch import translate
@@ -28,7 +29,7 @@ from typing import NamedTuple, Optional, TypeVar, Union
 
 from nsync.client.reader import DataNotFound, Reader, WrongRequest, check_suspension, did_of, wanted, why_unreadable
 from nsync.client.reader.errors import DataRetracted, InvalidName, MembersBehind
-from nsync.client.reader.families import remarks_on
+from nsync.client.reader.selection import Selection, require_whole
 from nsync.client.reader.shapes import Json
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
 from nsync.errors import TransportError
@@ -49,6 +50,16 @@ SPLITS_MAX = 16
 
 _MAGIC = re.compile(r"[*?\[]")
 _Cached = TypeVar("_Cached")
+_HOW_TO_ACCEPT = 'the storage option allow_incomplete=True, or behind a cache nsync={"allow_incomplete": True}'
+
+
+class ReadOptions(NamedTuple):
+    """Holds the storage options of a file system."""
+
+    url: Optional[str]
+    allow_suspended: bool
+    allow_incomplete: bool
+    with_parts: Optional[bool]
 
 
 class KnownFile(NamedTuple):
@@ -78,18 +89,26 @@ class KnownFile(NamedTuple):
 class KnownDirectory:
     """Holds a collection, and its files once they were listed."""
 
-    def __init__(self, path: str, record: Json, listed: Optional[list[Json]]) -> None:
+    def __init__(
+        self, path: str, record: Json, listed: Optional[list[Json]], gaps: list[str], records: list[Json]
+    ) -> None:
         self.path, self.record, self.asked_s = path, record, time.monotonic()
+        self.gaps, self.records = gaps, records
+        """The records whose files it has: itself, and its parts if they are wanted."""
         self.listed = listed
         """The files that came with the record, until they are needed."""
         self.files: Optional[list[KnownFile]] = None
-        self.incomplete: list[str] = []
         self.tree: Optional[KnownTree] = None
 
     def info(self) -> Json:
-        """Returns fsspec's details. A directory has no size of its own."""
-        told = {key: self.record[key] for key in ("title", "doi", "state", "length", "bytes", "incomplete")}
-        return {"name": self.path, "type": "directory", "size": 0, "did": did_of(self.record), **told}
+        """Returns fsspec's details. A directory has no size of its own, and one with a gap has no
+        totals."""
+        details = {key: self.record[key] for key in ("title", "doi", "state", "length", "bytes")}
+        gaps = "; ".join(self.gaps) or None
+        if gaps or self.records != [self.record]:
+            details.update(length=None, bytes=None)
+        did = did_of(self.record)
+        return {"name": self.path, "type": "directory", "size": 0, "did": did, **details, "incomplete": gaps}
 
 
 Known = Union[KnownFile, KnownDirectory]
@@ -138,8 +157,8 @@ def tree_info(path: str, known: Optional[Known]) -> Json:
 class PathLookup:
     """Asks a reader about paths. Threads can share it."""
 
-    def __init__(self, reader: Reader, allow_suspended: bool) -> None:
-        self._reader, self._allow_suspended, self._lock = reader, allow_suspended, threading.RLock()
+    def __init__(self, reader: Reader, options: ReadOptions) -> None:
+        self._reader, self._options, self._lock = reader, options, threading.RLock()
         self._files: dict[str, KnownFile] = {}
         self._directories: dict[str, KnownDirectory] = {}
         self._dids: dict[str, str] = {}
@@ -177,6 +196,7 @@ class PathLookup:
         target = self.find(path)
         if isinstance(target, KnownFile):
             return [tree_info(path, target)]
+        self._check_whole(target)
         return self._tree_of(target).entries(self.divide(path))
 
     def divide(self, path: str, is_pattern: bool = False) -> TreePath:
@@ -215,19 +235,10 @@ class PathLookup:
         raise absence
 
     def files(self, known: Known) -> list[KnownFile]:
-        """Returns all files of a directory, or the file itself. Warns if some cannot be listed."""
-        if isinstance(known, KnownFile):
-            return [known]
-        with self._lock:
-            if known.files is None:
-                known.incomplete = []
-                known.files = self._list(known.record, known.listed, known.incomplete)
-                known.listed = None
-                for remark in remarks_on(known.record, False, "open each of them"):
-                    warnings.warn(remark, stacklevel=2)
-        for sentence in known.incomplete:
-            warnings.warn(sentence, stacklevel=2)
-        return known.files
+        """Returns all files of a directory, or the file itself. Raises DataIncomplete."""
+        if isinstance(known, KnownDirectory):
+            self._check_whole(known)
+        return self._listable(known)
 
     def glob(self, pattern: str) -> list[Known]:
         """Returns what matches. Raises DataNotFound if not even the directory exists."""
@@ -238,12 +249,13 @@ class PathLookup:
             with suppress(DataNotFound):
                 return [self._named(pattern)]
         if split := self._directory_in(pattern):
-            return [*self._matching(*split)]
+            directory, rest = split
+            return [*_matching(self.files(directory), rest)]
         for head, rest in [(pattern, ""), *_splits(pattern)]:
             if _MAGIC.search(head) and (dids := self._dids_like(head)):
                 with _known_to_exist():
                     matches = list(map(self._named, dids))
-                return [file for match in matches for file in self._matching(match, rest)] if rest else matches
+                return [file for match in matches for file in _matching(self.files(match), rest)] if rest else matches
         raise DataNotFound(
             printable(f"no data match {pattern}, and it does not begin with a dataset, DOI or record id")
         )
@@ -252,6 +264,26 @@ class PathLookup:
         """Asks for the replicas of a file again."""
         fresh = self._ask(file.did)
         return fresh if isinstance(fresh, KnownFile) else file
+
+    def _check_whole(self, directory: KnownDirectory) -> None:
+        """Raises DataIncomplete if a directory has a gap that the user has not accepted."""
+        if not self._options.allow_incomplete:
+            require_whole(directory.gaps, None, _HOW_TO_ACCEPT)
+
+    def _listable(self, known: Known) -> list[KnownFile]:
+        """Returns those files of a directory that can be listed, or the file itself."""
+        if isinstance(known, KnownFile):
+            return [known]
+        with self._lock:
+            if known.files is None:
+                files = []
+                for record in known.records:
+                    if record is known.record:
+                        files += self._list(record, known.listed)
+                    else:  # a part is a folder, as a dataset is in a container
+                        files += [_below(record["name"], file) for file in self._list(record, None)]
+                known.files, known.listed = files, None
+            return known.files
 
     def _has_beginning(self, path: TreePath) -> bool:
         """Tells whether the record of a path has the first part of the rest. Raises DataNotFound if
@@ -285,11 +317,11 @@ class PathLookup:
                 return root
             if file := tree.file(path.inner):
                 return file
-            _check_absence(root, path.inner)
+            self._check_whole(root)  # the name may be in a gap
         raise DataNotFound(printable(f"{path.record} has no file or folder {path.inner}"))
 
     def _tree_of(self, directory: KnownDirectory) -> KnownTree:
-        files = self.files(directory)
+        files = self._listable(directory)
         with self._lock:
             if directory.tree is None:
                 directory.tree = KnownTree(files)
@@ -352,12 +384,12 @@ class PathLookup:
         that is allowed."""
         with self._lock:
             record, listed = self._reader._look_up(path, files_max)
-            check_suspension(record, self._allow_suspended, "allow_suspended=True")
+            self._check_suspension(record)
             if record["did_type"] != "FILE":
-                directory = KnownDirectory(path, record, listed)
+                directory = self._directory(path, record, listed)
                 _cache(self._directories, {path: directory}, DIRECTORIES_MAX)
                 return directory
-            files = self._list(record, listed, [])
+            files = self._list(record, listed)
             if not files:
                 raise TransportError(
                     printable(f"{path} cannot be listed: {record['incomplete'] or 'it has just changed'}; try again")
@@ -365,8 +397,19 @@ class PathLookup:
             _cache(self._files, {path: files[0], files[0].did: files[0]}, FILES_MAX)
             return files[0]
 
-    def _list(self, record: Json, listed: Optional[list[Json]], incomplete: list[str]) -> list[KnownFile]:
-        files = [_known(file) for file in listed or self._reader.files(record, incomplete.append)]
+    def _directory(self, path: str, record: Json, listed: Optional[list[Json]]) -> KnownDirectory:
+        selection = Selection(self._reader, self._options.with_parts)
+        records = list(selection.records([record]))
+        for part in records:
+            if part is not record:
+                self._check_suspension(part)
+        return KnownDirectory(path, record, listed, selection.gaps(), records)
+
+    def _check_suspension(self, record: Json) -> None:
+        check_suspension(record, self._options.allow_suspended, "allow_suspended=True")
+
+    def _list(self, record: Json, listed: Optional[list[Json]]) -> list[KnownFile]:
+        files = [_known(file) for file in listed or self._reader._files_of([record])]
         _cache(self._files, {file.did: file for file in files}, max(FILES_MAX, len(files)))
         return files
 
@@ -383,7 +426,7 @@ class PathLookup:
             except MembersBehind as error:
                 behind = error
                 continue
-            if isinstance(directory, KnownDirectory) and (behind is None or self._matching(directory, rest)):
+            if isinstance(directory, KnownDirectory) and (behind is None or _matching(self._listable(directory), rest)):
                 return directory, rest
         if behind is not None:
             raise behind
@@ -391,21 +434,14 @@ class PathLookup:
 
     def _file_in(self, directory: KnownDirectory, name: str) -> Optional[KnownFile]:
         """Returns the file of this name; None only if the directory surely has none."""
-        matches = _with_name(self.files(directory), name)
+        matches = _with_name(self._listable(directory), name)
         if len(matches) > 1:
             raise WrongRequest(
                 printable(f"{directory.path} has {len(matches)} files named {name}; name one by its DID")
             )
         if not matches:
-            _check_absence(directory, name)
+            self._check_whole(directory)  # the name may be in a gap
         return matches[0] if matches else None
-
-    def _matching(self, known: Known, pattern: str) -> list[KnownFile]:
-        plain = f"/{pattern}".replace("/**/*", "/*").replace("/**/", "/*").lstrip("/")
-        matches = re.compile(f"(?s:.*/)?{translate(composed(plain))}").match
-        return [
-            file for file in self.files(known) if any(matches(composed(name)) for name in (_name(file), *file.paths))
-        ]
 
     def _dids_like(self, pattern: str) -> list[str]:
         with suppress(DataNotFound, InvalidName):  # the caller has understood another part of its path
@@ -450,19 +486,22 @@ def _known_to_exist() -> Iterator[None]:
         raise TransportError(f"the matches have just changed; try again: {error}") from error
 
 
-def _check_absence(directory: KnownDirectory, name: str) -> None:
-    """Raises TransportError if a name may be among the files that cannot be listed."""
-    if directory.incomplete:
-        raise TransportError(
-            printable(f"{name} is not listed, but {directory.incomplete[0]}; try again later, or ask its home")
-        )
+def _matching(files: list[KnownFile], pattern: str) -> list[KnownFile]:
+    plain = f"/{pattern}".replace("/**/*", "/*").replace("/**/", "/*").lstrip("/")
+    matches = re.compile(f"(?s:.*/)?{translate(composed(plain))}").match
+    return [file for file in files if any(matches(composed(name)) for name in (_name(file), *file.paths))]
+
+
+def _below(folder: str, file: KnownFile) -> KnownFile:
+    return file._replace(paths=tuple(f"{folder.strip('/')}/{path}" for path in file.paths))
 
 
 def _with_name(files: list[KnownFile], name: str) -> list[KnownFile]:
     """Returns the files of this name, or else those of this true name."""
     name = name.lstrip("/")
     exact = [file for file in files if _name(file) == name] or [file for file in files if name in file.paths]
-    return exact or [file for file in files if composed(name) in map(composed, file.paths)]
+    matches = exact or [file for file in files if composed(name) in map(composed, file.paths)]
+    return list({file.did: file for file in matches}.values())  # a file can be in several parts
 
 
 def _splits(path: str) -> list[tuple[str, str]]:

@@ -10,6 +10,7 @@ import re
 import shutil
 import sys
 import time
+import traceback
 import uuid
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -19,17 +20,19 @@ from functools import lru_cache
 from itertools import repeat
 from pathlib import Path
 from tempfile import TemporaryFile
+from types import FrameType
 from typing import Any, Callable, NamedTuple, NoReturn, Optional, Union
 
 from fsspec.callbacks import DEFAULT_CALLBACK
+from fsspec.core import has_magic
 from fsspec.mapping import FSMap
 from fsspec.spec import AbstractBufferedFile, AbstractFileSystem, make_instance
 from fsspec.utils import glob_translate, isfilelike, stringify_path
 
-from nsync.client.filesystem.lookup import Known, KnownDirectory, KnownFile, PathLookup, tree_info
+from nsync.client.filesystem.lookup import Known, KnownDirectory, KnownFile, PathLookup, ReadOptions, tree_info
 from nsync.client.filesystem.ranges import RangeReader
 from nsync.client.local_names import folded, unfit_parts
-from nsync.client.reader import DataNotFound, DataSuspended, Reader, WrongRequest
+from nsync.client.reader import DataIncomplete, DataNotFound, DataSuspended, Reader, WrongRequest
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import Retries, StorageClient
 from nsync.client.storage.ranges import ByteRange
@@ -55,9 +58,11 @@ class _PerProcess(NamedTuple):
     storage: StorageClient
     lookup: PathLookup
     ranges: RangeReader
+    token: str
+    """A text that no other process has."""
 
 
-_connected: dict[tuple[int, Optional[str], bool], _PerProcess] = {}
+_connected: dict[tuple[int, ReadOptions], _PerProcess] = {}
 
 
 class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no types
@@ -65,20 +70,32 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     with all its files. After `tree/` they are a tree of folders, with the true names.
 
     `url` is that of a `Reader`. Data that are SUSPENDED are refused without `allow_suspended`.
+    Listing an incomplete record raises DataIncomplete without `allow_incomplete`. So does listing a
+    record with parts, unless `with_parts` says whether they are wanted.
     """
 
     protocol = "nsync"
     cachable = False
 
-    def __init__(self, url: Optional[str] = None, allow_suspended: bool = False, **options: Any) -> None:
+    def __init__(
+        self,
+        url: Optional[str] = None,
+        allow_suspended: bool = False,
+        allow_incomplete: bool = False,
+        with_parts: Optional[bool] = None,
+        **options: Any,
+    ) -> None:
         super().__init__(**options)
-        if not isinstance(allow_suspended, bool):
-            raise ValueError(f"allow_suspended is {allow_suspended!r}; it should be True or False")
-        self.url, self.allow_suspended = Reader(url).url, allow_suspended
+        switches = {"allow_suspended": allow_suspended, "allow_incomplete": allow_incomplete, "with_parts": with_parts}
+        for name, value in switches.items():
+            if value is not None and not isinstance(value, bool):
+                raise ValueError(f"{name} is {value!r}; it should be True or False")
+        self.url = Reader(url).url
+        self._options = ReadOptions(self.url, allow_suspended, allow_incomplete, with_parts)
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Takes the URL along, since a worker may lack NSYNC_FROM."""
-        return make_instance, (type(self), (), {"url": self.url, "allow_suspended": self.allow_suspended})
+        return make_instance, (type(self), (), self._options._asdict())
 
     @classmethod
     def clear_instance_cache(cls) -> None:
@@ -109,7 +126,16 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     def info(self, path: str, **options: Any) -> Json:
         """Returns `name`, `type` and `size`; for a file its checksums, and for a directory the
         summary of its record."""
-        entry = self._find(path)
+        try:
+            entry = self._find(path)
+        except FileNotFoundError:
+            raise
+        except Exception:
+            # A cache turns each error into False, and the program would skip the file. After True
+            # it opens the file, and gets the error.
+            if self._cache_is_in(AbstractFileSystem.exists, AbstractFileSystem.isfile):
+                return {"name": self._strip_protocol(path), "type": "file", "size": None}
+            raise
         return tree_info(self._strip_protocol(path), entry) if self._in_tree(path) else entry.info()
 
     def modified(self, path: str) -> datetime:
@@ -121,14 +147,18 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         """Returns a text that stays the same while a file does, and a new one if nobody can tell.
 
         After an error here, a cache would leave the file out of `cat`. With a new text it fetches
-        the file, and passes on the error of that.
+        the file, and passes on the error of that. A file without a checksum has another text in
+        each process, since nothing shows that an earlier copy is right.
         """
         try:
-            return str(super().ukey(path))
+            entry, key = self._find(path), str(super().ukey(path))
         except (FileNotFoundError, PermissionError):
             raise
-        except OSError:
+        except (OSError, DataIncomplete):
             return uuid.uuid4().hex
+        if isinstance(entry, KnownFile) and not entry.checksum().expected.checksums:
+            return key + self._shared.token
+        return key
 
     def exists(self, path: str, **options: Any) -> bool:
         """Tells whether there are such data. If that cannot be told, it raises an error."""
@@ -144,7 +174,11 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
 
     def ls(self, path: str, detail: bool = True, **options: Any) -> Union[list[Json], list[str]]:
         """Lists a folder of a tree, or all files of a collection by their DIDs."""
-        if self._in_tree(path):
+        if frame := self._cache_is_in(AbstractFileSystem.info):
+            # A cache lists the folder to find one file, which may be known while others are not.
+            wanted = frame.f_locals["path"]
+            entries = [{**self.info(wanted), "name": wanted}]
+        elif self._in_tree(path):
             with _as_os_errors():
                 entries = self._shared.lookup.entries(self._strip_protocol(path))
         else:
@@ -164,8 +198,10 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         self, path: str, maxdepth: Optional[int] = None, topdown: bool = True, on_error: Any = "omit", **options: Any
     ) -> Iterator[tuple[str, Any, Any]]:
         """Yields the folders of a tree, or the one directory with the DIDs of its files. Unlike
-        fsspec, it omits only what is absent."""
+        fsspec, it omits only a folder that is absent from its record."""
         if self._in_tree(path):
+            with _as_os_errors():  # a record that was suspended must not look empty
+                self._shared.lookup.divide(self._strip_protocol(path))
             on_error = _raise_unless_absent if on_error == "omit" else on_error
             yield from super().walk(path, maxdepth, topdown, on_error, **options)
         else:
@@ -174,7 +210,8 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
 
     def glob(self, path: str, maxdepth: Optional[int] = None, detail: bool = False, **options: Any) -> Any:
         """Returns the paths in a tree that match, by fsspec's rules. Elsewhere it returns DIDs, and
-        * stands for any text, also with slashes, as in Rucio."""
+        * stands for any text, also with slashes, as in Rucio. A pattern in a record that does not
+        exist raises FileNotFoundError."""
         try:
             if self._in_tree(path):
                 with _as_os_errors():  # fsspec would only find nothing
@@ -185,8 +222,9 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
                 return found if detail else list(found)
             with _as_os_errors():
                 return _shown(self._shared.lookup.glob(self._strip_protocol(path)), detail)
-        except FileNotFoundError as error:
-            log.warning(error.strerror)
+        except FileNotFoundError:
+            if has_magic(str(path)):  # a record that was suspended must not look empty
+                raise
             return _shown([], detail)
 
     def _glob_in_either_form(self, path: str, maxdepth: Optional[int], **options: Any) -> dict[str, Json]:
@@ -306,8 +344,17 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
 
     @property
     def _shared(self) -> _PerProcess:
-        key = (os.getpid(), self.url, self.allow_suspended)  # a child must not use its parent's connections
-        return _connected.get(key) or _connected.setdefault(key, _connect(self.url, self.allow_suspended))
+        key = (os.getpid(), self._options)  # a child must not use its parent's connections
+        return _connected.get(key) or _connected.setdefault(key, _connect(self._options))
+
+    def _cache_is_in(self, *methods: Callable[..., Any]) -> Optional[FrameType]:
+        """Returns the running call of one of fsspec's `methods` on a cache over this file system.
+        Its caches use these in place of ours, and take no other class."""
+        codes = [method.__code__ for method in methods]
+        for frame, _ in traceback.walk_stack(sys._getframe()):
+            if frame.f_code in codes and getattr(frame.f_locals["self"], "fs", None) is self:
+                return frame
+        return None
 
     def _find(self, path: str) -> Known:
         with _as_os_errors():
@@ -354,14 +401,14 @@ class _CheckedFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no
         return data
 
 
-def _connect(url: Optional[str], allow_suspended: bool) -> _PerProcess:
-    reader = Reader(url)
+def _connect(options: ReadOptions) -> _PerProcess:
+    reader = Reader(options.url)
     if reader.url is None:
         storage = StorageClient(_tokens(), retries=Retries())
     else:
         storage = StorageClient(member=reader.url.split(",")[0], retries=Retries())
-    lookup = PathLookup(reader, allow_suspended)
-    return _PerProcess(reader, storage, lookup, RangeReader(storage, lookup.again))
+    lookup = PathLookup(reader, options)
+    return _PerProcess(reader, storage, lookup, RangeReader(storage, lookup.again), uuid.uuid4().hex)
 
 
 def _tokens() -> Callable[[str], Optional[str]]:
@@ -412,7 +459,7 @@ def _as_os_errors() -> Iterator[None]:
     except DataSuspended as error:
         raise PermissionError(errno.EACCES, str(error)) from None
     except (TransportError, ProtocolError) as error:
-        log.warning("%s", error)  # `exists` of fsspec's caches turns any error into False
+        log.warning("%s", error)  # some libraries take any OSError for an absent file
         raise ConnectionError(str(error)) from None
     except WrongRequest as error:
         raise OSError(errno.EINVAL, str(error)) from None

@@ -1,7 +1,7 @@
 """Finds records and lists their files, with or without an account (docs/user/streaming.md).
 
 reader      is the class that programs use
-families    follows records to their parts and index files, with a reader
+selection   decides whether a result is all that was asked for; `name_filter` chooses files
 wanted      reads what people type: a DID, a pattern, a DOI or a record id
 public      asks the public routes; `members` chooses whom to ask, and `requesting` sends it
 account     asks the user's own Rucio server
@@ -13,12 +13,13 @@ suspensions keeps readers from suspended or withdrawn data
 errors      defines what a reader raises
 """
 
-from nsync.client.reader.errors import DataNotFound, DataSuspended, WrongRequest
+from nsync.client.reader.errors import DataIncomplete, DataNotFound, DataSuspended, WrongRequest
 from nsync.client.reader.reader import Reader, why_unreadable
 from nsync.client.reader.shapes import did_of
 from nsync.client.reader.suspensions import check_suspension, suspension
 
 __all__ = [
+    "DataIncomplete",
     "DataNotFound",
     "DataSuspended",
     "Reader",

@@ -1,5 +1,7 @@
 """Defines what a `Reader` raises beside `TransportError`, which says to try again later."""
 
+from collections.abc import Sequence
+
 from nsync.client.reader.shapes import Json, did_of
 from nsync.errors import NsyncError, TransportError
 from nsync.wording import printable
@@ -18,6 +20,18 @@ class DataRetracted(DataNotFound):
 
     def __str__(self) -> str:
         return printable(f"{did_of(self.tombstone)} was retracted by its publisher: {self.tombstone['reason']}")
+
+
+class DataIncomplete(NsyncError):
+    """Reports a result that would be only a part of what was asked for. `incomplete` has a sentence
+    for each gap.
+
+    It is no OSError, since fsspec and Zarr take those for absent files.
+    """
+
+    def __init__(self, text: str, incomplete: Sequence[str] = ()) -> None:
+        super().__init__(text)
+        self.incomplete = incomplete
 
 
 class WrongRequest(NsyncError):

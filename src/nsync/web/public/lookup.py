@@ -18,6 +18,7 @@ from rucio.db.sqla import models
 from sqlalchemy import select
 
 from nsync.core.namespace.keys import Did
+from nsync.records.relations import PART
 from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio
 from nsync.records.true_names import as_keys
 from nsync.rucio_access.tables.rse_names import ORIGIN
@@ -59,6 +60,17 @@ def record_with_files(audience: Audience, did: DidName, files_max: int, site: Op
         if len(files) == record["length"]:
             record["files"] = files
     return record
+
+
+def is_whole(audience: Audience, did: DidName) -> bool:
+    """Tells whether a DID that exists is complete and has no parts. A private one has no record
+    that could say otherwise."""
+    try:
+        with access.viewing(audience) as view:
+            record = records.record(view, *did)
+    except DataIdentifierNotFound:
+        return True
+    return not record["incomplete"] and all(related["relation"] != PART for related in record["related"])
 
 
 def _shared_record(audience: Audience, did: DidName) -> Optional[_Json]:

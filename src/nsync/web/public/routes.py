@@ -9,12 +9,14 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Callable
 
 import flask
-from rucio.common.exception import InvalidObject
+from rucio.common.exception import InvalidObject, RucioException
 
+from nsync.errors import ConfigError
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.web.guests import accounts
 from nsync.web.guests.rights import DidName
@@ -25,6 +27,9 @@ from nsync.web.query import views
 
 NAME = "public"
 """Names the blueprint of the paths that need no login."""
+
+WHOLE = "Nsync-Whole"
+"""The header of a listing whose record is complete and has no parts."""
 
 _PAGED = ("scope", "name", "after", "limit")
 
@@ -62,6 +67,19 @@ def show_record() -> flask.Response:
 def look_up() -> flask.Response:
     """Gives a user with an account a record together with its files."""
     return _looked_up(_audience())
+
+
+@views.answered
+def show_did() -> flask.Response:
+    """Shows a DID or a part of it. A listing of this instance's own rows says if it is whole, so
+    that the client need not ask for the record."""
+    answer, args = views.show_named(), flask.request.args
+    is_listing = args.get("part") in ("dids", "files", "replicas") and args.keys() == {"scope", "name", "part"}
+    if is_listing and answer.status_code == 200:
+        with suppress(RucioException, ConfigError):  # the client asks for the record, and gets the error
+            if lookup.is_whole(_audience(), DidName(args["scope"], args["name"])):
+                answer.headers[WHOLE] = "true"
+    return answer
 
 
 def _looked_up(audience: Audience) -> flask.Response:

@@ -13,7 +13,7 @@ import pytest
 from fsspec.implementations.dirfs import DirFileSystem
 from fsspec.tests import abstract
 
-from nsync.client import local_names
+from nsync.client import DataIncomplete, local_names
 from nsync.client.filesystem import NsyncFileSystem, lookup
 from tests.support.web.made_up_members import Said, members  # noqa: F401 - a fixture
 
@@ -107,16 +107,9 @@ def test_a_failure_is_no_empty_folder_and_listed_files_stay_readable(bed, fs, mo
     assert fs.cat_file(f"{ROOT}/README") == b"read me"
 
 
-def test_nothing_is_absent_from_an_incomplete_record(bed, fs):
-    publish(bed, CONTENTS)
-    bed.ska.records["s:d1"]["incomplete"] = "2 files are withheld"
-    with pytest.warns(UserWarning, match="incomplete"), pytest.raises(ConnectionError, match="withheld"):
-        fs.exists(f"{ROOT}/none")
-
-
-def test_an_absent_record_is_told(bed, fs, caplog):
-    assert fs.glob("tree/s:/Mu/AOD/*") == []
-    assert "begins with no record" in caplog.text
+def test_an_absent_record_is_told(bed, fs):
+    with pytest.raises(FileNotFoundError, match="begins with no record"):
+        fs.glob("tree/s:/Mu/AOD/*")
     assert not fs.exists("tree/10.7910/DVN/NONE/a b.csv")
     assert not fs.exists("10.7910/DVN/NONE/a b.csv")
 
@@ -217,6 +210,42 @@ def test_duckdb_reads_a_partitioned_table(fs, table):
         assert found.fetchall() == [(91, 2011), (125, 2012)]
 
 
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # dask leaves the file of a cache open
+@pytest.mark.parametrize("cache", ["", "filecache::"])
+def test_no_library_reads_an_incomplete_table_but_each_reads_a_named_file(bed, fs, table, cache):
+    pandas, dask = pytest.importorskip("pandas"), pytest.importorskip("dask.dataframe")
+    bed.ska.records["s:d1"]["incomplete"] = "1 file is lost"
+    named = NsyncFileSystem(allow_incomplete=True).find(ROOT)[0]
+    for read in (pandas.read_parquet, lambda url: dask.read_parquet(url).compute(scheduler="sync")):
+        with pytest.raises(DataIncomplete):
+            read(cache + table)
+        assert read(f"{cache}nsync://{named}")["mass"].tolist() == [91]
+    with pytest.importorskip("duckdb").connect(config={"autoinstall_known_extensions": False}) as database:
+        database.register_filesystem(fs)
+        with pytest.raises(Exception, match="1 file is lost"):
+            database.sql(f"SELECT * FROM '{table}/**/*.parquet'")
+
+
+def test_zarr_fills_no_lost_chunk(bed, tmp_path):
+    zarr = pytest.importorskip("zarr")
+    zarr.create_array(tmp_path / "sky", data=np.arange(1, 5), chunks=(2,))
+    (tmp_path / "sky/c/1").unlink()
+    publish(bed, contents_of(tmp_path))
+    bed.ska.records["s:d1"]["incomplete"] = "1 file is lost"
+    with pytest.raises(DataIncomplete):
+        zarr.open_array(f"nsync://{ROOT}/sky", mode="r", zarr_format=3)[:]
+
+
+def test_a_cache_that_checks_its_files_trusts_no_earlier_copy_without_a_checksum(bed, tmp_path):
+    bed.publish("s:d", {"none": b"1", "adler": b"1"})["none"]["adler32"] = None
+    for _ in range(2):
+        options = {"cache_storage": str(tmp_path), "check_files": True, "skip_instance_cache": True}
+        cache = fsspec.filesystem("filecache", target_protocol="nsync", **options)
+        assert [cache.cat(did) for did in ("s:none", "s:adler", "s:none")] == [b"1"] * 3
+        NsyncFileSystem.clear_instance_cache()  # as in a new process
+    assert (bed.atlas.asked("/data/none"), bed.atlas.asked("/data/adler")) == (2, 1)
+
+
 def test_zarr_reads_a_group_without_consolidated_metadata(bed, tmp_path):
     zarr, pixels = pytest.importorskip("zarr"), np.arange(16).reshape(4, 4)
     zarr.open_group(tmp_path / "sky.zarr").create_array("image", data=pixels, chunks=(2, 2))
@@ -299,5 +328,5 @@ def test_get_refuses_names_that_the_system_cannot_hold(bed, fs, tmp_path, monkey
 
 def test_the_tree_of_a_release_names_the_parts_that_it_leaves_out(bed, fs):
     bed.publish("s:release", {}, document={"relations": [{"type": "isParentOf", "recid": "8"}]})
-    with pytest.warns(UserWarning, match=r"has 1 part \(s:record-8\)"):
-        assert fs.ls("tree/s:release") == []
+    with pytest.raises(DataIncomplete, match=r"has 1 part \(s:record-8\)"):
+        fs.ls("tree/s:release")

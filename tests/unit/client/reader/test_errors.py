@@ -15,7 +15,7 @@ from typing import Any, Optional
 import fsspec
 import pytest
 
-from nsync.client import DataNotFound, Reader, WrongRequest, cite, download_files
+from nsync.client import DataIncomplete, DataNotFound, Reader, WrongRequest, cite, download_files
 from nsync.client.filesystem import NsyncFileSystem
 from nsync.client.reader.members import Members
 from nsync.errors import NsyncError, TransportError
@@ -210,12 +210,11 @@ def test_what_was_listed_does_not_become_absent(bed: MadeUpFederation) -> None:
         fs.glob("s:d*/*")
 
 
-@pytest.mark.filterwarnings("ignore:s.d is incomplete")
 def test_a_name_is_not_absent_from_an_incomplete_record_nor_if_it_has_two_meanings(bed: MadeUpFederation) -> None:
     bed.atlas.records["s:d"].update(incomplete="1 file is lost", record_id=7)
     bed.atlas.records["s:d2"].update(record_id=7)
-    for path, said in [("s:d/x", "1 file is lost"), ("7", "name one")]:
-        with pytest.raises(OSError, match=said):
+    for path, error, said in [("s:d/x", DataIncomplete, "1 file is lost"), ("7", OSError, "name one")]:
+        with pytest.raises(error, match=said):
             NsyncFileSystem().exists(path)
 
 

@@ -1,0 +1,158 @@
+"""Decides whether a result is all that was asked for (R9.5).
+
+The commands, `Reader`, downloads and `nsync://` all list files through a `Selection`. It notes each
+gap, and a result with a gap is an error.
+
+gap                                         unless the user
+a record has files that cannot be listed
+its parts are left out                      names them too, filters the files, or says so
+a wanted part is not public
+a plain name in a filter matches no file
+an instance that was asked has not answered
+
+The record of a collection says all this, so a complete one costs no further request.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Optional
+
+from nsync.client.reader.errors import DataIncomplete, DataNotFound
+from nsync.client.reader.name_filter import IsWanted, NameFilter, every_name
+from nsync.client.reader.shapes import Json, did_of
+from nsync.errors import some_of
+from nsync.records.relations import NEWER, PART, related_of
+from nsync.wording import counted, printable
+
+if TYPE_CHECKING:
+    from nsync.client.reader.reader import Reader
+
+_PARTS_BY_OPTION = (
+    "add --with-parts to include them, or --without-parts to do without them (in Python, with_parts=True or"
+    " with_parts=False)"
+)
+_PARTS_BY_COMMAND = "'nsync files' includes them with --with-parts, and does without them with --without-parts"
+"""The advice of a listing that has no such options itself."""
+_BY_FUNCTION = "on_incomplete=print"
+
+log = logging.getLogger("nsync.client")
+
+
+def require_whole(
+    gaps: Sequence[str], on_incomplete: Optional[Callable[[str], object]], how: str = _BY_FUNCTION
+) -> None:
+    """Raises DataIncomplete if there is a gap, unless `on_incomplete` accepts it. `how` tells the
+    user how to accept it."""
+    if on_incomplete is not None:
+        for gap in gaps:
+            on_incomplete(gap)
+    elif gaps:
+        raise DataIncomplete(f"{some_of(gaps)}. To take only what can be listed, add {how}", gaps)
+
+
+def gaps_in(reader: Reader, record: Json, is_of_files: bool) -> list[str]:
+    """Returns the gaps in a listing of one record: of its files, or of what is directly in it."""
+    selection = Selection(reader, None if is_of_files else False, parts_advice=_PARTS_BY_COMMAND)
+    list(selection.records([record]))
+    return selection.gaps()
+
+
+class Selection:
+    """Follows the records that a user has named, and notes what their files lack.
+
+    `with_parts` is None if the user has said nothing about parts. `is_wanted` is the filter that
+    the caller applies to each file. `parts_advice` says how to get parts, or to do without them.
+    """
+
+    def __init__(
+        self,
+        reader: Reader,
+        with_parts: Optional[bool] = None,
+        is_wanted: IsWanted = every_name,
+        parts_advice: str = _PARTS_BY_OPTION,
+    ) -> None:
+        self._reader, self._with_parts, self._is_wanted = reader, with_parts, is_wanted
+        self._parts_advice = parts_advice
+        self._lacking: dict[str, None] = {}
+        self._parts_left_out: list[str] = []
+        self.is_narrowed = is_wanted is not every_name
+        """Whether the user has asked for only some files, and so does not expect those of parts."""
+
+    def records(self, named: Iterable[Json]) -> Iterator[Json]:
+        """Yields each record once. With parts it also yields those, at any depth, and leaves out a
+        parent that has no files of its own."""
+        seen: set[str] = set()
+        parents: list[tuple[Json, list[Json]]] = []
+        for first in named:
+            waiting = deque([first])
+            while waiting:
+                if did_of(record := waiting.popleft()) in seen:
+                    continue
+                seen.add(did_of(record))
+                self.note(record)
+                if newer := _related(record, NEWER):
+                    log.warning(printable(f"{did_of(record)} has a newer version: {_labels(newer)}"))
+                parts = _related(record, PART)
+                if self._with_parts:
+                    waiting.extend(self._found(record, parts))
+                elif parts and self._with_parts is None:
+                    parents.append(({key: record[key] for key in ("scope", "name", "did_type")}, parts))
+                if record["length"] != 0 or record["state"] == "SUSPENDED" or not (parts and self._with_parts):
+                    yield record
+        # This comes last, since a part may be named after its parent.
+        for parent, parts in parents:
+            self._note_left_out(parent, [part for part in parts if _label(part) not in seen])
+
+    def note(self, record: Json) -> None:
+        """Notes the files of a record that cannot be listed."""
+        if record["incomplete"]:
+            self._lacking[printable(f"{did_of(record)} is incomplete: {record['incomplete']}")] = None
+
+    def gaps(self) -> list[str]:
+        """Returns a sentence for each gap. Call it after all records and files were seen."""
+        unmatched = self._is_wanted.unmatched() if isinstance(self._is_wanted, NameFilter) else []
+        return [
+            *self._lacking,
+            *([] if self.is_narrowed else self._parts_left_out),
+            *(printable(f"no file is named {name!r}; correct the filter") for name in unmatched),
+        ]
+
+    def remarks(self) -> list[str]:
+        """Returns a sentence for each record whose parts a filter or a limit has left out."""
+        return self._parts_left_out if self.is_narrowed else []
+
+    def _found(self, parent: Json, parts: list[Json]) -> Iterator[Json]:
+        """Yields the records of parts, and notes those that cannot be found."""
+        for part in parts:
+            try:
+                if not (part.get("name") or part.get("doi")):
+                    raise DataNotFound(_label(part))
+                yield self._reader.record(_label(part))
+            except DataNotFound:
+                gap = f"{did_of(parent)} is incomplete: its part {_label(part)} is not public here"
+                self._lacking[printable(gap)] = None
+
+    def _note_left_out(self, parent: Json, parts: list[Json]) -> None:
+        if parts and parent["did_type"] == "CONTAINER":  # its document may call its own datasets parts
+            inside = self._reader._collections_in(parent)
+            parts = [part for part in parts if _label(part) not in inside]
+        if parts:
+            has = f"{did_of(parent)} has {counted(len(parts), 'part')} ({_labels(parts)})"
+            self._parts_left_out.append(printable(f"{has}, whose files are left out; {self._parts_advice}"))
+
+
+def _related(record: Json, kind: str) -> list[Json]:
+    return [related for related in related_of(record) if related["relation"] == kind]
+
+
+def _label(related: Json) -> str:
+    if related.get("name"):
+        return f"{related.get('scope')}:{related['name']}"
+    return str(related.get("doi") or related.get("recid") or related.get("title"))
+
+
+def _labels(related: list[Json]) -> str:
+    return some_of(list(map(_label, related)))
