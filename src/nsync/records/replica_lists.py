@@ -11,8 +11,17 @@ from typing import Any, NamedTuple, Optional
 
 from more_itertools import chunked
 
+from nsync.records.pfn import WEB_SCHEMES, XROOTD_SCHEMES
+
 FILES_AT_ONCE = 1000
 """Limits the files of one request, as Rucio's schema does."""
+SCHEMES = (
+    *WEB_SCHEMES,
+    *XROOTD_SCHEMES,
+    *("file", "gsiftp", "srm", "srm+https", "storm", "scp", "rsync", "rclone", "magnet", "mock"),
+)
+"""The schemes that a list is asked for. They include all that Rucio's download asks for. Without
+them, Rucio gives only the first protocol of each RSE, which a user may lack."""
 
 _DAMAGED = {"BAD", "SUSPICIOUS", "TEMPORARY_UNAVAILABLE"}
 """The states of a replica that was declared bad. Other members show the last one."""
@@ -75,6 +84,7 @@ class ReplicaLister:
         if not files:
             return {}
         asked: _Json = {"dids": [{"scope": file["scope"], "name": file["name"]} for file in files]}
+        asked["schemes"] = list(SCHEMES)
         asked.update({"ignore_availability": True, "all_states": False, "resolve_archives": True, **options})
         if self._site:
             asked["client_location"] = {"site": self._site}

@@ -54,7 +54,7 @@ def test_priority_zero_stays_off_until_the_operator_says_otherwise(federation, m
     assert "DISK" in note.text
     assert ZERO_IS_OFF in note.text
     with daemons.as_rucio(atlas), atlas.session() as session:
-        ((_, for_readers),) = PfnMaker(session, disk, all_protocols=True).of(Did("atlas", "d.f0"), None)
+        ((_, for_readers),) = PfnMaker(session, disk).of(Did("atlas", "d.f0"), None)
         assert LAN_HOST not in for_readers
         rse.del_rse_attribute(disk, ZERO_IS_OFF, session=session)
     settle([atlas, cms])

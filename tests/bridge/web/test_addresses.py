@@ -29,8 +29,8 @@ RSES = {
 }
 
 
-def rucios(at, names, all_protocols):
-    listed = storage.addresses(at, dict.fromkeys(names), schemes=list(CLASSES) if all_protocols else None)
+def rucios(at, names):
+    listed = storage.addresses(at, dict.fromkeys(names), schemes=list(CLASSES))
     return {file: [pfn for pfn, *_ in pfns] for file, (_, pfns) in listed.items()}
 
 
@@ -44,12 +44,11 @@ def test_the_addresses_at_an_rse_are_those_of_rucio(federation, protocols, attri
             storage.set_attribute(atlas, key, value, rse)
         storage.copy(atlas, ["d.f0"], rse)
         storage.copy(atlas, ["d.f1"], rse, f"/{rse}")
-        for all_protocols in (False, True):
-            expected = rucios(atlas, [rse], all_protocols)
-            with as_rucio(atlas), patch.object(rsemanager.random, "shuffle"), storage.changing(atlas, rse) as its:
-                maker = PfnMaker(**its, all_protocols=all_protocols)
-                for file, path in {"d.f0": None, "d.f1": f"/{rse}/d.f1"}.items():
-                    assert [pfn for _, pfn in sorted(maker.of(Did("atlas", file), path))] == expected[file]
+        expected = rucios(atlas, [rse])
+        with as_rucio(atlas), patch.object(rsemanager.random, "shuffle"), storage.changing(atlas, rse) as its:
+            maker = PfnMaker(**its)
+            for file, path in {"d.f0": None, "d.f1": f"/{rse}/d.f1"}.items():
+                assert [pfn for _, pfn in sorted(maker.of(Did("atlas", file), path))] == expected[file]
         atlas.edit("DELETE FROM replicas")
 
 
@@ -62,15 +61,14 @@ def test_a_page_has_the_order_of_rucio_and_no_statement_for_each_file(either):
         storage.copy(atlas, [f"d.f{number}" for number in range(8)], rse)
     settle([atlas, cms])
 
-    def page(limit, all_protocols):
+    def page(limit):
         sent = []
         with serving(cms), access.viewing() as view:
             event.listen(view.session.connection(), "before_cursor_execute", lambda *call: sent.append(call[2]))
-            listed = files.page(view, "atlas", "d", limit=limit, all_protocols=all_protocols)["files"]
+            listed = files.page(view, "atlas", "d", limit=limit)["files"]
         return {file["name"]: [replica["pfn"] for replica in file["replicas"]] for file in listed}, sent
 
-    for all_protocols in (False, True):
-        (_, for_one), (listed, for_all) = page(1, all_protocols), page(8, all_protocols)
-        assert listed == rucios(cms, ["ATLAS_SE", "ATLAS_SE2"], all_protocols)
-        assert len(for_all) <= len(for_one)
-        assert not any("TEMPORARY" in statement for statement in for_all)
+    (_, for_one), (listed, for_all) = page(1), page(8)
+    assert listed == rucios(cms, ["ATLAS_SE", "ATLAS_SE2"])
+    assert len(for_all) <= len(for_one)
+    assert not any("TEMPORARY" in statement for statement in for_all)

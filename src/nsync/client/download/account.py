@@ -48,6 +48,7 @@ from nsync.client.storage import ReplicaFailed, StorageDown, can_read, https, xr
 from nsync.client.storage.failures import origin
 from nsync.client.storage.retries import Retries
 from nsync.records.pfn import scheme_of
+from nsync.records.replica_lists import SCHEMES
 from nsync.rucio_access.host import release
 
 TRANSFER_S = 24 * 3600
@@ -82,7 +83,7 @@ class AccountSources(ReplicaSources):
         if file["problem"] != "archive":
             return super().replicas(file)
         dids = [{"scope": file["scope"], "name": file["name"]}]
-        asked = json.dumps({"dids": dids, "resolve_archives": True, "ignore_availability": False})
+        asked = json.dumps({"dids": dids, "schemes": SCHEMES, "resolve_archives": True, "ignore_availability": False})
         with self._lock:
             url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
             answer = self._client._checked(self._client._send_request(url, data=asked, **post))

@@ -31,18 +31,15 @@ PAGE_MAX = 1000
 """How many DIDs a page has at most, as Rucio's own requests do."""
 
 
-def page(
-    view: PublicView, scope: str, name: str, after: str = "", limit: int = PAGE_MAX, all_protocols: bool = False
-) -> dict[str, Any]:
-    """Returns the next files in a collection at any depth, each once. A file lists itself. A reader
-    who has only one program needs `all_protocols`."""
+def page(view: PublicView, scope: str, name: str, after: str = "", limit: int = PAGE_MAX) -> dict[str, Any]:
+    """Returns the next files in a collection at any depth, each once. A file lists itself."""
     located, start = view.locate(scope, name), _cursor_in(after)
     if located.did_type == fields.FILE:
         files, following = [located.did] if located.did > start else [], None
     else:
         rows, following = _children(view, view.datasets_in(located.did), start, limit)
         files = [Did(row.scope, row.name) for row in rows]
-    return {"files": storage.describe(view, files, true_names(view, located, files), all_protocols), "next": following}
+    return {"files": storage.describe(view, files, true_names(view, located, files)), "next": following}
 
 
 def content(view: PublicView, scope: str, name: str, after: str = "", limit: int = PAGE_MAX) -> dict[str, Any]:

@@ -1,5 +1,5 @@
 """Describes the RSEs that readers may know, and makes the addresses there that Rucio's
-`list_replicas` gives a client from outside.
+`list_replicas` gives a client from outside that asks for all schemes.
 
 `list_replicas` itself makes a temporary table and compiles its queries in each call. Without
 memcached it also sends a query for each address. The steps here are those of its
@@ -60,16 +60,16 @@ def open_rses(session: Session, me: str) -> dict[str, OpenRse]:
 
 
 class PfnMaker:
-    """Makes the addresses at one RSE: by its first protocol, or by one of each scheme."""
+    """Makes the addresses at one RSE, one for each scheme. A reader may lack any one protocol."""
 
-    def __init__(self, session: Session, rse_id: str, all_protocols: bool) -> None:
+    def __init__(self, session: Session, rse_id: str) -> None:
         self._settings = late.rsemanager.get_rse_info(rse_id=rse_id, session=session)
         if late.rse.get_rse_attribute(rse_id, ZERO_IS_OFF, session=session):
             shared = [protocol for protocol in self._settings["protocols"] if protocol["domains"]["wan"]["read"] != 0]
             self._settings = {**self._settings, "protocols": shared}
         self._suffix = _suffix(late.rse.get_rse_attribute(rse_id, RseAttr.SIMULATE_MULTIRANGE, session=session))
         self._has_warned = False
-        self._protocols = list(self._readers(all_protocols))
+        self._protocols = list(self._readers())
 
     def of(self, file: Did, path: Optional[str]) -> Iterator[tuple[int, str]]:
         """Yields the priorities and addresses of a replica whose row has this `path`."""
@@ -81,18 +81,15 @@ class PfnMaker:
             else:
                 yield priority, pfn + self._suffix
 
-    def _readers(self, all_protocols: bool) -> Iterator[tuple[int, Any]]:
+    def _readers(self) -> Iterator[tuple[int, Any]]:
         """Yields Rucio's objects for the protocols, each after the priority of its scheme."""
         priorities = {}
         for protocol in self._settings["protocols"]:
             if (priority := release.priority(protocol["domains"]["wan"]["read"])) is not None:
                 priorities[protocol["scheme"]] = priority
-        schemes = list(priorities)
-        if schemes and not all_protocols:
-            schemes = [late.rsemanager.select_protocol(self._settings, "read", domain="wan")["scheme"]]
-        for scheme in schemes:
+        for scheme, priority in priorities.items():
             try:
-                yield priorities[scheme], late.rsemanager.create_protocol(self._settings, "read", scheme, "wan")
+                yield priority, late.rsemanager.create_protocol(self._settings, "read", scheme, "wan")
             except Exception as error:  # such as a class that is not installed
                 self._leave_out(error)
 

@@ -30,13 +30,11 @@ _DAMAGED = (ReplicaState.BAD, ReplicaState.TEMPORARY_UNAVAILABLE)
 """The states of a replica that its owner has taken out of use."""
 
 
-def describe(
-    view: PublicView, files: Sequence[Did], paths: Mapping[Did, Sequence[str]], all_protocols: bool = False
-) -> list[dict[str, Any]]:
-    """Returns each of these files with its true name, size, checksums and replicas. A replica has
-    the address of its RSE's first protocol, or with `all_protocols` one of each."""
+def describe(view: PublicView, files: Sequence[Did], paths: Mapping[Did, Sequence[str]]) -> list[dict[str, Any]]:
+    """Returns each of these files with its true name, size, checksums and replicas. A replica is
+    listed once for each scheme of its RSE."""
     in_rucio = _replica_rows(view, files)
-    maker_at = cache(partial(PfnMaker, view.session, all_protocols=all_protocols))
+    maker_at = cache(partial(PfnMaker, view.session))
     counted = view.counting.of_files(in_rucio)
     described = {did: _file(view, did, in_rucio[did], count.reasons, maker_at) for did, count in counted.items()}
     without_replica = [did for did, file in described.items() if file["problem"] == NO_REPLICA]

@@ -116,7 +116,7 @@ def written(view: PublicView, server: str, record: Mapping[str, Any], program: s
     following: Optional[str] = after
     at_once = min(files.PAGE_MAX, FILES_MAX)
     while following is not None and len(files_by_did) < FILES_MAX:
-        page = files.page(view, record["scope"], record["name"], following, at_once, all_protocols=True)
+        page = files.page(view, record["scope"], record["name"], following, at_once)
         files_by_did.update((f"{file['scope']}:{file['name']}", file) for file in page["files"])
         following = page["next"]
     folder, lines = f"./{folder_of(record)}/", []

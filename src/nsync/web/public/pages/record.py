@@ -76,7 +76,7 @@ def show() -> flask.Response:
         if "cite" in args:
             name, media_type, write = _DOWNLOADS[args["cite"]]
             return _attachment(name, media_type, f"{write(citation)}\n")
-        page_of_files = files.page(view, record["scope"], record["name"], after, FILES_PER_PAGE, all_protocols=True)
+        page_of_files = files.page(view, record["scope"], record["name"], after, FILES_PER_PAGE)
         content = _content(view, record, args.get("after_dataset", ""))
         keys = RecordKeys(record["document"], record["metadata"])
         texts = texts_of(view, record, keys)
