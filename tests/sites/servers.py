@@ -148,6 +148,32 @@ def caching_apache(home: Path, port: int) -> AbstractContextManager[None]:
     return _serving(command, port, home / "apache.log")
 
 
+def webdav_apache(home: Path, port: int, tls: Certificates, directives: str = "") -> AbstractContextManager[None]:
+    """Serves the folder `files` of `home` by WebDAV over HTTPS. Anybody may write."""
+    modules = ("mpm_event", "authz_core", "ssl", "dav", "dav_fs", "alias", "rewrite", "autoindex", "dir")
+    config = "".join(f"LoadModule {name}_module {MODULES}/mod_{name}.so\n" for name in modules)
+    config += f"""
+        ServerName {LOOPBACK}
+        DocumentRoot {home}/files
+        DefaultRuntimeDir {home}
+        PidFile {home}/apache.pid
+        ErrorLog {home}/apache.log
+        Listen {LOOPBACK}:{port}
+        SSLEngine on
+        SSLCertificateFile {tls.host}
+        SSLCertificateKeyFile {tls.key}
+        DavLockDB {home}/locks
+        <Directory {home}/files>
+          Dav On
+          Options +Indexes +FollowSymLinks
+        </Directory>
+        {directives}
+        """
+    (home / "httpd.conf").write_text(config)
+    command = ["setsid", _program("apache2"), "-f", home / "httpd.conf", "-DFOREGROUND"]
+    return _serving(command, port, home / "apache.log")
+
+
 def nginx(home: Path, port: int, tls: Certificates, path: str, node_port: int) -> AbstractContextManager[None]:
     """Ends TLS for a node, which it serves below `path`. All else is as nginx has it by default."""
     return nginx_with(home, port, tls, f"location {path}/ {{ proxy_pass http://{LOOPBACK}:{node_port}/; }}")

@@ -231,7 +231,7 @@ def _add_files(client: Client, order: ReleaseOrder, release: Release, rse: str, 
             _upload_each(client, release, rse, Path(directory), files)
         else:
             if order.via == BULK:
-                _store(client, rse, directory, files)
+                _store(client, rse, release.scope, Path(directory), files)
             registered = [
                 {key: file[key] for key in ("scope", "name", "bytes", "adler32", "md5", "meta")} for file in files
             ]
@@ -263,19 +263,24 @@ def _make_file(directory: Path, order: ReleaseOrder, release: Release, number: i
         "scope": release.scope,
         "name": name,
         "filename": local,
-        "filesize": checksums["bytes"],
         **checksums,
         "meta": {"guid": guid, "events": order.events},
     }
 
 
-def _store(client: Client, rse: str, directory: str, files: list[dict[str, Any]]) -> None:
+def _store(client: Client, rse: str, scope: str, directory: Path, files: list[dict[str, Any]]) -> None:
     """Copies files to the storage of `rse`. Replaces what an interrupted try left there."""
-    from rucio.rse import rsemanager
+    from nsync.client.storage import StorageClient
+    from nsync.client.upload.files import FileToUpload
+    from nsync.client.upload.sender import Sender
 
-    done = rsemanager.upload(client.get_rse(rse), files, source_dir=directory, delete_existing=True)
-    if not done["success"]:
-        raise next(result for result in done[1].values() if isinstance(result, Exception))
+    def as_found(file: dict[str, Any]) -> FileToUpload:
+        path = directory / file["filename"]
+        return FileToUpload(file["name"], str(path), file["bytes"], path.stat().st_mtime_ns, known_checksums=file)
+
+    with StorageClient(token_for=lambda rse: None) as storage:  # it shows the X.509 proxy
+        sender = Sender(client.get_rse(rse), client.list_rse_attributes(rse), scope, storage, client.get_signed_url)
+        sender.send(list(map(as_found, files)), unregistered=list)
 
 
 def _upload_each(client: Client, release: Release, rse: str, directory: Path, files: list[dict[str, Any]]) -> None:

@@ -26,6 +26,8 @@ from nsync.records import secret_files
 
 FILES_MAX = 100_000
 """Limits the files of an upload. The server registers them in one transaction."""
+SMALL_BYTES = 1 << 20
+"""Limits a small file. One of this size takes less than a round trip at 100 Mbit/s."""
 READ_BYTES = 1 << 20
 """How much of a file is in memory at a time."""
 
