@@ -13,6 +13,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.cli.download import download
 from nsync.cli.files import files
+from nsync.client import NsyncClient
 from nsync.client.filesystem import NsyncFileSystem
 from tests.support import released
 from tests.support.bridge import storage
@@ -55,9 +56,15 @@ def test_a_client_goes_on_to_the_next_protocol(site, tmp_path, monkeypatch, who)
     listed = CliRunner().invoke(files, [DATASET, "--scheme", "https"])
     assert listed.stdout == f"https://127.0.0.1:{site.dav.port}/SE/{SCOPE}/f\n"
     done = CliRunner().invoke(download, [DATASET, "--dir", str(tmp_path / "got"), "--json"])
-    assert [file["state"] for file in json.loads(done.stdout)] == ["DONE"]
+    assert [(file["state"], file["rses"]) for file in json.loads(done.stdout)] == [("DONE", ["SE"])]
     assert site.xrootd.logins("SE"), "the preferred protocol is tried first"
     assert NsyncFileSystem(skip_instance_cache=True).cat_file(f"{SCOPE}:f") == b"content"
+
+
+def test_a_query_lists_each_address(site):
+    site.log_in(SESSION)
+    (file,) = NsyncClient().list_replicas(SCOPE, "f")
+    assert [pfn.partition(":")[0] for pfn in file["pfns"]] == ["root", "https"]
 
 
 def test_the_client_of_the_last_release_goes_on_too(site, tmp_path):

@@ -211,7 +211,7 @@ def test_what_only_rucios_protocols_read_is_fetched(site: Site, monkeypatch: pyt
     """The second RSE needs a library that only the server has."""
 
     def create_protocol(*arguments: Any, **options: Any) -> Any:
-        if "gsiftp" in arguments and "auth_token" in options:
+        if "gsiftp" in arguments:  # the server names its arguments
             raise MissingDependency("gfal2")
         return original(*arguments, **options)
 

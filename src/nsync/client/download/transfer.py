@@ -97,7 +97,8 @@ class FileTransfer:
                     " to resume"
                 ) from error
             state, problem, self._notes = results.FAILED, "local", [f"{self._paths[0]}: {error.strerror or error}"]
-        rses, reason = tuple(replica["rse"] for replica in self._replicas), printable("; ".join(self._notes)) or None
+        rses = tuple(dict.fromkeys(replica["rse"] for replica in self._replicas))  # an RSE can have several addresses
+        reason = printable("; ".join(self._notes)) or None
         did, size = did_of(self._listed), self._listed["bytes"]
         return FileResult(
             did, state, size, rses, self._paths, self._file.suspended, problem, reason, self._may_be_lost, is_verified
