@@ -47,10 +47,7 @@ def report(rse: str, protocols: Sequence[StorageProtocol], how_to_add_https: str
             )
             continue
         if problem is None:
-            dialogue.note(
-                f"'rucio download' can use {where}, if its user has an X.509 proxy. With an OIDC login, use 'nsync"
-                " download', since the other sends the token there."
-            )
+            dialogue.note(f"'rucio download' can use {where}, if its user has an X.509 proxy or an OIDC login.")
             return
         warnings.append(f"'rucio download' cannot use {where}: {problem}. 'nsync download' does not need that")
     for warning in warnings:

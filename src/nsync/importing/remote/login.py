@@ -11,10 +11,13 @@ import os
 import ssl
 from pathlib import Path
 from typing import NamedTuple, Optional
+from urllib.parse import urlsplit
 
 from nsync import files, net
 from nsync.errors import ConfigError
 from nsync.instance.options import without_comment
+from nsync.net import HttpPolicy
+from nsync.transport.http.tls import is_loopback
 
 SECRET_BYTES_MAX = 16 << 10
 """Limits a password or token. Web servers take no longer header."""
@@ -44,7 +47,7 @@ class SourceLogin(NamedTuple):
 
 def completed(given: SourceLogin, url: str, client_config: Optional[Path]) -> SourceLogin:
     """Returns `given` with what it lacks from a client's rucio.cfg. Raises ConfigError unless the
-    result is one usable way to log in."""
+    result is one usable and safe way to log in."""
     login = given if client_config is None else _with_config(given, url, client_config)
     ways = [way for way in (login.user, login.cert, login.token_file) if way is not None]
     if len(ways) != 1:
@@ -53,6 +56,8 @@ def completed(given: SourceLogin, url: str, client_config: Optional[Path]) -> So
         raise ConfigError(f"the password of {login.user} is missing: give --password-file, or set $NSYNC_PASSWORD")
     if (login.key and not login.cert) or (login.password_file and not login.user):
         raise ConfigError("--key needs --cert, and --password-file needs --user")
+    for address in (url, login.auth_url or url):
+        _require_tls(address)
     if login.cert is not None:
         _check_certificate(login.cert, login.key)
     if given.ca is None:
@@ -68,6 +73,26 @@ def secret_in(path: Path) -> str:
     if not text or len(text) > SECRET_BYTES_MAX or not text.isprintable():
         raise ConfigError(f"{path} should hold one line, with only the password or the token")
     return text
+
+
+def _require_tls(url: str) -> None:
+    """Raises ConfigError if a password or a token would leave this host without TLS."""
+    try:
+        parts = urlsplit(url)
+    except ValueError as error:
+        raise ConfigError(f"{url!r} is not an address: {error}") from error
+    if parts.scheme == "https":
+        return
+    if not is_loopback(parts.hostname):
+        raise ConfigError(
+            f"{url} would get your password or token without TLS; give its address with https://, or that of a tunnel"
+            " on 127.0.0.1"
+        )
+    if net.proxy_for(HttpPolicy.IMPORT_SOURCE, url) is not None:
+        raise ConfigError(
+            f"the proxy of your shell would get your password or token for {url} without TLS; add {parts.hostname} to"
+            " no_proxy"
+        )
 
 
 def _with_grid_authorities(login: SourceLogin) -> SourceLogin:
