@@ -21,7 +21,9 @@ from nsync.rucio_access.tables import istape, subscriptions
 from nsync.rucio_access.tables.distances import connect_rses
 from nsync.rucio_access.tables.istape import with_istape
 from nsync.rucio_access.tables.metadata import columns_of, metadata_problem
+from nsync.rucio_access.tables.new_hosts import end_vouching_at_new_host
 from nsync.rucio_access.tables.rse_changes import foreign_columns, harmless_entry
+from nsync.rucio_access.tables.rse_expressions import RseExpressions
 from nsync.rucio_access.tables.rse_names import rse_name
 from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES, protocol_of
 
@@ -29,6 +31,7 @@ __all__ = [
     "SiteStorage",
     "columns_of",
     "connect_rses",
+    "end_vouching_at_new_host",
     "foreign_columns",
     "forget_listing",
     "harmless_entry",
@@ -41,6 +44,7 @@ __all__ = [
     "protocol_problem",
     "rse_attributes",
     "rse_name",
+    "selected_rses",
     "subscription_problems",
     "uses_istape",
     "with_istape",
@@ -86,6 +90,12 @@ def uses_istape(session: Session) -> bool:
     """Tells whether a local RSE has the attribute `istape`, or a subscription names it. Then
     `with_istape` may change what the RSE expressions of this site select."""
     return istape.is_used(session.connection())
+
+
+def selected_rses(session: Session, expression: str) -> set[str]:
+    """Returns the ids of the RSEs that an expression selects in this transaction. Rucio's cache is
+    neither read nor filled. Raises Rucio's InvalidRSEExpression."""
+    return {rse["id"] for rse in RseExpressions(session).select(expression)}
 
 
 def subscription_problems(session: Session, rse_ids: Collection[str]) -> dict[str, str]:

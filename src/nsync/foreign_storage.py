@@ -206,6 +206,12 @@ def overlaps(rses: Mapping[str, Iterable[StorageProtocol]]) -> dict[str, set[str
     return overlapping
 
 
+def hosts_of(protocols: Iterable[StorageProtocol]) -> set[str]:
+    """Returns the hosts of protocols in a normal form. Only loopback has its port."""
+    areas = (area for protocol in protocols for area in _areas(protocol))
+    return {f"{area.host}:{area.port}" if area.port else area.host for area in areas}
+
+
 def addresses_below(protocols: Iterable[StorageProtocol], path: str) -> set[object]:
     """Returns the addresses of a path at an RSE in a normal form, without a protocol's class."""
     return {area._replace(path=_normal(area.path + path)) for protocol in protocols for area in _areas(protocol)}

@@ -16,7 +16,7 @@ site's Rucio. It is also the model of a daemon that imports nsync. Read it in th
                  each compares one kind of row with the namespace, and writes the differences
     collections.py  closes collections and makes them PUBLIC, once they are whole
     content.py   checks whether a collection is whole
-    tokens.py    reports that Rucio would make storage tokens for foreign paths
+    tokens.py    finds the RSEs at which Rucio would make storage tokens for foreign paths
     upgrade.py   takes over the rows of release 0.5.0
 
 Three rules hold everywhere:

@@ -21,14 +21,10 @@ from rucio.db.sqla import models
 from sqlalchemy import Engine, false, inspect, select
 
 from nsync import Rse, RseEntry, foreign
-from nsync.follower.site import Site, refusal_of
+from nsync.follower import tokens
+from nsync.follower.site import FOREIGN, ORIGIN, SHARED_NAME, Site, refusal_of
 from nsync.follower.state import Code, Kind, Misfit
 
-ORIGIN, SHARED_NAME = "nsync_origin", "nsync_rse"
-"""The attributes that say for which shared RSE an RSE stands. The second is needed only if the
-operator has added it under another name."""
-FOREIGN = "nsync_foreign"
-"""The attribute by which an RSE expression excludes all foreign RSEs."""
 DOWNTIME = "nsync_downtime"
 """Marks an RSE that the follower has closed for reading. One that the operator closed stays so."""
 ALLOW_STORAGE = "[nsync-follow] allow_storage"
@@ -148,9 +144,11 @@ class RseWriter:
             self._add(rse)
         rse_id = self._site.rse_ids[rse]
         self._write_columns(rse_id, dict(entry.attributes))
-        self._write_protocols(rse_id, entry)
         for key, value in {**foreign.rse_attributes(entry), FOREIGN: "True"}.items():
             self._write_attribute(rse_id, key, value)
+        # Last, since the attributes decide whether the open-data routes list this RSE.
+        is_exposed = rse_id in tokens.exposed_rses(self._session, self._site.vo)
+        self._write_protocols(rse_id, NOT_SHARED if is_exposed else entry)
 
     def _add(self, rse: Rse) -> None:
         """Rucio keeps the name of a deleted RSE, so that one comes back."""
@@ -183,6 +181,7 @@ class RseWriter:
         rows = self._protocols[rse_id]
         if len(rows) == len(protocols) and all(any(_agree(row, values) for row in rows) for values in protocols):
             return
+        foreign.end_vouching_at_new_host(self._session, rse_id, entry.protocols)
         for scheme in {row.scheme for row in rows}:
             del_protocols(rse_id, scheme, session=self._session)
         for values in protocols:

@@ -27,6 +27,12 @@ PAGE_DIDS = 500
 READS_PER_WRITE = 10
 """To read a DID costs about a tenth of writing it."""
 
+ORIGIN, SHARED_NAME = "nsync_origin", "nsync_rse"
+"""The attributes that say for which shared RSE an RSE stands. The second is needed only if the
+operator has added it under another name."""
+FOREIGN = "nsync_foreign"
+"""The attribute by which an RSE expression excludes all foreign RSEs."""
+
 UNTOUCHED = datetime(1970, 1, 1)
 """The `updated_at` that marks a value as nsync's own. Rucio replaces it with each change."""
 

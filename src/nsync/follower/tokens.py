@@ -1,8 +1,8 @@
-"""Reports that Rucio's server would make storage tokens for the paths of other members.
+"""Finds the RSEs at which Rucio's server would make storage tokens for other members' paths.
 
 From release 41 on, its open-data routes take `download_urls=1`. The server then asks EOS, with the
 site's certificate, for a token for each listed address. No part of nsync runs in that server, so
-only the operator can prevent it.
+these RSEs get no protocols until the operator has changed an option.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from typing import Optional
 from rucio.common.config import get_config
 from rucio.common.exception import InvalidRSEExpression
 from rucio.core import opendata
-from rucio.core.rse_expression_parser import parse_expression
-from rucio.db.sqla.models import RSE, Config, RSEAttrAssociation, RSEProtocol
+from rucio.db.sqla.models import RSE, Config, RSEAttrAssociation
 from sqlalchemy import false, select
 from sqlalchemy.orm import Session
 
-from nsync.follower.rses import FOREIGN, ORIGIN
+from nsync import foreign
+from nsync.follower.site import FOREIGN, ORIGIN
 from nsync.follower.state import Code, Kind, Misfit, State
 
 OPTION = "[opendata] eos_proxy_path"
@@ -30,13 +30,28 @@ DEFAULT_PROXY = "/opt/proxy/x509up"
 def check(session: Session, vo: str, state: State) -> None:
     """Lists the option as a misfit, or takes it off the list."""
     misfits = []
-    if (proxy := _proxy(session)) is not None and _lists_foreign_rses(session, vo):
+    if exposed_rses(session, vo):
         reason = (
-            f"for download_urls=1, Rucio's server uses {proxy} to get EOS tokens for paths that other members choose;"
+            f"for download_urls=1, Rucio's server would use {_proxy(session)} to get EOS tokens for paths that other"
+            " members choose, so their files have no addresses here;"
             f" set the option to {os.devnull}, or end [opendata] rse_expression with \\{FOREIGN}"
         )
         misfits.append(Misfit(Kind.OPTION, OPTION, "", Code.FOREIGN_TOKENS, reason))
     state.replace(Kind.OPTION, [(OPTION, "")], misfits)
+
+
+def exposed_rses(session: Session, vo: str) -> set[str]:
+    """Returns the ids of the foreign RSEs for whose addresses the server would make tokens."""
+    if _proxy(session) is None:
+        return set()
+    of_vo = select(RSE.id).where(RSE.vo == vo, RSE.deleted == false(), RSE.id == RSEAttrAssociation.rse_id)
+    foreign_ids = set(session.scalars(of_vo.where(RSEAttrAssociation.key == ORIGIN)))
+    if not (expression := _option(session, "rse_expression")):
+        return foreign_ids  # the server may have an expression that this host lacks
+    try:
+        return foreign_ids & foreign.selected_rses(session, expression)
+    except InvalidRSEExpression:  # the server lists nothing then
+        return set()
 
 
 def _proxy(session: Session) -> Optional[str]:
@@ -47,17 +62,6 @@ def _proxy(session: Session) -> Optional[str]:
     if proxy is None:
         return DEFAULT_PROXY if Path(DEFAULT_PROXY).exists() else None
     return None if proxy in ("", os.devnull) else proxy
-
-
-def _lists_foreign_rses(session: Session, vo: str) -> bool:
-    of_vo = select(RSE.id).where(RSE.vo == vo, RSE.deleted == false(), RSE.id == RSEAttrAssociation.rse_id)
-    foreign_ids = set(session.scalars(of_vo.where(RSEAttrAssociation.key == ORIGIN, RSEProtocol.rse_id == RSE.id)))
-    if not foreign_ids or not (expression := _option(session, "rse_expression")):
-        return bool(foreign_ids)  # the server may have an expression that this host lacks
-    try:
-        return any(rse["id"] in foreign_ids for rse in parse_expression(expression, session=session))
-    except InvalidRSEExpression:  # it is wrong, or matches no RSE
-        return False
 
 
 def _option(session: Session, name: str) -> Optional[str]:

@@ -11,8 +11,7 @@ from sqlalchemy import select
 
 from nsync import Did
 from nsync.follower import links, replicas
-from nsync.follower.rses import ORIGIN
-from nsync.follower.site import Site, child_of, did_of
+from nsync.follower.site import ORIGIN, Site, child_of, did_of
 from nsync.follower.state import Code, Kind, Misfit, digest
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from rucio.core import rse
 
 from nsync.core.namespace.storage import StorageProtocol
@@ -81,3 +82,16 @@ def test_the_attributes_of_nsync_are_never_copied_and_never_lost(site: ImportSit
         "nsync_mine": True,
         "nsync_source": "import portal",
     }
+
+
+def test_a_new_host_ends_the_vouching(site: ImportSite, caplog: pytest.LogCaptureFixture) -> None:
+    def vouched_with(*protocols: StorageProtocol) -> Any:
+        imported(site, "TRUSTED", *protocols)
+        with changing(site.home, "TRUSTED") as its:
+            return rse.list_rse_attributes(**its).get("nsync_vouched")
+
+    vouched_with(at("one"), at("two"))
+    set_attribute(site.home, "nsync_vouched", True, "TRUSTED")
+    assert vouched_with(at("one", prefix="/moved/"), at("one", port=8443)) is True
+    assert vouched_with(at("one"), at("three")) is None
+    assert "TRUSTED has the new host three.invalid" in caplog.text

@@ -187,12 +187,13 @@ def test_other_scopes_are_a_change_that_waits(site, options):
         ("table", "/etc/proxy", "OpenData=True\\nsync_foreign", False),
     ],
 )
-def test_the_status_tells_of_tokens_for_foreign_paths(site, options, monkeypatch, place, proxy, expression, is_unsafe):
+def test_no_address_is_written_that_would_get_a_token(site, options, monkeypatch, place, proxy, expression, is_unsafe):
     section, asked = {"rse_expression": expression}, []
     monkeypatch.setitem(config.get_config()._sections, "opendata", section)
     monkeypatch.setattr(tokens, "DEFAULT_PROXY", __file__ if place == "default" else "/no/such/file")
     site.publish(public("a"))
     assert run("--run-once")[0] == (4 if place == "default" else 0)
+    assert bool(site.urls("a")) == (place != "default")
     with site.session() as session:
         models.RSEAttrAssociation(rse_id=site.rse_id("DISK"), key="OpenData", value=True).save(session=session)
         if place == "table":
@@ -209,6 +210,10 @@ def test_the_status_tells_of_tokens_for_foreign_paths(site, options, monkeypatch
     with site.session() as session:
         opendata.get_opendata_did_files(**site.key("a"), include_download_urls=True, session=session)
     assert asked == ([] if "nsync_foreign" in expression else site.urls("a"))
+    assert bool(site.urls("a")) != is_unsafe
+
+    section["eos_proxy_path"] = "/dev/null"
+    assert (run("--run-once")[0], len(site.urls("a"))) == (0, 2)
 
 
 def test_the_alerts_name_metrics_that_the_daemon_has(site, options):

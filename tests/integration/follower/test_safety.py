@@ -111,6 +111,19 @@ def storage(**changed):
     return [Assert(Attribute(Rse("atlas", "DISK"), field), value) for field, value in values.items()]
 
 
+def test_a_new_host_ends_the_vouching(site):
+    def vouched_with(**changed):
+        assert site.follow(*storage(**changed)) == {}
+        with site.session() as session:
+            return rse.list_rse_attributes(site.rse_id(), session=session).get("nsync_vouched")
+
+    site.follow(public("a"))
+    with site.session() as session:
+        rse.add_rse_attribute(site.rse_id(), "nsync_vouched", True, session=session)
+    assert vouched_with(prefix="//moved/") is True
+    assert vouched_with(hostname="other.example.org") is None
+
+
 @pytest.mark.parametrize(
     ("changed", "code"),
     [
