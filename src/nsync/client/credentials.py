@@ -34,6 +34,7 @@ from rucio.rse import rsemanager
 from nsync.client.storage import Retries, StorageClient
 from nsync.client.storage.facts import X509Files, user_proxy
 from nsync.client.storage.tokens import Tokens, libraries_find
+from nsync.client.storage.unverified import xrootd_advice
 from nsync.records.pfn import WEB_SCHEMES
 from nsync.rucio_access.host.vouching import is_vouched_for
 
@@ -79,6 +80,12 @@ def _other_x509() -> Optional[X509Files]:
     return X509Files(proxy, proxy) if Path(proxy).is_file() else None
 
 
+def renew_login(client: Any) -> None:
+    """Lets a client of Rucio read its OIDC token again, which the user's agent may have renewed."""
+    if client.auth_type == "oidc":
+        client._BaseClient__read_token()
+
+
 class _UserTokens:
     """Looks up the token for an RSE, by the table in the header."""
 
@@ -90,8 +97,7 @@ class _UserTokens:
     def token_for(self, rse: str) -> Optional[str]:
         client = self._client
         try:
-            if client.auth_type == "oidc":
-                client._BaseClient__read_token()  # her agent, or Rucio, may have renewed it
+            renew_login(client)
             if is_for_storage(client.auth_token):
                 return str(client.auth_token) if self._takes_token(rse) else None
             is_guest = "/nsync/at/" in client.auth_host  # cli.login
@@ -145,6 +151,9 @@ def with_protocol(
                     return work(protocol)
         except (RSEAccessDenied, ServiceUnavailable) as error:
             failures.append(error.with_traceback(None))  # its frames would hold an open connection
+    server = f"{scheme}://{protocol.attributes['hostname']}:{protocol.attributes['port']}"
+    if is_xrootd and "TLS error" in str(failures[0]) and (advice := xrootd_advice(server)):
+        raise RSEAccessDenied(advice)
     raise failures[0]
 
 

@@ -9,6 +9,7 @@ import threading
 import zlib
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from datetime import datetime, timezone
 from fnmatch import fnmatchcase
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -16,6 +17,8 @@ from typing import Any, NamedTuple, Optional
 from urllib.parse import parse_qsl, unquote
 
 import pytest
+
+from nsync.transport.http import tls as own_tls
 
 Json = dict[str, Any]
 
@@ -206,3 +209,27 @@ def members(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.Monkey
         monkeypatch.delenv(name, raising=False)
     with made_up() as federation:
         yield federation
+
+
+def new_certificate(directory: Path) -> Path:
+    """Returns a file with a key, and a certificate for 127.0.0.1 that it has signed."""
+    own_tls.complete_certificate(directory, datetime.now(timezone.utc), "127.0.0.1")
+    (both := directory / "both.pem").write_text(
+        "".join((directory / name).read_text() for name in ("tls.key", "tls.pem"))
+    )
+    return both
+
+
+@pytest.fixture
+def trusted(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Iterator[MadeUpServer]:
+    """Provides a storage whose certificate can be verified."""
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificate := new_certificate(tmp_path_factory.mktemp("tls"))))
+    server = MadeUpServer("trusted", [], certificate)
+    yield server
+    server.stop()
+
+
+def drop_checksum(file: Json, data: bytes, storage: MadeUpServer) -> None:
+    """Leaves a file no checksum, and gives it a last replica at `storage`."""
+    storage.stored[f"/data/{file['name']}"], file["adler32"] = data, None
+    file["replicas"].append({"rse": "TRUSTED", "instance": "ska", "pfn": f"{storage.url}/data/{file['name']}"})

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Optional
 
 from aiohttp import web
 
@@ -46,6 +46,8 @@ class WebDav(NamedTuple):
     """The method, the path, and the header Authorization of each request."""
     redirects: dict[str, str]
     """The address to which a path is redirected."""
+    with_proxy: set[str]
+    """The paths of the requests that came with the certificate of `client`."""
 
     def protocol(self, rse: str, **more: Any) -> dict[str, Any]:
         (self.directory / rse).mkdir(exist_ok=True)
@@ -57,13 +59,20 @@ class WebDav(NamedTuple):
 
 
 @contextmanager
-def webdav(directory: Path) -> Iterator[WebDav]:
-    """Serves the files in `directory` until the context ends."""
+def webdav(
+    directory: Path, client: Optional[Path] = None, certificate: Optional[Path] = None, has_tls: bool = True
+) -> Iterator[WebDav]:
+    """Serves the files in `directory` until the context ends, with `certificate` or a new one.
+    `client` is the only certificate that a client may show."""
     (owner,) = layout.plan(directory, 1).instances
     federation.files(owner).directory.mkdir(parents=True, exist_ok=True)
     federation.make_certificates(owner)
     proxy, tls = federation.client_certificate(owner), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(proxy)
+    tls.load_cert_chain(certificate or proxy)
+    if client:
+        tls.load_verify_locations(client)
+        tls.verify_mode = ssl.CERT_OPTIONAL
+    with_proxy: set[str] = set()
     requests: list[tuple[str, str, str]] = []
     redirects: dict[str, str] = {}
     transports: set[Any] = set()
@@ -72,6 +81,8 @@ def webdav(directory: Path) -> Iterator[WebDav]:
     async def note(request: web.Request, handler: Any) -> Any:
         transports.add(request.transport)
         requests.append((request.method, request.path, request.headers.get("Authorization", "")))
+        if request.get_extra_info("peercert"):
+            with_proxy.add(request.path)
         if request.path in redirects:
             raise web.HTTPTemporaryRedirect(redirects[request.path])
         is_making = request.method in ("PUT", "MKCOL") and request.path.startswith(f"/{STRICT}/")
@@ -84,11 +95,11 @@ def webdav(directory: Path) -> Iterator[WebDav]:
     application.middlewares.append(note)
     runner = web.AppRunner(application, shutdown_timeout=0.1)
     loop.run_until_complete(runner.setup())
-    loop.run_until_complete(web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls).start())
+    loop.run_until_complete(web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls if has_tls else None).start())
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
     try:
-        yield WebDav(directory, runner.addresses[0][1], proxy, requests, redirects)
+        yield WebDav(directory, runner.addresses[0][1], proxy, requests, redirects, with_proxy)
     finally:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()

@@ -27,7 +27,7 @@ from nsync.client.reader.reader import PROBLEMS
 from tests.support import cli
 from tests.support.waiting import wait_until
 from tests.support.web.downloading import download, here
-from tests.support.web.made_up_members import MadeUpFederation, Said, members  # noqa: F401 - a fixture
+from tests.support.web.made_up_members import MadeUpFederation, Said, drop_checksum, members, trusted  # noqa: F401
 
 LARGE = random.Random(0).randbytes(700_000)
 
@@ -91,22 +91,26 @@ def test_a_damaged_local_file_is_called_so_and_kept(world: MadeUpFederation) -> 
     assert world.atlas.asked("/data/f") == 3
 
 
-def test_each_kind_of_checksum_is_compared(world: MadeUpFederation) -> None:
+def test_each_kind_of_checksum_is_compared(world: MadeUpFederation, trusted: Any) -> None:  # noqa: F811
     files = world.publish("s:d", {"empty": b"", "md5": b"md5", "none": b"none", "bad": b"bad", "long": b"long"})
     files["empty"]["adler32"] = "1"
     for name in ("md5", "bad"):
         files[name].update(adler32=None, md5=hashlib.md5(b"md5").hexdigest().upper())
-    files["none"]["adler32"] = None
+    drop_checksum(files["none"], b"none", trusted)
     world.atlas.stored["/data/long"] = world.cms.stored["/data/long"] = b"long" + LARGE
     said = download("s:d", code=1)
     assert set(here()) == {"d/empty", "d/md5", "d/none"}
+    assert (world.atlas.asked("/data/none"), trusted.asked("/data/none")) == (0, 1), "it needs verified TLS"
     assert "only its size" in said["none"]["reason"]
     assert "its md5 is" in said["bad"]["reason"]
     assert "more than 4 bytes" in said["long"]["reason"]
 
 
-def test_a_file_without_a_checksum_is_never_verified_nor_already_here(world: MadeUpFederation) -> None:
-    world.publish("s:d", {"none": b"123", "adler": b"4"})["none"]["adler32"] = None
+def test_a_file_without_a_checksum_is_never_verified_nor_already_here(
+    world: MadeUpFederation,
+    trusted: Any,  # noqa: F811
+) -> None:
+    drop_checksum(world.publish("s:d", {"none": b"123", "adler": b"4"})["none"], b"123", trusted)
     for state in ("DONE", "ALREADY_DONE"):
         said = {name: (file["state"], file["is_verified"]) for name, file in download("s:d").items()}
         assert said == {"none": ("DONE", False), "adler": (state, True)}

@@ -1,12 +1,12 @@
 """Adds the ways to a replica that a user with an account has: Rucio's protocols, and archives.
 
-    the replica                                     first               if storage refuses
-    HTTP and WebDAV                                 `StorageClient`     Rucio's protocol
-    a signed URL, or `[download] preferred_impl`    Rucio's protocol    `StorageClient`
-    any other                                       Rucio's protocol    `StorageClient`, for root://
+    the replica                     first               if storage refuses
+    HTTP and WebDAV                 `StorageClient`     a new signature, if any; Rucio's protocol
+    `[download] preferred_impl`     Rucio's protocol    `StorageClient`
+    any other                       Rucio's protocol    `StorageClient`, for root://
 
-With NSYNC_STORAGE_CA, a token or a file without a checksum, only `StorageClient` reads HTTP and
-WebDAV, since Rucio's protocol verifies no certificate. client.credentials has the credentials.
+With NSYNC_STORAGE_CA or a token, only `StorageClient` reads HTTP and WebDAV. A file without a
+checksum comes only from it, or from a mounted disk. Rucio's protocol verifies no certificate.
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ from rucio.version import version_string
 
 from nsync import net
 from nsync.client.client import NsyncClient, lines_of
-from nsync.client.credentials import user_storage, with_protocol
+from nsync.client.credentials import renew_login, user_storage, with_protocol
 from nsync.client.download import disk
 from nsync.client.download.results import FileResult
-from nsync.client.download.sources import ReplicaSources, ReplicaWay
+from nsync.client.download.sources import ReplicaSources, ReplicaWay, of_file
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import ReplicaFailed, StorageDown, can_read, https, xrootd
-from nsync.client.storage.failures import origin
+from nsync.client.storage.failures import NO_CHECKSUM, origin
 from nsync.client.storage.retries import Retries
-from nsync.records.pfn import scheme_of
+from nsync.records.pfn import is_signed, scheme_of, without_signature
 from nsync.records.replica_lists import SCHEMES
 from nsync.rucio_access.host import release
 
@@ -82,14 +82,9 @@ class AccountSources(ReplicaSources):
         """Returns the replicas of a file, or else those of the archives that contain it."""
         if file["problem"] != "archive":
             return super().replicas(file)
-        dids = [{"scope": file["scope"], "name": file["name"]}]
-        asked = json.dumps({"dids": dids, "schemes": SCHEMES, "resolve_archives": True, "ignore_availability": False})
-        with self._lock:
-            url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
-            answer = self._client._checked(self._client._send_request(url, data=asked, **post))
-            pfns = {pfn: replica for line in lines_of(answer) for pfn, replica in line["pfns"].items()}
+        pfns = self._listed(file)
         return [
-            {"rse": details["rse"], "pfn": pfn, "member": file if details["client_extract"] else None}
+            of_file({"rse": details["rse"], "pfn": pfn, "is_member": details["client_extract"]}, file)
             for pfn, details in sorted(pfns.items(), key=lambda item: item[1]["priority"])
             if details["type"] != "TAPE"
         ]
@@ -99,18 +94,20 @@ class AccountSources(ReplicaSources):
 
     def ways(self, replica: Json, size: Optional[int] = None) -> Sequence[ReplicaWay]:
         """Returns the ways to a replica, in the order of the table in the header."""
-        if replica.get("member"):  # the file is a member of an archive
+        if replica.get("is_member"):  # the file is a member of an archive
             return [lambda start: self._from_archive(replica)]
         pfn, impl = replica["pfn"], self._preferred_impl(replica)
         own = list(super().ways(replica, size)) if can_read(pfn) else []
+        if is_signed(pfn):
+            own.append(lambda start: self._storage.read(self._signed_anew(replica), start, size=size))
         is_web = scheme_of(pfn) in https.SCHEMES
         if is_web and (os.environ.get(net.STORAGE_CA) or self._storage.tokens.chosen(replica["rse"], pfn)):
             return own
-        if own and replica.get("needs_tls"):
+        if own and replica["needs_tls"]:
             return own
         by_rucio: list[ReplicaWay] = [partial(self._by_rucio, replica, impl)]
-        may_be_signed = "?" in pfn
-        if is_web and not may_be_signed and not impl:
+        has_unknown_signature = "?" in pfn and not is_signed(pfn)
+        if is_web and not has_unknown_signature and not impl:
             return own + by_rucio
         return by_rucio + own
 
@@ -120,6 +117,24 @@ class AccountSources(ReplicaSources):
     def close(self) -> None:
         with self._open, closing(self._client.session), closing(self._traces):
             super().close()
+
+    def _listed(self, file: Json, **options: object) -> dict[str, Json]:
+        """Returns what Rucio says now of each address of a file."""
+        dids = [{"scope": file["scope"], "name": file["name"]}]
+        asked = {"dids": dids, "schemes": SCHEMES, "resolve_archives": True, "ignore_availability": False, **options}
+        with self._lock:
+            url, post = f"{self._client.host}/replicas/list", release.http_method("POST")
+            answer = self._client._checked(self._client._send_request(url, data=json.dumps(asked), **post))
+            return {pfn: replica for line in lines_of(answer) for pfn, replica in line["pfns"].items()}
+
+    def _signed_anew(self, replica: Json) -> Json:
+        """Returns a replica with a new signature. A long download outlives the first."""
+        renew_login(self._client)
+        with suppress(RucioException, OSError):
+            for pfn in self._listed(replica["file"], domain="all", sort="random"):
+                if is_signed(pfn) and without_signature(pfn) == without_signature(replica["pfn"]):
+                    return {**replica, "pfn": pfn}
+        raise ReplicaFailed(f"{replica['rse']}: Rucio gives no new signed URL for it")
 
     def _preferred_impl(self, replica: Json) -> Optional[str]:
         if self._preferred:
@@ -137,7 +152,7 @@ class AccountSources(ReplicaSources):
 
     def _why_no_protocol(self, rse: str, scheme: str) -> Optional[str]:
         try:
-            protocol = rsemanager.create_protocol(deepcopy(self._settings(rse)), "read", scheme)
+            protocol = rsemanager.create_protocol(deepcopy(self._settings(rse)), "read", scheme, auth_token=None)
         except Exception as error:  # each protocol imports its own libraries
             return f"its protocol is {scheme}, which Rucio's client cannot use here: {_line(error)}"
         return xrootd.MISSING if type(protocol).__module__.endswith(".xrootd") else None
@@ -146,6 +161,8 @@ class AccountSources(ReplicaSources):
         """Fetches a whole replica with one of Rucio's protocols, whatever `start` is. Returns the
         temporary file. Raises ReplicaFailed, or OSError if the disk is full."""
         rse, pfn, path = replica["rse"], replica["pfn"], self._new_path()
+        if replica["needs_tls"] and scheme_of(pfn) != "file":
+            raise ReplicaFailed(f"{rse}: {NO_CHECKSUM}, and its protocol is {scheme_of(pfn)}")
         if scheme_of(pfn) in xrootd.SCHEMES:
             self._storage.warn_of_bypass(origin(pfn))
 
@@ -171,14 +188,14 @@ class AccountSources(ReplicaSources):
     def _from_archive(self, replica: Json) -> Path:
         """Extracts a file from its archive into a temporary file. The archive is fetched unless it
         is among the last few."""
-        pfn, name = re.sub(r"[?&]xrdcl\.unzip=[^&]*", "", replica["pfn"]), replica["member"]["name"]
+        pfn, name = re.sub(r"[?&]xrdcl\.unzip=[^&]*", "", replica["pfn"]), replica["file"]["name"]
         with self._archive_lock, ExitStack() as stack:
             if pfn not in self._archives:
                 if len(self._archives) == ARCHIVES_MAX:
                     self._archives.pop(next(iter(self._archives))).unlink()
-                self._archives[pfn] = self._whole({"rse": replica["rse"], "pfn": pfn})
+                self._archives[pfn] = self._whole({**replica, "pfn": pfn, "is_member": False})
             try:
-                member = _member(stack, self._archives[pfn], name, replica["member"]["bytes"])
+                member = _member(stack, self._archives[pfn], name, replica["file"]["bytes"])
                 with (path := self._new_path()).open("wb") as file:
                     shutil.copyfileobj(member, file)
             except OSError:

@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Optional, Union
 
+from nsync.client.download.disk import has_checksum
 from nsync.client.download.results import FileResult
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import StorageClient, why_unreadable
@@ -14,6 +15,12 @@ from nsync.client.storage import StorageClient, why_unreadable
 ReplicaWay = Callable[[int], Union[Generator[bytes, None, None], Path]]
 """Stands for one way to read a replica. It yields the bytes after an offset, or returns a
 temporary file with all of them. It raises ReplicaFailed."""
+
+
+def of_file(replica: Json, file: Json) -> Json:
+    """Returns a replica with its `file`, and with `needs_tls` if nothing else vouches for the
+    bytes."""
+    return {**replica, "file": file, "needs_tls": file["bytes"] > 0 and not has_checksum(file)}
 
 
 class ReplicaSources:
@@ -24,7 +31,7 @@ class ReplicaSources:
 
     def replicas(self, file: Json) -> Sequence[Json]:
         """Returns the replicas of a file in the order in which they are tried."""
-        return list(file["replicas"])
+        return [of_file(replica, file) for replica in file["replicas"]]
 
     def why_unreadable(self, replica: Json) -> Optional[str]:
         """Returns why this machine has no way to a replica; None if it has one."""

@@ -44,7 +44,7 @@ class RangeReader:
         wanted = WantedRanges(ranges)
 
         def fetch(replica: RsePfn) -> None:
-            self._storage.read_ranges(_as_json(replica), wanted, file.size)
+            self._storage.read_ranges(_as_json(replica, file), wanted, file.size)
 
         self._from_any_replica(file, fetch, wanted.filled_bytes)
         self._count_moved(file, wanted.moved_bytes)
@@ -105,7 +105,7 @@ class RangeReader:
         target.seek(0)
         target.truncate()
         checksum = file.checksum()
-        with closing(self._storage.read(_as_json(replica), 0, file.size + 1, file.size)) as chunks:
+        with closing(self._storage.read(_as_json(replica, file), 0, file.size + 1, file.size)) as chunks:
             for chunk in chunks:
                 target.write(chunk)
                 checksum.add(chunk)
@@ -134,6 +134,6 @@ class RangeReader:
         self._works[replica] = works
 
 
-def _as_json(replica: RsePfn) -> dict[str, str]:
+def _as_json(replica: RsePfn, file: KnownFile) -> dict[str, object]:
     rse, pfn = replica
-    return {"rse": rse, "pfn": pfn}
+    return {"rse": rse, "pfn": pfn, "needs_tls": file.size > 0 and not file.checksum().expected.checksums}

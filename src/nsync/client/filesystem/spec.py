@@ -9,14 +9,12 @@ import os
 import re
 import shutil
 import sys
-import time
 import traceback
 import uuid
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import datetime, timezone
-from functools import lru_cache
 from itertools import repeat
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -44,8 +42,6 @@ from nsync.wording import printable
 
 FILES_AT_ONCE = 8
 """Limits the files that one call reads at a time. A browser asks a server for six."""
-TOKEN_S_MAX = 300
-"""Limits how long a token is used before Rucio's client is asked again. A job outlives a token."""
 
 log = logging.getLogger("nsync.client")
 
@@ -404,25 +400,14 @@ class _CheckedFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no
 def _connect(options: ReadOptions) -> _PerProcess:
     reader = Reader(options.url)
     if reader.url is None:
-        storage = StorageClient(_tokens(), retries=Retries())
+        from nsync.client.client import NsyncClient  # these import Rucio's client
+        from nsync.client.credentials import user_storage
+
+        storage = user_storage(NsyncClient(), Retries())
     else:
         storage = StorageClient(member=reader.url.split(",")[0], retries=Retries())
     lookup = PathLookup(reader, options)
     return _PerProcess(reader, storage, lookup, RangeReader(storage, lookup.again), uuid.uuid4().hex)
-
-
-def _tokens() -> Callable[[str], Optional[str]]:
-    """Returns a function that gives the token for the storage of an RSE (client.credentials)."""
-
-    @lru_cache
-    def token_for(rse: str, period: int) -> Optional[str]:
-        from nsync.client.client import NsyncClient  # it imports Rucio's client
-
-        client = NsyncClient()
-        with client.session:
-            return client._storage_token(rse)
-
-    return lambda rse: token_for(rse, int(time.monotonic() // TOKEN_S_MAX))
 
 
 def _raise_unless_absent(error: OSError) -> None:

@@ -23,11 +23,20 @@ from urllib.parse import urlsplit
 from nsync import net
 from nsync.client.storage import https, xrootd
 from nsync.client.storage.facts import FileFacts, X509Files, user_proxy
-from nsync.client.storage.failures import NO_CHECKSUM, AccessRefused, FileAbsent, ReplicaFailed, StorageDown, origin
+from nsync.client.storage.failures import (
+    NO_CHECKSUM,
+    AccessRefused,
+    FileAbsent,
+    ReplicaFailed,
+    StorageDown,
+    TlsFailed,
+    origin,
+)
 from nsync.client.storage.http_ranges import HttpFile
 from nsync.client.storage.ranges import OpenFiles, RemoteFile, WantedRanges
 from nsync.client.storage.retries import Retries
 from nsync.client.storage.tokens import TokenFor, Tokens
+from nsync.client.storage.unverified import xrootd_advice
 from nsync.records.pfn import address, scheme_of
 
 __all__ = [
@@ -209,8 +218,12 @@ class StorageClient:
             try:
                 return read(pfn, xrootd.XrootdLogin(",".join([*ways, "unix"]), self._x509, token))
             except AccessRefused as refusal:
-                refusals.append(str(refusal))
-        raise AccessRefused(f"{refusals[0]}; {NO_CHECKSUM}" if replica.get("needs_tls") else refusals[0])
+                refusals.append(refusal)
+            except TlsFailed as failure:
+                if (advice := xrootd_advice(origin(pfn))) is None:
+                    raise
+                raise AccessRefused(f"{NO_CHECKSUM}, and {advice}" if replica.get("needs_tls") else advice) from failure
+        raise refusals[0]
 
     def _check_host(self, host: str) -> None:
         if host != self._member and not _names_this_machine(self._member) and self._is_local(host):

@@ -53,6 +53,10 @@ class StorageBusy(StorageDown):
         self.retry_after_s = retry_after_s
 
 
+class TlsFailed(StorageDown):
+    """Reports an error of TLS from XRootD, which does not say whether it may pass."""
+
+
 class ServerError(ReplicaFailed):
     """Reports an error inside a storage. It may pass, or the bytes of this file may be lost."""
 

@@ -31,6 +31,7 @@ from urllib3 import exceptions
 from urllib3.util.ssl_match_hostname import CertificateError  # type: ignore[import-untyped]
 
 from nsync import net
+from nsync.client.storage import sending
 from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
 from nsync.client.storage.failures import (
     NO_CHECKSUM,
@@ -344,6 +345,8 @@ class Connections:
             if token and first in self._unverified:
                 why = self._unverified[first].advice()
                 raise AccessRefused(f"{_refusal(answer, first)}, and gets no token, since {why}")
+            if first.startswith("http:") and self.has_token(url.replace("http", "https", 1), access):
+                raise AccessRefused(f"{_refusal(answer, first)}, and gets no token, since it has no TLS")
         return answer, chain.url
 
     def _ask(
@@ -370,8 +373,9 @@ class Connections:
         with ExitStack() as stack:
             content: Any = body
             if isinstance(body, Path):
-                content = stack.enter_context(body.open("rb"))
-                headers["Content-Length"] = str(body.stat().st_size)
+                file = sending.SentFile(stack.enter_context(body.open("rb")), body.stat().st_size, wait_s)
+                content = [file]
+                headers.update(file.headers())
             try:
                 answer = self._manager(self._proxy_for(host), unverified).urlopen(
                     method,
@@ -427,7 +431,7 @@ class Connections:
         with self._lock:
             tls = unverified or self._verified_tls()
             if (proxy, tls) not in self._managers:
-                self._managers[proxy, tls] = _new_manager(proxy, tls)
+                self._managers[proxy, tls] = sending.enable(_new_manager(proxy, tls))
             return self._managers[proxy, tls]
 
 

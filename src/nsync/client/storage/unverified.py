@@ -2,11 +2,22 @@
 
 from __future__ import annotations
 
+import os
+import socket
 import ssl
+import struct
+from contextlib import suppress
 from typing import Any, Optional
+from urllib.parse import urlsplit
 
 _UNKNOWN_CA = (2, 18, 19, 20, 21)
 """OpenSSL's codes for a chain that ends at no trusted CA (x509_vfy.h)."""
+_XROOTD_GREETING = struct.pack(">12x2I", 4, 2012) + struct.pack(">2xHI2B14x", 3006, 0x500, 0x06, 0x03)
+"""XRootD's handshake, and its request kXR_protocol for a login over TLS (XProtocol.hh)."""
+_XROOTD_ANSWER = struct.Struct(">28xI")
+_XROOTD_HAS_TLS = 1 << 31
+WAIT_S = 10
+"""Limits each step of a connection that only looks at a certificate."""
 
 
 def why_unverified(host: str, cause: Exception) -> str:
@@ -51,3 +62,30 @@ class UnverifiedTls(ssl.SSLContext):
             return repr(x509.load_der_x509_certificate(self._certificate or b"").issuer.rfc4514_string())
         except ValueError:
             return "whose name cannot be read"
+
+
+def xrootd_advice(host: str) -> Optional[str]:
+    """Says why XRootD gets no verified TLS with SCHEME://HOST:PORT, and what to do; None if the
+    cause may pass. XRootD has one error for all causes, so this connects by itself."""
+    grid = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    grid.load_verify_locations(capath=os.environ.get("X509_CERT_DIR") or "/etc/grid-security/certificates")
+    with suppress(OSError, struct.error):
+        try:
+            return None if _begins_tls(host, grid) else f"{host} has no TLS"
+        except ssl.SSLCertVerificationError as error:
+            _begins_tls(host, unverified := UnverifiedTls.after(host, error))
+            return unverified.advice()
+    return None
+
+
+def _begins_tls(host: str, tls: ssl.SSLContext) -> bool:
+    """Shakes hands with a server of XRootD. Returns False if it has no TLS."""
+    parts = urlsplit(host)
+    with socket.create_connection((parts.hostname, parts.port or 0), WAIT_S) as plain:
+        plain.sendall(_XROOTD_GREETING)
+        with plain.makefile("rb") as answer:
+            (flags,) = _XROOTD_ANSWER.unpack(answer.read(_XROOTD_ANSWER.size))
+        if not flags & _XROOTD_HAS_TLS:
+            return False
+        tls.wrap_socket(plain, server_hostname=parts.hostname).close()
+    return True

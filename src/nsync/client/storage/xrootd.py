@@ -24,7 +24,15 @@ from tempfile import NamedTemporaryFile, TemporaryFile
 from typing import IO, Any, NamedTuple, Optional
 
 from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
-from nsync.client.storage.failures import AccessRefused, FileAbsent, ReplicaFailed, ServerError, StorageDown, origin
+from nsync.client.storage.failures import (
+    AccessRefused,
+    FileAbsent,
+    ReplicaFailed,
+    ServerError,
+    StorageDown,
+    TlsFailed,
+    origin,
+)
 from nsync.client.storage.ranges import ByteRange, RemoteFile, WantedRanges, check_size
 from nsync.client.storage.tokens import discovery, libraries_find
 
@@ -47,7 +55,7 @@ _TIMEOUTS = {"XRD_CONNECTIONWINDOW": "10", "XRD_CONNECTIONRETRY": "1", "XRD_STRE
 """Limits the waits in seconds, unless the user has. By itself XRootD tries for ten minutes."""
 _NO_ANSWER = range(100, 200)
 """Holds XRootD's codes for errors of the connection (XrdClStatus.hh)."""
-_EXPIRED = 206
+_TLS_ERROR, _EXPIRED = 110, 206
 _NO_LOGIN = (203, 204)
 _SERVER_SAYS = {3010: AccessRefused, 3011: FileAbsent, 3012: ServerError, 3024: ServerError, 3030: AccessRefused}
 """Gives the failure for a code of the server (XProtocol.hh)."""
@@ -174,8 +182,9 @@ def _checked(url: str, status: Any, result: Any) -> Any:
     if status.ok:
         return result
     kind = AccessRefused if status.code in _NO_LOGIN else _SERVER_SAYS.get(status.errno, ReplicaFailed)
-    is_down = status.code in _NO_ANSWER or status.code == _EXPIRED
-    raise (StorageDown if is_down else kind)(f"{origin(url)}: {status.message.strip()}")
+    if status.code in _NO_ANSWER or status.code == _EXPIRED:
+        kind = TlsFailed if status.code == _TLS_ERROR else StorageDown
+    raise kind(f"{origin(url)}: {status.message.strip()}")
 
 
 def _ask_bindings(server: str, login: XrootdLogin, path: str, algorithm: Optional[str], wait_s: int) -> str:
@@ -334,7 +343,7 @@ def _failure(url: str, code: int, errors: bytes) -> ReplicaFailed:
     if answer := re.search(r"Server responded with an error: \[(\d+)\]", message):
         kind = _SERVER_SAYS.get(int(answer[1]), ReplicaFailed)
     elif code == _NO_ANSWER.start // 100 + 50 or "expired" in message:
-        kind = StorageDown
+        kind = TlsFailed if "TLS error" in message else StorageDown
     else:
         kind = AccessRefused if re.search("(Auth|Login) failed", message) else ReplicaFailed
     return kind(f"{origin(url)}: {message}")

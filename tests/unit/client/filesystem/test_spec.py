@@ -15,7 +15,7 @@ from fsspec.tests import abstract
 
 from nsync.client import DataIncomplete, local_names
 from nsync.client.filesystem import NsyncFileSystem, lookup
-from tests.support.web.made_up_members import Said, members  # noqa: F401 - a fixture
+from tests.support.web.made_up_members import Said, drop_checksum, members, trusted  # noqa: F401 - fixtures
 
 ROOT = "tree/10.5072/d1"
 CONTENTS = {"README": b"read me", "mc/a.root": b"a", "mc/2012/b.root": b"b"}
@@ -236,14 +236,14 @@ def test_zarr_fills_no_lost_chunk(bed, tmp_path):
         zarr.open_array(f"nsync://{ROOT}/sky", mode="r", zarr_format=3)[:]
 
 
-def test_a_cache_that_checks_its_files_trusts_no_earlier_copy_without_a_checksum(bed, tmp_path):
-    bed.publish("s:d", {"none": b"1", "adler": b"1"})["none"]["adler32"] = None
+def test_a_cache_that_checks_its_files_trusts_no_earlier_copy_without_a_checksum(bed, tmp_path, trusted):  # noqa: F811
+    drop_checksum(bed.publish("s:d", {"none": b"1", "adler": b"1"})["none"], b"1", trusted)
     for _ in range(2):
         options = {"cache_storage": str(tmp_path), "check_files": True, "skip_instance_cache": True}
         cache = fsspec.filesystem("filecache", target_protocol="nsync", **options)
         assert [cache.cat(did) for did in ("s:none", "s:adler", "s:none")] == [b"1"] * 3
         NsyncFileSystem.clear_instance_cache()  # as in a new process
-    assert (bed.atlas.asked("/data/none"), bed.atlas.asked("/data/adler")) == (2, 1)
+    assert (trusted.asked("/data/none"), bed.atlas.asked("/data/adler")) == (2, 1)
 
 
 def test_zarr_reads_a_group_without_consolidated_metadata(bed, tmp_path):
