@@ -17,16 +17,15 @@ import logging
 import os
 import time
 from base64 import urlsafe_b64decode
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager, nullcontext
+from collections.abc import Callable, Mapping
+from contextlib import closing, nullcontext
 from copy import deepcopy
 from functools import lru_cache
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any, Optional, TypeVar
 from urllib.parse import quote
 
-from rucio.common.config import config_get, config_remove_option, config_set
+from rucio.common.config import config_get
 from rucio.common.exception import RSEAccessDenied, RucioException, ServiceUnavailable
 from rucio.common.utils import wlcg_token_discovery
 from rucio.rse import rsemanager
@@ -41,7 +40,6 @@ from nsync.rucio_access.host.vouching import is_vouched_for
 VOUCHING_S = 300
 """Limits how long the attributes of an RSE count before the server is asked again."""
 
-_TOKEN_FILE = ("client", "auth_token_file_path")
 _PROTOCOLS = "rucio.rse.protocols"
 _WITHOUT_DISCOVERY = {f"{_PROTOCOLS}.{name}" for name in ("webdav", "xrootd", "posix")}
 """The protocols that send only the token which they are given."""
@@ -159,47 +157,3 @@ def with_protocol(
 
 def _debug(level: int, text: object, *values: object, **options: Any) -> None:
     log.debug(text, *values)
-
-
-def no_discovery(directory: Path) -> dict[str, Optional[str]]:
-    """Returns the environment in which the WLCG bearer token discovery finds nothing; None unsets
-    a variable.
-
-    After a missing or empty file the search goes on, up to /tmp/bt_uUID. It ends at a path that
-    cannot be read as a file, such as `directory`. Rucio's client then reads its own token file.
-    """
-    return {"BEARER_TOKEN": None, "BEARER_TOKEN_FILE": str(directory)}
-
-
-@contextmanager
-def token_hidden(client: Any) -> Iterator[None]:
-    """Hides the token that libraries would discover from this process and its children.
-
-    gfal2 and the libraries below it look for a token by themselves, and send it to any storage.
-    Rucio makes more clients meanwhile. These read the token of `client` from a private file.
-    """
-    if wlcg_token_discovery() is None:
-        yield
-        return
-    with TemporaryDirectory(prefix="nsync-") as directory:
-        file, hiding = Path(directory, "token"), no_discovery(Path(directory))
-        file.write_text(client.auth_token, encoding="utf-8")
-        before = {name: os.environ.get(name) for name in hiding}
-        _set_environment(hiding)
-        config_set(*_TOKEN_FILE, str(file))
-        try:
-            yield
-        finally:
-            _set_environment(before)
-            if client.auth_token_file_path:
-                config_set(*_TOKEN_FILE, client.auth_token_file_path)
-            else:
-                config_remove_option(*_TOKEN_FILE)
-
-
-def _set_environment(variables: Mapping[str, Optional[str]]) -> None:
-    """Sets variables of this process; None unsets one."""
-    for name, value in variables.items():
-        os.environ.pop(name, None)
-        if value is not None:
-            os.environ[name] = value

@@ -287,20 +287,24 @@ def _upload_each(client: Client, release: Release, rse: str, directory: Path, fi
     """Uploads and registers files one by one, as `rucio upload` does."""
     from rucio.client.uploadclient import UploadClient
 
-    UploadClient(client).upload(
-        [
-            {
-                "path": directory / file["filename"],
-                "rse": rse,
-                "did_scope": release.scope,
-                "did_name": file["name"],
-                "guid": file["meta"]["guid"],
-                "dataset_scope": release.scope,
-                "dataset_name": release.dataset,
-            }
-            for file in files
-        ]
-    )
+    from nsync.client.storage.tokens import libraries_find
+
+    uploader = UploadClient(client)
+    uploader.auth_token = None  # it would go to storage whose certificate nobody has verified
+    items = [
+        {
+            "path": directory / file["filename"],
+            "rse": rse,
+            "did_scope": release.scope,
+            "did_name": file["name"],
+            "guid": file["meta"]["guid"],
+            "dataset_scope": release.scope,
+            "dataset_name": release.dataset,
+        }
+        for file in files
+    ]
+    with libraries_find(None):
+        uploader.upload(items)
 
 
 def _make_container(client: Client, scope: str, name: str, inner: str) -> None:

@@ -89,7 +89,8 @@ class Storages:
             (server.directory / path[1:]).parent.mkdir(parents=True)
             (server.directory / path[1:]).write_bytes(DATA)
             if front:
-                front.redirects[path] = f"http{'s' * has_tls}://127.0.0.1:{server.port}{path}"
+                for moved in (path, f"{path}.new", f"{path}.new.rucio.upload"):
+                    front.redirects[moved] = f"http{'s' * has_tls}://127.0.0.1:{server.port}{moved}"
         self.site.add_rse(rse, described)
         self.site.store(rse, rse, DATA, is_lost=True)
         pfn = f"{described['scheme']}://127.0.0.1:{first.port}{described['prefix']}{SCOPE}/{rse}"
@@ -179,9 +180,9 @@ def read_anonymously(site: Site, kind: Kind) -> None:
 
 Way = Callable[[Site, Kind], None]
 USERS: dict[str, tuple[str, str, str, list[Way]]] = {
-    "oidc": (OIDC_LOGIN, OIDC, "root", [download, stream, verify]),
-    "password": (OTHER_LOGIN, SESSION, "root", [download, stream]),
-    "guest": (OTHER_LOGIN, guest_token("cms", "atlas"), "guest-cms", [download, stream]),
+    "oidc": (OIDC_LOGIN, OIDC, "root", [download, stream, upload, verify]),
+    "password": (OTHER_LOGIN, SESSION, "root", [download, stream, upload]),
+    "guest": (OTHER_LOGIN, guest_token("cms", "atlas"), "guest-cms", [download, stream, upload]),
     "reader": (NOBODY, SESSION, "root", [read_anonymously]),
 }
 """Gives the column, the token at Rucio, the account and the ways of each user."""
@@ -190,7 +191,7 @@ USERS: dict[str, tuple[str, str, str, list[Way]]] = {
 @pytest.mark.parametrize(
     ("user", "names"),
     [
-        pytest.param("oidc", ["HTTPS", "HTTPS, unverified", "HTTP"], id="some"),
+        pytest.param("oidc", ["HTTPS", "HTTPS, unverified"], id="some"),
         *(pytest.param(user, list(table()), id=user, marks=pytest.mark.long) for user in USERS),
     ],
 )
@@ -206,6 +207,13 @@ def test_storage_gets_what_the_manual_says(storages: Storages, user: str, names:
         expected = table()[name][login] - ({"proxy"} if is_xrootd else set())
         for way in ways:
             if is_xrootd and kind.front and way in (upload, verify):  # the door redirects only an opening
+                continue
+            if user == "guest" and "signed" in name:  # she is told no such address
+                continue
+            if is_xrootd and way is upload and not expected:  # Rucio's protocol then logs in by the proxy alone
+                with pytest.raises(AssertionError, match="Auth failed"):
+                    way(site, kind)
+                assert not received(kind.server), name
                 continue
             way(site, kind)
             assert received(kind.server) == {frozenset(expected)}, (name, way.__name__)
