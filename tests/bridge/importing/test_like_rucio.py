@@ -167,6 +167,10 @@ def test_rucios_options_for_open_data_and_subscriptions_hold(site: ImportSite, m
     assert site.write(site.dataset("d", site.at_disk("f"))) == ["changed"]
     assert site.column(site.home, "rules", "rse_expression") == {"d": "DISK"}
     assert site.column(site.home, "dids", "is_new")["d"]
+    options["rse_expression"] = options.pop("rule_rse_expression")  # then Rucio misses the rule that it has made
+    for state in ("SUSPENDED", "PUBLIC"):
+        assert site.write(site.dataset("d", site.at_disk("f"), opendata=OpenDataValues(state))) == ["changed"]
+    assert site.column(site.home, "dids_opendata", "state") == {"d": "P"}
     options["rule_rse_expression"] = "NOWHERE"
     assert site.write(site.dataset("e")) == ["created rule"]
 

@@ -32,7 +32,7 @@ from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.plugins.repetitions import sampled
 from tests.support.web.guest_server import serving, tell_of_node
 from tests.support.web.storage_site import SCOPE
-from tests.support.web.uploaded_records import PRIVATE, planted, run
+from tests.support.web.uploaded_records import PRIVATE, RSE, planted, run
 from tests.support.web.uploaded_records import site as site
 
 pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
@@ -218,3 +218,13 @@ def test_listings_have_the_true_names(site, cms, tmp_path):
     for path in STAYING:
         assert f"  {path}" in listed
         assert f"  got/{did.name}/{path}\n" in planned
+
+
+def test_an_upload_publishes_a_record_that_has_the_rule_for_open_data_already(site, cms, tmp_path, monkeypatch):
+    options = {"rse_expression": RSE}
+    monkeypatch.setattr("rucio.core.opendata.config_get_bool", lambda _, name, **__: name == "rule_enable")
+    monkeypatch.setattr(
+        "rucio.core.opendata.config_get", lambda _, name, default=None, **__: options.get(name, default)
+    )
+    record = Record(site, cms, tmp_path)
+    assert site.atlas.query(f"SELECT account FROM rules WHERE name = '{record.did.name}'") == [("root",)]

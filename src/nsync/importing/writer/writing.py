@@ -18,10 +18,9 @@ from rucio.common.exception import RucioException
 from rucio.common.types import InternalAccount, InternalScope
 from rucio.core.did import set_new_dids
 from rucio.core.message import add_messages
-from rucio.core.opendata import update_opendata_state
 from rucio.core.rse_counter import increase
 from rucio.core.scope import add_scope, check_scope
-from rucio.db.sqla.constants import DIDType, OpenDataDIDState
+from rucio.db.sqla.constants import DIDType
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
@@ -38,6 +37,7 @@ from nsync.importing.writer.ownership import Ownership
 from nsync.importing.writer.parts import AT_ROW, ImportCase, ImportedPart, PartStore
 from nsync.importing.writer.reports import ChangeKind, ItemReport
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.publishing import publish_with_rule
 from nsync.rucio_access.tables import bystanders, metadata, opendata
 from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
 from nsync.rucio_access.tables.rows import RSE_ID
@@ -509,9 +509,7 @@ class DaemonMessages:
         if dids and config_get_bool("opendata", "rule_enable", False, False, session=self._session):
             for did in dids:
                 try:
-                    with self._session.begin_nested():
-                        at: dict[str, Any] = {"scope": InternalScope(did.scope), "name": did.name}
-                        update_opendata_state(**at, state=OpenDataDIDState.PUBLIC, session=self._session)
+                    publish_with_rule(self._session, InternalScope(did.scope), did.name)
                 except RucioException as error:
                     if is_lock_timeout(error):
                         raise
