@@ -92,7 +92,8 @@ def records(
     record id. The files that its indexes list are imported too. A repeated import changes only what
     differs.
 
-    Exit codes: 0 all are imported, 1 failed, 2 wrong usage, 4 some are refused or incomplete.
+    Exit codes: 0 all are imported, 1 failed, 2 wrong usage, 4 some are refused or incomplete, pages
+    of a search are missing, or published files are at an RSE that is not shared.
     """
     state = _desired_state(publish or republish, suspend)
     options = library.record_target.RecordOptions(
@@ -124,7 +125,8 @@ def records(
         click.echo("\n".join(report.summary()), err=True)
     if not (state or dry_run) and report.totals["created"]:
         click.echo("The new datasets are drafts. To publish them, run this again with --publish.", err=True)
-    sys.exit(exit_codes.ATTENTION if report.totals["refused"] or report.totals["lacking"] else exit_codes.OK)
+    if report.totals["refused"] or report.totals["lacking"] or job.undone:
+        sys.exit(exit_codes.ATTENTION)
 
 
 def _desired_state(publish: bool, suspend: bool) -> Optional[str]:
@@ -153,6 +155,7 @@ class _RecordReport:
             if time.monotonic() - told_s > PROGRESS_S:
                 told_s, job = time.monotonic(), self._job
                 click.echo(f"{self._records} so far, from {job.files_read} of {len(job.files)} JSON files", err=True)
+        self.totals["undone"] = self._job.undone
         self.totals["preview"] = self._job.preview and self._job.preview.as_json()
 
     def summary(self) -> Iterator[str]:
@@ -165,6 +168,8 @@ class _RecordReport:
         files = f"{counted(totals['files'], 'file')}, {size(totals['bytes'])}"
         dry = "; a dry run, nothing is written" if totals["dry_run"] else ""
         yield f"{self._records} with {files}: {results}{lacking}{dry}"
+        for text in self._job.undone:
+            yield printable(f"Not complete: {text}")
 
     @property
     def _records(self) -> str:

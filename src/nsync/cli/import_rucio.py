@@ -138,12 +138,12 @@ def rucio(print_unit: bool, json_: bool, **given: Any) -> None:
     Each dataset is written atomically, with its files, metadata, document, DOI and the replicas at
     --rse. Data are removed only if the source confirms that they are gone.
 
-    It is no failure if a DID is skipped, a file has no replica at --rse, or an RSE is left out
-    because --scheme excludes it or outsiders cannot read it. Each of these is reported.
+    It is no failure if a DID is skipped as a draft or by the selection, or if an RSE is left out
+    whose files have other replicas. Each of these is reported.
 
-    Exit codes: 0 imported, 1 failed, 2 wrong usage, 3 some could not be read: run it again, 4
-    something is refused or incomplete, or removals need approval, 5 the source does not answer, 130
-    interrupted.
+    Exit codes: 0 imported, 1 failed, 2 wrong usage, 3 some could not be read or are reopened: run
+    it again, 4 something is refused or incomplete, an option names what the source lacks, or
+    removals need approval, 5 the source does not answer, 130 interrupted.
     """
     _check_usage(given, print_unit)
     options = _options(given)
@@ -238,9 +238,10 @@ def _as_typed(option: str, value: Any) -> str:
 def _exit_code(report: RoundReport) -> int:
     if report.error is not None:
         return exit_codes.UNREACHABLE if report.is_unreachable else exit_codes.FAILED
-    if report.results["refused"] or report.lacking or report.hidden or any(report.waiting) or report.is_empty:
+    is_incomplete = report.results["refused"] or report.lacking or report.nowhere or report.hidden
+    if is_incomplete or any(report.waiting) or report.is_empty:
         return exit_codes.ATTENTION
-    return exit_codes.UNFINISHED if report.results["failed"] else exit_codes.OK
+    return exit_codes.UNFINISHED if report.results["failed"] or report.is_unfinished else exit_codes.OK
 
 
 class _RoundPrinter:

@@ -62,7 +62,7 @@ def failing(path):
     ("obstacle", "code"),
     [
         (lose_replica, 4),
-        pytest.param(reopen, 0, marks=long),
+        pytest.param(reopen, 3, marks=long),
         pytest.param(refuse, 4, marks=long),
         pytest.param(failing("/replicas/list"), 3, marks=long),
         pytest.param(failing("/rses/"), 1, marks=long),
@@ -132,7 +132,7 @@ def test_a_document_names_no_file_that_waits(site):
     reopen(site)
     whole = {"files": [old, late], "_nsync": {"paths": {"d.f0": "old", "late": "a secret"}}}
     describe(site, "the team", **whole)
-    site.run()
+    site.run(code=3)
     expected = {"title": "Run 1", "contact": "the team", "files": [old], "_nsync": {"paths": {"d.f0": "old"}}}
     assert site.column(site.home, "dids_opendata_meta", "meta") == {"d": expected}
     site.close("d", None)

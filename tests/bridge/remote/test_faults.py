@@ -154,7 +154,7 @@ def test_what_the_source_has_taken_back_goes(site: RemoteSite) -> None:
 
     assert cli.run("import", "source", "approve", site.scope, "--yes").returncode == 0
     site.set_state("suspended", "PUBLIC")
-    assert site.run()["removed"] == 3
+    assert site.run(code=4)["removed"] == 3
     assert {name.partition(".")[0] for name in site.at_peer()} == {"thinned", "suspended", "c"}
     assert set(site.column(site.peer, "replicas", "path")) == {"thinned.f1", "suspended.f0", "suspended.f1"}
     assert site.column(site.peer, "dids_opendata", "state")["suspended"] == "P"
@@ -165,7 +165,7 @@ def test_small_removals_add_up_and_consent_covers_only_what_waited(site: RemoteS
     site.dataset("d", 10)
     site.run()
     lose_replicas(site, "d.f0")
-    assert site.results() == {"d": "changed"}
+    assert site.results(code=4) == {"d": "changed"}
     lose_replicas(site, "d.f1")
     assert site.results(code=4) == {"d": "waiting"}
     cli.run("import", "source", "approve", site.scope, "--yes")

@@ -88,5 +88,5 @@ def test_a_lost_file_that_is_open_data_by_itself_loses_its_replica(site):
     site.set_state("single", "PUBLIC")
     site.run()
     necromancer(site, site.scope, "single")
-    assert site.run(*FREELY)["without_replica"] == 1
+    assert site.run(*FREELY, code=4)["without_replica"] == 1
     assert site.at_peer() == {"single"}

@@ -115,6 +115,7 @@ def test_a_scope_publishes_no_dataset_at_private_storage_and_a_wrong_one_is_name
     done = cli.run(*site.arguments(*BY_SCOPE, "--publish", "--scope", "atlas.opne"))
     assert "private  skipped  it has no state, and no file at --rse" in done.stdout
     assert "nothing is selected in --scope atlas.opne" in done.stderr
+    assert done.returncode == 4
     assert site.at_peer() == {"open", "open.f0"}
 
 
@@ -122,7 +123,7 @@ def test_an_rse_that_is_not_shared_here_is_named(site: RemoteSite, monkeypatch: 
     site.dataset("d", 1)
     monkeypatch.setattr(config, "rse_expression", lambda: "tier=7")
     for options in (["--dry-run"], []):
-        (warning,) = site.run(*options)["warnings"]
+        (warning,) = site.run(*options, code=4)["warnings"]
         assert f"the RSE {site.rse} is not shared, so others cannot read its files" in warning
 
 
@@ -130,9 +131,13 @@ def test_an_option_that_matches_nothing_is_named(site: RemoteSite) -> None:
     site.dataset("d", 1)
     fitting = ("--scheme", "root", "--rename", f"{site.rse}={site.rse}X")
     assert site.run(*fitting)["warnings"] == []
-    mistyped = ("--scheme", "dav", "--rse", f"{site.rse}|TYPO", "--rename", "opne=atlas.x", "--prefix", "atlas.")
-    named = [" ".join(text.split()[:2]) for text in site.run(*fitting, *mistyped)["warnings"]]
-    assert named == ["--scheme dav", "TYPO in", "--rename opne=atlas.x", "--prefix atlas."]
+    for mistyped, code, expected in (
+        (("--scheme", "dav", "--rse", f"{site.rse}|TYPO"), 4, ["--scheme dav", "TYPO in"]),
+        (("--rename", "opne=atlas.x"), 4, ["--rename opne=atlas.x"]),
+        (("--prefix", "atlas."), 0, ["--prefix atlas."]),
+    ):
+        warnings = site.run(*fitting, *mistyped, code=code)["warnings"]
+        assert [" ".join(text.split()[:2]) for text in warnings] == expected
 
 
 def test_a_rule_selects_and_only_a_whole_answer_ends_that(site: RemoteSite) -> None:
@@ -287,7 +292,7 @@ def test_what_is_attached_to_reopened_data_waits_until_they_are_closed(site: Rem
     site.source.set_open(site.scope, "d", True)
     site.add_replicas(["late"])
     site.source.attach(site.scope, "d", [(site.scope, "late")])
-    assert site.results() == {"d": "skipped"}
+    assert site.results(code=3) == {"d": "skipped"}
     assert "late" not in site.home.names(site.scope)
     site.close("d", None)
     assert site.results() == {"d": "changed"}

@@ -257,7 +257,7 @@ def test_an_rse_that_the_expression_does_not_select_is_not_called_shared(sites, 
     assert warning not in imported(atlas, records, "--dry-run")
     monkeypatch.setitem(atlas.options, "rse_expression", "tier=7")
     for options in (["--dry-run"], ["--publish"], []):
-        said = imported(atlas, records, *options)
+        said = imported(atlas, records, *options, code=4 if "--publish" in options else 0)
         assert warning in said
         assert advised in said
         assert "and shared" not in said
@@ -533,3 +533,10 @@ def test_a_dry_run_names_the_keys_and_a_refused_record_gets_its_corrected_docume
     assert "is refused, and only document changed" in said
     settle(sites)
     assert record_of(cms, Did("atlas.open", "record-95"))["meta"] == record(95, file("m/a"), file("m/b"))
+
+
+def test_an_import_that_lacks_pages_ends_with_4(sites):
+    answer = {"hits": {"hits": [{"metadata": record(5701)}], "total": 57}}
+    report = imported(sites[0], answer, "--dry-run", "--json", code=4)
+    assert (report["created"], len(report["undone"])) == (1, 1)
+    assert "57 records" in report["undone"][0]

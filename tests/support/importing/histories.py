@@ -182,9 +182,11 @@ class ImportHistory:
 
     def _judge(self, ended: _Import, weather: Weather, code: int, printed: str) -> bool:
         """Judges a round in which the source has not changed. Tells whether the peer is equal."""
-        if code not in (0, 4):
+        if code not in (0, 3, 4):
             return False
         report, source = json.loads(printed), ended.oracle.source
+        if code == 3 and report["failed"]:
+            return False
         if not report["failed"]:
             ended.oracle.require_corrected()
             self.counts["corrected"] += len(report["corrected"])
@@ -285,6 +287,8 @@ def _text(file: IO[str]) -> str:
 
 def _tells_only_of_lost_files(report):
     codes = {problem["code"] for outcome in report["dids"] for problem in outcome["problems"]}
+    if report["without_replica"] and not (report["hidden"] or report["needs_consent"]):
+        codes.add("lost")
     return codes - {"skipped"} == {"lost"}
 
 

@@ -38,7 +38,7 @@ from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 RULES = {
     "renamed": "have a name that Rucio refuses, and were renamed",
     "short-checksum": "have an adler32 without its leading zeros, or a misspelt name for it",
-    "no-checksum": "have neither adler32 nor md5, so only their size can be verified",
+    "no-checksum": "have neither adler32 nor md5, so they cannot be verified",
     "on-demand": "are on demand, so their replicas are on tape, and readers cannot fetch them",
     "corrected": "were shared with another size or checksum, and have a new name at the same address",
     "unusable-name": "state a name that is no path, or is that of another file, so their URL names them",

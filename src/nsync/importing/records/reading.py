@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NoReturn, Optional
 
 from nsync.errors import ConfigError
-from nsync.importing.records.pages import Pages
+from nsync.importing.records.pages import Pages, is_later_page
 from nsync.records.restrictions import stating_keys
 from nsync.records.saved_json import UnreadableFile as UnreadableFile
 from nsync.records.saved_json import values_in
@@ -41,14 +41,17 @@ def records_in(path: Path, pages: Optional[Pages] = None) -> list[Any]:
     """Returns what a file has in place of records, and notes its answers of a search in `pages`.
     Raises UnreadableFile."""
     records, pages = [], pages or Pages()
+    may_be_empty = False
     try:
         for value in _flattened(values_in(path, "records in the JSON of the CERN Open Data portal")):
             in_value = list(_unwrapped(value))
-            pages.note(path, value if _is_answer(value) else None, in_value)
+            if _is_answer(value):
+                pages.note(path, value, in_value)
+                may_be_empty = is_later_page(value)  # a cursor ends with an empty page
             records += in_value
     except RecursionError as error:
         raise UnreadableFile("it is nested too deeply") from error
-    if not records:
+    if not (records or may_be_empty):
         raise UnreadableFile("it has no record")
     return records
 

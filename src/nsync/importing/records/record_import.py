@@ -50,6 +50,11 @@ BATCH_RECORDS, BATCH_FILES = 200, 10_000
 """Say with how many records or files a transaction is full."""
 
 _CORRECT = "give it a new name at the same address with --allow-corrections"
+_LOSSES = {
+    "no-doi": "its DOI was left out, since Rucio does not accept it; correct it, or move it to another key",
+    "no-true-names": "its files have no true names, since too many were renamed; divide it into smaller records",
+}
+"""The adjustments (`mapping.RULES`) by which readers get less than a record states."""
 
 
 class RecordOutcome(NamedTuple):
@@ -115,6 +120,8 @@ class RecordImport:
         self._importer = Importer(self._database, RECORDS, options.account, options.dry_run)
         self._indexes = IndexReader(self._target.locations, options.index_folder)
         self._pages = Pages()
+        self.undone: list[str] = []
+        """What was asked for and is not done, beside the problems of single records."""
         self._replaced: set[Did] = set()
         self._has_files = self._has_republished = False
         self.preview = self._importer.start_preview()
@@ -164,7 +171,8 @@ class RecordImport:
                     yield from self._write(batch)
                     batch, files = [], 0
             yield from self._write(batch)
-        for text in self._last_warnings():
+        self.undone += [*self._pages.gaps(), *self._target.unshared, *self._unfinished_corrections()]
+        for text in self._unused_options():
             self._dialogue.warn(text)
 
     # ---- reading
@@ -261,11 +269,14 @@ class RecordImport:
         sizes = [file.bytes for file in item.files]
         if sizes:
             self._has_files = True
-        lacking = shortfall(item.opendata and item.opendata.document, len(sizes), sum(sizes))
-        if lacking is None or self._options.state == fields.SUSPENDED:
+        if self._options.state == fields.SUSPENDED:
             return _Prepared(read, item, applied, ())
-        text = "; ".join(filter(None, [f"it is incomplete, with {lacking}", why_unexpanded]))
-        return _Prepared(read, item, applied, (("short", text),))
+        notes = [(code, text) for code, text in _LOSSES.items() if code in applied]
+        if lacking := shortfall(item.opendata and item.opendata.document, len(sizes), sum(sizes)):
+            notes.append(("short", "; ".join(filter(None, [f"it is incomplete, with {lacking}", why_unexpanded]))))
+        elif why_unexpanded:
+            notes.append(("short", f"the files that its indexes list are not imported: {why_unexpanded}"))
+        return _Prepared(read, item, applied, tuple(notes))
 
     def _stays_suspended(self, read: _Input) -> bool:
         """Tells whether a SUSPENDED record stays so although the import publishes. It becomes
@@ -376,9 +387,7 @@ class RecordImport:
             changes = self._importer.suspend([did])[0].changes
         return ImportOutcome(did, REFUSED, changes=changes, notes=((code, why),))
 
-    def _last_warnings(self) -> Iterator[str]:
-        yield from self._pages.warnings()
-        yield from self._unused_options()
+    def _unfinished_corrections(self) -> Iterator[str]:
         if self._replaced and not self._options.dry_run:
             with self._database.quick_read() as tx:
                 parents_by_file = still_in_use(tx, self._replaced)

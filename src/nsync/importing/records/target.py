@@ -10,6 +10,7 @@ from typing import NamedTuple, Optional
 from rucio.db.sqla import models
 from sqlalchemy import select
 
+from nsync.core.namespace import fields
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.errors import ConfigError
 from nsync.importing.records import locations, rucio_download
@@ -54,6 +55,8 @@ class ImportTarget:
         self._database, self._options, self._dialogue = database, options, dialogue
         self._advised: set[str] = set()
         """The RSEs whose sharing and protocols have been looked at."""
+        self.unshared: list[str] = []
+        """Why others cannot read the files that this import publishes, for each such RSE."""
         self._check_scope()
         self._read_local_rses()
         self.locations = self._chosen_locations()
@@ -105,7 +108,12 @@ class ImportTarget:
                 self._dialogue.note(f"The RSE {rse.name} {made} for {_addresses(rse.protocols)}, read-only.")
         for name in sorted(used - self._advised):
             self._advised.add(name)
-            for warning in importer.rse_warnings([name]):
+            warnings = importer.rse_warnings([name])
+            if self._options.state == fields.PUBLIC:
+                self.unshared += importer.unshared([name])
+            else:
+                warnings += importer.unshared([name])
+            for warning in warnings:
                 self._dialogue.warn(warning)
             if not name.endswith(ON_DEMAND):
                 self._note_missing_https(name)

@@ -325,6 +325,10 @@ class RucioCalls:
 
     # ---- storage
 
+    def scopes(self) -> set[str]:
+        """Returns the names of all scopes. Newer releases of Rucio list each with its account."""
+        return {line["scope"] if isinstance(line, dict) else line for line in self.connection.document("/scopes/")}
+
     def received_scopes(self) -> set[str]:
         """Returns the scopes that nsync writes at the source, for other members. They belong to
         accounts whose names begin with `nsync-`."""

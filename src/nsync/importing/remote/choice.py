@@ -117,12 +117,15 @@ class LocalScopes:
         candidates = {name, name.removeprefix(self._choice.prefix), *dict(self._choice.renames)}
         return {scope for scope in candidates if scope and self.proposed(scope) == name}
 
-    def unused_options(self, rses: Collection[str]) -> Iterator[str]:
-        """Says which options have given a name to no scope that was met, and to none of `rses`."""
-        renames, prefix = dict(self._choice.renames), self._choice.prefix
-        for old, new in sorted(renames.items()):
+    def unused_renames(self, rses: Collection[str]) -> Iterator[str]:
+        """Says which --rename has given a name to no scope that was met, and to none of `rses`."""
+        for old, new in sorted(self._choice.renames):
             if old not in self._met and old not in rses:
                 yield f"--rename {old}={new} matches no selected scope or RSE; is {old} its name at the source?"
+
+    def unused_prefix(self) -> Iterator[str]:
+        """Says so if no scope that was met has needed --prefix."""
+        renames, prefix = dict(self._choice.renames), self._choice.prefix
         if prefix and all(scope in renames or self._is_ours(scope) for scope in self._met):
             yield f"--prefix {prefix} changes no scope: each is renamed, or has a prefix of your organisation"
 

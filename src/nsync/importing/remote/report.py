@@ -30,6 +30,8 @@ class RoundReport:
         self.error: Optional[str] = None
         """Why the round has ended early."""
         self.is_unreachable = self.is_empty = False
+        self.is_unfinished = False
+        """Tells whether a later round may do more, although no DID has failed."""
         self.warnings: list[str] = []
         self.waiting = Amount()
         self.hidden: dict[Did, str] = {}
@@ -58,15 +60,19 @@ class RoundReport:
         if outcome.changes:
             self.corrected.setdefault(outcome.did, []).extend(outcome.changes)
         for _, text in outcome.notes:
-            self.lacking += 1
-            self.warn(f"{outcome.did}: {text}")
+            self.lack(f"{outcome.did}: {text}")
 
     def fail(self, did: Did, reason: str) -> None:
         """Reports a DID as failed, unless it needs attention already."""
         if did not in self._troubled:
             self.add(ImportOutcome(did, FAILED, notes=((FAILED, reason),)))
 
+    def lack(self, text: str) -> None:
+        """Reports something that was asked for and is not done."""
+        self.lacking += 1
+        self.warn(text)
+
     def warn(self, text: str) -> None:
-        """Adds a warning, once."""
+        """Adds a warning, once. It does not change the exit code."""
         if text not in self.warnings:
             self.warnings.append(text)

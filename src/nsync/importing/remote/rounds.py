@@ -13,7 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any, NamedTuple, Optional
 
@@ -154,8 +154,6 @@ class ImportRound:
         self._reader = SourceReader(self._calls, self._asking, storage, self._terms.choice, self._scopes)
         self._reader.checked = self._published_by_option()
         report.selected, report.files_read = len(selected), lambda: self._reader.files_read
-        for scope in sorted(set(self._terms.choice.scopes) - {did.scope for did in (*selected, *planner.failed)}):
-            report.warnings.append(f"nothing is selected in --scope {scope}; is that its name at the source?")
 
         due = self._due(selected.values())
         report.due, report.read_before = len(due), len(selected) - len(due)
@@ -166,6 +164,7 @@ class ImportRound:
             raise self._reader.given_up
         if self._reader.sample is not None and self._terms.choice.metadata == COLLECTIONS:
             report.warnings += advice.on_file_metadata(self._calls, self._reader.sample)
+        self._report_empty_scopes({did.scope for did in (*selected, *planner.failed)})
         self._warn_of_unused_names(storage)
         suspended = [did for did in selected if planner.kept.get(did) == SUSPENDED]
         staying = [self._local(did) for did in suspended if selected[did].default_state != PUBLIC]
@@ -183,10 +182,13 @@ class ImportRound:
 
     def _write_storage(self) -> SourceStorage:
         storage = SourceStorage(self._calls, self._terms.choice)
-        self._report.warnings += storage.left_out + storage.unused_options
+        self._report.warnings += storage.left_out
         self._report.lacking += len(storage.unsupported)
         self._importer.storage(list(storage.rses.values()))
-        self._report.warnings += self._importer.rse_warnings([rse.name for rse in storage.rses.values()])
+        names = [rse.name for rse in storage.rses.values()]
+        self._report.warnings += self._importer.rse_warnings(names)
+        for text in storage.unused_options + self._importer.unshared(names):
+            self._report.lack(text)
         return storage
 
     def _await_recovery(self, listed: ListedStates) -> None:
@@ -503,6 +505,8 @@ class ImportRound:
         row = self._row(planned)._replace(stamp=planned.stamp, problem=reason or "it is not open data")
         if reason:
             self._report.add(ImportOutcome(row.did, result, notes=((result, reason),)))
+            if result == SKIPPED and planned.state == PUBLIC:  # its curator has published it, so it is asked for
+                self._report.is_unfinished = True
         if row.source_scope == planned.did.scope:
             self._store([row._replace(read_ms=self._terms.now_ms) if result == SKIPPED and is_read else row])
 
@@ -510,13 +514,28 @@ class ImportRound:
         did = self._local(planned.did)
         return self._rows.get(did) or SourceDid(did, planned.did.scope, planned.row.did_type)
 
+    def _report_empty_scopes(self, used: set[str]) -> None:
+        """Names each --scope in which nothing is selected. That is a fault unless it exists."""
+        if not (empty := set(self._terms.choice.scopes) - used):
+            return
+        existing: set[str] = set()
+        with suppress(SourceError):  # the removals of this round must not wait for the answer
+            existing = self._calls.scopes()
+        for scope in sorted(empty):
+            if scope in existing:
+                self._report.warn(f"nothing is selected in --scope {scope}")
+            else:
+                self._report.lack(f"nothing is selected in --scope {scope}; is that its name at the source?")
+
     def _warn_of_unused_names(self, storage: SourceStorage) -> None:
         """Warns only after a round that has read all, since any file may have another scope."""
         report = self._report
         if report.selected and not (
             report.read_before or report.is_cut or report.results[FAILED] or report.lacking or self._postponed
         ):
-            report.warnings += self._scopes.unused_options(storage.names)
+            for text in self._scopes.unused_renames(storage.names):
+                report.lack(text)
+            report.warnings += self._scopes.unused_prefix()
 
     # ---- removing
 

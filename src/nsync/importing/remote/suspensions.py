@@ -101,6 +101,7 @@ class Suspensions:
             except (NsyncError, DBAPIError, StaleSnapshot) as error:
                 if not stopped.is_set():
                     self._report.warn(f"a look for suspensions during the round has failed: {error}")
+                    self._report.is_unfinished = True
 
     def _own_copies(self, scopes: set[str]) -> set[str]:
         """Returns the scopes in which the source only repeats the suspensions here, which would

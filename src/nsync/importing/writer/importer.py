@@ -111,9 +111,13 @@ class Importer:
             self._dry_run_memory.rses.update((rse.name, rse) for rse in rses)
 
     def rse_warnings(self, rses: Sequence[str]) -> list[str]:
-        """Returns warnings for RSEs that are not shared, break a subscription, or lack `istape`.
-        It is a step of the import, so that a dry run sees the RSEs that it would have made."""
-        return self._run(lambda steps: steps.rse_warnings(rses, config.rse_expression()))
+        """Returns warnings for RSEs that break a subscription, lack `istape`, or differ from their
+        source. It is a step of the import, so that a dry run sees the RSEs that it would make."""
+        return self._run(lambda steps: steps.rse_warnings(rses))
+
+    def unshared(self, rses: Sequence[str]) -> list[str]:
+        """Says for each of these RSEs that is not shared why others cannot read its files."""
+        return self._run(lambda steps: steps.unshared(rses, config.rse_expression()))
 
     def write(
         self,
@@ -311,9 +315,11 @@ class _Import:
     def storage(self, rses: Sequence[ImportedRse]) -> None:
         self.rses.write(rses)
 
-    def rse_warnings(self, rses: Sequence[str], expression: str) -> list[str]:
-        tx = self._tx
-        warnings = [*sharing_warnings(tx, rses, expression), *subscription_warnings(tx, rses), *tape_warnings(tx, rses)]
+    def unshared(self, rses: Sequence[str], expression: str) -> list[str]:
+        return list(sharing_warnings(self._tx, rses, expression))
+
+    def rse_warnings(self, rses: Sequence[str]) -> list[str]:
+        warnings = [*subscription_warnings(self._tx, rses), *tape_warnings(self._tx, rses)]
         return [*warnings, *self.rses.protocol_warnings(rses)]
 
     def add_to(

@@ -52,28 +52,40 @@ def test_a_file_that_cannot_be_read_whole_gives_no_record_and_its_cause(tmp_path
         records_in(saved(tmp_path, data))
 
 
-def page(recids, total=None, query="", has_next=False):
-    links = {"self": f"https://portal.invalid/api?{query}&page={recids[0]}", "next": "?page=9" if has_next else None}
-    return {"hits": {"hits": [{"metadata": {"recid": recid}} for recid in recids], "total": total}, "links": links}
+def page(recids, total=None, query="", key="page", **links):
+    """Returns an answer. Each link is given by the number of its page."""
+    urls = {name: f"https://portal.invalid/api?{query}&{key}={number}&size=2" for name, number in links.items()}
+    return {"hits": {"hits": [{"metadata": {"recid": recid}} for recid in recids], "total": total}, "links": urls}
 
 
 @pytest.mark.parametrize(
     ("values", "said"),
     [
-        ([page("12", 4), page("34", 4)], []),
-        ([page("12", 3), {"recid": "3"}], []),
-        ([page("12", 4), page("12", 4)], ["4 records, and this run has 2"]),
-        ([[page("12", {"value": 57})]], ["57 records, and this run has 2"]),
-        ([page("12", 4, "q=cms"), page("3456", 4, "q=atlas")], ["4 records, and this run has 2"]),
+        ([page("12", 4, self=1, next=2), page("34", 4, self=2)], []),
+        ([page("12", 3, next=2), page("3", 3, prev=1)], []),
+        ([page("12", 3, next=2), page("3", 3)], []),
+        ([page("12", 3, self=1), {"recid": "9"}], ["3 records, and this run has 2"]),
+        ([page("12", 4, self=1), page("12", 4, self=2)], ["4 records, and this run has 2"]),
+        ([[page("12", {"value": "57"})]], ["57 records, and this run has 2"]),
+        ([page("12", {"value": 2, "relation": "gte"}, next=2)], ["whose last page this run lacks"]),
+        ([page("12", 4, "q=cms", self=1), page("3456", 4, "q=atlas", self=1)], ["4 records, and this run has 2"]),
         ([{"hits": [ONE], "total": 2}], ["2 records, and this run has 1"]),
-        ([page("12", has_next=True)], ["whose last page this run lacks"]),
-        ([page("12", has_next=True), page("3")], []),
+        ([{"hits": [ONE], "next": {"href": "/api?page=2"}}], ["whose last page this run lacks"]),
+        ([page("12", self=1, next=2), page("3", self=2)], []),
+        ([page("12", next=2), page("3")], []),
+        ([page("12", self=1, next=2), page("5", self=3)], ["3 pages, and this run has 2"]),
+        ([page("12", self=1, next=2), page("12", self=2)], ["2 pages, and this run has 1"]),
+        ([page("34", next=3), page("5")], ["3 pages, and this run has 2"]),
+        ([page("3", key="cursor", self="b")], ["2 pages, and this run has 1"]),
+        ([page("12", key="from", self=0, next=2), page("", key="from", self=2)], []),
     ],
 )
-def test_a_run_with_fewer_records_than_its_pages_announce_gets_a_warning(tmp_path, values, said):
-    records_in(saved(tmp_path, json.dumps(values).encode()), pages := Pages())
-    for warning, part in zip(pages.warnings(), said, strict=True):
-        assert part in warning
+def test_a_run_with_less_than_its_pages_announce_has_a_gap(tmp_path, values, said):
+    pages = Pages()
+    for value in values:
+        records_in(saved(tmp_path, json.dumps(value).encode()), pages)
+    for gap, part in zip(pages.gaps(), said, strict=True):
+        assert part in gap
 
 
 def test_a_folder_is_read_at_any_depth_and_each_file_once(tmp_path):
