@@ -82,7 +82,7 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
 
 
 def _verify(atlas: Any, did: str, files: int) -> Ran:
-    ran = run_nsync(atlas, "verify", did, "--json")
+    ran = run_nsync(atlas, "verify", did, "--no-read", "--json")
     found = json.loads(ran.said)
     assert (found["files"], found["right"], found["method"]) == (files, files, "checksum"), found
     return ran

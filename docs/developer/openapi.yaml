@@ -131,6 +131,7 @@ paths:
                   changes_pending: {type: array, items: {type: string}, description: The homes of the records that are left out because they are outdated at this member. Absent if there are none.}
                   corrected: {type: object, additionalProperties: {type: string}, description: The word that close hits have in the place of each mistyped one.}
                   counts: {$ref: '#/components/schemas/counts'}
+                  doi_exists: {type: boolean, description: 'True if a record has the DOI, but does not meet the other conditions. Otherwise absent.'}
                   tombstone: {$ref: '#/components/schemas/tombstone'}
         default: {$ref: '#/components/responses/error'}
   /nsync/record:
@@ -522,9 +523,10 @@ components:
                   datasets: {type: integer, description: The number of datasets that it holds completely.}
                   files: {type: integer, description: A file counts once for each dataset that it is in.}
                   medium: {type: string, nullable: true, enum: [disk, tape, mixed, null]}
-                  checked: {type: string, nullable: true, format: date-time, description: Every file has been verified since this time.}
+                  checked: {type: string, nullable: true, format: date-time, description: Every file has been checked by some method since this time.}
+                  verified: {type: string, nullable: true, format: date-time, description: All bytes of every file have been read and found intact since this time.}
                   bad_files: {type: integer, description: 'Replicas that were found bad, and are not replaced yet.'}
-                  method: {type: string, nullable: true, enum: [read, opened, listed, null], description: The weakest method that was used to verify a file.}
+                  method: {type: string, nullable: true, enum: [read, opened, listed, null], description: The weakest method that was used to check a file.}
                   not_counted: {type: string, nullable: true, description: Why its replicas do not count as a copy.}
                   assumed: {type: boolean, description: The organisation has not reported whether it protects its replicas from deletion.}
             incomplete: {type: string, nullable: true, description: A message if the record has files that this member cannot list.}

@@ -103,7 +103,7 @@ resources:
 verify:
   enabled: false
   replicas: 1  # they share the work; the rate is that of each
-  args: --read --rate 50MB
+  args: --rate 50MB
 
 # One more pod for each source runs 'nsync import rucio' with --follow and these arguments, which a shell reads.
 # Give it the credentials by volumes: docs/operator/importing_rucio.md.

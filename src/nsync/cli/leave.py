@@ -25,12 +25,13 @@ def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> No
     same name or scope prefixes, and no heir can take over its data: see 'nsync charter roots'
     first.
 
-    The command lists the public data that have no other copy before it asks. At the end it says
-    whether you may switch off. If not, run it again after the other members have approved.
+    The command lists the public data that have no other verified copy before it asks. At the
+    end it says whether you may switch off the node, and the storage. If the node is still needed,
+    run it again after the other members have approved.
 
     Exit codes: 0 done, 1 failed.
     """
-    library.stranded.warn(terminal)
+    are_data_safe = library.stranded.warn(terminal)
     departure = library.leaving.leave(signing, terminal, forget)
     print_states(departure.signed, json_)
     terminal.note(f"{departure.instance} has left. {departure.next_step}".rstrip())
@@ -42,6 +43,13 @@ def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> No
         )
     else:
         terminal.note(
-            "You may switch off now. Stop the node ('systemctl disable --now nsync' for the service). 'nsync bridge"
-            " remove --tables' removes the rest of nsync."
+            "You may switch off the node now ('systemctl disable --now nsync' for the service). 'nsync bridge remove"
+            " --tables' removes the rest of nsync."
+        )
+    if are_data_safe:
+        terminal.note("All public data on your storage have a verified copy elsewhere.")
+    else:
+        terminal.note(
+            "KEEP THE STORAGE, unless you accept a loss: not all its public data are known to have a verified copy"
+            " elsewhere. At a member that stays, 'nsync copies --fewer-than 1' lists the data without one."
         )

@@ -117,7 +117,7 @@ def list_(name: Optional[str], json_: bool) -> None:
 def remove(name: str, second_copies: bool, last_copies: bool, yes: bool, json_: bool) -> None:
     """End the rules that the mirror NAME has made, and no others.
 
-    The command first notifies the other holders, and reads another copy of each file from their
+    The command first notifies the other holders, and reads two other copies of each file from their
     storage. That takes about as long as the transfer did, and requires a running node.
 
     Rucio's judge then removes their locks, and the reaper may delete the files unless another rule

@@ -20,7 +20,7 @@ from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import Terminal, as_json
 from nsync.preservation.verify import request
 from nsync.preservation.verify.request import BadReplicaReport, VerifyReport, VerifyRequest, VerifyWatcher
-from nsync.wording import printable, size
+from nsync.wording import counted, printable, size
 
 CONTINUOUS_BYTES_PER_S = 50_000_000
 """The default rate of a continuous verification: 130 TB a month, which users hardly notice."""
@@ -52,13 +52,19 @@ _SHARE, _PERIOD = param_types.Form("share", _share), param_types.Form("period", 
 @click.command(
     epilog=examples(
         "nsync verify",
-        "nsync verify atlas.open:run1 --read",
-        "nsync verify --continuous --read --rate 100MB",
+        "nsync verify atlas.open:run1",
+        "nsync verify --continuous --rate 100MB",
     )
 )
 @click.argument("data", type=param_types.DATA_OR_NAME, nargs=-1, metavar="[DID|DOI]...")
 @click.option("--rse", "rses", type=param_types.NAME, multiple=True, help="Verify only this RSE. May be repeated.")
-@click.option("--read", is_flag=True, help="Read all bytes, even if the storage reports a checksum.")
+@click.option(
+    "--read/--no-read",
+    default=True,
+    show_default=True,
+    help="Read all bytes. --no-read only asks the storage for its checksums: it finds lost files, but no bit rot, and"
+    " its copies do not count as verified.",
+)
 @click.option(
     "--rate",
     type=_RATE,
@@ -110,19 +116,20 @@ def verify(
 ) -> None:
     """Verify this instance's copies of all public data, or of the named datasets.
 
-    Suspended data, mirrored data and kept copies are included.
+    It reads each file, and compares its checksums. Suspended data, mirrored data and kept copies
+    are included.
 
     A missing, damaged or unreadable file is declared bad, and Rucio fetches it again. This happens
     only if a local rule locks the file, and another copy has just been read and found intact.
     Otherwise nothing changes in Rucio, and the reason is reported. An outage or a refusal of the
-    storage never counts as damage. Tape is not verified.
+    storage never counts as damage. Tape, and files without a checksum, are not verified.
 
     The results at shared RSEs are signed, and 'nsync copies' shows them everywhere. An interrupted
     verification resumes when you restart it. Commands with the same data, --rse and --read share
     the work.
 
-    Exit codes: 0 all files are intact, 1 failed, 3 files were not verified, 4 files are bad, 5 a
-    storage system is down, 130 interrupted.
+    Exit codes: 0 all files are intact (with --no-read: present), 1 failed, 3 files were left out,
+    4 files are bad, 5 a storage system is down, 130 interrupted.
     """
     if continuous:
         rate = rate or CONTINUOUS_BYTES_PER_S
@@ -290,13 +297,17 @@ def _summary(report: VerifyReport) -> str:
     if not (report.files or report.bad_files or unchecked_files):
         return "there is no copy of public data to verify here"
     counts = {
-        "right": report.right,
+        "present" if report.by_checksum else "right": report.right,
         "bad": max(report.bad_files, report.files - report.right),
         "not verified": unchecked_files,
     }
     outcome = ", ".join(f"{count} {label}" for label, count in counts.items() if count)
-    verified = f"verified {report.files} {'file' if report.files == 1 else 'files'}"
+    files = counted(report.files, "file")
     if not report.files:
-        return f"{verified}: {outcome}"
-    how = "by the storage's checksums and one byte of each (--read reads all)" if report.by_checksum else "by reading"
-    return f"{verified} ({size(report.bytes)}) {how}: {outcome}"
+        return f"verified {files}: {outcome}"
+    if report.by_checksum:
+        return (
+            f"asked the storage about {files} ({size(report.bytes)}): {outcome}. --no-read cannot find damage that"
+            " came after a file was written, so these copies are not verified"
+        )
+    return f"verified {files} ({size(report.bytes)}) by reading: {outcome}"

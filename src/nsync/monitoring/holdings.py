@@ -1,4 +1,4 @@
-"""Reads who holds how many public bytes, how many of them were checked, and how far the mirrors
+"""Reads who holds how many public bytes, how many of them were verified, and how far the mirrors
 here are: for the dashboard. It reads the count of each dataset, so it is apart from the
 overview."""
 
@@ -8,7 +8,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple, Optional
 
-from nsync.core.namespace.checks import BY_READING
 from nsync.instance import config
 from nsync.instance.open import snapshot
 from nsync.preservation.copies import holders
@@ -26,10 +25,8 @@ class StoredBytes:
     total: int = 0
     for_others: int = 0
     """The bytes of datasets that have another home."""
-    checked: int = 0
-    """The bytes of datasets of which it has checked all that it holds."""
-    read: int = 0
-    """Those of them whose last checks have read every byte."""
+    verified: int = 0
+    """The bytes of datasets of which it has read all that it holds."""
     oldest_check_ms: Optional[int] = None
     bad_files: int = 0
 
@@ -40,13 +37,11 @@ class StoredBytes:
         self.bad_files += holder.bad_files
         if dataset.home != holding.organisation:
             self.for_others += holding.bytes
-        if holder.checked_ms is None:
+        if holder.verified_ms is None:
             return
-        self.checked += holding.bytes
-        if all(rse.check.method == BY_READING for rse in holding.rses if rse.check is not None):
-            self.read += holding.bytes
-        if self.oldest_check_ms is None or holder.checked_ms < self.oldest_check_ms:
-            self.oldest_check_ms = holder.checked_ms
+        self.verified += holding.bytes
+        if self.oldest_check_ms is None or holder.verified_ms < self.oldest_check_ms:
+            self.oldest_check_ms = holder.verified_ms
 
 
 class HoldingsReport(NamedTuple):

@@ -283,6 +283,13 @@ def test_of_two_that_let_go_at_once_one_keeps_its_copy(federation, is_suspended)
     assert (reap(cms), reap(belle2)) == (0, 3)
 
 
+def test_a_second_copy_counts_only_if_it_is_read_too(federation):
+    _, cms, belle2 = federation
+    mirrored(federation, cms, belle2)
+    with pytest.raises(ConfigError, match=r"BELLE2_DISK fails.*--second-copies"):
+        mirrors.remove(cms, outside=InProcess(cms, [federation[0], belle2], rotten=["belle2"]))
+
+
 def test_files_that_arrive_while_the_other_copies_are_read_are_guarded_too(federation, monkeypatch):
     monkeypatch.setattr(guard, "FRESH_S_MAX", 0)
     atlas, cms, belle2 = federation

@@ -79,17 +79,17 @@ def test_a_result_is_signed_when_it_changes_or_after_a_month_and_retracted_when_
     atlas.publish("d", 2)
     exchange(atlas, cms)
     atlas.shelf.has_checksums = True
-    assert atlas.verify().by_checksum
+    assert atlas.verify(by_reading=False).by_checksum
     assert read_files(atlas) == []
     first = atlas.signed("d")
     assert (first.method, first.files, first.bytes) == ("checksum", 2, 2 * len(content("d.f00")))
     atlas.instance.now_ms += signed_results.AGAIN_MS - DAY_MS
-    assert atlas.verify().right == 2
+    assert atlas.verify(by_reading=False).right == 2
     assert atlas.signed("d") == first
     atlas.instance.now_ms += DAY_MS
-    assert atlas.verify().right == 2
+    assert atlas.verify(by_reading=False).right == 2
     assert atlas.signed("d").checked_ms > first.checked_ms
-    assert not atlas.verify(by_reading=True).by_checksum
+    assert not atlas.verify().by_checksum
     assert atlas.signed("d").method == "read"
 
     for is_shared in (None, True):

@@ -35,7 +35,7 @@ def test_an_unreadable_file_is_named_signed_not_counted_and_repaired_in_time(pai
     first, second, *_ = mirrored(atlas, cms)
     atlas.shelf.has_checksums = True
     atlas.shelf.statuses[first] = 500
-    assert found(atlas.verify()) == [(first, "unreadable", False)]
+    assert found(atlas.verify(by_reading=False)) == [(first, "unreadable", False)]
     assert cms.shelf.asked == []
     exchange(atlas, cms)
     signed = cms.signed("d")

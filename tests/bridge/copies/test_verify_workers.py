@@ -86,5 +86,5 @@ def test_a_check_that_a_released_version_began_goes_on_and_is_not_called_opened(
     released = [atlas.instance.now_ms, Did("atlas", "d.f09"), False, 10, 250, 0, True, []]
     atlas.instance.edit("UPDATE nsync_verified SET by_run = NULL, latest = :latest", latest=json.dumps(released))
     atlas.shelf.asked.clear()
-    assert (one_round(atlas).files, reads(atlas)) == (FILES, ["d.f10", "d.f11"])
+    assert (one_round(atlas, by_reading=False).files, reads(atlas)) == (FILES, ["d.f10", "d.f11"])
     assert not atlas.signed("d").is_opened

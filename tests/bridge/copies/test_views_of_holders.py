@@ -49,7 +49,7 @@ def listed(at, *typed, runs=True, **wanted):
         found = CopyList(tx, settings_of(at), CopyFilter(typed, **wanted), wall_ms())
         texts, totals = (
             CopyLines(found.settings, DAY_LATER_MS, found.staleness.of_all),
-            CopyTotals(found.settings, found.may_lack()),
+            CopyTotals(found.settings, found.may_lack(), wanted.get("fewer_than")),
         )
         lines = []
         for one in found.datasets():
@@ -90,11 +90,11 @@ def test_each_holder_is_listed_with_what_it_lacks(three):
             "DISK: 1 not being repaired; 'nsync verify' at the holder says why",
             "atlas.open:empty no files",
             "atlas.open:part 1 copy 3 files, 30 B",
-            "atlas all files disk never verified DISK",
+            "atlas all files disk not verified DISK",
             "cms 2 of 3 files disk verified 3 days ago, all bytes read DISK",
             "atlas.open:whole 2 copies 3 files, 30 B",
             "atlas all files disk verified 3 days ago, all bytes read DISK",
-            "cms all files tape never verified TAPE",
+            "cms all files tape cannot be verified TAPE",
             "4 public datasets",
             *(f"{name} 1 ###### 30 B" for name in ("no copy", "1 copy", "2 copies")),
             "no files 1 ######",
@@ -118,10 +118,10 @@ def test_the_columns_of_a_large_dataset_are_aligned(three):
 
 
 def test_a_container_is_held_by_who_holds_each_dataset_whatever_is_listed(three):
-    assert listed(three[0], f"{SCOPE}:release", fewer_than=1)[0] == [
+    assert listed(three[0], f"{SCOPE}:release", scope="cms")[0] == [
         "all of the container atlas.open:release 1 copy 2 datasets, 60 B",
-        "atlas all datasets disk never verified",
-        "cms 1 of 2 datasets disk+tape never verified",
+        "atlas all datasets disk not verified",
+        "cms 1 of 2 datasets disk+tape cannot be verified",
         "no public dataset is listed",
     ]
 
@@ -149,21 +149,24 @@ def test_data_are_named_in_each_way(three):
 
 def test_filters_select_datasets(three):
     atlas, cms, _ = three
-    assert names(atlas, own=True, fewer_than=2) == ["damaged", "part"]
+    assert names(atlas, own=True, fewer_than=2) == ["damaged", "part", "whole"]
+    assert names(atlas, own=True, fewer_than=1) == ["damaged", "part"]  # atlas has not verified its copy of "part"
+    assert any(line.startswith("1 listed only since copies on tape") for line in listed(atlas, fewer_than=2)[0])
     assert names(atlas, holder="cms", scope=SCOPE) == ["part", "whole"]
     assert names(cms, own=True) == names(cms, home="belle2") == names(cms, scope="cms") == []
 
 
-@pytest.mark.parametrize(("leaving", "expected"), [("atlas", ["damaged", "part"]), ("cms", [])])
+@pytest.mark.parametrize(("leaving", "expected"), [("atlas", ["damaged", "part", "whole"]), ("cms", ["part"])])
 def test_a_departure_names_the_succession_and_what_has_no_other_copy(three, leaving, expected):
     atlas, dialogue = three[0], Mock()
     play_node(atlas, runs=False)
     with atlas.bridge.database.reading() as tx:
         counts = CopyList(tx, settings_of(atlas), CopyFilter(), wall_ms())
-        stranded.warn_of(counts, tx.charter.organisation(leaving), [leaving], dialogue)
+        assert not stranded.warn_of(counts, tx.charter.organisation(leaving), [leaving], dialogue)
     said = [call.args[0] for call in dialogue.method_calls]
     assert f"nsync charter roots {leaving} --root KEY" in said[0]
     assert re.findall(rf"  {SCOPE}:(\w+)", "".join(said)) == expected
+    assert ("TAPE" in said[1], "IS VERIFIED" in said[1]) == (leaving == "atlas", leaving == "cms")
     assert said[-1].startswith("cannot tell")
     assert "the node is not running" in said[-1]
 
@@ -173,7 +176,7 @@ def test_a_departure_names_the_succession_and_what_has_no_other_copy(three, leav
         stranded.warn_of(counts, tx.charter.organisation(leaving), [leaving], dialogue, storage_gone=True)
     said = str(dialogue.method_calls)
     assert "still answers" not in said
-    assert ("tombstone" in said) == ("NO OTHER COPY" in said)
+    assert ("tombstone" in said) == ("NO OTHER COPY is known" in said)
 
 
 def test_status_and_the_metrics_name_own_datasets_with_too_few_copies(three, monkeypatch):

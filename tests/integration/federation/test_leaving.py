@@ -50,7 +50,8 @@ def test_two_of_three_leave_and_switch_off_before_the_third_approves(member):  #
 
     said = dune.says("leave", "--yes")
     assert said.index("nsync charter roots dune") < said.index("NO OTHER COPY") < said.index("dune.open:d1")
-    assert "You may switch off" in said
+    assert "You may switch off the node" in said
+    assert "KEEP THE STORAGE" in said
     dune.stop()
     wait_until(lambda: "dune wants to leave" in cta.says("approve"), cta.said)
     wait_until_idle(ska, cta)

@@ -144,7 +144,7 @@ def test_a_keyboard_is_enough_to_find_and_cite_a_record(page: Page) -> None:
     expect(page.locator(".holder-count")).to_have_text("2 organisations hold all files.")
     expect(page.locator(".copies li")).to_have_text(
         [
-            "atlas all files, on tape assumed to be protected from deletion never verified",
+            "atlas all files, on tape assumed to be protected from deletion not verified",
             "cms all files, on disk verified on 2023-11-14, all bytes read",
         ]
     )

@@ -426,7 +426,7 @@ class History:
         return f"{at.name} in {scope}: {'revoked' if (scope, at) in self.revoked else 'granted again'}"
 
     def verify(self) -> str:
-        at, options = self.rng.choice(self.world.instances), self.rng.choice([(), ("--read",)])
+        at, options = self.rng.choice(self.world.instances), self.rng.choice([("--no-read",), ()])
         return f"at {at.name} {options}: {self._verify(at, *options)}"
 
     def _verify(self, at: RucioInstance, *options: str) -> list[tuple[str, str, bool]]:

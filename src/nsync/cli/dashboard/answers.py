@@ -67,7 +67,6 @@ def holdings(_: Mapping[str, str]) -> dict[str, Any]:
                 "holds",
                 "for others",
                 "verified",
-                "read in full",
                 "oldest verification",
                 "bad files",
             ),
@@ -126,8 +125,7 @@ def _holder_row(name: str, stored: StoredBytes) -> list[Any]:
         name,
         size(stored.total),
         size(stored.for_others),
-        _share(stored.checked, stored.total),
-        _share(stored.read, stored.total),
+        _share(stored.verified, stored.total),
         ("none yet", "waits") if stored.oldest_check_ms is None else texts.ago(stored.oldest_check_ms, wall_ms()),
         (str(stored.bad_files), "bad") if stored.bad_files else ("none known", "unknown"),
     ]

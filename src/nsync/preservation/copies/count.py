@@ -69,6 +69,8 @@ class Counting:
 
         datasets_of = {did: placement.datasets for did, (placement, _) in files.items()}
         checks = self._checks(placements, datasets_of)
+        for did in files:
+            checks[did] = {rse: self._about_file(did, rse, check) for rse, check in checks[did].items()}
         # A PUBLIC file goes by its own hold state, and not by those of its datasets: only a change
         # of its own makes its stored count due.
         public_files = tables.of(self._sums.tx.connection, files) if files else {}
@@ -150,6 +152,20 @@ class Counting:
                 # The whole result breaks a tie, so that the order of the set does not matter.
                 newest[did][rse] = max(so_far, result, key=lambda check: (check.checked_ms, check))
         return newest
+
+    def _about_file(self, file: Did, rse: Rse, check: SignedCheck) -> SignedCheck:
+        """Returns what a result says of one file. That of a dataset names only the bad files, so it
+        counts this one as checked only if it has counted all that the RSE has of the dataset."""
+        dataset = Did(check.scope, check.name)
+        if dataset == file:
+            return check
+        available = 0
+        for placement, amount in files_in(self._sums.of({dataset: fields.DATASET}).get(dataset, ())):
+            is_there = any(counted.rse == rse for counted in self.definition.readable_among(placement.available_at()))
+            if is_there and placement.visibility == SHOWN:
+                available += amount.files
+        declared = check.bad_files - check.undeclared
+        return check if check.files - declared >= available else check._replace(files=check.bad_files)
 
     def _rses_with_replicas(self, placements: Iterable[Placement]) -> set[CountedRse]:
         """Returns the readable RSEs with a replica, available or bad, that is not in an archive."""
@@ -390,15 +406,10 @@ def _holding(
 def _all_checked_since_ms(
     groups: Sequence[FileGroup], by_rse: Mapping[CountedRse, RseHolding], files: int
 ) -> Optional[int]:
-    """Returns the latest time since which each of an organisation's `files` was verified at one of
+    """Returns the latest time since which each of an organisation's `files` was checked at one of
     its RSEs; None if some never were."""
-    checked_ms_at = {}
-    for rse, holding in by_rse.items():
-        # If more files count than the check found intact, some have arrived or were repaired since.
-        check = holding.check
-        if check is not None and check.files - check.bad_files >= holding.files:
-            checked_ms_at[rse] = check.checked_ms
-    # Go back in time until the RSEs that were verified since then have all files between them.
+    checked_ms_at = {rse: holding.checked_ms for rse, holding in by_rse.items() if holding.checked_ms is not None}
+    # Go back in time until the RSEs that were checked since then have all files between them.
     for since_ms in sorted(checked_ms_at.values(), reverse=True):
         recent = {rse for rse, checked_ms in checked_ms_at.items() if checked_ms >= since_ms}
         if _counted_at(groups, recent).files == files:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timezone
 from typing import Any, NamedTuple, Optional
 
@@ -11,8 +11,8 @@ from nsync.core.namespace.checks import SignedCheck
 from nsync.preservation.copies.reasons import rank
 from nsync.preservation.copies.tables import MIXED, Holding, PublicDataset, RseHolding
 
-METHODS = {"listed": "stored checksums only", "opened": "files opened", "read": "all bytes read"}
-"""The methods of verification with their descriptions, the weakest first."""
+METHODS = ("listed", "opened", "read")
+"""The methods of a check, the weakest first. Only the last one verifies."""
 
 
 class CopyHolder(NamedTuple):
@@ -36,6 +36,8 @@ class CopyHolder(NamedTuple):
     """Whether replicas count although it has not said that they are held."""
     method: Optional[str] = None
     """The weakest of METHODS among its checks."""
+    verified_ms: Optional[int] = None
+    """Since when all bytes of its files have been read; None if some never were."""
 
     def as_json(self) -> dict[str, Any]:
         """Returns the fields that anybody may see, as JSON."""
@@ -46,6 +48,7 @@ class CopyHolder(NamedTuple):
             "files": self.files,
             "medium": self.medium if self.files else None,
             "checked": iso_time(self.checked_ms),
+            "verified": iso_time(self.verified_ms),
             "bad_files": self.bad_files,
             "method": None if self.checked_ms is None else self.method,
             "not_counted": self.reason or None,
@@ -104,18 +107,19 @@ def holder_of(holding: Holding, dataset_files: int) -> CopyHolder:
         reason=reason,
         is_assumed=any(rse.is_assumed for rse in holding.rses),
         method=_weakest(method_of(rse.check) for rse in holding.rses if rse.check and rse.files),
+        verified_ms=holding.verified_ms,
     )
 
 
 def method_of(check: SignedCheck) -> str:
-    """Returns the key of METHODS for a check."""
+    """Returns the one of METHODS for a check."""
     if check.method == checks.BY_READING:
         return "read"
     return "opened" if check.is_opened else "listed"
 
 
 def _weakest(methods: Iterable[Optional[str]]) -> Optional[str]:
-    return min(filter(None, methods), key=list(METHODS).index, default=None)
+    return min(filter(None, methods), key=METHODS.index, default=None)
 
 
 def bad_files(rse: RseHolding, dataset_files: int) -> int:
@@ -142,8 +146,6 @@ def _added(first: CopyHolder, second: CopyHolder) -> CopyHolder:
     # A part without files says nothing about the medium or the time of verification.
     with_files = [holder for holder in (first, second) if holder.files] or [first]
     media = {holder.medium for holder in with_files}
-    times_ms = [holder.checked_ms for holder in with_files if holder.checked_ms is not None]
-    is_all_checked = len(times_ms) == len(with_files)
     return first._replace(
         datasets=first.datasets + second.datasets,
         files=first.files + second.files,
@@ -153,5 +155,11 @@ def _added(first: CopyHolder, second: CopyHolder) -> CopyHolder:
         is_assumed=first.is_assumed or second.is_assumed,
         method=_weakest([first.method, second.method]),
         medium=media.pop() if len(media) == 1 else MIXED,
-        checked_ms=min(times_ms) if is_all_checked else None,
+        checked_ms=_oldest([holder.checked_ms for holder in with_files]),
+        verified_ms=_oldest([holder.verified_ms for holder in with_files]),
     )
+
+
+def _oldest(times_ms: Sequence[Optional[int]]) -> Optional[int]:
+    """Returns the earliest time; None if one of them is None, which stands for never."""
+    return None if None in times_ms else min(ms for ms in times_ms if ms is not None)

@@ -34,7 +34,7 @@ class CopyFilter(NamedTuple):
     own: bool = False
     """Selects those whose home is this organisation."""
     fewer_than: Optional[int] = None
-    """Selects those with fewer copies, and those that may have fewer as they are not settled."""
+    """Selects those with fewer verified copies, and those whose count is not settled."""
     holder: Optional[str] = None
     """Selects those of which this organisation has any replica."""
 
@@ -132,7 +132,7 @@ class CopyList:
             return False
         if fewer_than is None or may_have_fewer:
             return True
-        return dataset.files > 0 and dataset.copies < fewer_than
+        return dataset.files > 0 and dataset.verified_copies < fewer_than
 
 
 @contextmanager

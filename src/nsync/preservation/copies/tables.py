@@ -56,6 +56,21 @@ class RseHolding(NamedTuple):
     is_assumed: bool = False
     """Whether files count although their holder has not said that they are held."""
 
+    @property
+    def checked_ms(self) -> Optional[int]:
+        """Returns the time of its check, unless files have arrived or were replaced since."""
+        check = self.check
+        if check is None or check.files - check.bad_files < self.files:
+            return None
+        if check.files == self.files and check.bytes != self.bytes:
+            return None
+        return check.checked_ms
+
+    @property
+    def verified_ms(self) -> Optional[int]:
+        """Returns when all bytes of its files were read and found intact; None if they were not."""
+        return self.checked_ms if self.check is not None and self.check.method == checks.BY_READING else None
+
 
 class Holding(NamedTuple):
     """Says what one organisation has of a dataset."""
@@ -69,6 +84,16 @@ class Holding(NamedTuple):
     checked_ms: Optional[int]
     """Since when each of its files has been checked; None if some never were."""
     rses: tuple[RseHolding, ...]
+
+    @property
+    def verified_ms(self) -> Optional[int]:
+        """Returns since when all bytes of its files were read, at one RSE or at all together; None
+        if some were not."""
+        with_files = [rse for rse in self.rses if rse.files]
+        times_ms = [rse.verified_ms for rse in with_files if rse.files == self.files]
+        if with_files and all(rse.verified_ms is not None for rse in with_files if rse.checked_ms is not None):
+            times_ms.append(self.checked_ms)
+        return max((ms for ms in times_ms if ms is not None), default=None)
 
 
 class DamageReport(NamedTuple):
@@ -99,6 +124,16 @@ class PublicDataset(NamedTuple):
     """0 if it was never counted."""
     spoilt: int = 0
     """Of how many files every replica was found bad."""
+
+    @property
+    def verified_copies(self) -> int:
+        """Returns how many organisations have read all of it, and found it intact."""
+        return len([holding for holding in self.holdings if holding.is_whole and holding.verified_ms is not None])
+
+    @property
+    def tape_copies(self) -> int:
+        """Returns how many further copies cannot be verified, since files are only on tape."""
+        return len([holding for holding in self.holdings if holding.is_whole and holding.medium != DISK])
 
 
 class CopyCount(NamedTuple):

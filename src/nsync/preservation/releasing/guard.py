@@ -7,7 +7,7 @@ two that release their copies at the same moment, at least one knows of the othe
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import partial
 from typing import NamedTuple, Optional
 
@@ -24,6 +24,7 @@ from nsync.preservation.releasing.outside import Outside
 from nsync.preservation.releasing.remaining import CopyLoss, RemainingCopies
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.tables import bystanders
+from nsync.rucio_access.tables.replica_marks import MarkedReplica
 from nsync.rucio_bridge.keeping import LockChoice
 from nsync.rucio_bridge.sums import Sums
 from nsync.store import schema
@@ -94,7 +95,7 @@ class CopyGuard:
         return remaining.loss
 
     def _look_again(self, first_look: RemainingCopies, announced_ms: int, choices: Choices) -> RemainingCopies:
-        """Exchanges logs with the other holders, and then reads another copy of each file. Only
+        """Exchanges logs with the other holders, and then reads other copies of each file. Only
         the copies of holders that took part in the exchange count."""
         heard: set[str] = set()
         if first_look.loss.files:  # otherwise all files stay at another RSE here
@@ -105,16 +106,22 @@ class CopyGuard:
             self.marks.renew()
             heard = self._outside.exchange(first_look.instances, announced_ms)
         amount = f"{counted(first_look.files_seen, 'file')}, {size(first_look.bytes_seen)}"
-        self._dialogue.note(f"reading another copy of {amount}")
+        self._dialogue.note(f"reading the other copies of {amount}")
         began_s = time.monotonic()
         remaining = self._look(must_read=True, heard=heard)
         if time.monotonic() - began_s < FRESH_S_MAX:
             return remaining  # a file that has arrived so recently was just read by its transfer
         if self.marks.add(choices()):
             self.marks.announce()
-        return self._look(heard=heard)
+        # The storage of a copy that was read as damaged may still give the right checksum.
+        return self._look(heard=heard, failed=remaining.failed)
 
-    def _look(self, must_read: bool = False, heard: Optional[Collection[str]] = None) -> RemainingCopies:
+    def _look(
+        self,
+        must_read: bool = False,
+        heard: Optional[Collection[str]] = None,
+        failed: Optional[Mapping[MarkedReplica, str]] = None,
+    ) -> RemainingCopies:
         """Asks the storages for other copies of all marked replicas. See `RemainingCopies` for the
         arguments."""
         reported_s = time.monotonic()
@@ -127,7 +134,7 @@ class CopyGuard:
                 self._dialogue.note(f"asking the other storages: {counted(remaining.files_seen, 'file')} done")
 
         with self._outside.storages(tick) as ask:
-            remaining = RemainingCopies(self._database, ask, must_read, heard)
+            remaining = RemainingCopies(self._database, ask, must_read, heard, failed or {})
             for page in self.marks.pages():
                 remaining.look_at(page)
         if remaining.bystanders:

@@ -7,7 +7,7 @@ storage has just confirmed it.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Optional
 
@@ -77,14 +77,21 @@ class RemainingCopies:
     """Looks once at all replicas of a command, page by page."""
 
     def __init__(
-        self, database: RucioDatabase, ask: AskStorage, must_read: bool, heard: Optional[Collection[str]]
+        self,
+        database: RucioDatabase,
+        ask: AskStorage,
+        must_read: bool,
+        heard: Optional[Collection[str]],
+        failed: Mapping[MarkedReplica, str],
     ) -> None:
-        """With `must_read`, all bytes of one other copy of each file are read. If `heard` is given,
-        only the copies of these instances count."""
+        """With `must_read`, a copy counts only if all its bytes are read. If `heard` is given, only
+        the copies of these instances count. Those that have `failed` before do not."""
         self._database = database
         self._ask = ask
         self._must_read = must_read
         self._heard = heard
+        self.failed = dict(failed)
+        """The other replicas that their storage has not confirmed, each with the fault."""
         self.loss = CopyLoss()
         self.files_seen = self.bytes_seen = 0
         self.datasets: set[Did] = set()
@@ -112,30 +119,20 @@ class RemainingCopies:
 
     def _ask_one_more_each(self, searches: Sequence[_Search]) -> bool:
         """Asks for one more replica of each file that needs it. Returns False if none does."""
-        for_first_copy = []
-        for_further_copy = []
+        questions = []
         for search in searches:
-            if (other := search.next_to_ask()) is None:
-                continue
-            if search.holders:
-                for_further_copy.append((search, other))
-            else:
-                for_first_copy.append((search, other))
-        if not for_first_copy and not for_further_copy:
-            return False
-        self._ask_about(for_first_copy, self._must_read)
-        self._ask_about(for_further_copy, must_read=False)  # R7.18 demands that one copy is read
-        return True
-
-    def _ask_about(self, questions: Sequence[tuple[_Search, AddressedCopy]], must_read: bool) -> None:
-        faults = self._ask([other for _, other in questions], must_read)
+            if (other := search.next_to_ask()) is not None:
+                questions.append((search, other))
+        faults = self._ask([other for _, other in questions], self._must_read)
         for (search, other), fault in zip(questions, faults):
             if fault:
                 search.faults.append(fault)
+                self.failed[MarkedReplica(other.copy.did, other.rse.id)] = fault
             elif other.rse.fact.instance == self._database.me.name:
                 search.stays_here = True
             else:
                 search.holders.add(organisation_of(other.rse.fact.instance))
+        return bool(questions)
 
     def _add(self, search: _Search) -> None:
         """Adds a finished search to `loss`. The example is the first last copy, or else the first
@@ -203,6 +200,7 @@ class RemainingCopies:
                 why = _why_not_here(other, protected)
             else:
                 why = self._why_not_at(other, judged)
+            why = why or self.failed.get(MarkedReplica(other.copy.did, other.rse.id), "")
             if not why and not seen_addresses.isdisjoint(addresses):
                 why = REASONS[SAME_ADDRESS]
             if why:

@@ -14,6 +14,7 @@ from sqlalchemy import ColumnElement, Connection, Row, delete, exists, func, ins
 
 from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import tables as copies
+from nsync.preservation.verify.request import UNCHECKABLE
 from nsync.store import schema
 from nsync.store.sql.bound_rows import among_dids
 
@@ -179,6 +180,8 @@ def save(
         values["is_changed"] = True
         if not check.left_out:
             values["whole"] = latest
+        elif any(left_out.cause == UNCHECKABLE for left_out in check.left_out):
+            values["whole"] = None  # unlike an outage, this lasts, and the earlier check may not have seen the file
     _write(connection, stored.did, stored.rse_id, values)
 
 

@@ -22,7 +22,8 @@ class VerifyRequest(NamedTuple):
     names: tuple[str, ...] = ()
     """DIDs and DOIs as they were typed; none for all public data."""
     rses: tuple[str, ...] = ()
-    by_reading: bool = False
+    by_reading: bool = True
+    """Whether all bytes are read. Otherwise the storage's checksum is believed."""
     bytes_per_s: Optional[int] = None
     threads: int = 4
     bad_share: float = 0.1
@@ -57,8 +58,8 @@ class VerifyRequest(NamedTuple):
         """Returns the arguments of that command, without default values. It never has `--yes`."""
         default = VerifyRequest()
         arguments = [*self.names, *(f"--rse={rse}" for rse in self.rses)]
-        if self.by_reading:
-            arguments.append("--read")
+        if not self.by_reading:
+            arguments.append("--no-read")
         if self.bytes_per_s is not None:
             arguments.append(f"--rate={self.bytes_per_s}B")
         if self.threads != default.threads:

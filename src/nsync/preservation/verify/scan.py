@@ -247,7 +247,7 @@ class Scan:
         if self._watcher.offer(question):
             self._repairer.consents.add(rse.id)
             return
-        options = "--read --yes" if self._request.by_reading else "--yes"
+        options = "--yes" if self._request.by_reading else "--no-read --yes"
         self._stops[rse.id] = (
             f"{text}, such as {window.bad[0]}, which is more than {100 * self._request.bad_share:g} %, so they are not"
             f" declared bad. If the storage is healthy and they are really lost, run 'nsync verify --rse {rse.name}"

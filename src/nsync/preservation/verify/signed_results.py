@@ -154,6 +154,7 @@ def _result(tx: RucioTransaction, row: Verified, database_now_ms: Optional[int])
     checked_ms = check.began_ms
     if database_now_ms is not None:  # as for stamps, the earlier clock counts (R3.7)
         checked_ms = min(checked_ms, database_now_ms)
+    has_read_all = check.is_done and not (check.left_out or check.by_checksum)
     named = tuple(
         BadFile(copy.did.scope, copy.did.name, copy.finding, copy.state == bad_copies.DECLARED, copy.also_bad)
         for copy in bad.first
@@ -162,7 +163,7 @@ def _result(tx: RucioTransaction, row: Verified, database_now_ms: Optional[int])
         row.did.scope,
         row.did.name,
         checked_ms,
-        method=checks.BY_CHECKSUM if check.by_checksum else checks.BY_READING,
+        method=checks.BY_READING if has_read_all else checks.BY_CHECKSUM,
         files=max(check.files, bad.files),
         bytes=check.bytes,
         bad_files=bad.files,

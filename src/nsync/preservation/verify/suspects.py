@@ -7,7 +7,6 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import groupby
 from typing import Optional
 
-from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.verify import bad_copies, local_copies, progress, signed_results
@@ -74,20 +73,13 @@ def _brought_up_to_date(tx: RucioTransaction, stored: Sequence[BadCopy]) -> list
 
 def pages_of_known(database: RucioDatabase, rse: LocalRse, bad: Sequence[BadCopy], before_ms: int) -> Iterator[Page]:
     """Yields the known bad replicas that must be verified again: the declared ones that Rucio has
-    fetched, and those that have waited for a decision since before `before_ms`.
-
-    Missing files are not read in full, since many of them come back after an outage.
-    """
-    were_missing = []
-    to_read = []
+    fetched, and those that have waited for a decision since before `before_ms`."""
+    due = []
     for copy in bad:
-        is_due = copy.state in (FOUND, POSTPONED) and copy.checked_ms < before_ms
-        if is_due and copy.finding == checks.MISSING:
-            were_missing.append(copy.did)
-        elif is_due or copy.state == DECLARED:
-            to_read.append(copy.did)
-    yield from _pages(database, rse, to_read, must_read=True)
-    yield from _pages(database, rse, were_missing, must_read=False)
+        has_waited = copy.state in (FOUND, POSTPONED) and copy.checked_ms < before_ms
+        if has_waited or copy.state == DECLARED:
+            due.append(copy.did)
+    return _pages(database, rse, due)
 
 
 def to_repair_again(bad: Sequence[BadCopy], before_ms: int) -> list[Did]:
@@ -111,7 +103,7 @@ def pages_of_reports(database: RucioDatabase, scope: VerifyScope, reports: Colle
         if local_copies.never_asked(rse) is None:
             reported = {Did(report.damage.scope, report.damage.name) for report in its_reports}
             files = _reopen(database, dataset, rse_id, reported)
-            yield from _pages(database, rse, sorted(files), must_read=True)
+            yield from _pages(database, rse, sorted(files))
 
 
 @retried
@@ -123,10 +115,11 @@ def _reopen(database: RucioDatabase, dataset: Did, rse_id: str, files: set[Did])
         return [file for file, datasets in bad_copies.datasets_of(tx, files).items() if dataset in datasets]
 
 
-def _pages(database: RucioDatabase, rse: LocalRse, files: Sequence[Did], must_read: bool) -> Iterator[Page]:
-    """Yields those of these files that are AVAILABLE at an RSE, in pages without a claim."""
+def _pages(database: RucioDatabase, rse: LocalRse, files: Sequence[Did]) -> Iterator[Page]:
+    """Yields those of these files that are AVAILABLE at an RSE, in pages without a claim. They are
+    always read, since the signed result of an earlier reading then counts them as intact."""
     for some in chunks(files, PAGE_FILES):
         with database.reading() as tx:
             in_use = local_copies.in_use_at(tx.session, rse.id, some)
         if in_use:
-            yield Page(rse, in_use, must_read=must_read)
+            yield Page(rse, in_use, must_read=True)

@@ -185,7 +185,8 @@ class Verification:
     @retried
     def _begin(self) -> None:
         """Checks the request, and stores the verification. A single one resumes or joins a stored
-        one with the same key, by taking over the time at which that began."""
+        one with the same key, by taking over the time at which that began. One that reads replaces
+        the same one that does not."""
         with self._database.reading() as tx:
             if not self._database.is_known(tx):
                 raise ConfigError(f"nothing is verified: {self._database.unknown_schema}")
@@ -197,6 +198,8 @@ class Verification:
             resumed = None if self._request.restart or self._request.is_continuous else stored.get(self._request.key)
             if resumed is not None:
                 self._began_ms = resumed.began_ms
+            if self._request.by_reading:
+                progress.end_verifications(tx.connection, [self._request._replace(by_reading=False).key])
             self._note_alive(tx)
         if resumed is not None:
             since = time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(resumed.began_ms // 1000))

@@ -13,7 +13,6 @@ import jinja2
 from markupsafe import Markup
 
 from nsync import wording
-from nsync.preservation.copies.holders import METHODS
 from nsync.preservation.copies.reasons import REASONS
 from nsync.records import doi, formulas
 from nsync.web.public.addresses import page_link
@@ -52,7 +51,7 @@ _TEMPLATES = jinja2.Environment(
     auto_reload=False,
 )
 _TEMPLATES.filters.update(size=wording.size, number=grouped, counted=_counted, doi_url=doi.url, pieces=formulas.split)
-_TEMPLATES.globals.update(reasons=REASONS, methods=METHODS)
+_TEMPLATES.globals.update(reasons=REASONS)
 _TEMPLATES.globals.update(search_link=search_link, page_link=page_link, style=Markup(_STYLE))  # noqa: S704 - our file
 
 
