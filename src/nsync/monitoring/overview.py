@@ -13,7 +13,7 @@ from sqlalchemy import select
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import Did, Key, ends_of, fact_of
 from nsync.curation import conflicts, did_list
-from nsync.curation.conflicts import home_instances, subject_of
+from nsync.curation.conflicts import subject_of
 from nsync.instance import config
 from nsync.instance.open import snapshot
 from nsync.instance.state import InstanceSummary, Problem
@@ -27,6 +27,7 @@ from nsync.preservation.copies import report as copy_list
 from nsync.preservation.copies.report import CopyOverview
 from nsync.preservation.copies.staleness import Staleness
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_bridge.completeness import ADVICE, Actor, home_of
 from nsync.rucio_bridge.waiting import parked
 from nsync.store import comparisons, schema, withheld
 from nsync.store.comparisons import Verdict
@@ -69,21 +70,6 @@ def report() -> Overview:
 
 READ_MAX = 500
 """Limits the rows that are read of each kind of problem. The page polls every few seconds."""
-
-CAUSES = {
-    comparisons.WITHHELD: ("its home withholds a part", True),
-    comparisons.CONFLICT: ("a merge rule overruled a part", True),
-    comparisons.LOST: ("files were lost at its home", True),
-    comparisons.DIFFERS: ("it differs from what its home holds", True),
-    comparisons.UNREADABLE: ("a file has no readable replica", True),
-    comparisons.PARKED: ("a part is parked", False),
-    comparisons.REMOVED: ("rows were removed from Rucio", False),
-    comparisons.EDITED: ("rows were edited in Rucio", False),
-    comparisons.TAKEN: ("a local DID has its record id", False),
-    comparisons.NO_JSON: ("the database cannot store its JSON", False),
-}
-"""The text for each cause of an incomplete collection, and whether its home must act. Otherwise the
-instance must act at which it is incomplete."""
 
 _PARKED = schema.parked.c
 
@@ -250,38 +236,41 @@ class _Grouping:
         batches = did_list.parked_batches(self.tx.connection, [did for did, _ in verdicts])
         for did, verdict in verdicts:
             self.covered.add("incomplete")
-            self._incomplete(did, self.me, verdict, batches[did].name if did in batches else "")
+            is_for_home = ADVICE[verdict.cause].actor is Actor.HOME
+            who = verdict.who or (home_of(self.tx, did) if is_for_home else self.me)
+            cause = self._cause_of(did, verdict, batches[did].name if did in batches else "")
+            case = self._add_effect(did, self.me, verdict, who, cause)
+            if is_for_home:  # the reports of the peers name only the DID and the cause
+                self.causes.setdefault((verdict.cause, str(did)), case)
         self._leave_out(self.counts["incomplete"] - len(verdicts), "incomplete here", CHECKS["incomplete"].fix)
 
     def _incomplete_at_peers(self) -> None:
+        """Adds what the peers report. A peer does not say which part is at fault, so what is not
+        found here too is left to that peer."""
         for peer in self.here.peers if self.counts["incomplete-at-peer"] else ():
             if peer.failing_s is None and peer.compared is not None and peer.compared.examples:
                 self.covered.add("incomplete-at-peer")
                 for text, cause in peer.compared.examples:
                     scope, _, name = text.partition(":")
-                    self._incomplete(Did(scope, name), peer.name, Verdict(comparisons.INCOMPLETE, cause))
+                    is_for_home = cause in ADVICE and ADVICE[cause].actor is Actor.HOME
+                    known = self.causes.get((cause, text)) if is_for_home else None
+                    verdict = Verdict(comparisons.INCOMPLETE, cause, fix=f"'nsync status' at {peer.name} shows why")
+                    self._add_effect(Did(scope, name), peer.name, verdict, peer.name, known)
                 more = peer.compared.incomplete - len(peer.compared.examples)
                 self._leave_out(more, f"incomplete at {peer.name}", "nsync status there")
 
-    def _incomplete(self, did: Did, instance: str, verdict: Verdict, batch: str = "") -> None:
-        """Adds the effect to the case that causes it, or to one of this DID on which the same
-        instance must act. If there is none, it becomes a case."""
-        title, is_for_home = CAUSES.get(verdict.cause, (verdict.cause, False))
-        home = home_instances(self.tx.charter, did.scope) if is_for_home and not verdict.is_local else []
-        who = tuple(home or [instance])
-        case = None
-        if home or instance == self.me:  # a cause that lies at a peer is not among the cases here
-            case = self._cause_of(did, verdict, batch)
-        if case is None:
-            case = next((self.tasks[name, str(did)] for name in who if (name, str(did)) in self.tasks), None)
+    def _add_effect(self, did: Did, instance: str, verdict: Verdict, who: str, cause: Optional[Case]) -> Case:
+        """Notes that `did` is incomplete at `instance`: under its cause, or under a case of this
+        DID on which `who` must act too. If there is neither, it becomes a case."""
+        case = cause or self.tasks.get((who, str(did)))
         if case is None:
             lines = [("reason", verdict.text)] if verdict.text else []
-            lines.append(("to do", verdict.fix or f"'nsync status' at {instance} shows why"))
-            case = _case(did, lines)
-            self._add(ProblemKind("incomplete", who, f"Incomplete: {title}"), case, str(did))
-        if home:  # the reports of the peers name only the DID and the cause
-            self.causes.setdefault((verdict.cause, str(did)), case)
+            case = _case(did, [*lines, ("to do", verdict.fix)])
+            # A peer with a later release may know other causes.
+            heading = ADVICE[verdict.cause].heading if verdict.cause in ADVICE else verdict.cause
+            self._add(ProblemKind("incomplete", (who,) if who else (), f"Incomplete: {heading}"), case, str(did))
         case.incomplete.setdefault(str(did), []).append(instance)
+        return case
 
     def _cause_of(self, did: Did, verdict: Verdict, batch: str) -> Optional[Case]:
         """Returns the case with the cause of a verdict, if one of its marks is known."""

@@ -67,7 +67,8 @@ def record(
     published = [] if is_gathering else publisher.publish(tx, now_ms)
     ops = list(further_ops)
     before = comparisons.last_causes(tx.connection, [compared.did for compared in results])
-    saved = COMPARISONS.save(tx.connection, {compared.row: compared.result.verdict for compared in results}, now_ms)
+    rows = {row: verdict and verdict.as_row() for _, row, (verdict, _) in results}
+    saved = COMPARISONS.save(tx.connection, rows, now_ms)
     for did, _, (verdict, inventory) in results:
         if did in saved:  # otherwise it has changed since it was read
             _log_change(did, before.get(did, ""), verdict)

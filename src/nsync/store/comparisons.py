@@ -56,7 +56,7 @@ _ADD = BoundQuery(
 
 
 class Verdict(NamedTuple):
-    """Says how complete a collection is here. The fields are the result of `due.COMPARISONS`."""
+    """Says how complete a collection is here."""
 
     state: str
     """COMPLETE, INCOMPLETE or NOT_COMPARED."""
@@ -68,8 +68,14 @@ class Verdict(NamedTuple):
     """How many files this Rucio has in it."""
     example: str = ""
     """The first case of `cause`, with which `text` begins."""
-    is_local: bool = False
-    """Whether a file is unreadable only here, so that its home need not act."""
+    who: str = ""
+    """The instance that must act; empty if none can, or if release 0.8.0 has compared."""
+
+    def as_row(self) -> tuple[Any, ...]:
+        """Returns the result of `due.COMPARISONS`. `who` shares a column with the example, which
+        has no tab."""
+        example = f"{self.who}\t{self.example}" if self.who else self.example
+        return (self.state, self.cause, self.text, self.fix, self.files, example)
 
     def as_json(self) -> dict[str, Any]:
         """Returns the result as `--json` prints it."""
@@ -177,7 +183,10 @@ def _rows(connection: Connection, dids: Collection[Did]) -> Iterator[Row[Any]]:
 
 
 def _verdict(row: Row[Any]) -> Verdict:
-    return IS_DUE if row.due else Verdict(*(getattr(row, field) for field in Verdict._fields))
+    if row.due:
+        return IS_DUE
+    who, _, example = row.example.rpartition("\t")
+    return Verdict(row.state, row.cause, row.text, row.fix, row.files, example, who)
 
 
 def spoilt_datasets(connection: Connection) -> dict[Did, int]:

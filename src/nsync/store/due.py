@@ -115,7 +115,7 @@ def _keys(dids: Iterable[Did]) -> list[tuple[str, str]]:
 COMPARISONS = DueQueue(
     schema.comparison,
     saved_ms="compared_ms",
-    result=("state", "cause", "text", "fix", "files bigint", "example", "is_local boolean"),
+    result=("state", "cause", "text", "fix", "files bigint", "example"),
     stores_outdated=False,  # no verdict is shown while a collection is due
 )
 COUNTS = DueQueue(

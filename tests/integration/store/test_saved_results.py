@@ -29,11 +29,14 @@ def connection(store_url):
 
 
 def test_comparisons(connection):
-    whole, partial = Verdict(COMPLETE, files=2**40), Verdict(INCOMPLETE, HIDDEN, "'ü' is hidden", "unhide it", 1)
+    whole, partial = (
+        Verdict(COMPLETE, files=2**40),
+        Verdict(INCOMPLETE, HIDDEN, "'ü' is hidden", "unhide it", 1, "ü", "cms"),
+    )
     comparisons.add(connection, DIDS)
     taken = COMPARISONS.take(connection, 9)
     COMPARISONS.mark(connection, [CHANGED, BACK])
-    found = {WHOLE: whole, PARTIAL: partial, CHANGED: whole, GONE: None, BACK: None}
+    found = {WHOLE: whole.as_row(), PARTIAL: partial.as_row(), CHANGED: whole.as_row(), GONE: None, BACK: None}
 
     saved = COMPARISONS.save(connection, {row: found[row.did] for row in taken}, 7)
 

@@ -50,7 +50,7 @@ def is_compared(entry: Optional[Entry]) -> bool:
     return isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC and entry.closed is not None
 
 
-def inventory_author(charter: Charter, did: Did, entry: DidEntry) -> Optional[str]:
+def inventory_author(charter: Charter, did: Did, entry: Optional[DidEntry]) -> Optional[str]:
     """Returns the instance that states the inventory: the one of the home that made the collection,
     or else the first one of the home."""
     names = sorted(
@@ -58,7 +58,7 @@ def inventory_author(charter: Charter, did: Did, entry: DidEntry) -> Optional[st
         for instance in charter.instances
         if not instance.is_closed and charter.is_home(instance, did.scope)
     )
-    return entry.origin if entry.origin in names else next(iter(names), None)
+    return entry.origin if entry is not None and entry.origin in names else next(iter(names), None)
 
 
 def compared_values(entry: DidEntry) -> dict[str, Any]:

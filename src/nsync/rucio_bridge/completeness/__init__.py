@@ -1,12 +1,15 @@
 """Compares each public collection in this Rucio with what its home holds (R7.9)."""
 
+from nsync.rucio_bridge.completeness.advice import ADVICE, Actor, home_of
 from nsync.rucio_bridge.completeness.digests import RowDigester
 from nsync.rucio_bridge.completeness.grantee_removals import RemovalNote, Retractions, removal_notes
 from nsync.rucio_bridge.completeness.losses import ERASED_MAX, erased, lost
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts, concerned_by_outbox, current_sums
 
 __all__ = [
+    "ADVICE",
     "ERASED_MAX",
+    "Actor",
     "CurrentVerdicts",
     "RemovalNote",
     "Retractions",
@@ -14,6 +17,7 @@ __all__ = [
     "concerned_by_outbox",
     "current_sums",
     "erased",
+    "home_of",
     "lost",
     "removal_notes",
 ]

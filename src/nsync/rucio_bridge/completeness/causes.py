@@ -1,4 +1,4 @@
-"""Finds out why a collection is incomplete, and says what to do about it."""
+"""Finds out why a collection is incomplete, and which DID is at fault."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from nsync.core.namespace.storage import DOWN
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import is_json
 from nsync.rucio_bridge import changed_fields
+from nsync.rucio_bridge.completeness.advice import ADVICE, HERE, home_of, how_to_close
 from nsync.rucio_bridge.storage.readable import absent_instances
 from nsync.rucio_bridge.sums.values import CauseCount
 from nsync.rucio_bridge.waiting import parked
@@ -27,39 +28,6 @@ from nsync.wording import printable
 TEXT_CHARS_MAX = 600
 """How long the example of a cause may be."""
 
-FIXES = {
-    codes.WITHHELD: "'nsync did withheld' at {home} lists what is withheld, and what to do",
-    codes.CONFLICT: "'nsync conflict list' shows what a merge rule has overruled, and who can change it",
-    codes.LOST: (
-        "{home} reopens the dataset, attaches the files again if it or a mirror has them, and closes it; Rucio"
-        " attaches a LOST file only under a new name, or after that mark is cleared in the database. If"
-        " nobody has them, {home} accepts the loss by reopening and closing the dataset"
-    ),
-    codes.PARKED: "'nsync conflict list' says why this Rucio cannot store it",
-    codes.HIDDEN: "'nsync did unhide DID' shows it again",
-    codes.REMOVED: (
-        "'nsync diff {scope} --repair' restores what was removed here. If it finds nothing, {home}"
-        " lists files that their own home has withdrawn or deleted: ask {home} to detach them"
-    ),
-    codes.EDITED: "'nsync diff {scope} --repair' lists the differences, and undoes them",
-    codes.TAKEN: "give the local DID another record id; the node then writes this one within 30 s",
-    codes.NO_JSON: "Rucio stores JSON metadata and open-data documents only on PostgreSQL",
-    codes.DIFFERS: "run 'nsync diff {scope}' at {home}; 'nsync bridge audit' there publishes what was missed",
-    codes.SHORT: (
-        "{home} imports the record again with --expand-indexes, adds the files, or corrects 'distribution' in its"
-        " document"
-    ),
-    codes.UNREADABLE: (
-        "a member that has the file makes a replica available at a shared RSE; if the file is in an archive, {home}"
-        " attaches the archive to open data. If nobody has the file, {closing}"
-    ),
-}
-"""What to do, by cause."""
-CLOSING = (
-    "a curator closes the case: detach the lost files, or make {root} SUSPENDED with a tombstone, so that its DOI still"
-    " leads to a page (docs/user/citing.md)"
-)
-"""How a loss stops being reported. A curator can do that for an heir too."""
 FIX_UNREADABLE_HERE = (
     "another instance offers a replica, so the cause is in this Rucio: see whether its RSE is parked"
     " ('nsync conflict list') or cannot be read ('rucio rse show RSE'),"
@@ -72,16 +40,6 @@ AT_HOME = {
     codes.LOST: "files were lost at {home} after it was closed",
 }
 """The causes that an inventory names, and how other instances name them."""
-
-
-def how_to_close(tx: RucioTransaction, root: Did) -> str:
-    """Says what ends the report that the public DID `root` has lost files."""
-    home = tx.charter.home(root.scope)
-    if home is not None and home.has_left:
-        return f"nothing is left to do, since {home.name} has left and nobody can change its data"
-    if home is not None and {instance.name for instance in home.instances} <= absent_instances(tx).keys():
-        return f"{CLOSING.format(root=root)}. That needs {home.name}, or its heir (docs/operator/ending.md)"
-    return CLOSING.format(root=root)
 
 
 def is_lost(tx: RucioTransaction, did: Did) -> bool:
@@ -104,27 +62,29 @@ class Advice(NamedTuple):
 
     fix: str = ""
     """Empty for the usual advice."""
-    is_local: bool = False
-    """Whether the cause is in this Rucio."""
+    who: str = ""
+    """The instance that must act, if that is not the file's home."""
 
 
 def advice_for_unreadable(tx: RucioTransaction, did: Did, root: Did) -> Advice:
     """Returns the advice for a file of `root` that another instance offers; otherwise nothing."""
     offered = _foreign_offers(tx, did)
     absent = absent_instances(tx)
-    fix = ""
+    fix = who = ""
     for rse, entry in offered:
         if rse.instance in absent:
             why = "has left" if absent[rse.instance] == LEFT else "has been silent for too long"
             fix = (
                 f"{rse.instance} had one, and {why}; if its storage still answers, run 'nsync mirror add"
-                f" {quote(str(root))} --rse RSE'. If nobody has the file, {how_to_close(tx, root)}"
+                f" {quote(str(root))} --rse RSE'. If nobody has the file, {how_to_close(tx, root, did)}"
             )
+            who = ""
         elif DOWN in entry.attributes:
             fix = f"{rse.instance} has closed {rse.rse} for reading; this ends with its downtime"
+            who = rse.instance
         else:  # one offer that should work outweighs all others
-            return Advice(FIX_UNREADABLE_HERE, is_local=True)
-    return Advice(fix)
+            return Advice(FIX_UNREADABLE_HERE, tx.me.name)
+    return Advice(fix, who)
 
 
 def _foreign_offers(tx: RucioTransaction, did: Did) -> list[tuple[Rse, RseEntry]]:
@@ -145,33 +105,40 @@ class Causes:
 
     def __init__(self) -> None:
         self._counts: dict[str, CauseCount] = {}
-        self._is_unreadable_only_here = False
+        self._at_fault: dict[str, Did] = {}
+        self._who: dict[str, str] = {}
 
-    def add(self, cause: str, text: str, fix: str = "", cases: int = 1) -> None:
-        """Adds cases. Without `fix`, the usual advice for the cause is given."""
-        if (before := self._counts.get(cause)) is None:
-            self._counts[cause] = CauseCount(cause, cases, printable(text)[:TEXT_CHARS_MAX], fix)
-        else:
+    def add(
+        self, cause: str, text: str, fix: str = "", cases: int = 1, did: Optional[Did] = None, who: str = ""
+    ) -> None:
+        """Adds cases. The first of a cause gives the advice: `did` is at fault, and `who` must act.
+        Without them, it is the collection itself, and the actor and the fix in `ADVICE`."""
+        if (before := self._counts.get(cause)) is not None:
             self._counts[cause] = before._replace(cases=before.cases + cases)
+            return
+        self._counts[cause] = CauseCount(cause, cases, printable(text)[:TEXT_CHARS_MAX], fix)
+        self._who[cause] = who
+        if did is not None:
+            self._at_fault[cause] = did
 
     def add_of_home(self, cause: str, home: str) -> None:
         """Adds what the inventory names. A later version may know other causes."""
         if cause == codes.PARKED:
-            self.add(cause, f"some of it is parked at {home}", f"'nsync conflict list' at {home} says why")
+            self.add(cause, f"some of it is parked at {home}", f"'nsync conflict list' at {home} says why", who=home)
             return
         understood = cause if cause in AT_HOME else codes.WITHHELD
-        self.add(understood, AT_HOME[understood].format(home=home))
+        self.add(understood, AT_HOME[understood].format(home=home), who=home)
 
-    def add_unreadable(self, text: str, advice: Advice, files: int = 1) -> None:
-        """Adds files without a replica that can be read. The advice for the first one is given."""
-        if codes.UNREADABLE not in self._counts:
-            self._is_unreadable_only_here = advice.is_local
-        self.add(codes.UNREADABLE, text, advice.fix, files)
+    def add_unreadable(self, file: Did, text: str, advice: Advice, files: int = 1) -> None:
+        """Adds files without a replica that can be read."""
+        self.add(codes.UNREADABLE, text, advice.fix, files, file, advice.who)
 
     def add_lost(self, tx: RucioTransaction, file: Did, root: Did, files: int = 1) -> None:
         """Adds files of `root` for which `is_lost` holds."""
-        fix = f"if somebody has the bytes, its home uploads them again. Otherwise {how_to_close(tx, root)}"
-        self.add(codes.LOST, f"{file} is lost: no member has a replica any more", fix, files)
+        fix = how_to_close(tx, root, file)
+        if home := home_of(tx, file):
+            fix = f"if somebody has the bytes, {home} uploads them again. Otherwise {fix}"
+        self.add(codes.LOST, f"{file} is lost: no member has a replica any more", fix, files, file)
 
     @property
     def found(self) -> list[str]:
@@ -182,15 +149,30 @@ class Causes:
         """Returns the causes with their first cases."""
         return tuple(self._counts[cause] for cause in self.found)
 
-    def verdict(self, root: Did, home: str, files: int) -> Optional[Verdict]:
-        """Returns the verdict; None if there is no cause."""
+    def verdict(self, tx: RucioTransaction, root: Did, files: int, scopes: Collection[str] = ()) -> Optional[Verdict]:
+        """Returns the verdict; None if there is no cause. `scopes` are those of the DIDs in
+        `root`."""
         if not (counts := self.counts()):
             return None
         texts = (f"{count.text} (and {count.cases - 1} more)" if count.cases > 1 else count.text for count in counts)
-        closing = CLOSING.format(root=root)
-        fix = counts[0].fix or FIXES[counts[0].cause].format(scope=root.scope, home=home, closing=closing)
-        is_local = counts[0].cause == codes.UNREADABLE and self._is_unreadable_only_here
-        return Verdict(INCOMPLETE, counts[0].cause, "; ".join(texts), fix, files, counts[0].text, is_local)
+        who, fix = self._advice(tx, root, counts[0], scopes)
+        return Verdict(INCOMPLETE, counts[0].cause, "; ".join(texts), fix, files, counts[0].text, who)
+
+    def _advice(self, tx: RucioTransaction, root: Did, first: CauseCount, scopes: Collection[str]) -> tuple[str, str]:
+        """Returns who must act on a cause, and what to do."""
+        usual, at_fault = ADVICE[first.cause], self._at_fault.get(first.cause, root)
+        who, home = self._who[first.cause], home_of(tx, at_fault)
+        # What another instance withholds is known only from its inventory, which has named it.
+        if not who and (usual.actor is HERE or first.cause == codes.WITHHELD):
+            who = tx.me.name
+        if not who and not home:
+            who = home_of(tx, root)
+            if not first.fix and first.cause not in codes.WITHOUT_BYTES:
+                way_out = f"{who} can detach it from {root}" if who else "nothing is left to do"
+                return who, f"nobody can change {at_fault}, since it has no home any more; {way_out}"
+        scope = f" {root.scope}" if set(scopes) <= {root.scope} else ""  # the rows may differ in any of them
+        closing = how_to_close(tx, root, at_fault)
+        return who or home, first.fix or usual.fix.format(scope=scope, home=home or "its home", closing=closing)
 
 
 class Troubles:

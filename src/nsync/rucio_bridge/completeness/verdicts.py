@@ -106,7 +106,7 @@ class CurrentVerdicts:
             _compare_row(causes, troubles, did, entry, None if file is None else file.entry)
             if file is not None:
                 self._check_replicas(causes, file, readable)
-            verdicts[did] = causes.verdict(did, entry.origin, 0 if file is None else 1) or Verdict(COMPLETE, files=1)
+            verdicts[did] = causes.verdict(self._tx, did, 0 if file is None else 1) or Verdict(COMPLETE, files=1)
         return verdicts
 
     def _check_replicas(self, causes: Causes, file: ChildDid, readable_rse_ids: Collection[str]) -> None:
@@ -116,7 +116,7 @@ class CurrentVerdicts:
             causes.add_lost(self._tx, did, did)
         elif file.placement.available_at((SHOWN, SUSPENDED, PRIVATE)).isdisjoint(readable_rse_ids):
             text = f"{did} has no replica that users here can read"
-            causes.add_unreadable(text, advice_for_unreadable(self._tx, did, did))
+            causes.add_unreadable(did, text, advice_for_unreadable(self._tx, did, did))
 
 
 def _compare_row(causes: Causes, troubles: Troubles, did: Did, entry: DidEntry, row: Optional[DidEntry]) -> None:

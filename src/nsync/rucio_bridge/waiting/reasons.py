@@ -284,7 +284,9 @@ class Waits:
         verdict = comparisons.verdicts(self._connection, [extent.did]).get(extent.did)
         if verdict is not None and verdict.cause == comparisons.WITHHELD:
             command = f"nsync did status {quote(str(extent.did))}"
-            yield Wait(Cause.AT_HOME, verdict.text, f"ask its home to run '{command}' there", command)
+            yield Wait(
+                Cause.AT_HOME, verdict.text, f"ask {verdict.who or 'its home'} to run '{command}' there", command
+            )
 
     def _unreceived(self, extent: Optional[Extent]) -> Iterator[Wait]:
         """Yields why changes of the home of a foreign DID may be missing in the logs here."""

@@ -193,7 +193,9 @@ def _shortfall(view: PublicView, located: Located, document: Any) -> Optional[st
         return f"it has {lacking}"
     if located.did_type == fields.CONTAINER:
         for did, its_lack in shortfalls(view.session.connection(), view.catalogue, amounts):
-            return f"{view.rename(did.scope)}:{did.name} in it has {its_lack}"
+            home = view.charter.home(did.scope)
+            whose = "" if home is None else f", whose home is {home.name},"
+            return f"{view.rename(did.scope)}:{did.name} in it{whose} has {its_lack}"
     return None
 
 
