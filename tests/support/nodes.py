@@ -317,6 +317,7 @@ _NODE_VALUES = (
     "keys listed here",
     "basis of the counts",
     "calls of peers",
+    "probes of the nodes",
     "token key",
     "no guests by default",
     "public route is unfiltered",

@@ -53,7 +53,7 @@ def test_an_unexpected_error_parks_the_changeset_and_later_ones_go_on(place, eit
     assert "complete everywhere" not in says(atlas, pair)
     assert cms.bridge.retry_parked(cms.now_ms).released == 1
     assert causes(pair, BAD) == ["", ""]
-    assert says(atlas, pair).endswith("all complete everywhere · nothing to do")
+    assert "all complete everywhere · nothing to do" in says(atlas, pair)
 
 
 @pytest.mark.postgres

@@ -134,4 +134,4 @@ def test_doctor_reads_without_credentials(
     assert "not tried, since it has only file" in disk
     assert "SILENT" in silence
     assert "does not answer" in silence
-    assert set(Storage.headers_seen) == {"host", "accept-encoding", "range", "user-agent"}
+    assert set(Storage.headers_seen) == {"host", "accept-encoding", "range", "user-agent", "connection"}

@@ -155,7 +155,7 @@ def test_a_peer_that_names_no_incomplete_collection_is_reported_without_more(who
 
 def test_everywhere_needs_the_word_of_each_peer(whole):
     atlas, cms = whole
-    assert says(atlas, whole).endswith("1 public dataset, complete everywhere · nothing to do")
+    assert "1 public dataset, complete everywhere · nothing to do" in says(atlas, whole)
     set_meta(atlas, D, {"campaign": "mc23"})
     assert listed(atlas) == {"d": ("not compared", "due")}
     atlas.work()

@@ -28,6 +28,7 @@ WITHOUT_A_COMMAND = {
     "unguarded-server",
     "overlapping-rse",
     "redaction",
+    *("server-down", "storage-down", "not-probed"),
 }
 WITH_PIP = {"mixed-releases"}
 """Its command installs packages, so tests/integration/library/test_installation.py runs it."""

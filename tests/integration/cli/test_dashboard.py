@@ -414,7 +414,8 @@ def test_the_sentence_is_true_whatever_happens(
         belle2_answers.enter_context(played(belle2, Behaviour(works=True)))
         page.goto(f"http://{LOOPBACK}:{serve(cms)}")
         wait_until_idle(*sites)
-        says(page, "running · 2 of 2 peers answer · 3 public datasets, all complete everywhere · nothing to do")
+        complete = "running · 2 of 2 peers answer · 3 public datasets, all complete everywhere"
+        says(page, f"{complete} · nothing to do (server and storage not checked)")
         assert problems(page) == []
         expect(page.locator("#copies .sums strong")).to_have_text(["0", "1", "1", "1"])
         answering = [f"{name} | answers | up to date | complete | nothing | T ago" for name in ("atlas", "belle2")]

@@ -91,7 +91,8 @@ def test_the_table_of_peers_beside_a_running_node(bed: Federation) -> None:
 
     with played(bed.site("belle2"), Behaviour(works=True)):
         nsync(cms, "peer", "reset", "belle2")
-        says(cms, "running · 2 of 2 peers answer · 1 public dataset, complete everywhere · nothing to do")
+        complete = "running · 2 of 2 peers answer · 1 public dataset, complete everywhere"
+        says(cms, f"{complete} · nothing to do (server and storage not checked)")
         wait_until(lambda: nsync(cms, "status").returncode == 0, lambda: nsync(cms, "status").stdout)
         first.stop()
         assert peers(atlas)["cms"]["failures"] == 0, "a node also notes what it knows when it stops"

@@ -7,7 +7,8 @@
     data.py             the checks of the logs and of Rucio's rows
     storage.py          the checks of shared and foreign RSEs
     waiting.py          the checks of parked facts, leftover rows and kept copies
-    anonymous_read.py   requests as a reader sends them, for `installation` and `storage`
+    outages.py          the checks of whether the own server and storage are up
+    anonymous_read.py   requests as a reader sends them, for `installation`, `storage` and `outages`
     table.py            the table: code, cost, description and fix of each check
     outputs.py          what `status`, `doctor`, /health/ready and the metrics show of the table
 

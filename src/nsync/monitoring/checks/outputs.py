@@ -19,7 +19,7 @@ from nsync import metrics
 from nsync.importing.remote.checks import sources
 from nsync.instance.checks import Needs, Subject
 from nsync.instance.state import Problem, StatusReport
-from nsync.monitoring.checks import locks
+from nsync.monitoring.checks import locks, outages
 from nsync.monitoring.checks.table import CHECKS, Cost, HealthCheck, run_checks
 from nsync.preservation.copies import checks
 from nsync.preservation.copies import tables as copies
@@ -60,7 +60,9 @@ def checked_report(subject: Subject) -> StatusReport:
     by_check = _for_installed_rucio(run_checks(subject, Cost.QUICK))
     problems = tuple(problem for check, results in by_check.items() if not check.is_note for problem in results)
     notes = tuple(problem for check, results in by_check.items() if check.is_note for problem in results)
-    summary = subject.summary._replace(problems=problems, notes=notes, uncounted=checks.uncounted(subject))
+    summary = subject.summary._replace(
+        problems=problems, notes=notes, uncounted=checks.uncounted(subject), unchecked=outages.unchecked(subject)
+    )
     return subject.report._replace(summary=summary)
 
 
@@ -148,7 +150,8 @@ def _with_adapted_commands(problem: Problem) -> Problem:
 def _findings(name: str, by_check: dict[HealthCheck, list[Problem]]) -> list[Finding]:
     """Returns the findings under one name of `doctor`: one that joins the problems, and one for
     each problem with a code in `_LISTED`. Without problems, one finding says that all is well."""
-    is_note = all(check.is_note for check in by_check)
+    failed = [check for check, problems in by_check.items() if problems]
+    is_note = all(check.is_note for check in failed or by_check)
     parts, single_findings = [], []
     for problem in chain.from_iterable(by_check.values()):
         if problem.code in _LISTED:

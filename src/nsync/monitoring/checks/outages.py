@@ -1,0 +1,210 @@
+"""Finds that this site's own Rucio server or shared storage is down.
+
+The node probes them (node/probing.py) and stores what it finds, so `status` and the dashboard call
+nobody. `doctor` probes them itself. A probe asks only whether something answers: one that wants a
+login is up.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple, Optional, Union
+from urllib.parse import urlsplit
+
+from sqlalchemy import Connection
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace import storage
+from nsync.errors import some_of
+from nsync.instance import config
+from nsync.instance.checks import NAMED_MAX, Fault, Subject
+from nsync.instance.config import PublicSettings
+from nsync.monitoring.checks import anonymous_read
+from nsync.monitoring.checks.anonymous_read import DOWN, UNCHECKED, UP, Reach
+from nsync.net import EgressProxy
+from nsync.rucio_access.host.sidecar import is_sidecar
+from nsync.rucio_access.tables import rse_rows
+from nsync.rucio_access.tables.rows import Rows
+from nsync.rucio_access.tables.rse_names import SOURCE
+from nsync.rucio_bridge.storage import offers
+from nsync.store.peers import running_nodes
+from nsync.store.sql import named_values
+from nsync.transport.http.tls import is_loopback
+
+SERVER = "server"
+"""Stands for the Rucio server among the names of RSEs, which have no small letters."""
+NOT_READ = "not read"
+"""The state of a tape, and of an RSE that is closed for reading. No reader expects an answer."""
+ADDRESSES_MAX = 64
+"""Limits the addresses of one round. Each has a thread, so that none waits for a frozen one."""
+
+_STORED = "probes of the nodes"
+
+Findings = Mapping[str, Reach]
+"""What was found of the server and of each RSE."""
+
+
+class Address(NamedTuple):
+    """Says where a probe goes."""
+
+    url: str
+    proxy: Optional[str] = None
+
+
+Targets = Mapping[str, Union[Address, Reach]]
+"""The address of the server and of each RSE, or why it is not asked."""
+
+
+# ---- probing
+
+
+def targets(connection: Connection, settings: PublicSettings, egress: EgressProxy) -> Targets:
+    """Returns what to ask: the server, and each shared RSE."""
+    me = settings.me
+    found: dict[str, Union[Address, Reach]] = {}
+    if me.rucio is not None:
+        found[SERVER] = Address(f"{me.rucio}/ping", egress.for_url(me.rucio))
+    elif not is_sidecar():
+        found[SERVER] = Reach(UNCHECKED, "it has no address; 'nsync init --rucio URL' publishes one")
+    found.update(_shared_rses(Rows(Session(bind=connection), me.name)))
+
+    # An instance on loopback is a test system, whose rows may name the hosts of a real site.
+    is_test_system = is_loopback(urlsplit(me.url).hostname)
+    for name, target in found.items():
+        if not isinstance(target, Address):
+            continue
+        if not settings.probe_interval_s:
+            found[name] = Reach(UNCHECKED, "[nsync] probe_interval is 0")
+        elif is_test_system and not is_loopback(urlsplit(target.url).hostname):
+            found[name] = Reach(UNCHECKED, "an instance on loopback calls no other host")
+    return found
+
+
+def _shared_rses(rows: Rows) -> Iterator[tuple[str, Union[Address, Reach]]]:
+    """Yields the address of each shared RSE, or why it is not asked."""
+    shared_ids = rows.shared_rse_ids()
+    rses, protocols = rows.rses(shared_ids), rse_rows.protocol_rows(rows.session, shared_ids)
+    for rse in sorted((rse for rse in rses.values() if rse.id in shared_ids), key=lambda rse: rse.name):
+        entry = rse_rows.own_entry(rse, protocols[rse.id])
+        if not storage.is_readable_disk(entry.attributes):
+            yield rse.name, Reach(NOT_READ)
+        elif SOURCE in rse.attributes:
+            yield rse.name, Reach(UNCHECKED, "it is imported, and may belong to another site")
+        elif (url := anonymous_read.best_url(entry.protocols, anonymous_read.PROBED_SCHEMES)) is None:
+            yield rse.name, Reach(UNCHECKED, "it has no HTTP, WebDAV or XRootD for the WAN")
+        else:
+            yield rse.name, Address(url)
+
+
+def probe(wanted: Targets) -> Findings:
+    """Asks all addresses at once. It returns after `anonymous_read.TIMEOUT_S` at the latest, even
+    if the lookup of a name hangs."""
+    names = [name for name, target in wanted.items() if isinstance(target, Address)]
+    found = {name: target for name, target in wanted.items() if isinstance(target, Reach)}
+    found.update(dict.fromkeys(names[ADDRESSES_MAX:], Reach(UNCHECKED, f"only {ADDRESSES_MAX} addresses are asked")))
+
+    def ask(name: str, address: Address) -> None:
+        found[name] = anonymous_read.reach(address.url, address.proxy)
+
+    threads = []
+    for name, target in wanted.items():
+        if isinstance(target, Address) and name not in found:
+            found[name] = Reach(DOWN, f"{target.url} {anonymous_read.NO_ANSWER}")  # until its thread knows better
+            threads.append(threading.Thread(target=ask, args=(name, target), name="nsync-probe", daemon=True))
+            threads[-1].start()
+    end_s = time.monotonic() + anonymous_read.TIMEOUT_S
+    for thread in threads:
+        thread.join(max(0.0, end_s - time.monotonic()))
+    return {name: found[name] for name in wanted}
+
+
+# ---- what the nodes have found
+
+
+def stored(connection: Connection) -> dict[str, Findings]:
+    """Returns the findings of each node, by the name of its process."""
+    by_process = json.loads(named_values.read(connection, _STORED) or b"{}")
+    return {process: {name: Reach(*reach) for name, reach in found.items()} for process, found in by_process.items()}
+
+
+def store(connection: Connection, found: Findings) -> None:
+    """Stores the findings of this process, and removes those of nodes that are gone."""
+    known = {node.process for node in running_nodes.load(connection)}
+    others = {process: theirs for process, theirs in stored(connection).items() if process in known}
+    named_values.write(connection, _STORED, json.dumps({**others, running_nodes.this_process(): found}).encode())
+
+
+def _findings(subject: Subject) -> Findings:
+    """Returns what `doctor` finds now, or else what the working nodes have found. An address is up
+    if any of them reaches it."""
+    connection = subject.connection
+    if subject.is_thorough:
+        return probe(targets(connection, subject.settings, config.egress_proxy()))
+    by_process = stored(connection)
+    nodes = running_nodes.load(connection) if by_process else []
+    working = [node.process for node in nodes if node.works(subject.now_ms, connection.dialect.name)]
+    found: dict[str, Reach] = {}
+    for process in working:
+        for name, reach in by_process.get(process, {}).items():
+            if name not in found or found[name].state == UNCHECKED or reach.state == UP:
+                found[name] = reach
+    return found
+
+
+def _with_state(subject: Subject, state: str) -> dict[str, str]:
+    """Returns the reason for each server or RSE in this state."""
+    found = {} if subject.has_left else subject.cached(_findings)
+    return {name: reach.reason for name, reach in found.items() if reach.state == state}
+
+
+# ---- the checks
+
+
+def down(subject: Subject) -> Mapping[str, str]:
+    """Returns the server and the RSEs that are down, each with the reason."""
+    return _with_state(subject, DOWN)
+
+
+def unchecked(subject: Subject) -> Sequence[str]:
+    """Names the server and the RSEs of which it is not known whether they are up."""
+    found = subject.cached(_findings)
+    if not found:
+        return ("storage",) if is_sidecar() else (SERVER, "storage")
+    shared = [offer.name for offer in offers.stored(subject.connection).values() if offer.is_shared]
+    return (*_with_state(subject, UNCHECKED), *sorted(name for name in shared if name not in found))
+
+
+_UNLESS_BLOCKED = "If only this host cannot reach it, set 'probe_interval = 0' in [nsync]"
+
+
+def server_down(subject: Subject) -> Iterator[Fault]:
+    """Finds that the Rucio server does not answer at its published address."""
+    if reason := down(subject).get(SERVER):
+        yield Fault.advising(
+            f"readers and guests get nothing here: {reason}",
+            f"Start the server, or publish its right address with 'nsync init --rucio URL'. {_UNLESS_BLOCKED}",
+        )
+
+
+def storage_down(subject: Subject) -> Iterator[Fault]:
+    """Finds the shared RSEs that do not answer."""
+    rses = [(name, reason) for name, reason in down(subject).items() if name != SERVER]
+    for name, reason in rses[:NAMED_MAX]:
+        yield Fault.advising(
+            f"nobody can read at {name}: {reason}",
+            f"Start the storage, or close the RSE for reading during its downtime. {_UNLESS_BLOCKED}",
+        )
+    if rest := [name for name, _ in rses[NAMED_MAX:]]:
+        yield Fault(f"{len(rest)} more do not answer: {some_of(rest)}", things=len(rest), is_rest=True)
+
+
+def not_probed(subject: Subject) -> Iterator[Fault]:
+    """Says what could not be checked, and why."""
+    names_by_reason: dict[str, list[str]] = {}
+    for name, reason in _with_state(subject, UNCHECKED).items():
+        names_by_reason.setdefault(reason, []).append(name)
+    for reason, names in names_by_reason.items():
+        yield Fault(f"{some_of(names)} not checked: {reason}", things=len(names))
