@@ -96,7 +96,8 @@ def test_a_reader_leaves_nothing_prepared_behind_a_pooler_also_with_the_engine_o
 @pytest.mark.long
 def test_a_statement_may_take_longer_than_the_role_allows(new_site):
     site = new_site("ska")
-    configure(site.config, database={"default": url(site.server, site.database, ROLE)})  # no session is older
+    direct = {"default": url(site.server, site.database, ROLE)}
+    configure(site.config, database=direct, nsync={"probe_interval": "0"})  # Apache does not run  # no session is older
     site.install()
     site.says("init", *site.description())
     for (limit,) in site.query("SELECT name FROM pg_settings WHERE name ~ '^(statement|transaction)_timeout'"):
@@ -153,7 +154,8 @@ def test_a_dump_with_a_waiting_audit_works_in_a_new_cluster(new_site, tmp_path):
     site.server.execute(f"CREATE DATABASE {site.database} OWNER {OWNER}")
     restore = client_program(site.server, "pg_restore", site.database, "postgres")
     subprocess.run([*restore, tmp_path / "dump"], check=True)
-    configure(site.config, database={"default": url(site.server, site.database, ROLE)})
+    direct = {"default": url(site.server, site.database, ROLE)}
+    configure(site.config, database=direct, nsync={"probe_interval": "0"})  # Apache does not run
     site.connect()
     site.serve()
     lend_another_rse(site, "d1.f0")

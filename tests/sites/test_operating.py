@@ -53,7 +53,7 @@ def test_the_commands_say_what_is_to_be_done(new_site):
     configure(ska.config, nsync={"rse_expression": "OpenData=True&"})
     said = doctor(ska)
     assert "[nsync] rse_expression = OpenData=True& is not a valid RSE expression" in said
-    assert f"cannot work at {ska.rucio_url}" in said, "Apache does not run"
+    assert f"{ska.rucio_url}/ping does not answer" in said, "Apache does not run"
 
     ska.as_owner(f"REVOKE ALL ON dids_opendata_record FROM {ROLE}")
     assert "lacks a right on Rucio's own tables" in ska.problems()["unknown-schema"]

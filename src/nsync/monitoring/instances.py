@@ -2,7 +2,7 @@
 
 Both are made from the same summary by the same functions, so they agree. What is not known at the
 moment is never shown as good: nothing of a silent peer, and nothing of any peer while the node here
-does not run.
+does not run, or is late.
 """
 
 from __future__ import annotations
@@ -19,6 +19,9 @@ from nsync.wording import age
 GOOD, WAITS, BAD, UNKNOWN = "good", "waits", "bad", "unknown"
 
 COLUMNS = ("instance", "node", "changes", "public data", "must act on")
+
+LATE_S = 15
+"""After how long without a record the node's values are old. It writes one every 10 s."""
 
 _STOP_CHANGES = ("stalled", "rolled-back", "unknown-schema", "not-captured", "clock", "closed-key", "refused-log")
 """Lists the problems with which changes do not arrive here, or do not leave."""
@@ -44,10 +47,18 @@ class InstanceRow(NamedTuple):
 _NOT_KNOWN = Cell("not known", UNKNOWN)
 
 
+def is_late(here: InstanceSummary) -> bool:
+    """Tells whether the node counts as running, although it has missed a report."""
+    return here.runs and (here.seen_s or 0) > LATE_S
+
+
 def rows(me: str, here: InstanceSummary, to_do: Mapping[str, int]) -> list[InstanceRow]:
     """Returns the row of the instance `me`, and then those of its peers. `to_do` has the number of
     problems on which each instance must act."""
     node = Cell("running", GOOD) if here.runs else Cell("stalled" if here.is_stalled else "not running", BAD)
+    if is_late(here):
+        node = Cell(f"no report for {age(here.seen_s or 0)}", WAITS)
+        here = here._replace(runs=False)  # so nothing that it has reported counts as current
     cells = {
         me: (node, _own_changes(here), _own_data(here)),
         **{peer.name: _of_peer(here, peer) for peer in here.peers},

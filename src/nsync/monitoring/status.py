@@ -39,6 +39,7 @@ class CheckedInstance(NamedTuple):
             "summary": self.headline,
             "problems": list(map(_problem_json, report.summary.problems)),
             "notes": list(map(_problem_json, report.summary.notes)),
+            "unchecked": list(report.summary.unchecked),
             "instance": self.settings.me.name,
             "charter": self.settings.charter.version,
             **report.counts._asdict(),

@@ -34,6 +34,7 @@ from nsync.instance.checks import Subject
 from nsync.monitoring.checks import outputs
 from nsync.monitoring.overview import Case
 from nsync.peer_record import PeerRecord
+from nsync.store.peers import running_nodes
 from nsync.store.peers.peer_table import PeerTable
 from nsync.store.sql.transactions import writing
 from nsync.testbed.layout import free_ports
@@ -477,6 +478,86 @@ def test_the_sentence_is_true_whatever_happens(
         bed.processes[-1].stop()
         says(page, "the dashboard has stopped: start it with 'nsync dashboard'")
         expect(page.locator("#state")).to_have_class("old")
+
+
+def report_node(site: Site, seconds_ago: int) -> None:
+    """Writes the record of a node that lives, as this process does."""
+    record = running_nodes.NodeRecord(running_nodes.this_process(), wall_ms() - 1000 * seconds_ago)
+    running_nodes.write(site.engine, record)
+
+
+def shows(page: Page, where: str, text: str) -> None:
+    def holds() -> bool:
+        page.clock.fast_forward(1000)
+        return text in page.locator(where).inner_text()
+
+    wait_until(holds, page.locator("main").inner_text, pause_s=0.2)
+
+
+def says_nothing_is_well(page: Page) -> bool:
+    shown = " ".join(page.locator("#found, #summary, #state").all_inner_texts())
+    return not re.search(r"\b(running|up to date|complete|nothing|Nobody must act)\b", shown)
+
+
+@pytest.mark.long
+def test_a_late_node_and_a_missing_answer_make_the_values_old(template_database: Path, tmp_path: Path, page: Page):
+    with closing(Federation(template_database, tmp_path, ["atlas"])) as bed:
+        atlas = bed.site("atlas")
+        atlas.add_scope("atlas")
+        atlas.publish_dataset("atlas", "d")
+        settle_and_compare([atlas])
+        report_node(atlas, seconds_ago=20)
+        page.goto(f"http://{LOOPBACK}:{serve(atlas)}/#did=atlas:d")
+        says(page, "the node has not reported for N s, so the values below are old")
+        assert rows(page)[0].startswith("atlas (here) | no report for N s | not known | complete as of the last run")
+
+        report_node(atlas, seconds_ago=-60)  # so it stays in time, however slow this test is
+        shows(page, "#summary", "nothing to do")
+        assert re.fullmatch(r"read \d+ s ago · the node reported \d+ s ago", page.locator("#age").inner_text())
+
+        bed.processes[-1].send(signal.SIGSTOP)  # as if its database were frozen
+        shows(page, "#age", "The values below are old. They were read at ")
+        expect(page.locator("#summary")).to_have_class("bad")
+        assert says_nothing_is_well(page), page.locator("main").inner_text()
+        bed.processes[-1].send(signal.SIGCONT)
+        shows(page, "#summary", "nothing to do")
+
+        shows(page, "#found h2", "atlas:d public")
+        page.locator("#found summary").click()
+        atlas.set_open_data("atlas", "d", OpenDataDIDState.SUSPENDED)
+        atlas.work()
+        shows(page, "#found h2", "atlas:d SUSPENDED")
+        expect(page.locator("#found li").first).to_be_visible()
+
+
+@pytest.mark.long
+def test_the_page_recovers_from_a_stopped_database(
+    template_database, postgres_server, rucio_on_postgres, tmp_path, page
+):
+    bed = Federation(template_database, tmp_path, ["atlas"])
+    with postgres_server.database(template=rucio_on_postgres) as url:
+        (atlas,) = places(bed, url, "atlas", ["atlas"], 1)
+        name = atlas.engine.url.database
+        with closing(atlas), closing(bed):
+            atlas.add_scope("atlas")
+            atlas.publish_dataset("atlas", "muons")
+            settle_and_compare([atlas])
+            report_node(atlas, seconds_ago=-300)
+            page.goto(f"http://{LOOPBACK}:{serve(atlas)}")
+            shows(page, "#datasets", "complete")
+
+            postgres_server.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS false")
+            postgres_server.execute(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'")
+            says(page, "the database cannot be read: 'nsync doctor' says why")
+            shows(page, "#age", "not currently accepting connections")
+            page.get_by_role("searchbox").fill("muon")
+            page.keyboard.press("Enter")
+            shows(page, "#found", "the database cannot be read")
+            assert says_nothing_is_well(page), page.locator("main").inner_text()
+
+            postgres_server.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS true")
+            shows(page, "#found", "atlas:muons.f0")
+            shows(page, "#instances", "running")
 
 
 @pytest.mark.long

@@ -153,7 +153,7 @@ def test_a_peer_and_readers_get_what_is_imported_and_nothing_needs_attention(atl
     wait_until(is_well, lambda: shown[-1].stdout)
     assert "'rucio " not in shown[-1].stdout, shown[-1].stdout
     found = {one["check"]: one["problem"] for one in json.loads(atlas.says("doctor", "--json")) if one["problem"]}
-    assert set(found) <= {"unauthenticated read", "rucio", "majority"}, found  # no storage runs
+    assert set(found) <= {"server and storage", "unauthenticated read", "rucio", "majority"}, found  # no storage runs
     assert node.printed() == ""
     assert "Traceback" not in node.said()
 

@@ -7,13 +7,14 @@ from dataclasses import replace
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, Optional, Union
 
+from nsync import exit_codes
 from nsync.cli import library, texts
 from nsync.cli.output import TextTable
 from nsync.clocks import wall_ms
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.curation.did_list import HIDDEN, ListedDid
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED
-from nsync.wording import counted, size
+from nsync.wording import age, counted, size
 
 if TYPE_CHECKING:
     from nsync.instance.config import PublicSettings
@@ -44,7 +45,8 @@ def state(_: Mapping[str, str]) -> dict[str, Any]:
     names = next((list(home.peers) for home in homes.values()), [me])  # they are the same for all homes
     return {
         "status": found.status.as_json(),
-        "exit_code": report.summary.exit_code,
+        **_headline(found),
+        "reports": _reports(found),
         "instances": _instances(found, me),
         "sections": _sections(found.problems, me),
         "copies": picture(found.copies, found.status.settings),
@@ -103,6 +105,30 @@ def did(query: Mapping[str, str]) -> dict[str, Any]:
         "here": "\n".join(texts.did_lines(found)),
         "statements": [*map(texts.statement, log.statements), *(["older statements are left out"] if log.cut else [])],
     }
+
+
+# ---- the headline, and the age of what it says
+
+
+def _headline(found: Overview) -> dict[str, str]:
+    """Returns the sentence of `nsync status`, unless it rests on old reports of the node."""
+    here = found.status.report.summary
+    if library.instances.is_late(here):
+        text = f"the node has not reported for {age(here.seen_s or 0)}, so the values below are old"
+        return {"headline": text, "tone": "bad" if here.problems else "waits"}
+    tone = {0: "good", exit_codes.UNFINISHED: "waits", exit_codes.ATTENTION: "bad"}[here.exit_code]
+    return {"headline": found.status.headline, "tone": tone}
+
+
+def _reports(found: Overview) -> list[tuple[str, int]]:
+    """Returns how many seconds ago the node reported, and the peer that was heard least lately."""
+    seen_s = found.status.report.summary.seen_s
+    reports = [] if seen_s is None else [("the node", seen_s)]
+    contacts = [(peer.record.contact_ms, peer.instance.name) for peer in found.peers if peer.record.contact_ms]
+    if contacts:
+        contact_ms, name = min(contacts)
+        reports.append((name, (wall_ms() - contact_ms) // 1000))
+    return [(name, max(0, seconds)) for name, seconds in reports]
 
 
 # ---- rows of tables

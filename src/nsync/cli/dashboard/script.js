@@ -4,14 +4,18 @@
 const PAUSE_MS = 2000
 const REST_TIMES = 4  // the holdings can take seconds to read; the pause after them is so many times as long
 const ANSWER_MS_MAX = 30000
+const OLD_MS = 8000  // after so long without an answer the values are old, unless answers usually take long
 const RESULTS_MIN = 20  // a search goes on by itself until it has found so many
 const NO_ANSWER = {  // by the name of the error of `fetch`
   TypeError: "the dashboard has stopped: start it with 'nsync dashboard'",
   TimeoutError: "the database does not answer: 'nsync doctor' says more",
 }
-const STATES = {0: 'good', 3: 'waits', 4: 'bad'}  // the exit codes of `nsync status`
+const UNREADABLE = "the database cannot be read: 'nsync doctor' says why"
+const NOT_KNOWN = ['not known', 'unknown']
 
 const at = id => document.getElementById(id)
+const clockTime = ms => new Date(ms).toLocaleTimeString()
+const span = seconds => seconds < 100 ? `${seconds} s` : seconds < 6000 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`
 
 // ---- elements
 
@@ -73,13 +77,15 @@ function show(id, children) {
   update(at(id), wanted)
 }
 
-/** Returns the answer of the dashboard. Throws an error whose message says why there is none. */
+/** Returns the answer of the dashboard. Throws an error whose message says why there is none, and
+ * whose cause has the words of the database, if any. */
 async function ask(path, parameters = {}) {
   const url = `${path}?${new URLSearchParams(parameters)}`
   const answer = await fetch(url, {signal: AbortSignal.timeout(ANSWER_MS_MAX)}).catch(error => {
     throw new Error(NO_ANSWER[error.name] || error.message)
   })
   const found = await answer.json().catch(() => ({error: `the dashboard answered with status ${answer.status}`}))
+  if (answer.status === 503) throw new Error(UNREADABLE, {cause: found.error})
   if (found.error) throw new Error(found.error)
   return found
 }
@@ -152,41 +158,87 @@ function showCopies({sums, bars, is_old, notes}) {
 }
 
 const datasetPages = [{}]  // the parameters of each page up to the one that is shown
-let nextDatasets = null
+let datasets = null  // that page
 
-async function showDatasets() {
+async function readDatasets() {
   const page = datasetPages.at(-1)
   const found = await ask('dids', page)
   if (page !== datasetPages.at(-1)) return
+  datasets = found
+  showDatasets()
+}
+
+function showDatasets() {
   const isFirst = datasetPages.length === 1
-  nextDatasets = found.next
   show('datasets', [
-    found.rows.length ? wideTable(found) : make('p', 'none are shared yet'),
-    (found.next || !isFirst) && make('p', [button('Previous', 'previous', isFirst), button('Next', 'next', !found.next)]),
+    datasets.rows.length ? wideTable(ifCurrent(datasets)) : make('p', 'none are shared yet'),
+    (datasets.next || !isFirst) && make('p', [button('Previous', 'previous', isFirst), button('Next', 'next', !datasets.next)]),
   ])
 }
 
-/** Marks all that is shown as old, since it cannot be read again. */
-function showFailure(error) {
-  showHeadline(error.message, 'bad')
-  at('state').className = 'old'
+// ---- the age of the values
+
+let last = null  // the last state that was read, with the time of its request and of its answer
+let failure = null  // why the request after it has failed
+
+/** Returns why the values are old; null if they are current. */
+function whyOld() {
+  if (failure || !last) return failure
+  const waitedMs = Date.now() - last.answeredMs
+  return waitedMs > Math.max(OLD_MS, REST_TIMES * (last.answeredMs - last.askedMs)) ? new Error(NO_ANSWER.TimeoutError) : null
+}
+
+/** Returns a table. If its values are old, no cell says that something is well. */
+function ifCurrent({columns, rows}) {
+  const saysWell = value => Array.isArray(value) && ['good', 'unknown'].includes(value[1])
+  return {columns, rows: whyOld() ? rows.map(row => row.map(value => saysWell(value) ? NOT_KNOWN : value)) : rows}
+}
+
+/** Shows the headline, and below it how old the values are. */
+function showAge(old) {
+  if (old) showHeadline(old.message, 'bad')
+  else showHeadline(last.state.headline, last.state.tone)
+  const ago = (seconds = 0) => `${span(seconds + Math.floor((Date.now() - last.askedMs) / 1000))} ago`
+  const reports = () => last.state.reports.map(([who, seconds]) => ` · ${who} reported ${ago(seconds)}`).join('')
+  show('age', [
+    last && old && make('strong', `The values below are old. They were read at ${clockTime(last.askedMs)}, ${ago()}.`),
+    last && !old && `read ${ago()}${reports()}`,
+    old?.cause && ` Details: ${old.cause}`,
+  ])
+}
+
+function showState() {
+  const old = whyOld()
+  if (old || last) showAge(old)
+  at('state').className = old ? 'old' : ''
+  if (!last) return
+  const {state} = last
+  document.title = at('name').textContent = `nsync at ${state.status.instance}`
+  for (const id of ['instances', 'homes', 'peers']) show(id, table(ifCurrent(state[id])))
+  // Old problems may still exist. But nobody knows whether the old notes are still all that there is.
+  showProblems({...state, sections: state.sections.filter(({tone}) => !old || tone !== 'unknown')})
+  showCopies(state.copies)
+  if (datasets) showDatasets()
+  if (old && view.did) showFound(view.did, [make('p', old.message)])
 }
 
 async function refresh() {
+  const askedMs = Date.now()
   try {
     const state = await ask('state')
-    document.title = at('name').textContent = `nsync at ${state.status.instance}`
-    showHeadline(state.status.summary, STATES[state.exit_code])
-    at('state').className = ''
-    for (const id of ['instances', 'homes', 'peers']) show(id, table(state[id]))
-    showProblems(state)
-    showCopies(state.copies)
-    await showDatasets()
+    last = {state, askedMs, answeredMs: Date.now()}
+    failure = null
+    showState()
+    await readDatasets()
   } catch (error) {
-    showFailure(error)
+    failure = error
+    showState()
   }
   setTimeout(refresh, PAUSE_MS)
 }
+
+/** Returns the pause after a request that may take long. */
+const restMs = beganMs => Math.max(PAUSE_MS, REST_TIMES * (performance.now() - beganMs))
 
 async function refreshHoldings() {
   const beganMs = performance.now()
@@ -203,7 +255,7 @@ async function refreshHoldings() {
     show('holders', [make('p', `not known: ${error.message}`, 'waits')])
     show('mirrors', [make('p', 'not known', 'waits')])
   }
-  setTimeout(refreshHoldings, Math.max(PAUSE_MS, REST_TIMES * (performance.now() - beganMs)))
+  setTimeout(refreshHoldings, restMs(beganMs))
 }
 
 // ---- the search, and one DID. The address says what is shown: #part=TEXT or #did=SCOPE:NAME.
@@ -211,7 +263,7 @@ async function refreshHoldings() {
 let view = {}
 
 function showFound(title, children) {
-  at('found').replaceChildren(make('header', [make('h2', title), link('Close', {})]), ...children.filter(Boolean))
+  show('found', [make('header', [make('h2', title), link('Close', {})]), ...children])
   at('found').hidden = false
 }
 
@@ -230,6 +282,7 @@ async function search(mine) {
       mine.isSearching ? make('p', 'searching …') : mine.next && make('p', button('More', 'more')),
       !mine.next && !mine.rows.length && make('p', 'No shared DID here has this in its name.'),
       !mine.rows.length && mine.part.includes(':') && make('p', link('Open the DID with exactly this name', {did: mine.part})),
+      !mine.isSearching && make('p', `As found at ${clockTime(Date.now())}.`, 'hint'),
     ])
   } while (mine.isSearching)
 }
@@ -237,18 +290,24 @@ async function search(mine) {
 async function showDid(mine) {
   const found = await ask('did', {name: mine.did})
   if (mine !== view) return
+  const statements = make('details', [make('summary', 'Statements'), make('ul', found.statements.map(text => make('li', text)))])
+  statements.open = at('found').querySelector('details')?.open ?? false
   showFound([mine.did, ' ', make('span', ...found.opendata)], [
-    make('p', found.here), make('h3', found.title), wideTable(found.instances),
-    make('details', [make('summary', 'Statements'), make('ul', found.statements.map(text => make('li', text)))]),
+    make('p', found.here), make('h3', found.title), wideTable(found.instances), statements,
   ])
 }
 
+/** Shows a view. It goes on following a DID. A search may read all names, so it is repeated only
+ * after a failure. */
 async function load(mine) {
+  const beganMs = performance.now()
   try {
     await (mine.did ? showDid(mine) : search(mine))
+    if (!mine.did) return
   } catch (error) {
     if (mine === view) showFound(mine.did || mine.part, [make('p', error.message)])
   }
+  setTimeout(() => mine === view && load(mine), Math.min(restMs(beganMs), ANSWER_MS_MAX))
 }
 
 async function openView() {
@@ -271,10 +330,10 @@ document.addEventListener('click', ({target}) => {
   const {action} = target.dataset
   if (action === 'more' && !view.isSearching) load(view)
   if (action === 'previous' && datasetPages.length > 1) datasetPages.pop()
-  if (action === 'next' && nextDatasets) datasetPages.push(nextDatasets)
+  if (action === 'next' && datasets.next) datasetPages.push(datasets.next)
   if (action === 'previous' || action === 'next') {
-    nextDatasets = null
-    showDatasets().catch(showFailure)
+    datasets.next = null
+    readDatasets().catch(error => failure = error)
   }
 })
 
@@ -282,3 +341,4 @@ addEventListener('hashchange', openView)
 openView()
 refresh()
 refreshHoldings()
+setInterval(showState, 1000)
