@@ -9,7 +9,7 @@ from nsync.monitoring import overview
 from nsync.rucio_bridge.completeness import ADVICE, CurrentVerdicts
 from nsync.store import comparisons
 from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare, status, verdict
-from tests.support.bridge.foreign_links import WRITE, collection, container, grant, make_public, read
+from tests.support.bridge.foreign_links import WRITE, collection, container, files, grant, make_public, read
 
 RECORD, FAVOURITES = Did("atlas", "d"), Did("cms", "favourites")
 STATES_MORE = {"distribution": {"number_files": 9, "size": 9000}}
@@ -89,12 +89,11 @@ def test_what_is_withheld_or_edited_here_is_left_to_this_instance(listed):
 @pytest.mark.postgres
 def test_what_a_grantee_has_made_is_left_to_the_home(pair):
     atlas, cms = pair
-    atlas.publish_dataset(*RECORD.names, files=1)
-    grant(atlas, "cms", "atlas", WRITE)
+    atlas.publish_dataset("atlas.private", "d", files=1)
+    grant(atlas, "cms", "atlas.private", [*WRITE, "publish"])
     settle_and_compare(pair)
-    cms.add_files("atlas", ["guest.f"])
-    guest = Did("atlas", "guest.f")
-    collection(cms, Did("atlas", "guest"), [guest])
+    (guest,) = files(cms, "atlas.private", "guest.f")
+    make_public(cms, collection(cms, Did("atlas.private", "guest"), [guest]))
     settle_and_compare(pair)
     cms.edit("UPDATE replicas SET state = 'U' WHERE name = 'guest.f'")
     settle_and_compare(pair)

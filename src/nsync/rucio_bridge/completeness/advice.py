@@ -33,8 +33,8 @@ class CauseAdvice(NamedTuple):
     actor: Actor
     heading: str
     fix: str
-    """The usual advice. {home} is that of the DID at fault. {scope} is the collection's scope after
-    a space, or empty if the collection spans several scopes."""
+    """The usual advice. {home} is that of the DID at fault. {diff} is the command that
+    compares all scopes of the collection."""
 
 
 HOME, HERE = Actor
@@ -57,11 +57,11 @@ ADVICE = {
         "'nsync conflict list' says why this Rucio cannot store it"),
     codes.REMOVED: CauseAdvice(
         HERE, "rows were removed from Rucio",
-        "'nsync diff{scope} --repair' restores what was removed here. If it finds nothing, {home}"
+        "'{diff} --repair' restores what was removed here. If it finds nothing, {home}"
         " lists files that their own home has withdrawn or deleted: ask {home} to detach them"),
     codes.EDITED: CauseAdvice(
         HERE, "rows were edited in Rucio",
-        "'nsync diff{scope} --repair' lists the differences, and undoes them"),
+        "'{diff} --repair' lists the differences, and undoes them"),
     codes.TAKEN: CauseAdvice(
         HERE, "a local DID has its record id",
         "give the local DID another record id; the node then writes this one within 30 s"),
@@ -70,7 +70,7 @@ ADVICE = {
         "Rucio stores JSON metadata and open-data documents only on PostgreSQL"),
     codes.DIFFERS: CauseAdvice(
         HOME, "it differs from what its home holds",
-        "run 'nsync diff{scope}' at {home}; 'nsync bridge audit' there publishes what was missed"),
+        "run '{diff}' at {home}; 'nsync bridge audit' there publishes what was missed"),
     codes.SHORT: CauseAdvice(
         HOME, "a record has fewer files than its document states",
         "{home} imports the record again with --expand-indexes, adds the files, or corrects 'distribution' in its"

@@ -170,9 +170,9 @@ class Causes:
             if not first.fix and first.cause not in codes.WITHOUT_BYTES:
                 way_out = f"{who} can detach it from {root}" if who else "nothing is left to do"
                 return who, f"nobody can change {at_fault}, since it has no home any more; {way_out}"
-        scope = f" {root.scope}" if set(scopes) <= {root.scope} else ""  # the rows may differ in any of them
+        diff = f"nsync diff {root.scope}" if set(scopes) <= {root.scope} else "nsync diff"
         closing = how_to_close(tx, root, at_fault)
-        return who or home, first.fix or usual.fix.format(scope=scope, home=home or "its home", closing=closing)
+        return who or home, first.fix or usual.fix.format(diff=diff, home=home or "its home", closing=closing)
 
 
 class Troubles:
