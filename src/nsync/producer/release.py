@@ -278,8 +278,11 @@ def _store(client: Client, rse: str, scope: str, directory: Path, files: list[di
         path = directory / file["filename"]
         return FileToUpload(file["name"], str(path), file["bytes"], path.stat().st_mtime_ns, known_checksums=file)
 
-    with StorageClient(token_for=lambda rse: None) as storage:  # it shows the X.509 proxy
-        sender = Sender(client.get_rse(rse), client.list_rse_attributes(rse), scope, storage, client.get_signed_url)
+    settings = client.get_rse(rse)
+    # At the loopback address, a strict client takes a testbed's certificate without a warning.
+    is_testbed = all(protocol["hostname"] == "127.0.0.1" for protocol in settings["protocols"])
+    with StorageClient(token_for=lambda rse: None, is_strict=is_testbed) as storage:  # it shows the X.509 proxy
+        sender = Sender(settings, client.list_rse_attributes(rse), scope, storage, client.get_signed_url)
         sender.send(list(map(as_found, files)), unregistered=list)
 
 

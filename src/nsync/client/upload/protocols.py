@@ -29,7 +29,7 @@ WAIT_S = 300
 NOTHING = FileFacts(None, {})
 """Stands for an answer that says nothing about a file."""
 
-_WANT_DIGEST = {"Want-Digest": "adler32,md5"}
+_WANT_DIGEST = {"Want-Digest": "adler32,md5;q=0.5"}
 _BUSY = (429, 502, 503, 504)
 _KEY_HEADERS = ("x-amz-server-side-encryption-aws-kms-key-id", "x-goog-encryption-kms-key-name")
 """The headers of an object whose ETag looks like its MD5, and is not."""
