@@ -44,6 +44,7 @@ from nsync.client.download import disk
 from nsync.client.download.results import FileResult
 from nsync.client.download.sources import ReplicaSources, ReplicaWay, of_file
 from nsync.client.reader.shapes import Json
+from nsync.client.site import NO_SITE, user_site
 from nsync.client.storage import ReplicaFailed, StorageDown, can_read, https, xrootd
 from nsync.client.storage.failures import NO_CHECKSUM, origin
 from nsync.client.storage.retries import Retries
@@ -262,7 +263,6 @@ TRACES_WAITING_MAX = 10_000
 """Limits the traces in memory. With more, the download waits for the server."""
 TRACE_ANSWER_S = 10
 """Limits the wait for the server, and for the last traces at the end."""
-_SITE_VARIABLES = ("SITE_NAME", "ATLAS_SITE_NAME", "OSG_SITE_NAME")
 
 
 class TraceSender:
@@ -276,7 +276,7 @@ class TraceSender:
             "uuid": uuid.uuid4().hex,
             "account": client.account,
             "hostname": socket.gethostname(),
-            "localSite": next(filter(None, map(os.environ.get, _SITE_VARIABLES)), "ROAMING"),
+            "localSite": user_site() or NO_SITE,
             **({} if client.vo == "def" else {"vo": client.vo}),
         }
         self._waiting: Queue[Optional[Json]] = Queue(TRACES_WAITING_MAX)

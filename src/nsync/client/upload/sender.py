@@ -7,7 +7,6 @@ that the storage says of it, and only then renamed. What fails that comparison i
 from __future__ import annotations
 
 import logging
-import os
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -27,6 +26,7 @@ from rucio.common.exception import (
 from rucio.rse import rsemanager
 
 from nsync.client.credentials import with_protocol
+from nsync.client.site import NO_SITE, user_site
 from nsync.client.storage import StorageClient
 from nsync.client.storage.facts import FileFacts
 from nsync.client.storage.failures import AccessRefused, ReplicaFailed, StorageDown
@@ -40,7 +40,6 @@ LOG = logging.getLogger(__name__)
 
 TEMPORARY = ".rucio.upload"
 """The ending of a file that is not checked yet. Each client removes what the other has left."""
-_SITE_VARIABLES = ("SITE_NAME", "ATLAS_SITE_NAME", "OSG_SITE_NAME")
 _SPEAKING_HTTP = ("rucio.rse.protocols.webdav", "rucio.rse.protocols.gfal")
 _LASTING = (AccessRefused, StorageDown, ServiceUnavailable, RSEChecksumUnavailable, NotImplementedError)
 """The errors of `stat` after which it is not repeated."""
@@ -78,7 +77,7 @@ class Sender:
         self._storage, self._sign = storage, sign
         self._asks_afterwards = not attributes.get("skip_upload_stat")
         self._once_damaged: set[str] = set()
-        site = next((os.environ[name] for name in _SITE_VARIABLES if name in os.environ), "ROAMING")
+        site = user_site() or NO_SITE
         self._domain = "lan" if "lan" in settings["domain"] and attributes.get("site") == site else "wan"
         if not settings["deterministic"]:
             raise InputValidationError(f"{self._rse} is not a deterministic RSE; use 'rucio upload --pfn'")
