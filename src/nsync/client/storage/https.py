@@ -185,12 +185,6 @@ class Connections:
         """Tells whether there is a token for an address."""
         return access.rse is not None and self._tokens.chosen(access.rse, url) is not None
 
-    def first_byte_status(self, url: str, wait_s: float) -> int:
-        """Asks once for the first byte of a file, without a token. Returns the HTTP status."""
-        answer = self._follow("GET", url, Access(), {"Range": "bytes=0-0"}, wait_s)
-        _release(answer)
-        return int(answer.status)
-
     def head_status(self, url: str, wait_s: float) -> int:
         """Asks once with HEAD, without a token. Returns the HTTP status."""
         answer = self._follow("HEAD", url, Access(), {}, wait_s)
@@ -327,18 +321,7 @@ class Connections:
         first = origin(url)
         tokens = self._tokens.tries(access.rse, url, ends_without=method in _READING) if access.rse else [None]
         for token in tokens:
-            chain, carried = net.RedirectChain(self._policy, url), token
-            while True:
-                if origin(chain.url) != first or not may_get_token(chain.url):
-                    carried = None  # for good, also if a later redirect leads back
-                answer = self._ask(method, chain.url, carried, access.needs_tls, headers, wait_s, body)
-                if not (location := answer.get_redirect_location()):
-                    break
-                _release(answer)
-                try:
-                    chain.follow(location)
-                except net.AnswerRefused as error:
-                    raise ReplicaFailed(f"{first} {error}") from None
+            answer, location = self._follow_once(method, url, token, access.needs_tls, headers, wait_s, body)
             if answer.status not in _REFUSED:
                 break
             _release(answer)
@@ -347,7 +330,31 @@ class Connections:
                 raise AccessRefused(f"{_refusal(answer, first)}, and gets no token, since {why}")
             if first.startswith("http:") and self.has_token(url.replace("http", "https", 1), access):
                 raise AccessRefused(f"{_refusal(answer, first)}, and gets no token, since it has no TLS")
-        return answer, chain.url
+        return answer, location
+
+    def _follow_once(
+        self,
+        method: str,
+        url: str,
+        token: Optional[str],
+        needs_tls: bool,
+        headers: Mapping[str, str],
+        wait_s: float,
+        body: Body,
+    ) -> tuple[Any, str]:
+        """Follows all redirects of one try. Only the first host gets the token."""
+        first, chain = origin(url), net.RedirectChain(self._policy, url)
+        while True:
+            answer = self._ask(method, chain.url, token, needs_tls, headers, wait_s, body)
+            if not (location := answer.get_redirect_location()):
+                return answer, chain.url
+            _release(answer)
+            try:
+                chain.follow(location)
+            except net.AnswerRefused as error:
+                raise ReplicaFailed(f"{first} {error}") from None
+            if origin(chain.url) != first or not may_get_token(chain.url):
+                token = None  # for good, also if a later redirect leads back
 
     def _ask(
         self,
@@ -391,7 +398,7 @@ class Connections:
                 cause = net.root_cause(error)
                 if unverified or not isinstance(cause, (ssl.SSLCertVerificationError, CertificateError)):
                     raise _failure(host, error) from error
-                self._distrust(host, cause, needs_tls)
+                self._distrust(host, cause)
                 return self._ask(method, url, token, needs_tls, more, wait_s, body)
         if needs_tls and unverified:  # only now, since the connection has shown the name of the CA
             _release(answer)
@@ -409,7 +416,7 @@ class Connections:
             self.close()
             self._x509_version = version
 
-    def _distrust(self, host: str, cause: Exception, needs_tls: bool) -> None:
+    def _distrust(self, host: str, cause: Exception) -> None:
         """Raises AccessRefused for a host whose certificate cannot be verified, if this client must
         verify it. Otherwise it warns once, and notes that the host is used unverified."""
         text = why_unverified(host, cause)
@@ -419,7 +426,7 @@ class Connections:
             raise AccessRefused(f"{text}; put its CA certificate into the folder X509_CERT_DIR")
         with self._lock:
             if host not in self._unverified:
-                if self._policy is HttpPolicy.STORAGE and not (self._is_strict or needs_tls):
+                if self._policy is HttpPolicy.STORAGE and not self._is_strict:
                     _log.warning(f"{text}; it gets no token. Set {net.STORAGE_CA} to refuse such storage.")
                 for called in (host, self._proxy_for(host) or host):  # urllib3 names a web proxy in its place
                     peer = re.escape(urlsplit(called).hostname or "")

@@ -7,6 +7,7 @@ token, and XRootD allows it only over TLS that it has verified.
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import shutil
@@ -19,8 +20,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import lru_cache, partial
 from importlib.util import find_spec
-from pathlib import Path
-from tempfile import NamedTemporaryFile, TemporaryFile
+from tempfile import TemporaryFile
 from typing import IO, Any, NamedTuple, Optional
 
 from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
@@ -164,15 +164,16 @@ def _logging_in(url: str, login: XrootdLogin) -> Iterator[str]:
     if login.token is None:
         yield url
         return
-    file = Path(_token_file(login.token).name)
+    file, digest = _token_file(login.token), hashlib.sha256(login.token.encode()).hexdigest()
     with libraries_find(login.token):
-        yield f"{url}&xrd.ztn={file}&xrdcl.intent={file.name}"
+        yield f"{url}&xrd.ztn=/dev/fd/{file.fileno()}&xrdcl.intent={digest[:16]}"
 
 
 @lru_cache(TOKEN_FILES_MAX)
 def _token_file(token: str) -> IO[bytes]:
-    """Returns a private file with a token. It stays, since XRootD may have to log in again."""
-    file = NamedTemporaryFile(prefix="nsync-", buffering=0)  # noqa: SIM115
+    """Returns a file with a token. It stays open, since XRootD may have to log in again. It has no
+    name, so a killed process leaves no token behind."""
+    file = TemporaryFile(buffering=0)  # noqa: SIM115
     file.write(token.encode())
     return file
 
