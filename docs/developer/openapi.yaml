@@ -63,7 +63,9 @@ paths:
           description: |
             What Rucio's path of the same name answers, one object on each line, with the keys of open data as in
             `/nsync/dids`. Among them, `meta` also has the objects `json_metadata` and `document`.
-          headers: {Nsync-Instances: {$ref: '#/components/headers/instances'}}
+          headers:
+            Nsync-Instances: {$ref: '#/components/headers/instances'}
+            Nsync-Whole: {schema: {type: string}, description: 'Is `true` if `/nsync/did` lists content, files or replicas without `instance`, and the DID is complete and has no parts. Otherwise ask `/nsync/record`.'}
           content: {application/x-json-stream: {schema: {type: string}}}
         default: {$ref: '#/components/responses/error'}
   /nsync/dids/{scope}/{name}:
@@ -533,7 +535,7 @@ components:
             related:
               type: array
               description: The records that its document names. `scope`, `name` and `url` are null unless one is public here.
-              items:
+              items: &related
                 type: object
                 properties:
                   relation: {type: string, enum: [HasPart, IsPartOf, IsPreviousVersionOf, IsNewVersionOf, IsDerivedFrom, References]}
@@ -544,6 +546,10 @@ components:
                   description: {type: string, nullable: true}
                   recid: {type: string, nullable: true}
                   doi: {type: string, nullable: true}
+            inner_parts:
+              type: array
+              description: The parts of the public records in a container that are not in it, in the form of `related`. Only if there are any.
+              items: *related
             file: {allOf: [{$ref: '#/components/schemas/file'}], description: Only for a file without a login; it saves the request for its listing.}
             within: {type: array, items: {$ref: '#/components/schemas/did'}, description: 'The nearest records that hold it, if it is not a record itself.'}
             suspended: {type: array, items: {$ref: '#/components/schemas/did'}, description: What is SUSPENDED in it; empty without a login.}

@@ -86,6 +86,22 @@ def test_no_page_list_or_hit_passes_off_a_record_without_its_parts_as_whole(eith
     assert ['"creativeWorkStatus": "Incomplete"' in page for page in pages] == [False, False, True]
 
 
+def test_a_container_names_the_parts_of_its_records_that_are_not_in_it(either):
+    atlas, cms, _ = either
+    part, parent = Did(SCOPE, "record-1"), Did(SCOPE, "record-2")
+    for did in (part, parent):
+        atlas.publish_dataset(SCOPE, did.name, 1)
+    set_open_data(atlas, parent, meta={"relations": [{"type": "isParentOf", "recid": "1"}]})
+    lacking, whole = container(atlas, Did(SCOPE, "one"), [parent]), container(atlas, Did(SCOPE, "both"), [parent, part])
+    for did in (lacking, whole):
+        make_public(atlas, did)
+    settle_and_compare([atlas, cms])
+    with serving(cms) as client:
+        assert [inner["name"] for inner in answer_to(client, "record", lacking)["inner_parts"]] == ["record-1"]
+        assert "inner_parts" not in answer_to(client, "record", whole)
+        assert "--with-parts" in client.get(f"/nsync/public/page?scope={SCOPE}&name=one").text
+
+
 def test_a_hit_is_marked_once_its_part_is_suspended(either, monkeypatch):
     atlas, cms, _ = either
     monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)

@@ -24,7 +24,7 @@ from nsync.client.reader.errors import DataIncomplete, DataNotFound
 from nsync.client.reader.name_filter import IsWanted, NameFilter, every_name
 from nsync.client.reader.shapes import Json, did_of
 from nsync.errors import some_of
-from nsync.records.relations import NEWER, PART, related_of
+from nsync.records.relations import NEWER, parts_of, related_of
 from nsync.wording import counted, printable
 
 if TYPE_CHECKING:
@@ -93,9 +93,9 @@ class Selection:
                     continue
                 seen.add(did_of(record))
                 self.note(record)
-                if newer := _related(record, NEWER):
+                if newer := [other for other in related_of(record) if other["relation"] == NEWER]:
                     log.warning(printable(f"{did_of(record)} has a newer version: {_labels(newer)}"))
-                parts = _related(record, PART)
+                parts = parts_of(record)
                 if self._with_parts:
                     waiting.extend(self._found(record, parts))
                 elif parts and self._with_parts is None:
@@ -142,10 +142,6 @@ class Selection:
         if parts:
             has = f"{did_of(parent)} has {counted(len(parts), 'part')} ({_labels(parts)})"
             self._parts_left_out.append(printable(f"{has}, whose files are left out; {self._parts_advice}"))
-
-
-def _related(record: Json, kind: str) -> list[Json]:
-    return [related for related in related_of(record) if related["relation"] == kind]
 
 
 def _label(related: Json) -> str:

@@ -18,7 +18,7 @@ from rucio.db.sqla import models
 from sqlalchemy import select
 
 from nsync.core.namespace.keys import Did
-from nsync.records.relations import PART
+from nsync.records.relations import parts_of
 from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio
 from nsync.records.true_names import as_keys
 from nsync.rucio_access.tables.rse_names import ORIGIN
@@ -70,7 +70,7 @@ def is_whole(audience: Audience, did: DidName) -> bool:
             record = records.record(view, *did)
     except DataIdentifierNotFound:
         return True
-    return not record["incomplete"] and all(related["relation"] != PART for related in record["related"])
+    return not record["incomplete"] and not parts_of(record)
 
 
 def _shared_record(audience: Audience, did: DidName) -> Optional[_Json]:

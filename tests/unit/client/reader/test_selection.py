@@ -207,6 +207,13 @@ def test_a_container_does_not_lack_the_parts_that_are_in_it(bed):
     assert cli.run("files", "s:all").returncode == 0
 
 
+def test_a_container_has_the_parts_of_the_records_in_it(bed):
+    bed.publish("s:all", {"p.csv": b"4000"}, did_type="CONTAINER", inner_parts=parts("whole"))
+    with pytest.raises(DataIncomplete, match="s:all has 1 part"):
+        SUMS["tree"]("s:all")
+    assert SUMS["tree"]("s:all", with_parts=True) == 4021
+
+
 def test_a_fileset_and_a_query_fail_for_a_gap():
     for did in ("s:whole", *WITH_GAPS):
         for words in (("files", did, "--fileset", "Events"), ("query", did, "--show", "files", "--json")):

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from nsync.records import doi, schema_org
 from nsync.records.authors import Creator
 from nsync.records.citation import Citation
-from nsync.records.relations import PART
+from nsync.records.relations import parts_of
 from nsync.web.public.addresses import page_link
 
 
@@ -44,7 +44,7 @@ def head_of(record: Mapping[str, Any], citation: Citation, url: str, rows: Seque
 
 def has_parts(record: Mapping[str, Any]) -> bool:
     """Tells whether other records hold data of this one."""
-    return any(related["relation"] == PART for related in record["related"])
+    return bool(parts_of(record))
 
 
 def _tags(citation: Citation, url: str) -> list[tuple[str, str]]:
