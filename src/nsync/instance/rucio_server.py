@@ -6,12 +6,16 @@ each server that has loaded nsync notes that in the database, and only this note
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
 from typing import Optional
 
 from rucio.common.config import config_get
 from sqlalchemy import Connection, Engine, text
 
 from nsync.instance import config, server_limits
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.vouching import FOREIGN
 from nsync.store.sql import named_values
 from nsync.store.sql.transactions import retried, writing
 
@@ -91,6 +95,16 @@ def is_guarded(connection: Connection, now_ms: int) -> bool:
 def has_unfiltered_route(connection: Connection, now_ms: int) -> bool:
     """Tells whether Rucio's public route may be served without nsync's filter."""
     return not is_guarded(connection, now_ms) and serves("opendata_public")
+
+
+def makes_foreign_tokens(connection: Connection, now_ms: int) -> bool:
+    """Tells whether a server without nsync may make EOS tokens for the paths of other members, as
+    far as the configuration on this host shows (R9.6)."""
+    if is_guarded(connection, now_ms) or not release.makes_eos_tokens():
+        return False
+    proxy = config.rucio_option("opendata", "eos_proxy_path")
+    has_proxy = proxy != os.devnull if proxy else Path(release.EOS_PROXY).exists()
+    return has_proxy and not (config.rucio_option("opendata", "rse_expression") or "").endswith(f"\\{FOREIGN}")
 
 
 # ---- guests

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
+from types import SimpleNamespace
 from typing import Any
+
+import pytest
 
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.foreign_storage import is_path_below, protocol_problem
+from nsync.instance import rucio_server
+from nsync.node.public_route import PublicRoute
+from nsync.rucio_access.host import release
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from tests.support.bridge.storage import add_rse, addresses, copy, foreign_names, protocol, restart
@@ -102,3 +110,32 @@ def test_a_local_rse_that_comes_later_parks_the_foreign_one(federation: list[Ins
     assert set(cms.parked()) == {SE}
     assert listed(cms) == []
     assert "later" in cms.names("atlas")
+
+
+@pytest.mark.skipif(not release.makes_eos_tokens(), reason="this Rucio has no download_urls")
+def test_no_foreign_address_is_listed_while_a_server_would_make_tokens_for_it(
+    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    atlas, cms, _ = federation
+
+    async def call(function: Any, *arguments: Any) -> Any:
+        return function(*arguments)
+
+    def addresses_with(**options: str) -> int:
+        monkeypatch.setattr("nsync.instance.config.rucio_option", lambda _section, name: options.get(name))
+        asyncio.run(PublicRoute(cms.bridge, SimpleNamespace(run=call, write=call)).follow_servers())
+        settle([atlas, cms])
+        cms.bridge.retry_parked(cms.now_ms)
+        return len(listed(cms))
+
+    monkeypatch.setattr(rucio_server, "serves", lambda endpoint: False)  # accounts get tokens at the other route
+    restart(cms, StorageSettings())
+    share_storage([atlas, cms])
+    assert addresses_with(eos_proxy_path="/proxy") == 0
+    assert set(cms.parked()) == {SE, Rse("atlas", "DISK")}
+    assert addresses_with(eos_proxy_path="/dev/null") == 1
+    assert addresses_with(eos_proxy_path="/proxy", rse_expression="OpenData=True\\nsync_foreign") == 1
+    assert addresses_with(eos_proxy_path="/proxy", rse_expression="OpenData=True") == 0
+    with cms.bridge.database.writing() as tx:
+        rucio_server.note_seen(tx.connection, time.time_ns() // 1_000_000)
+    assert addresses_with(eos_proxy_path="/proxy") == 1

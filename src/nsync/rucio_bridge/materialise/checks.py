@@ -33,7 +33,7 @@ from nsync.rucio_access.tables.rse_changes import harmless_entry
 from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, rse_name
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import twins
-from nsync.rucio_bridge.storage.own_storage import OwnStorage
+from nsync.rucio_bridge.storage.own_storage import FOREIGN_TOKENS, OwnStorage
 from nsync.rucio_bridge.waiting import exposure, parked
 from nsync.store import schema
 from nsync.store.parked_codes import Reason, ReasonCode
@@ -249,6 +249,8 @@ class EntryChecks:
             if unsafe := protocol_problem(protocol):
                 return Reason(ReasonCode.BAD_VALUE, f"{fact} {unsafe}; {fact.instance} must change it")
         own_storage = self._own_storage
+        if entry.protocols and own_storage.makes_foreign_tokens:
+            return Reason(ReasonCode.LOCAL, f"{fact}: {FOREIGN_TOKENS}")
         for protocol in entry.protocols:
             if overlap := own_storage.problem(protocol):
                 return Reason(ReasonCode.OWN_STORAGE, f"{fact} {overlap}; else {fact.instance} must change it")

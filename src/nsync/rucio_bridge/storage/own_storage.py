@@ -1,5 +1,9 @@
 """Finds the foreign RSEs in this Rucio that could reach the storage of this site (R7.4). Such an
-RSE is parked, unless the operator allows that area. `foreign_storage` compares the addresses."""
+RSE is parked, unless the operator allows that area. `foreign_storage` compares the addresses.
+
+While a server without nsync would make EOS tokens for any listed path, each foreign RSE could reach
+that storage (R9.6).
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ from collections.abc import Collection
 from typing import Any, Optional
 
 from rucio.db.sqla import models
-from sqlalchemy import Select, delete, false, select
+from sqlalchemy import Connection, Select, delete, false, select
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Rse
@@ -18,9 +22,27 @@ from nsync.rucio_access.tables.rows import RSES, Rows
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_access.tables.rse_rows import PROTOCOLS, protocol_of, protocol_rows
 from nsync.rucio_bridge.storage import settings
+from nsync.store.sql import named_values
 
 BATCH = "foreign RSEs at this site's storage"
 """How the table of parked facts names the RSEs that a later change here has parked."""
+FOREIGN_TOKENS = (
+    "no server of this Rucio is known to load nsync, so with download_urls=1 it would make EOS tokens for paths that"
+    " other members choose; load nsync in each server, or set [opendata] eos_proxy_path to /dev/null"
+)
+"""Why a foreign RSE is parked while `makes_foreign_tokens`."""
+
+_MAKES_TOKENS = "server makes foreign tokens"
+
+
+def makes_foreign_tokens(connection: Connection) -> bool:
+    """Tells whether the node has found that a server would make EOS tokens for foreign paths."""
+    return named_values.read(connection, _MAKES_TOKENS) == b"true"
+
+
+def note_foreign_tokens(connection: Connection, value: bool) -> None:
+    """Stores that finding for all that writes rows."""
+    named_values.write(connection, _MAKES_TOKENS, str(value).lower().encode())
 
 
 class OwnStorage:
@@ -40,6 +62,7 @@ class OwnStorage:
                 else:
                     own[row.rse].append(protocol_of(row))
         self._site = SiteStorage(own, allowed or (), "[nsync] allow_storage")
+        self.makes_foreign_tokens = makes_foreign_tokens(rows.session.connection())
 
     def problem(self, protocol: StorageProtocol) -> Optional[str]:
         """Says how a foreign protocol could reach this site's storage; None if it cannot, or is
@@ -48,6 +71,8 @@ class OwnStorage:
 
     def reaching(self) -> list[str]:
         """Returns the ids of the foreign RSEs here that have such a protocol."""
+        if self.makes_foreign_tokens:
+            return list(self._foreign)
         return [rse_id for rse_id, protocols in self._foreign.items() if any(map(self.problem, protocols))]
 
     def close(self) -> list[Rse]:
