@@ -18,7 +18,7 @@ from click.core import ParameterSource
 from nsync import exit_codes
 from nsync.cli import library, param_types, preview
 from nsync.cli.options import examples, json_option
-from nsync.cli.output import Terminal, as_json, warn
+from nsync.cli.output import Terminal, as_json
 from nsync.wording import counted, printable
 
 if TYPE_CHECKING:
@@ -150,8 +150,6 @@ def rucio(print_unit: bool, json_: bool, **given: Any) -> None:
     if print_unit:
         click.echo(library.remotes.unit_text(_arguments(click.get_current_context())), nl=False)
         return
-    if "http://" in (options.url[:7], (options.login.auth_url or "")[:7]):
-        warn("the credentials go to the source without TLS")
     if options.every_s is not None:
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(exit_codes.OK))
     job = library.remotes.RemoteImport(options, Terminal(json_))
