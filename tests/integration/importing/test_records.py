@@ -15,6 +15,7 @@ from random import Random
 
 import pytest
 from rucio.core import opendata, replica, rse
+from rucio.db.sqla import models
 from rucio.db.sqla import session as rucio_session
 
 from nsync.core.namespace.keys import Did
@@ -227,6 +228,24 @@ def test_a_suspension_waits_for_no_right_record_and_ends_only_on_purpose(sites):
     assert states() == {"SUSPENDED"}
     assert "2 changed" in imported(atlas, records, "--republish")
     assert states() == {"PUBLIC"}
+
+
+@pytest.mark.long
+def test_a_record_that_has_rucios_rule_for_open_data_can_be_published_again(sites):
+    atlas, _ = sites
+    ruled = record(62, file("s/62"))
+    add_disk(atlas, "OPEN_COPIES", "copies.example.org", "/copies/")
+    options = {"rule_enable": "true", "rse_expression": "OPEN_COPIES"}
+    with atlas.session() as session:
+        session.add_all(models.Config(section="opendata", opt=name, value=value) for name, value in options.items())
+    try:
+        for flags in (["--publish"], ["--suspend"], ["--publish", "--republish"]):
+            imported(atlas, ruled, *flags)
+    finally:
+        with atlas.session() as session:
+            session.query(models.Config).filter_by(section="opendata").delete()
+    assert state_of(atlas, Did("atlas.open", "record-62")) == "PUBLIC"
+    assert atlas.query("SELECT rse_expression FROM rules WHERE name = 'record-62'") == [("OPEN_COPIES",)]
 
 
 def test_a_doubtful_record_is_refused_and_can_still_be_taken_back(sites):
