@@ -326,8 +326,8 @@ def test_the_picture_of_copies_has_the_sums_of_the_command(template_database: Pa
         expect(page.locator("#summary")).to_contain_text("4 public datasets")
         expect(page.locator("#copies .total")).to_have_text("4 datasets, 90 B")
         held = [
-            "atlas (here) | 80 B | 0 B | 62 % | 62 % | T ago | 1",
-            "cms | 50 B | 50 B | 40 % | 40 % | T ago | none known",
+            "atlas (here) | 80 B | 0 B | 62 % | T ago | 1",
+            "cms | 50 B | 50 B | 40 % | T ago | none known",
         ]
         shows_rows(page, "#holders", held)
         expect(page.locator("#problems")).to_contain_text("atlas.open:damaged has no copy, and should have 2")
@@ -446,8 +446,8 @@ def test_the_sentence_is_true_whatever_happens(
         listed = nsync(cms, "conflict", "list").stdout
         assert listed.startswith(f"conflict: {DOI_RULE}\n  who must act: {loser}\n"), listed
 
-        checked = [f"{name} | 90 B | 30 B | 33 % | 33 % | T ago | none known" for name in ("cms (here)", "atlas")]
-        shows_rows(page, "#holders", [*checked, "belle2 | 90 B | 30 B | 0 % | 0 % | none yet | none known"])
+        checked = [f"{name} | 90 B | 30 B | 33 % | T ago | none known" for name in ("cms (here)", "atlas")]
+        shows_rows(page, "#holders", [*checked, "belle2 | 90 B | 30 B | 0 % | none yet | none known"])
 
         belle2_answers.close()
         silent = "running · 1 of 2 peers answers, belle2 has been silent for N s · 6 public datasets, not all complete"
