@@ -312,7 +312,8 @@ def outcome_of(client: str, case: Case, lab: Lab, directory: Path) -> tuple[str,
     path = directory / f"{rse}.root"
     path.write_bytes(case.content)
     storages = {way.storage: lab.storage(way.storage) for way in case.ways}
-    left = {path.name + ending: content for ending, content in case.left.items()}
+    mark = "~" if client == "nsync" else "."  # of its temporary files, since the paths here are names
+    left = {path.name + ending.replace(".", mark, 1): content for ending, content in case.left.items()}
     for storage in storages.values():
         storage.prepare(rse, left, case.has_folder)
     code = lab.upload(client, case, rse, path)
@@ -379,6 +380,15 @@ def test_a_file_replaces_no_folder_of_its_name(lab: Lab, way: Way, tmp_path: Pat
     with pytest.raises(NotStored):
         NsyncClient().upload(rse, SCOPE, "d", [tmp_path / "other" / name])
     assert storage.files(rse) == {"inner": SMALL}
+
+
+def test_a_file_whose_name_looks_temporary_survives_the_upload_of_its_namesake(lab: Lab, tmp_path: Path) -> None:
+    rse = lab.add_rse(Case([DISK], "disk"))
+    files = {f"{rse}.rucio.upload": b"data too", rse: SMALL}
+    for name, content in files.items():
+        (tmp_path / name).write_bytes(content)
+        NsyncClient().upload(rse, SCOPE, "d", [tmp_path / name])
+    assert lab.storage("disk").files(rse) == files
 
 
 def test_a_signed_url_that_is_refused_is_fetched_again_once(lab: Lab, tmp_path: Path, monkeypatch: Patch) -> None:

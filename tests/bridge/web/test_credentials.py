@@ -89,7 +89,7 @@ class Storages:
             (server.directory / path[1:]).parent.mkdir(parents=True)
             (server.directory / path[1:]).write_bytes(DATA)
             if front:
-                for moved in (path, f"{path}.new", f"{path}.new.rucio.upload"):
+                for moved in (path, f"{path}.new", f"{path}.new~rucio.upload"):
                     front.redirects[moved] = f"http{'s' * has_tls}://127.0.0.1:{server.port}{moved}"
         self.site.add_rse(rse, described)
         self.site.store(rse, rse, DATA, is_lost=True)

@@ -40,6 +40,8 @@ LOG = logging.getLogger(__name__)
 
 TEMPORARY = ".rucio.upload"
 """The ending of a file that is not checked yet. Each client removes what the other has left."""
+TEMPORARY_BESIDE_NAMES = "~rucio.upload"
+"""That ending where paths are names, so that the usual one may be another file. No name has a ~."""
 _SPEAKING_HTTP = ("rucio.rse.protocols.webdav", "rucio.rse.protocols.gfal")
 _LASTING = (AccessRefused, StorageDown, ServiceUnavailable, RSEChecksumUnavailable, NotImplementedError)
 """The errors of `stat` after which it is not repeated."""
@@ -151,12 +153,14 @@ class Sender:
             if file in left_over:
                 delete("")
             if file in left_over or file not in existing:
-                self._store(writer, file, pfns[file.name], delete)
+                self._store(writer, file, pfns[file.name], _temporary_ending(file, pfn_of), delete)
             unsent.remove(file)
 
-    def _store(self, writer: Writer, file: FileToUpload, pfn: str, delete: Callable[[str], None]) -> None:
+    def _store(
+        self, writer: Writer, file: FileToUpload, pfn: str, temporary: str, delete: Callable[[str], None]
+    ) -> None:
         """Sends a file whose name is free. `delete` gets the ending of the name to delete."""
-        ending = TEMPORARY if writer.renames else ""
+        ending = temporary if writer.renames else ""
         if ending and writer.exists(pfn + ending):
             delete(ending)
         try:
@@ -191,6 +195,11 @@ class Sender:
             raise ReplicaFailed(f"{file.name}{ending} must be deleted there, and the RSE has no protocol for that")
         protocol = next((protocol for protocol in protocols if protocol["scheme"] == scheme), protocols[0])
         self._using(protocol, "delete", lambda writer, pfn_of: writer.delete(pfn_of(file) + ending))
+
+
+def _temporary_ending(file: FileToUpload, pfn_of: PfnOf) -> str:
+    namesake = file._replace(name=file.name + TEMPORARY)
+    return TEMPORARY_BESIDE_NAMES if pfn_of(namesake) == pfn_of(file) + TEMPORARY else TEMPORARY
 
 
 def _put(writer: Writer, file: FileToUpload, pfn: str) -> FileFacts:
