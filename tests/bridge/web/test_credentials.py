@@ -26,11 +26,10 @@ from rucio.core.rse import get_rse_id
 
 from nsync.client import NsyncClient
 from nsync.client.credentials import user_storage, with_protocol
-from nsync.client.download import account
 from nsync.client.storage import StorageClient, X509Files
 from nsync.client.storage.tokens import Tokens
-from nsync.preservation.verify.credentials import StorageAccess
-from nsync.preservation.verify.probe import RIGHT, Prober
+from nsync.preservation.verify.credentials import StorageAccess, operator_access
+from nsync.preservation.verify.probe import REFUSED, RIGHT, Prober
 from tests.support.bridge import storage
 from tests.support.plugins import left_out
 from tests.support.web.guest_server import guest_token
@@ -219,20 +218,42 @@ def test_storage_gets_what_the_manual_says(storages: Storages, user: str, names:
             assert received(kind.server) == {frozenset(expected)}, (name, way.__name__)
 
 
-def test_a_download_gets_a_new_signed_url_after_a_refusal(storages: Storages, monkeypatch: Patch) -> None:
-    kind, urls = storages.add("HTTPS, with a signed URL"), []
+@pytest.mark.parametrize("way", [download, stream])
+def test_a_read_gets_a_new_signed_url_after_a_refusal(storages: Storages, way: Way) -> None:
+    kind, queries = storages.add("HTTPS, with a signed URL"), list[str]()
 
-    def refuse_the_first(self: Any, replica: Any, *arguments: Any, **options: Any) -> Any:
-        urls.append(replica["pfn"])
-        if replica["pfn"] == urls[0]:
-            raise account.ReplicaFailed("it denies access to the file")
-        return read(self, replica, *arguments, **options)
+    def is_the_first(query: str) -> bool:
+        queries.append(query)
+        return query == queries[0]
 
-    read = StorageClient.read
-    monkeypatch.setattr(StorageClient, "read", refuse_the_first)
+    kind.server.refuses.append(is_the_first)
     storages.site.log_in(OIDC)
-    download(storages.site, kind)
-    assert len(urls) == len(set(urls)) == 2
+    way(storages.site, kind)
+    assert len(set(queries)) == 2
+
+
+def test_a_check_gets_one_new_signed_url_after_a_refusal(storages: Storages) -> None:
+    """Verifications, repairs and releases all ask through a `Prober`."""
+    kind, queries = storages.add("HTTPS, with a signed URL"), set[str]()
+
+    def has_expired(query: str) -> bool:
+        queries.add(query)
+        return kind.pfn.endswith(query)
+
+    def outcomes() -> tuple[str, str, int]:
+        """Returns those of both ways to ask, and how many URLs the storage has seen."""
+        queries.clear()
+        with Prober(True, operator_access()) as prober:
+            read = prober.probe(kind.rse, [kind.pfn], len(DATA), f"{zlib.adler32(DATA):08x}", None, is_own=True)
+            opened = prober.only_open(kind.rse, [kind.pfn], len(DATA), is_own=True)
+        return read.outcome, opened.outcome, len(queries)
+
+    kind.server.refuses.append(has_expired)
+    assert outcomes() == (RIGHT, RIGHT, 3)
+    kind.server.refuses.append(lambda query: True)
+    assert outcomes() == (REFUSED, REFUSED, 3)
+    storage.set_attribute(storages.site.atlas, "nsync_vouched", False, kind.rse)
+    assert outcomes() == (REFUSED, REFUSED, 1)
 
 
 def test_a_renewed_token_follows_a_refusal(storages: Storages, monkeypatch: Patch) -> None:

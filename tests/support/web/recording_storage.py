@@ -11,7 +11,7 @@ import os
 import ssl
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
@@ -48,6 +48,8 @@ class WebDav(NamedTuple):
     """The address to which a path is redirected."""
     with_proxy: set[str]
     """The paths of the requests that came with the certificate of `client`."""
+    refuses: list[Callable[[str], bool]]
+    """Functions that tell by its query whether a request is refused."""
 
     def protocol(self, rse: str, **more: Any) -> dict[str, Any]:
         (self.directory / rse).mkdir(exist_ok=True)
@@ -75,6 +77,7 @@ def webdav(
     with_proxy: set[str] = set()
     requests: list[tuple[str, str, str]] = []
     redirects: dict[str, str] = {}
+    refuses: list[Callable[[str], bool]] = []
     transports: set[Any] = set()
 
     @web.middleware
@@ -83,6 +86,8 @@ def webdav(
         requests.append((request.method, request.path, request.headers.get("Authorization", "")))
         if request.get_extra_info("peercert"):
             with_proxy.add(request.path)
+        if any(is_refused(request.query_string) for is_refused in refuses):
+            raise web.HTTPForbidden
         if request.path in redirects:
             raise web.HTTPTemporaryRedirect(redirects[request.path])
         is_making = request.method in ("PUT", "MKCOL") and request.path.startswith(f"/{STRICT}/")
@@ -99,7 +104,7 @@ def webdav(
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
     try:
-        yield WebDav(directory, runner.addresses[0][1], proxy, requests, redirects, with_proxy)
+        yield WebDav(directory, runner.addresses[0][1], proxy, requests, redirects, with_proxy, refuses)
     finally:
         loop.call_soon_threadsafe(loop.stop)
         thread.join()

@@ -37,6 +37,8 @@ class StorageAccess:
     """Returns the token for an own RSE. It is never called for a foreign one."""
     own_url: Optional[str] = None
     """Names this instance. Unless that is a loopback address, no foreign RSE may name one."""
+    signed_anew: Callable[[str, str], str] = lambda rse, pfn: pfn
+    """Gets an RSE and a signed URL, and returns that URL with a new signature if it can."""
 
 
 def operator_access(own_url: Optional[str] = None) -> StorageAccess:
@@ -44,7 +46,7 @@ def operator_access(own_url: Optional[str] = None) -> StorageAccess:
     for a certificate that is named and cannot be used."""
     from nsync.instance.config import rucio_option
 
-    return StorageAccess(find_x509(rucio_option("conveyor", "usercert")), _rucios_token, own_url)
+    return StorageAccess(find_x509(rucio_option("conveyor", "usercert")), _rucios_token, own_url, _signed_anew)
 
 
 def find_x509(of_conveyor: Optional[str]) -> Optional[X509Files]:
@@ -91,6 +93,21 @@ def _rucios_token(rse: str) -> Optional[str]:
     if not token:
         _log.warning(f"{rse} has oidc_support, and Rucio gets no token for it; set BEARER_TOKEN_FILE if it needs one")
     return token
+
+
+def _signed_anew(rse: str, pfn: str) -> str:
+    from rucio.core import rse as rses
+    from sqlalchemy.orm import Session
+
+    from nsync.preservation.verify.local_copies import Addresses
+    from nsync.rucio_access.host.engine import any_engine
+
+    try:
+        with Session(any_engine()) as session:
+            return Addresses(session, rses.get_rse_id(rse, session=session)).signed(pfn)
+    except Exception as error:  # each service signs with its own library
+        _log.warning(f"Rucio signs no new URL for {rse}: {error}")
+        return pfn
 
 
 def _given_token() -> Optional[str]:

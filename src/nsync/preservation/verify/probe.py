@@ -495,7 +495,7 @@ class Prober:
         self, by_reading: bool = False, access: Optional[StorageAccess] = None, again_s: float = AGAIN_S
     ) -> None:
         access = access or StorageAccess()
-        self._by_reading, self._again_s = by_reading, again_s
+        self._by_reading, self._again_s, self._signed_anew = by_reading, again_s, access.signed_anew
         self._own = StorageClient(
             access.token_for, x509=access.x509, is_strict=True, retries=Retries(0, backs_off=False)
         )
@@ -532,16 +532,27 @@ class Prober:
         no byte is asked for, so nothing is fetched from tape. `on_bytes` gets the number of new
         bytes as they come, and may sleep or raise.
         """
-        if not (addresses := self._addresses(rse, pfns, is_own)):
-            return _without_address(rse, pfns, is_own)
         expected = ExpectedFile.of(size, adler32, md5) if size else ExpectedFile(0, {})  # then the size says all
-        return Examination(rse, expected, may_read, on_bytes, self._again_s).run(addresses, self._by_reading)
+        examination = Examination(rse, expected, may_read, on_bytes, self._again_s)
+        return self._outcome(rse, pfns, is_own, lambda addresses: examination.run(addresses, self._by_reading))
 
     def only_open(self, rse: str, pfns: Sequence[str], size: int, *, is_own: bool) -> Probed:
         """Asks whether a storage serves a replica that is not empty. It compares no checksum."""
+        examination = Examination(rse, ExpectedFile(size, {}), True, None, self._again_s)
+        return self._outcome(rse, pfns, is_own, examination.only_open)
+
+    def _outcome(
+        self, rse: str, pfns: Sequence[str], is_own: bool, examine: Callable[[list[tuple[ProtocolClient, str]]], Probed]
+    ) -> Probed:
+        """Examines a replica, and after a refusal once more with new signatures. Otherwise a file
+        whose URL has expired would be UNREADABLE beside one that was signed later."""
         if not (addresses := self._addresses(rse, pfns, is_own)):
             return _without_address(rse, pfns, is_own)
-        return Examination(rse, ExpectedFile(size, {}), True, None, self._again_s).only_open(addresses)
+        probed = examine(addresses)
+        if probed.outcome == REFUSED and any(map(is_signed, pfns)):
+            renewed = [self._signed_anew(rse, pfn) if is_signed(pfn) else pfn for pfn in pfns]
+            return examine(self._addresses(rse, renewed, is_own))
+        return probed
 
     def _addresses(self, rse: str, pfns: Sequence[str], is_own: bool) -> list[tuple[ProtocolClient, str]]:
         """Returns the addresses that can be checked from this machine, each with its client."""
