@@ -343,6 +343,25 @@ def test_both_clients_honour_the_same_settings(lab: Lab, name: str, tmp_path: Pa
 # ---- what only nsync's client does
 
 
+@pytest.mark.parametrize(
+    "case",
+    [
+        Case([Way("digests", "gfal.Default")], "digests"),
+        Case([Way("apache", "gfal.Default")], REFUSED),
+        Case([Way("apache", "gfal.NoRename")], "apache", NO_CHECKSUMS),
+        Case([Way("s3", "gfal.NoRename")], "s3", SIGNED),
+    ],
+    ids=["a checksum", "no checksum", "none is needed", "s3"],
+)
+def test_https_needs_no_gfal2(lab: Lab, case: Case, tmp_path: Path, monkeypatch: Patch) -> None:
+    """Without gfal2, a client cannot import Rucio's module for it."""
+    monkeypatch.setitem(sys.modules, "rucio.rse.protocols.gfal", None)
+    monkeypatch.setattr(
+        lab, "upload", lambda client, _, rse, path: both_uploads.exit_code(client, rse, SCOPE, str(path))
+    )
+    assert outcome_of("nsync", case, lab, tmp_path)[0] == case.outcome
+
+
 @pytest.mark.parametrize("content", [SMALL, LARGE], ids=["small", "large"])
 def test_a_file_follows_the_redirect_of_its_put(lab: Lab, content: bytes, tmp_path: Path) -> None:
     """Rucio's client stalls here, since it cannot read the file again."""

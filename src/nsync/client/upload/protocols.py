@@ -80,11 +80,9 @@ class ByRucio:
 class ByWebDav:
     """Stands in for Rucio's protocols `webdav` and `gfal`, with the methods of `ByRucio`."""
 
-    def __init__(self, protocol: Any, storage: StorageClient) -> None:
-        self._storage, self._rse = storage, protocol.rse["rse"]
-        self.renames = bool(protocol.renaming)
-        # gfal refuses a file for which the storage has no checksum, and webdav never asks for one.
-        self._needs_checksum = protocol.put.__module__.endswith(".gfal") and protocol.rse["verify_checksum"]
+    def __init__(self, rse: str, storage: StorageClient, renames: bool, needs_checksum: bool) -> None:
+        self._rse, self._storage = rse, storage
+        self.renames, self._needs_checksum = renames, needs_checksum
 
     def exists(self, pfn: str) -> bool:
         """Tells whether the storage has something under this name."""

@@ -42,7 +42,7 @@ TEMPORARY = ".rucio.upload"
 """The ending of a file that is not checked yet. Each client removes what the other has left."""
 TEMPORARY_BESIDE_NAMES = "~rucio.upload"
 """That ending where paths are names, so that the usual one may be another file. No name has a ~."""
-_SPEAKING_HTTP = ("rucio.rse.protocols.webdav", "rucio.rse.protocols.gfal")
+_WEBDAV, _GFAL = "rucio.rse.protocols.webdav", "rucio.rse.protocols.gfal"
 _LASTING = (AccessRefused, StorageDown, ServiceUnavailable, RSEChecksumUnavailable, NotImplementedError)
 """The errors of `stat` after which it is not repeated."""
 
@@ -117,7 +117,9 @@ class Sender:
 
     def _using(self, protocol: ProtocolSettings, operation: str, work: Callable[[Writer, PfnOf], None]) -> None:
         """Calls `work` with a writer for exactly this protocol, and with its way to name files."""
-        settings, scheme = deepcopy({**self._settings, "protocols": [protocol]}), protocol["scheme"]
+        scheme = protocol["scheme"]
+        replaces_gfal = scheme in WEB_SCHEMES and protocol["impl"].startswith(f"{_GFAL}.")
+        settings = deepcopy({**self._settings, "protocols": [_as_webdav(protocol) if replaces_gfal else protocol]})
         of_rucio = rsemanager.create_protocol(settings, operation, scheme, self._domain, logger=LOG.log)
 
         def pfn_of(file: FileToUpload) -> str:
@@ -129,8 +131,11 @@ class Sender:
 
         if scheme == "https" and settings["sign_url"]:
             work(BySignedUrls(self._rse, self._storage, partial(self._sign, self._rse, settings["sign_url"])), pfn_of)
-        elif scheme in WEB_SCHEMES and of_rucio.put.__module__ in _SPEAKING_HTTP:
-            work(ByWebDav(of_rucio, self._storage), pfn_of)
+        elif scheme in WEB_SCHEMES and of_rucio.put.__module__ in (_WEBDAV, _GFAL):
+            # gfal refuses a file for which the storage has no checksum. webdav asks for none.
+            is_gfal = replaces_gfal or of_rucio.put.__module__ == _GFAL  # a site may derive its own class
+            needs_checksum = is_gfal and settings["verify_checksum"]
+            work(ByWebDav(self._rse, self._storage, of_rucio.renaming, needs_checksum), pfn_of)
         else:
             with_protocol(self._storage.tokens, settings, operation, scheme, by_rucio, self._domain)
 
@@ -195,6 +200,18 @@ class Sender:
             raise ReplicaFailed(f"{file.name}{ending} must be deleted there, and the RSE has no protocol for that")
         protocol = next((protocol for protocol in protocols if protocol["scheme"] == scheme), protocols[0])
         self._using(protocol, "delete", lambda writer, pfn_of: writer.delete(pfn_of(file) + ending))
+
+
+def _as_webdav(protocol: ProtocolSettings) -> ProtocolSettings:
+    """Returns a protocol of WebDAV with the addresses of one of gfal, whose class needs gfal2."""
+    service = (protocol["extended_attributes"] or {}).get("web_service_path", "")
+    return {
+        **protocol,
+        "impl": f"{_WEBDAV}.NoRename" if protocol["impl"].endswith(".NoRename") else f"{_WEBDAV}.Default",
+        "hostname": protocol["hostname"].rpartition("://")[2],
+        "port": protocol["port"] or (443 if protocol["scheme"].endswith("s") else 80),
+        "prefix": f"{service}/{protocol['prefix'].removeprefix('/')}",
+    }
 
 
 def _temporary_ending(file: FileToUpload, pfn_of: PfnOf) -> str:

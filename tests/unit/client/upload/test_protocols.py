@@ -8,14 +8,15 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from rucio.common.exception import RSEChecksumUnavailable
-from rucio.rse.protocols import gfal, webdav
+from rucio.rse.protocols import gfal
+from rucio.rse.protocols.protocol import RSEProtocol
 
 from nsync.client.storage.failures import ReplicaFailed
 from nsync.client.storage.https import Answer
 from nsync.client.storage.tokens import TOKEN_S, Tokens
 from nsync.client.upload.files import FileToUpload
 from nsync.client.upload.protocols import ByRucio, BySignedUrls, ByWebDav
+from nsync.client.upload.sender import _as_webdav
 
 PFN, MD5 = "https://storage.invalid:443/rse/f", "900150983cd24fb0d6963f7d28e17f72"
 SIZED = Answer(200, {"Content-Length": "3"}, b"")
@@ -25,9 +26,8 @@ def answering(*answers: Answer) -> Any:
     return SimpleNamespace(request=Mock(side_effect=answers))
 
 
-def in_place_of(module: Any, *answers: Answer, verify_checksum: bool = True) -> ByWebDav:
-    settings = {"rse": "SE", "verify_checksum": verify_checksum}
-    return ByWebDav(SimpleNamespace(rse=settings, renaming=True, put=module.Default.put), answering(*answers))
+def webdav(*answers: Answer) -> ByWebDav:
+    return ByWebDav("SE", answering(*answers), renames=True, needs_checksum=False)
 
 
 def test_xrootd_is_asked_about_a_large_file_with_the_token_of_that_moment() -> None:
@@ -48,24 +48,34 @@ def test_a_protocol_that_was_given_no_token_gets_none() -> None:
     assert protocol.auth_token is None
 
 
-def test_only_gfal_needs_a_checksum_and_only_with_verify_checksum() -> None:
-    assert in_place_of(webdav, SIZED).stat(PFN, 3).size == 3
-    assert in_place_of(gfal, SIZED, verify_checksum=False).stat(PFN, 3).size == 3
-    with pytest.raises(RSEChecksumUnavailable):
-        in_place_of(gfal, SIZED).stat(PFN, 3)
+@pytest.mark.parametrize(
+    ("changed", "pfn"),
+    [
+        ({}, "davs://storage.invalid:8443/rse/f"),
+        ({"port": 0, "prefix": "rse"}, "davs://storage.invalid:443/rse/f"),
+        ({"hostname": "davs://storage.invalid"}, "davs://storage.invalid:8443/rse/f"),
+        ({"extended_attributes": {"web_service_path": "/dav"}}, "davs://storage.invalid:8443/dav/rse/f"),
+    ],
+)
+def test_webdav_in_place_of_gfal_writes_where_gfal_would(changed: dict[str, Any], pfn: str) -> None:
+    usual = {"scheme": "davs", "hostname": "storage.invalid", "port": 8443, "prefix": "/rse/"}
+    protocol = {**usual, "impl": "rucio.rse.protocols.gfal.Default", "extended_attributes": None, **changed}
+    file = {"scope": "s", "name": "f", "path": "f"}
+    assert RSEProtocol.lfns2pfns(SimpleNamespace(attributes=_as_webdav(protocol)), file) == {"s:f": pfn}
+    assert gfal.Default.lfns2pfns(SimpleNamespace(attributes=protocol), file) == {"s:f": pfn.replace(":443", "")}
 
 
 def test_a_size_that_head_does_not_tell_is_read_from_the_properties() -> None:
     without, properties = Answer(200, {}, b""), Answer(207, {}, b"<lp1:getcontentlength>2</lp1:getcontentlength>")
-    assert in_place_of(webdav, without, properties).stat(PFN, 3).size == 2
+    assert webdav(without, properties).stat(PFN, 3).size == 2
     with pytest.raises(ReplicaFailed, match="size"):
-        in_place_of(webdav, without, without).stat(PFN, 3)
+        webdav(without, without).stat(PFN, 3)
 
 
 def test_a_busy_storage_is_not_taken_for_one_without_checksums() -> None:
-    assert in_place_of(webdav, Answer(405, {}, b""), SIZED).stat(PFN, 3).size == 3
+    assert webdav(Answer(405, {}, b""), SIZED).stat(PFN, 3).size == 3
     with pytest.raises(ReplicaFailed, match="503"):
-        in_place_of(webdav, Answer(503, {}, b""), SIZED).stat(PFN, 3)
+        webdav(Answer(503, {}, b""), SIZED).stat(PFN, 3)
 
 
 @pytest.mark.parametrize(
