@@ -566,7 +566,7 @@ components:
         md5: {type: string, nullable: true}
         replicas:
           type: array
-          description: Those at shared RSEs that can be read now; this member's own first, and those with `not_counted` last. A `pfn` is not percent-encoded.
+          description: Those at shared RSEs that can be read now; this member's own first, and those with `not_counted` last. A replica is listed once for each scheme of its RSE, so count distinct pairs of `instance` and `rse`. A `pfn` is not percent-encoded.
           items:
             type: object
             required: [rse, instance, pfn]
