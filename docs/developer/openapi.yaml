@@ -548,7 +548,7 @@ components:
                   doi: {type: string, nullable: true}
             inner_parts:
               type: array
-              description: The parts of the public records in a container that are not in it, in the form of `related`. Only if there are any.
+              description: The parts of the public records in a container that are not in it, in the form of `related`. Only for a container.
               items: *related
             file: {allOf: [{$ref: '#/components/schemas/file'}], description: Only for a file without a login; it saves the request for its listing.}
             within: {type: array, items: {$ref: '#/components/schemas/did'}, description: 'The nearest records that hold it, if it is not a record itself.'}

@@ -98,7 +98,7 @@ def test_a_container_names_the_parts_of_its_records_that_are_not_in_it(either):
     settle_and_compare([atlas, cms])
     with serving(cms) as client:
         assert [inner["name"] for inner in answer_to(client, "record", lacking)["inner_parts"]] == ["record-1"]
-        assert "inner_parts" not in answer_to(client, "record", whole)
+        assert answer_to(client, "record", whole)["inner_parts"] == []
         assert "--with-parts" in client.get(f"/nsync/public/page?scope={SCOPE}&name=one").text
 
 

@@ -10,7 +10,7 @@ a wanted part is not public
 a plain name in a filter matches no file
 an instance that was asked has not answered
 
-The record of a collection says all this, so a complete one costs no further request.
+The record of a public collection says all this, so a complete one costs no further request.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class Selection:
                 self.note(record)
                 if newer := [other for other in related_of(record) if other["relation"] == NEWER]:
                     log.warning(printable(f"{did_of(record)} has a newer version: {_labels(newer)}"))
-                parts = parts_of(record)
+                parts = [] if self._with_parts is False else self._parts_of(record)
                 if self._with_parts:
                     waiting.extend(self._found(record, parts))
                 elif parts and self._with_parts is None:
@@ -123,6 +123,16 @@ class Selection:
     def remarks(self) -> list[str]:
         """Returns a sentence for each record whose parts a filter or a limit has left out."""
         return self._parts_left_out if self.is_narrowed else []
+
+    def _parts_of(self, record: Json) -> list[Json]:
+        """Returns the parts of a record. Release 0.8.0 does not name those of the records in a
+        container, and no server does so for a private one. Then each of these is asked for."""
+        if record["did_type"] != "CONTAINER" or "inner_parts" in record:
+            return parts_of(record)
+        inside = self._reader._collections_in(record)
+        inner = (self._reader.record(child) for child in inside.values() if child["did_type"] != "FILE")
+        parts = {_label(part): part for parent in inner for part in parts_of(parent)}
+        return [part for label, part in parts.items() if label not in inside]
 
     def _found(self, parent: Json, parts: list[Json]) -> Iterator[Json]:
         """Yields the records of parts, and notes those that cannot be found."""

@@ -18,7 +18,7 @@ from nsync.client import DataIncomplete, Download, FilesMissing, Reader, downloa
 from nsync.client.filesystem import NsyncFileSystem
 from tests.support import cli
 from tests.support.web.downloading import download, here
-from tests.support.web.made_up_members import members  # noqa: F401 - a fixture
+from tests.support.web.made_up_members import Said, members  # noqa: F401 - a fixture
 
 CACHES = ("simplecache", "filecache", "blockcache")
 WITH_GAPS = ("s:lost", "s:parent")
@@ -212,6 +212,25 @@ def test_a_container_has_the_parts_of_the_records_in_it(bed):
     with pytest.raises(DataIncomplete, match="s:all has 1 part"):
         SUMS["tree"]("s:all")
     assert SUMS["tree"]("s:all", with_parts=True) == 4021
+
+
+def test_a_container_is_searched_for_parts_only_if_the_server_says_nothing_of_them(bed):
+    def nest(**told):
+        """Publishes s:all, which holds s:inner, which holds s:parent."""
+        bed.publish("s:all", {"p.csv": b"4000"}, did_type="CONTAINER", **told)
+        bed.publish("s:inner", {"p.csv": b"4000"}, did_type="CONTAINER", **told)
+        inside = {"all": bed.ska.records["s:inner"], "inner": bed.ska.records["s:parent"]}
+        bed.ska.fault = lambda route, asked: (
+            Said(body={route: [inside[asked["name"]]], "next": None}) if route == "content" else None
+        )
+
+    nest(inner_parts=[])
+    assert (sum_by_reader("s:all"), bed.ska.asked("content")) == (4000, 0)
+    nest()
+    for way in ("tree", "reader", "download"):
+        with pytest.raises(DataIncomplete, match=r"s:all has 1 part \(s:whole\)"):
+            SUMS[way]("s:all")
+    assert [sum_by_reader("s:all", with_parts=wanted) for wanted in (True, False)] == [4021, 4000]
 
 
 def test_a_fileset_and_a_query_fail_for_a_gap():
