@@ -111,7 +111,7 @@ def _rows(line: _Line, show: Optional[str], is_terminal: bool) -> Iterator[tuple
         for pfn, rse in replicas.items():  # each instance has its own name for the RSE
             yield (pfn, state), (rse, pfn, state)
         if not replicas:
-            yield None, (why_unreadable({"problem": str(line.get("problem", "no-replica"))}), state)
+            yield None, (why_unreadable(line), state)
     else:
         cells = _summary(line, is_terminal)
         yield cells, cells

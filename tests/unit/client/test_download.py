@@ -23,7 +23,7 @@ import pytest
 
 from nsync.client import FilesMissing, download_files
 from nsync.client.download import disk
-from nsync.client.reader.reader import PROBLEMS
+from nsync.client.filesystem import NsyncFileSystem
 from tests.support import cli
 from tests.support.waiting import wait_until
 from tests.support.web.downloading import download, here
@@ -37,6 +37,27 @@ def world(members: MadeUpFederation, tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setenv("NSYNC_FROM", members.ska.url)
     monkeypatch.chdir(tmp_path)
     return members
+
+
+def test_the_advice_for_a_file_names_its_own_home(world: MadeUpFederation) -> None:
+    files = world.publish("s:d", {"f": b"1", "g": b"2"})
+    for file in files.values():
+        file.update(replicas=[], problem="tape")
+    world.publish("t:all", {}, did_type="CONTAINER", home="cms", length=2, inner_parts=[])
+    world.ska.files["t:all"] = list(files.values())
+    for did, records_asked in (("s:d", 1), ("t:all", 2)):
+        for words in ("download", "download --verify", "files", "query --show replicas"):
+            world.ska.requests.clear()
+            done = cli.run(*words.split(), did)
+            assert (done.stdout + done.stderr).count("ask its home, atlas") >= 2, words
+            assert world.ska.asked("record") == records_asked
+    world.ska.records["s:g"]["file"] = files["g"]
+    for path in ("t:all/f", "s:g"):
+        with pytest.raises(OSError, match="ask its home, atlas"):
+            NsyncFileSystem(skip_instance_cache=True).cat(path)
+
+    del world.atlas.records["s:f"], world.cms.records["s:f"], world.ska.records["s:f"]
+    assert [line.endswith("ask its home") for line in cli.run("files", "t:all").stderr.splitlines()] == [True, True]
 
 
 def test_each_missing_file_is_named_with_its_cause(world: MadeUpFederation) -> None:
@@ -60,7 +81,7 @@ def test_each_missing_file_is_named_with_its_cause(world: MadeUpFederation) -> N
     assert {name for name, one in checked.items() if one["state"] == "FILE_NOT_FOUND"} == set(causes)
 
     done = cli.run("download", "s:d")
-    assert f"s:tape  FILE_NOT_FOUND  {PROBLEMS['tape']}" in done.stdout
+    assert "s:tape  FILE_NOT_FOUND  it is only on tape" in done.stdout
     assert done.stderr.startswith("7 files, 28 B: 1 already here and verified, 6 missing (damaged: 1, no-protocol: 1,")
     with pytest.raises(FilesMissing, match="and 3 more") as raised:
         download_files("s:d")

@@ -163,7 +163,7 @@ class FileTransfer:
             return readable
         if not self._replicas:
             problem = self._listed["problem"] or "no-replica"
-            raise NotFetched(problem, why_unreadable({"problem": problem}), results.FILE_NOT_FOUND)
+            raise NotFetched(problem, why_unreadable(self._listed), results.FILE_NOT_FOUND)
         raise NotFetched(
             "no-protocol", "; ".join(f"{replica['rse']}: {why}" for replica, why in zip(self._replicas, whys))
         )
