@@ -21,7 +21,7 @@ from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.storage import imported_marks, read_only, released_rows
 from nsync.rucio_bridge.sums import table as sums
 from nsync.rucio_bridge.waiting.parked import Batch
-from nsync.store import documents
+from nsync.store import comparisons, documents
 from nsync.store.catalogue import rules_version
 from nsync.store.records import index as record_index
 from nsync.store.redaction import blanking
@@ -52,6 +52,12 @@ class Upgrade(NamedTuple):
 
 def _mark_foreign_rses(tx: RucioTransaction, _is_polled: bool) -> bool:
     read_only.correct(tx.session)
+    return False
+
+
+def _renew_advice(tx: RucioTransaction, _is_polled: bool) -> bool:
+    if comparisons.has_old_advice(tx.connection):
+        stale.mark_not_complete(tx)
     return False
 
 
@@ -112,6 +118,12 @@ UPGRADES = (
         UpgradeMoment.AFTER_PUBLISHING,
         is_needed=grantee_removals.must_search_logs,
         list_changes=lambda tx, _: grantee_removals.search_logs(tx),
+    ),
+    Upgrade(
+        "advice for incomplete collections",
+        UpgradeMoment.AFTER_PUBLISHING,
+        is_needed=comparisons.has_old_advice,
+        list_changes=_renew_advice,
     ),
 )
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, Connection, Row, case, false, func, or_, select, text
+from sqlalchemy import ColumnElement, Connection, Row, case, exists, false, func, or_, select, text
 
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Did
@@ -44,6 +44,10 @@ DUE, UNSTATED = "due", "unstated"
 """Why it is not compared: something has changed since, or its home has not stated what it
 contains."""
 
+_AFTER_WHO = "\t"
+"""The column `example` of an incomplete collection holds two values: `who`, this separator, and the
+example. Neither value can contain it. Release 0.8.0 has stored only the example."""
+
 _ROW = schema.comparison.c
 _IS_FAULTY = (_ROW.due == 0) & _ROW.cause.in_([cause for cause in CAUSES if cause != HIDDEN])
 _ADD = BoundQuery(
@@ -72,10 +76,9 @@ class Verdict(NamedTuple):
     """The instance that must act; empty if none can, or if release 0.8.0 has compared."""
 
     def as_row(self) -> tuple[Any, ...]:
-        """Returns the result of `due.COMPARISONS`. `who` shares a column with the example, which
-        has no tab."""
-        example = f"{self.who}\t{self.example}" if self.who else self.example
-        return (self.state, self.cause, self.text, self.fix, self.files, example)
+        """Returns the result of `due.COMPARISONS`."""
+        who_and_example = self.who + _AFTER_WHO + self.example if self.state == INCOMPLETE else ""
+        return (self.state, self.cause, self.text, self.fix, self.files, who_and_example)
 
     def as_json(self) -> dict[str, Any]:
         """Returns the result as `--json` prints it."""
@@ -150,6 +153,11 @@ def is_beyond_repair(charter: Charter) -> ColumnElement[bool]:
     return _ROW.cause.in_(WITHOUT_BYTES) & is_orphaned
 
 
+def has_old_advice(connection: Connection) -> bool:
+    """Tells whether a valid result is from release 0.8.0, whose advice may name a wrong member."""
+    return connection.scalar(select(exists().where(_IS_FAULTY, ~_ROW.example.contains(_AFTER_WHO)))) or False
+
+
 def short_records(connection: Connection) -> dict[Did, str]:
     """Returns the collections that lack what a document states, each with the sentence."""
     rows = connection.execute(select(_ROW.scope, _ROW.name, _ROW.text).where(_ROW.cause == SHORT))
@@ -185,7 +193,7 @@ def _rows(connection: Connection, dids: Collection[Did]) -> Iterator[Row[Any]]:
 def _verdict(row: Row[Any]) -> Verdict:
     if row.due:
         return IS_DUE
-    who, _, example = row.example.rpartition("\t")
+    who, _, example = row.example.rpartition(_AFTER_WHO)
     return Verdict(row.state, row.cause, row.text, row.fix, row.files, example, who)
 
 

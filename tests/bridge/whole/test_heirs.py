@@ -14,7 +14,16 @@ from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.signing import verify
 from tests.support.bridge.backlogs import lacking_frames, receive, states
-from tests.support.bridge.curating import columns_of, keys_of, record_of, set_meta, set_open_data, signed
+from tests.support.bridge.curating import (
+    columns_of,
+    keys_of,
+    record_of,
+    set_meta,
+    set_open_data,
+    settle_and_compare,
+    signed,
+    verdict,
+)
 from tests.support.bridge.foreign_links import audit
 from tests.support.bridge.restoring import NEXT_KEY, adopt
 from tests.support.bridge.taking_back import withdraw
@@ -105,6 +114,24 @@ def test_private_metadata_takes_back_the_values_of_a_retired_instance(pair, heir
     settle([heir, cms])
     assert signed(heir) == log
     assert keys_of(cms, D) == {"phone": "theirs"}
+
+
+@pytest.mark.long
+def test_the_heir_must_act_on_what_was_incomplete_before(pair, heir):
+    atlas, cms = pair
+    short, lost = Did(SCOPE, "short"), Did(SCOPE, "lost")
+    for did in (short, lost):
+        atlas.publish_dataset(*did.names, files=2)
+    set_open_data(atlas, short, meta={"distribution": {"number_files": 9, "size": 9000}})
+    settle_and_compare(pair)
+    atlas.edit("DELETE FROM replicas WHERE name = 'lost.f0'")
+    settle_and_compare(pair)
+    assert [verdict(cms, did).who for did in (short, lost)] == ["atlas", "atlas"]
+    join(heir, atlas, cms, retires=True)
+    settle_and_compare([heir, cms])
+    for at in (heir, cms):
+        assert [verdict(at, did).who for did in (short, lost)] == ["atlas-heir", "atlas-heir"]
+        assert verdict(at, short).fix.startswith("atlas-heir ")
 
 
 SUSPENDERS = ["nobody", "the old instance", "the curator", "the curator, meanwhile"]

@@ -4,12 +4,24 @@ from __future__ import annotations
 
 import pytest
 
+from nsync.core.charter.amendments import leaving
+from nsync.core.charter.charter import Place
+from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.namespace.keys import Did
 from nsync.monitoring import overview
+from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.completeness import ADVICE, CurrentVerdicts
+from nsync.rucio_bridge.upgrades import Upgrader
+from nsync.signing import verify
 from nsync.store import comparisons
 from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare, status, verdict
 from tests.support.bridge.foreign_links import WRITE, collection, container, files, grant, make_public, read
+from tests.support.bridge.importing import ImportSite
+from tests.support.bridge.restoring import adopt
+from tests.support.charters import after
+from tests.support.databases.instances import EXPRESSION
+from tests.support.fixed_keys import KEYS, ROOTS, charter_document, known
+from tests.support.plugins.repetitions import sampled
 
 RECORD, FAVOURITES = Did("atlas", "d"), Did("cms", "favourites")
 STATES_MORE = {"distribution": {"number_files": 9, "size": 9000}}
@@ -102,3 +114,62 @@ def test_what_a_grantee_has_made_is_left_to_the_home(pair):
         found = CurrentVerdicts(tx)(entries)[guest]
     assert (entries[guest].origin, found.cause, found.who) == ("cms", "unreadable", "atlas")
     assert "atlas attaches the archive" in found.fix
+
+
+def leave(atlas, cms):
+    """Lets atlas leave the federation, and cms compare again."""
+    author, before = atlas.bridge.me.author, KnownDocuments.read(charter_document(), verify)
+    ends = [Place(head.seq, head.hash) for head in atlas.bridge.peer_log.heads() if head.author == author]
+    last = before.document(before.charter_chain()[-1])
+    adopt([cms], known([after(last, leaving(before, "atlas", {author: ends}), by=ROOTS.values())], before).text())
+    settle_and_compare([cms])
+
+
+FAULTS = {
+    "lost": lambda atlas: atlas.edit("DELETE FROM contents WHERE child_name = 'd.f0'"),
+    "short": lambda atlas: set_open_data(atlas, RECORD, meta=STATES_MORE),
+    "unreadable": lambda atlas: None,  # its storage leaves with it
+}
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("cause", sampled(["lost"], list(FAULTS)))
+def test_nobody_must_act_for_a_home_that_has_left(listed, cause):
+    atlas, cms = listed
+    settle_and_compare(listed)
+    FAULTS[cause](atlas)
+    settle_and_compare(listed)
+    leave(atlas, cms)
+    found = verdict(cms, RECORD)
+    assert (found.cause, found.who) == (cause, "")
+    assert "nothing is left to do" in found.fix
+    assert verdict(cms, FAVOURITES).who == "cms", "it can change its own container"
+
+
+@pytest.mark.long
+@pytest.mark.postgres
+def test_an_imported_record_is_left_to_the_member_that_has_imported_it(pair):
+    site = ImportSite(*pair, "atlas")
+    site.write(site.dataset("d", site.at_disk("f")))
+    settle_and_compare(pair)
+    set_open_data(site.home, RECORD, meta=STATES_MORE)
+    make_public(site.peer, container(site.peer, FAVOURITES, [RECORD]))
+    settle_and_compare(pair)
+    for at in pair:
+        both = ("atlas", ["atlas", "cms"])
+        assert on_dashboard(at, pair) == {str(RECORD): both, str(FAVOURITES): both}
+
+
+@pytest.mark.postgres
+def test_an_upgraded_node_renews_the_advice_of_the_last_release_once(listed):
+    atlas, cms = listed
+    set_open_data(atlas, RECORD, meta=STATES_MORE)
+    settle_and_compare(listed)
+    cms.edit("UPDATE nsync_comparison SET example = text, fix = 'cms imports the record again'")
+    cms.bridge = Bridge(cms.engine, cms.bridge.charter, cms.bridge.me, KEYS["cms"].sign, verify, EXPRESSION)
+    settle_and_compare(listed)
+    found = verdict(cms, FAVOURITES)
+    assert (found.who, found.fix.split()[0]) == ("atlas", "atlas")
+    leave(atlas, cms)
+    with cms.engine.connect() as connection:
+        assert not Upgrader(writer=None).is_due(connection), "also if nobody can act"

@@ -162,6 +162,8 @@ class Causes:
         """Returns who must act on a cause, and what to do."""
         usual, at_fault = ADVICE[first.cause], self._at_fault.get(first.cause, root)
         who, home = self._who[first.cause], home_of(tx, at_fault)
+        if who and ((named := tx.charter.by_name(who)) is None or named.is_closed):  # by its last inventory
+            return "", f"nothing is left to do, since {who} has left and nobody can change its data"
         # What another instance withholds is known only from its inventory, which has named it.
         if not who and (usual.actor is HERE or first.cause == codes.WITHHELD):
             who = tx.me.name
