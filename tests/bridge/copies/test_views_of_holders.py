@@ -107,7 +107,7 @@ def test_each_holder_is_listed_with_what_it_lacks(three):
 def test_the_columns_of_a_large_dataset_are_aligned(three):
     with three[1].bridge.database.reading() as tx:
         found = CopyList(tx, settings_of(three[1]), CopyFilter([f"{SCOPE}:part"]), wall_ms())
-        ((one, doubt),) = found.datasets()
+        ((one, doubt, _),) = found.datasets()
     large = one._replace(
         files=2_000_000, holdings=[one.holdings[0]._replace(files=1_999_999, is_whole=False), *one.holdings[1:]]
     )

@@ -9,6 +9,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple, Optional
 
+from sqlalchemy import text
+
 from nsync.clocks import wall_ms
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
@@ -22,6 +24,14 @@ from nsync.preservation.copies.holders import CombinedCopies
 from nsync.preservation.copies.staleness import Staleness, StaleReason
 from nsync.preservation.copies.tables import CopySum, PublicDataset
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import names_of
+
+_IS_BARE = text("SELECT 1 FROM dids WHERE scope = :scope AND name = :name AND adler32 IS NULL AND md5 IS NULL")
+_HAS_BARE_FILE = text(
+    "SELECT 1 FROM contents c JOIN dids d ON d.scope = c.child_scope AND d.name = c.child_name"
+    " WHERE c.scope = :scope AND c.name = :name AND d.adler32 IS NULL AND d.md5 IS NULL LIMIT 1"
+)
+"""The queries for a file without a checksum: a single one, and one in a dataset."""
 
 
 class CopyFilter(NamedTuple):
@@ -44,6 +54,8 @@ class ListedCopies(NamedTuple):
 
     dataset: PublicDataset
     stale_reason: Optional[StaleReason]
+    lacks_checksums: Optional[bool] = None
+    """Whether a file has no checksum. It is looked up only for `fewer_than`."""
 
 
 class ContainerCopies(NamedTuple):
@@ -91,7 +103,17 @@ class CopyList:
         for dataset in candidates:
             stale_reason = self.staleness.of(dataset)
             if self._is_selected(dataset, stale_reason):
-                yield ListedCopies(dataset, stale_reason)
+                lacks_checksums = None if self._filter.fewer_than is None else self.lacks_checksums(dataset)
+                yield ListedCopies(dataset, stale_reason, lacks_checksums)
+
+    def lacks_checksums(self, dataset: PublicDataset) -> bool:
+        """Tells whether a file of a dataset has no checksum, so that no copy can be verified. No
+        count says that, so it reads the rows of the files, unless a copy is verified."""
+        if dataset.verified_copies:
+            return False
+        scope, name = names_of(dataset.did)
+        query = _IS_BARE if dataset.did_type == fields.FILE else _HAS_BARE_FILE
+        return self._tx.connection.execute(query, {"scope": scope, "name": name}).first() is not None
 
     def containers(self) -> Iterator[ContainerCopies]:
         """Yields the containers that were named, each with the sum of all its datasets."""

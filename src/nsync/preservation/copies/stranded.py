@@ -25,6 +25,7 @@ POLL_S = 0.5
 
 _NO_COPY = "NO OTHER COPY is known of {}:"
 _UNVERIFIED = "NO OTHER COPY IS VERIFIED of {}; 'nsync verify' at its holder verifies it, or says why it cannot:"
+_NO_CHECKSUM = "Files of {} have NO CHECKSUM, so no copy can be verified; decide whether to rely on the other holders:"
 _ON_TAPE = "The other copies of {} are on TAPE, and cannot be verified; ask their holders whether to rely on them:"
 """The headings under which datasets are named."""
 
@@ -89,13 +90,13 @@ def warn_of(
     # All data of the member are examined if they lose their home. With `storage_gone` they are too,
     # since the replicas of a silent instance are in no count.
     examines_own_data = storage_gone or not staying
-    stranded: dict[str, list[str]] = {_NO_COPY: [], _UNVERIFIED: [], _ON_TAPE: []}
+    stranded: dict[str, list[str]] = {_NO_COPY: [], _UNVERIFIED: [], _NO_CHECKSUM: [], _ON_TAPE: []}
     unsettled = 0
-    for dataset, stale_reason in counts.datasets():
+    for dataset, stale_reason, _ in counts.datasets():
         is_own = examines_own_data and dataset.home == member.name
         if not (is_own or _may_have_replicas_at(dataset, leaving)):
             continue
-        if dataset.files and (heading := _heading_for(dataset, leaving)):
+        if dataset.files and (heading := _heading_for(counts, dataset, leaving)):
             stranded[heading].append(f"  {dataset.did}  {counted(dataset.files, 'file')}, {size(dataset.bytes)}")
         elif stale_reason is not None:
             unsettled += 1
@@ -143,7 +144,7 @@ def _may_have_replicas_at(dataset: PublicDataset, instances: Collection[str]) ->
     return any(rse.instance in instances for holding in dataset.holdings for rse in holding.rses)
 
 
-def _heading_for(dataset: PublicDataset, leaving: Collection[str]) -> Optional[str]:
+def _heading_for(counts: CopyList, dataset: PublicDataset, leaving: Collection[str]) -> Optional[str]:
     """Returns the heading for a dataset; None if a verified copy certainly remains. A copy remains
     at an organisation which loses none of its RSEs, and at each remaining RSE with all files."""
     remaining: list[_Copy] = []
@@ -156,4 +157,6 @@ def _heading_for(dataset: PublicDataset, leaving: Collection[str]) -> Optional[s
         return _NO_COPY
     if any(copy.is_verified for copy in remaining):
         return None
-    return _UNVERIFIED if any(copy.is_on_disk for copy in remaining) else _ON_TAPE
+    if not any(copy.is_on_disk for copy in remaining):
+        return _ON_TAPE
+    return _NO_CHECKSUM if counts.lacks_checksums(dataset) else _UNVERIFIED

@@ -189,10 +189,14 @@ def _is_news(result: SignedCheck, signed: Optional[SignedCheck], reported_ms: Op
     """Tells whether a result has changed, is due again, or answers another instance's report."""
     if signed is None:
         return True
+    if reported_ms is not None and signed.checked_ms <= reported_ms < result.checked_ms:
+        return True
+    is_weaker = (signed.method, result.method) == (checks.BY_READING, checks.BY_CHECKSUM)
+    has_same_files = (signed.files, signed.bytes) == (result.files, result.bytes)
+    if is_weaker and has_same_files and not (signed.bad_files or result.bad_files):
+        return False  # or a nightly `--no-read` would make all copies unverified
     # Encoding drops the bad files that do not fit, so only the encoded result can be compared.
     with_signed_time = checks.result_in(checks.result_value(result._replace(checked_ms=signed.checked_ms)))
     if with_signed_time != signed:
-        return True
-    if reported_ms is not None and signed.checked_ms <= reported_ms < result.checked_ms:
         return True
     return abs(result.checked_ms - signed.checked_ms) >= AGAIN_MS  # a wrong clock may have dated it ahead
