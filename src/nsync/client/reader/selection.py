@@ -92,10 +92,9 @@ class Selection:
                 if did_of(record := waiting.popleft()) in seen:
                     continue
                 seen.add(did_of(record))
-                self.note(record)
+                parts = self._examine(record)
                 if newer := [other for other in related_of(record) if other["relation"] == NEWER]:
                     log.warning(printable(f"{did_of(record)} has a newer version: {_labels(newer)}"))
-                parts = [] if self._with_parts is False else self._parts_of(record)
                 if self._with_parts:
                     waiting.extend(self._found(record, parts))
                 elif parts and self._with_parts is None:
@@ -124,14 +123,17 @@ class Selection:
         """Returns a sentence for each record whose parts a filter or a limit has left out."""
         return self._parts_left_out if self.is_narrowed else []
 
-    def _parts_of(self, record: Json) -> list[Json]:
-        """Returns the parts of a record. Release 0.8.0 does not name those of the records in a
-        container, and no server does so for a private one. Then each of these is asked for."""
+    def _examine(self, record: Json) -> list[Json]:
+        """Notes what a record lacks, and returns its parts. The server says neither of the records
+        in a private container, and release 0.8.0 names no parts of these. So each is asked for."""
+        self.note(record)
         if record["did_type"] != "CONTAINER" or "inner_parts" in record:
             return parts_of(record)
         inside = self._reader._collections_in(record)
-        inner = (self._reader.record(child) for child in inside.values() if child["did_type"] != "FILE")
-        parts = {_label(part): part for parent in inner for part in parts_of(parent)}
+        shared = list(self._reader._shared_records(inside.keys() - {did_of(record)}))
+        for inner in shared:
+            self.note(inner)
+        parts = {_label(part): part for parent in (record, *shared) for part in parts_of(parent)}
         return [part for label, part in parts.items() if label not in inside]
 
     def _found(self, parent: Json, parts: list[Json]) -> Iterator[Json]:

@@ -233,6 +233,15 @@ def test_a_container_is_searched_for_parts_only_if_the_server_says_nothing_of_th
     assert [sum_by_reader("s:all", with_parts=wanted) for wanted in (True, False)] == [4021, 4000]
 
 
+def test_an_incomplete_record_is_found_in_a_container_of_which_the_server_says_nothing(bed):
+    bed.publish("s:all", {"p.csv": b"4000"}, did_type="CONTAINER")
+    content = Said(body={"content": [bed.ska.records["s:lost"]], "next": None})
+    bed.ska.fault = lambda route, asked: content if route == "content" else None
+    for wanted in (None, True, False):
+        with pytest.raises(DataIncomplete, match="s:lost is incomplete"):
+            sum_by_reader("s:all", with_parts=wanted)
+
+
 def test_a_fileset_and_a_query_fail_for_a_gap():
     for did in ("s:whole", *WITH_GAPS):
         for words in (("files", did, "--fileset", "Events"), ("query", did, "--show", "files", "--json")):
