@@ -2,7 +2,7 @@
 
 Rucio's class for WebDAV (rucio/rse/protocols/webdav.py) needs more than a browser does. Its
 `connect` demands the status 200 for a HEAD of the RSE's folder, and its `path2pfn` takes any
-address that does not begin with "https" for a path.
+address that does not begin with "https" for a path. It does not escape the path of a file.
 """
 
 from __future__ import annotations
@@ -47,7 +47,10 @@ def report(rse: str, protocols: Sequence[StorageProtocol], how_to_add_https: str
             )
             continue
         if problem is None:
-            dialogue.note(f"'rucio download' can use {where}, if its user has an X.509 proxy or an OIDC login.")
+            dialogue.note(
+                f"'rucio download' can use {where}, if its user has an X.509 proxy or an OIDC login. Files whose path"
+                " has '#', '?' or an escape such as '%41' need 'nsync download'."
+            )
             return
         warnings.append(f"'rucio download' cannot use {where}: {problem}. 'nsync download' does not need that")
     for warning in warnings:
