@@ -7,23 +7,25 @@ from __future__ import annotations
 
 import io
 import json
+import re
+import socket
 import sys
 import zipfile
 
 import pytest
 from rucio.client import Client
 from rucio.client.downloadclient import DownloadClient
-from rucio.common.exception import AccessDenied, NoFilesDownloaded
+from rucio.common.exception import NoFilesDownloaded, NotAllFilesDownloaded
 from rucio.common.types import InternalScope
 from rucio.core import did as core_did
 from rucio.core.rse import add_protocol, get_rse_id
 from rucio.rse import get_rse_client, rsemanager
 
 from nsync.client.client import NsyncClient
-from nsync.web import stock_downloads
 from tests.support.bridge import storage
 from tests.support.databases.instances import ROOT
 from tests.support.web.guest_server import guest_token
+from tests.support.web.recording_storage import webdav
 from tests.support.web.storage_site import OIDC, SCOPE, SESSION, described, running
 
 FOREIGN = ("DAV", "GFAL", "BOTH", "XROOTD")
@@ -40,11 +42,7 @@ def site(template_database, tmp_path, monkeypatch):
         gfal = {"scheme": "davs", "impl": "rucio.rse.protocols.gfal.Default"}
         site.add_rse("GFAL", {**site.dav.protocol("GFAL"), **gfal}, "cms")
         site.add_rse("XROOTD", site.xrootd.protocol("XROOTD"), "cms")
-        first, second = site.xrootd.protocol("BOTH"), site.dav.protocol("BOTH")
-        first["domains"]["wan"]["read"], second["domains"]["wan"]["read"] = 1, 2
-        site.add_rse("BOTH", first, "cms")
-        with site.atlas.session() as session:
-            add_protocol(get_rse_id("BOTH", session=session), second, session=session)
+        add_rse_with(site, "BOTH", site.xrootd.protocol("BOTH"), site.dav.protocol("BOTH"), "cms")
         for rse in ("OWN", "IMPORTED", *FOREIGN):
             site.store(rse, rse, rse.encode())
         site.log_in(OIDC)
@@ -56,6 +54,14 @@ def site(template_database, tmp_path, monkeypatch):
 
         monkeypatch.setattr(rsemanager, "__request_rse_info", settings)
         yield site
+
+
+def add_rse_with(site, name, first, second, origin=""):
+    """Adds an RSE with two protocols, in this order of preference."""
+    first["domains"]["wan"]["read"], second["domains"]["wan"]["read"] = 1, 2
+    site.add_rse(name, first, origin)
+    with site.atlas.session() as session:
+        add_protocol(get_rse_id(name, session=session), second, session=session)
 
 
 def download(site, *names, client=None, **options):
@@ -88,20 +94,59 @@ def test_rucios_client_downloads_from_other_storage_without_its_token(site, monk
     assert with_token(site) == {"OWN"}
 
 
-def test_a_download_that_needs_another_protocol_is_refused_until_the_site_vouches(site, monkeypatch):
-    storage.set_attribute(site.atlas, "istape", True, "DAV")
-    for name, options in (("XROOTD", {}), ("BOTH", {"force_scheme": "root"}), ("DAV", {})):
-        with pytest.raises(AccessDenied, match=f"{name}.*'nsync download'"):
-            download(site, "OWN", name, **options)
-    monkeypatch.setattr(stock_downloads, "FILES_AHEAD", 0)
+def test_a_file_without_a_safe_address_fails_alone_and_says_why(site, monkeypatch, caplog):
+    """XROOTD is also on a tape at home."""
+    site.store("OWN", "XROOTD", b"XROOTD")
+    for rse in ("OWN", "DAV"):
+        storage.set_attribute(site.atlas, "istape", True, rse)
+    with pytest.raises(NotAllFilesDownloaded):
+        download(site, "XROOTD", "DAV", "GFAL")
+    assert [path.name for path in (site.directory / "stock" / SCOPE).iterdir()] == ["GFAL"]
+    assert re.search(f"{SCOPE}/XROOTD .*your token; use 'nsync download'", caplog.text)
+    assert re.search(f"{SCOPE}/DAV .*on tape", caplog.text)
     with pytest.raises(NoFilesDownloaded):
-        download(site, "XROOTD")
+        download(site, "BOTH", force_scheme="root")
+    monkeypatch.setattr("rucio.client.downloadclient.config_get", lambda *option: "xrootd")  # preferred_impl
+    with pytest.raises(NoFilesDownloaded):
+        download(site, "XROOTD", "DAV")
+    assert not any(method == "GET" and path.startswith("/DAV/") for method, path, _ in site.dav.requests)
     assert site.download("XROOTD") == {"XROOTD": b"XROOTD"}
     assert with_token(site) == set()
 
     storage.set_attribute(site.atlas, "nsync_vouched", True, "XROOTD")
-    assert download(site, "XROOTD") == {"XROOTD": b"XROOTD"}
+    assert download(site, "XROOTD")["XROOTD"] == b"XROOTD"
     assert with_token(site) == {"XROOTD"}
+
+
+def test_own_storage_gets_no_token_in_clear_text(site, monkeypatch, caplog):
+    """MIXED prefers plain HTTP to HTTPS."""
+    with webdav(site.directory / "plain", has_tls=False) as plain:
+        site.add_rse("PLAIN", {**plain.protocol("PLAIN"), "scheme": "http"})
+        add_rse_with(site, "MIXED", {**plain.protocol("MIXED"), "scheme": "dav"}, site.dav.protocol("MIXED"))
+        for rse in ("PLAIN", "MIXED"):
+            site.store(rse, rse, rse.encode())
+        with pytest.raises(NotAllFilesDownloaded):
+            download(site, "PLAIN", "MIXED")
+        assert plain.requests == []
+        assert re.search(f"{SCOPE}/PLAIN .*your token; use 'nsync download'", caplog.text)
+        assert with_token(site) == {"MIXED"}
+
+        monkeypatch.setattr(sys, "argv", ["/usr/bin/rucio", "download"])
+        item = {"did": f"{SCOPE}:PLAIN", "rse": "PLAIN", "pfn": f"http://127.0.0.1:{plain.port}/PLAIN/{SCOPE}/PLAIN"}
+        with pytest.raises(NoFilesDownloaded):
+            DownloadClient(tracing=False).download_pfns([{**item, "base_dir": str(site.directory)}])
+        assert plain.requests == []
+
+
+@pytest.mark.parametrize(("down", "up"), [("https", "davs"), ("davs", "https")])
+def test_the_second_web_protocol_is_used_while_the_first_is_down(site, down, up):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        first = {**site.dav.protocol("TWO"), "scheme": down, "port": closed.getsockname()[1]}
+        add_rse_with(site, "TWO", first, {**site.dav.protocol("TWO"), "scheme": up}, "cms")
+        site.store("TWO", "TWO", b"TWO")
+        assert download(site, "TWO") == {"TWO": b"TWO"}
+    assert with_token(site) == set()
 
 
 def test_neither_a_chosen_implementation_nor_a_second_login_brings_the_token_back(site, monkeypatch):
