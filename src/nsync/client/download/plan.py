@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from tempfile import TemporaryFile
 from typing import NamedTuple, Optional
 
@@ -75,7 +75,7 @@ class DownloadPlan:
                 raise _no_files(some_of(self.empty), selection)
             for remark in selection.remarks():
                 log.warning(remark)
-            self._assign_paths()
+            self._assign_paths(selection.named_for)
         except BaseException:
             self.close()
             raise
@@ -120,9 +120,15 @@ class DownloadPlan:
         if not has_wanted:
             self.empty.append(printable(_why_empty(record, unwanted)))
 
-    def _assign_paths(self) -> None:
-        """Gives the wanted files their paths. These do not depend on which others are wanted."""
+    def _assign_paths(self, named_for: Mapping[str, str]) -> None:
+        """Gives the wanted files their paths. These do not depend on which others are wanted. A
+        record that was named and its parts have one copy of a file, in the first that lists it."""
+        holders: dict[tuple[str, str], str] = {}
         for file, path in zip(self._files, local_paths(self._files)):
+            if file.collection is not None:
+                holder = holders.setdefault((named_for[file.collection], file.did), file.collection)
+                if holder != file.collection:
+                    continue
             if file.did in self._paths and path not in self._paths[file.did]:
                 self._paths[file.did] += (path,)
 

@@ -27,8 +27,10 @@ from fnmatch import translate
 from itertools import islice
 from typing import NamedTuple, Optional, TypeVar, Union
 
+from fsspec.utils import glob_translate
+
 from nsync.client.reader import DataNotFound, Reader, WrongRequest, check_suspension, did_of, wanted, why_unreadable
-from nsync.client.reader.errors import DataRetracted, InvalidName, MembersBehind
+from nsync.client.reader.errors import DataIncomplete, DataRetracted, InvalidName, MembersBehind
 from nsync.client.reader.selection import Selection, require_whole
 from nsync.client.reader.shapes import Json
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
@@ -51,6 +53,11 @@ SPLITS_MAX = 16
 _MAGIC = re.compile(r"[*?\[]")
 _Cached = TypeVar("_Cached")
 _HOW_TO_ACCEPT = 'the storage option allow_incomplete=True, or behind a cache nsync={"allow_incomplete": True}'
+_HOW_TO_READ_SUSPENDED = 'allow_suspended=True, or behind a cache nsync={"allow_suspended": True}'
+_HOW_TO_CHOOSE_PARTS = (
+    'add the storage option with_parts=True, or behind a cache nsync={"with_parts": True}, to get them as folders;'
+    " False in place of True does without them"
+)
 
 
 class ReadOptions(NamedTuple):
@@ -76,6 +83,8 @@ class KnownFile(NamedTuple):
     problem: Optional[str]
     """Says in a sentence why there is no replica."""
     asked_s: float
+    part_folder: str = ""
+    """The folder with which its paths begin if it was listed for a part, with the slash."""
 
     def info(self) -> Json:
         """Returns fsspec's details. None of them changes, since caches compare them."""
@@ -118,8 +127,10 @@ class KnownTree:
     """Holds the files of a record in their folders."""
 
     def __init__(self, files: list[KnownFile]) -> None:
-        self._files = {file.did: file for file in files}
-        self._paths = FileTree((file.did, path) for file in files for path in file.paths)
+        self._files: dict[str, KnownFile] = {}
+        for file in files:  # a file of several parts is shown only in the first, so that it counts once
+            self._files.setdefault(file.did, file)
+        self._paths = FileTree((file.did, path) for file in self._files.values() for path in file.paths)
         paths = (*self._paths.dids, *self._paths.children)
         self._by_composed = {composed(path): path for path in paths if not path.isascii()}
 
@@ -233,6 +244,24 @@ class PathLookup:
             return first_existing
         assert absence is not None
         raise absence
+
+    def check_reach(self, pattern: str) -> None:
+        """Raises DataIncomplete if a pattern in a tree matches a file of a part, but not at the
+        path where the tree shows it."""
+        root, record, inner = self.divide(pattern, is_pattern=True)
+        directory = self._named(record, FILES_AT_ONCE)
+        if self._options.allow_incomplete or isinstance(directory, KnownFile) or not self._options.with_parts:
+            return
+        matches = re.compile(glob_translate(composed(inner))).match
+        is_found: dict[str, bool] = {}
+        for file in self.files(directory):
+            if is_found.setdefault(file.did, any(matches(composed(path)) for path in file.paths)):
+                continue
+            within_part = [path.removeprefix(file.part_folder) for path in file.paths]
+            if any(matches(composed(path)) for path in (*file.paths, *within_part)):
+                gap = printable(f"{pattern} leaves out {file.did}, which is in another folder")
+                wider = printable(f"nsync://{root}/**/{inner.removeprefix(file.part_folder)}")
+                raise DataIncomplete(f"{gap}; write {wider} for the record with all its parts, or name only one", [gap])
 
     def files(self, known: Known) -> list[KnownFile]:
         """Returns all files of a directory, or the file itself. Raises DataIncomplete."""
@@ -398,7 +427,7 @@ class PathLookup:
             return files[0]
 
     def _directory(self, path: str, record: Json, listed: Optional[list[Json]]) -> KnownDirectory:
-        selection = Selection(self._reader, self._options.with_parts)
+        selection = Selection(self._reader, self._options.with_parts, parts_advice=_HOW_TO_CHOOSE_PARTS)
         records = list(selection.records([record]))
         for part in records:
             if part is not record:
@@ -406,7 +435,7 @@ class PathLookup:
         return KnownDirectory(path, record, listed, selection.gaps(), records)
 
     def _check_suspension(self, record: Json) -> None:
-        check_suspension(record, self._options.allow_suspended, "allow_suspended=True")
+        check_suspension(record, self._options.allow_suspended, _HOW_TO_READ_SUSPENDED)
 
     def _list(self, record: Json, listed: Optional[list[Json]]) -> list[KnownFile]:
         files = [_known(file) for file in listed or self._reader._files_of([record])]
@@ -493,7 +522,8 @@ def _matching(files: list[KnownFile], pattern: str) -> list[KnownFile]:
 
 
 def _below(folder: str, file: KnownFile) -> KnownFile:
-    return file._replace(paths=tuple(f"{folder.strip('/')}/{path}" for path in file.paths))
+    prefix = f"{folder.strip('/')}/"
+    return file._replace(paths=tuple(prefix + path for path in file.paths), part_folder=prefix)
 
 
 def _with_name(files: list[KnownFile], name: str) -> list[KnownFile]:

@@ -21,6 +21,7 @@ from tempfile import TemporaryFile
 from types import FrameType
 from typing import Any, Callable, NamedTuple, NoReturn, Optional, Union
 
+from fsspec.caching import MMapCache
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.core import has_magic
 from fsspec.mapping import FSMap
@@ -212,6 +213,8 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             if self._in_tree(path):
                 with _as_os_errors():  # fsspec would only find nothing
                     self._shared.lookup.divide(self._strip_protocol(path), is_pattern=True)
+                    if has_magic(str(path)) and not str(path).endswith("/"):
+                        self._shared.lookup.check_reach(self._strip_protocol(path))
                 if str(path).isascii():
                     return super().glob(path, maxdepth, detail=detail, **options)
                 found = self._glob_in_either_form(str(path), maxdepth, **options)
@@ -384,11 +387,29 @@ class _CheckedFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no
     def read(self, length: Optional[int] = -1) -> bytes:
         """Returns the next bytes. fsspec's other ways to read call this one."""
         start, checksum = self.loc, self._checksum
-        data: bytes = super().read(length)
+        data: bytes = self._read_blocks(length) if isinstance(self.cache, MMapCache) else super().read(length)
         if not self._is_checked and start <= checksum.size:
             checksum.add(data[checksum.size - start :])
             if checksum.size == self.size and (difference := checksum.difference()):
+                if isinstance(self.cache, MMapCache):  # or the next run would take it as a local file, unchecked
+                    self.cache.blocks.clear()
                 raise self.fs._shared.ranges.damaged(self._known, difference)
+        return data
+
+    def _read_blocks(self, length: Optional[int]) -> bytes:
+        """Reads through fsspec's block cache, which marks blocks as cached before it fetches them,
+        and after a failure would give zeros. So it works on a copy of the marks, which counts only
+        after success."""
+        end = self.size if length is None or length < 0 else min(self.loc + length, self.size)
+        last = min(end, self.size - 1)  # a mark beyond the file would make fsspec count it as complete
+        needed = range(self.loc // self.blocksize, last // self.blocksize + 1)
+        cached = self.cache.blocks
+        self.cache.blocks = cached.intersection(needed)
+        try:
+            data: bytes = super().read(length)
+            cached.update(self.cache.blocks.intersection(needed))
+        finally:
+            self.cache.blocks = cached
         return data
 
     def _fetch_range(self, start: int, end: int) -> bytes:

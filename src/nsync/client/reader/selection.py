@@ -7,6 +7,7 @@ gap                                         unless the user
 a record has files that cannot be listed
 its parts are left out                      names them too, filters the files, or says so
 a wanted part is not public
+with its parts it has less than it states
 a plain name in a filter matches no file
 an instance that was asked has not answered
 
@@ -17,13 +18,14 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Optional
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple, Optional
 
 from nsync.client.reader.errors import DataIncomplete, DataNotFound
 from nsync.client.reader.name_filter import IsWanted, NameFilter, every_name
 from nsync.client.reader.shapes import Json, did_of
 from nsync.errors import some_of
+from nsync.records.file_lists import object_in, shortfall
 from nsync.records.relations import NEWER, parts_of, related_of
 from nsync.wording import counted, printable
 
@@ -60,6 +62,15 @@ def gaps_in(reader: Reader, record: Json, is_of_files: bool) -> list[str]:
     return selection.gaps()
 
 
+class _Extent(NamedTuple):
+    """Holds what a record has itself, what its document states, and the DIDs of its parts."""
+
+    files: int
+    bytes: int
+    distribution: Mapping[str, object]
+    parts: list[str]
+
+
 class Selection:
     """Follows the records that a user has named, and notes what their files lack.
 
@@ -78,6 +89,8 @@ class Selection:
         self._parts_advice = parts_advice
         self._lacking: dict[str, None] = {}
         self._parts_left_out: list[str] = []
+        self.named_for: dict[str, str] = {}
+        """For the DID of each record, that of the named record for which it is taken."""
         self.is_narrowed = is_wanted is not every_name
         """Whether the user has asked for only some files, and so does not expect those of parts."""
 
@@ -86,17 +99,25 @@ class Selection:
         parent that has no files of its own."""
         seen: set[str] = set()
         parents: list[tuple[Json, list[Json]]] = []
+        extents: dict[str, _Extent] = {}
         for first in named:
+            self.named_for[did_of(first)] = did_of(first)
             waiting = deque([first])
             while waiting:
                 if did_of(record := waiting.popleft()) in seen:
                     continue
                 seen.add(did_of(record))
+                self.named_for.setdefault(did_of(record), did_of(first))
                 parts = self._examine(record)
                 if newer := [other for other in related_of(record) if other["relation"] == NEWER]:
                     log.warning(printable(f"{did_of(record)} has a newer version: {_labels(newer)}"))
                 if self._with_parts:
-                    waiting.extend(self._found(record, parts))
+                    found = list(self._found(record, parts))
+                    waiting.extend(found)
+                    stated = object_in(record["document"], "distribution")
+                    extents[did_of(record)] = _Extent(
+                        record["length"] or 0, record["bytes"] or 0, stated, list(map(did_of, found))
+                    )
                 elif parts and self._with_parts is None:
                     parents.append(({key: record[key] for key in ("scope", "name", "did_type")}, parts))
                 if record["length"] != 0 or record["state"] == "SUSPENDED" or not (parts and self._with_parts):
@@ -104,6 +125,8 @@ class Selection:
         # This comes last, since a part may be named after its parent.
         for parent, parts in parents:
             self._note_left_out(parent, [part for part in parts if _label(part) not in seen])
+        if not self._lacking:  # a known gap says more
+            self._note_shortfalls(extents)
 
     def note(self, record: Json) -> None:
         """Notes the files of a record that cannot be listed."""
@@ -146,6 +169,19 @@ class Selection:
             except DataNotFound:
                 gap = f"{did_of(parent)} is incomplete: its part {_label(part)} is not public here"
                 self._lacking[printable(gap)] = None
+
+    def _note_shortfalls(self, extents: Mapping[str, _Extent]) -> None:
+        """Notes each parent that has less than it states, even with its parts at any depth."""
+        for did, parent in extents.items():
+            family, unread = {did: parent}, list(parent.parts)
+            while unread:
+                if (part := unread.pop()) not in family:
+                    family[part] = extents[part]
+                    unread += extents[part].parts
+            files = sum(extent.files for extent in family.values())
+            size = sum(extent.bytes for extent in family.values())
+            if parent.parts and (lacking := shortfall({"distribution": parent.distribution}, files, size)):
+                self._lacking[printable(f"{did} is incomplete: with its parts it has {lacking}")] = None
 
     def _note_left_out(self, parent: Json, parts: list[Json]) -> None:
         if parts and parent["did_type"] == "CONTAINER":  # its document may call its own datasets parts

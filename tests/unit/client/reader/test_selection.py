@@ -266,3 +266,75 @@ def test_a_complete_record_costs_no_request_for_its_check(bed, way, requests):
     """These are the members, the record and its files, and for a tree one lookup."""
     SUMS[way]("s:whole")
     assert len(bed.ska.requests) == requests, bed.ska.requests
+
+
+@pytest.mark.parametrize(("cache", "option"), [("", r"with_parts=True"), ("simplecache::", r"nsync={.*?}")])
+def test_the_advice_about_parts_leads_to_the_right_sum(cache, option):
+    url = f"{cache}nsync://tree/s:parent/*.csv"
+    with pytest.raises(DataIncomplete) as raised:
+        sum_of_streams(url)
+    options = eval(f"dict({re.search(option, str(raised.value))[0]})")  # as a user pastes it
+    with pytest.raises(DataIncomplete, match=r"leaves out s:w\.csv") as raised:
+        sum_of_streams(url, **options)
+    assert sum_of_streams(cache + re.search(r"nsync://\S+\*\*\S+csv", str(raised.value))[0], **options) == 4021
+
+
+def test_a_pattern_fails_only_if_the_folder_of_a_part_hides_a_match(bed):
+    bed.publish("s:part", {"data/b.csv": b"20", "both.txt": b"300"})
+    bed.publish("s:top", {"data/a.csv": b"1", "both.txt": b"300", "é.md": b"4000"}, related=parts("part"))
+    for pattern, total in {"*.md": 4000, "é*": 4000, "*.txt": 300, "part/data/*": 20, "**/data/*": 21}.items():
+        assert sum_of_streams(f"nsync://tree/s:top/{pattern}", with_parts=True) == total
+    for pattern in ("data/*.csv", "data/**", "part/*.txt"):
+        with pytest.raises(DataIncomplete):
+            sum_of_streams(f"nsync://tree/s:top/{pattern}", with_parts=True)
+    assert NsyncFileSystem(with_parts=True).glob("tree/s:parent/*/") == ["tree/s:parent/whole"]
+
+
+@pytest.mark.parametrize("way", SUMS)
+def test_a_file_of_a_record_and_of_its_parts_counts_once(bed, way):
+    bed.publish("s:twin", {"x.csv": b"20", "y.csv": b"300"})
+    bed.publish("s:top", {"p.csv": b"4000", "w.csv": b"1"}, related=parts("whole", "twin"))
+    assert SUMS[way]("s:top", with_parts=True) == 4321
+
+
+@pytest.mark.parametrize("named", [("s:top", "s:whole"), ("s:whole", "s:top")])
+def test_each_record_that_is_named_gets_its_copy_of_a_file(bed, named):
+    bed.publish("s:top", {"w.csv": b"1"}, related=parts("whole"))
+    download_files(*named, with_parts=True)
+    assert sorted(here()) == ["top/w.csv", "whole/w.csv", "whole/x.csv"]
+
+
+@pytest.mark.parametrize("way", SUMS)
+def test_a_record_and_its_parts_are_compared_with_its_document(bed, way):
+    def add(did, files, size):
+        document = {"distribution": {"number_files": files, "size": size}}
+        bed.publish(did, {"t.csv": b"50000"}, related=parts("parent"), document=document)
+        return SUMS[way](did, with_parts=True)
+
+    assert add("s:sums", 4, 12) == add("s:own", 1, 5) == add("s:archive", 9, 12) == add("s:old", 4, 99) == 54021
+    with pytest.raises(DataIncomplete, match="s:short is incomplete: with its parts it has 4 of 5 files"):
+        add("s:short", 5, 13)
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # the block cache leaves its file open
+@pytest.mark.parametrize("block_size", [4, 100])
+@pytest.mark.parametrize("harm", ["refused", "rotten", "only the end is read"])
+def test_the_block_cache_keeps_only_what_was_fetched(bed, monkeypatch, harm, block_size):
+    def run(start=0):
+        """Reads as a new process does."""
+        fs = fsspec.filesystem("blockcache", target_protocol="nsync", cache_storage="c", skip_instance_cache=True)
+        with fs.open("s:n.csv", block_size=block_size) as file:
+            file.seek(start)
+            return file.read(3) + file.read()
+
+    monkeypatch.setenv("NSYNC_PATIENCE", "0")
+    bed.publish("s:d", {"n.csv": b"12345678"})
+    if harm == "only the end is read":
+        assert run(4) == b"5678"
+    else:
+        bed.atlas.stored["/data/n.csv"] = bed.cms.stored["/data/n.csv"] = b"02345678" if harm == "rotten" else None
+        with pytest.raises(OSError, match=r"s:n\.csv"):
+            run()
+        bed.atlas.stored["/data/n.csv"] = bed.cms.stored["/data/n.csv"] = b"12345678"
+    assert run() == b"12345678"
+    gc.collect()
