@@ -127,7 +127,7 @@ def python_problem(line: str) -> Optional[str]:
 
 def _is_attribute(owner: str, name: str) -> bool:
     kind = pkgutil.resolve_name(owner)
-    return inspect.isclass(kind) and name in _attributes(kind)
+    return inspect.isclass(kind) and any(name in _attributes(base) for base in kind.__mro__)
 
 
 def accepts(now: str, before: str) -> bool:

@@ -165,7 +165,8 @@ def test_one_statement_shows_what_other_processes_have_left(either: list[Instanc
             audit.request(connection, "a test", "cms")
 
     changes = [(lambda: waiting(atlas, cms, 1), True), (cms.work, False), (request_audit, True), (cms.work, False)]
-    with statements_of(cms) as sent, closing(WatchConnection(cms.engine)) as reader:
+    # The clock stands, since a look that was slow is followed by a further statement.
+    with statements_of(cms) as sent, closing(WatchConnection(cms.engine, clock_s=lambda: 0.0)) as reader:
         before = reader.glance()
         assert reader.glance() == before
         assert len(sent) == 2
