@@ -141,6 +141,12 @@ def did_lines(status: DidStatus) -> Iterator[str]:
         why = f"{verdict.cause}: {text}" if verdict.cause else f"files: {verdict.files}"
         to_do = f"\n  to do: {verdict.fix}" if verdict.fix else ""
         yield f"{verdict.state} here ({why}){to_do}"
+    if (hidden := status.not_public) is not None:
+        yield (
+            f"readers get it as incomplete: {hidden.parts} of the files or datasets in it"
+            f" {'is' if hidden.parts == 1 else 'are'} SUSPENDED or not public, such as {hidden.example}"
+            "\n  to do: its home makes that PUBLIC, or a curator detaches it"
+        )
     yield from _wait_lines(status.waits)
     for difference in status.differences:
         if difference.wait is None:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.explain import Explanation
+from nsync.core.catalogue.inventory import is_compared
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Did, Fact, fact_of
@@ -26,14 +27,15 @@ from nsync.instance.names import no_doi, with_doi
 from nsync.instance.open import snapshot
 from nsync.records import doi
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge.completeness import CurrentVerdicts
+from nsync.rucio_bridge.completeness import CurrentVerdicts, NotPublic, current_sums, not_public
 from nsync.rucio_bridge.drift import OUTRULED, Comparison, Difference
+from nsync.rucio_bridge.sums import ReaderSums
 from nsync.rucio_bridge.waiting import outdated
 from nsync.rucio_bridge.waiting.extent import CONTENT_LINKS, Extent, of_did
 from nsync.rucio_bridge.waiting.reasons import INCOMING, OF_LOGS, OLD_ANSWERS, OUTGOING, PARKING, Cause, Wait, Waits
 from nsync.store import withdrawn, withheld
 from nsync.store.catalogue import withdrawals
-from nsync.store.comparisons import Verdict
+from nsync.store.comparisons import DUE, Verdict
 from nsync.store.peers import peer_table
 from nsync.wording import hint
 
@@ -106,6 +108,8 @@ class DidStatus(NamedTuple):
     withdrawal: Optional[withdrawals.StatedWithdrawal] = None
     is_outdated: bool = False
     """Tells whether readers without an account lack it, since a change of it waits here (R9.4)."""
+    not_public: Optional[NotPublic] = None
+    """What readers do not get of a PUBLIC collection."""
 
     @property
     def parked(self) -> dict[str, str]:
@@ -130,6 +134,7 @@ class DidStatus(NamedTuple):
             "instances": {name: instance._asdict() for name, instance in self.progress.instances.items()},
             "here": {"shown": self.shown, "row": self.has_row, "parked": self.parked, "differences": drift},
             "comparison": self.verdict and self.verdict.as_json(),
+            "not_public": self.not_public.parts if self.not_public else 0,
             "withheld": [wait.row.as_json() for wait in self.waits if wait.row is not None],
             "waiting": [wait.as_json() for wait in self.waits],
             "cut": self.cut,
@@ -258,6 +263,8 @@ def _status(tx: RucioTransaction, did: Did, history: DidHistory, limit: int = 0)
     waits += [difference.wait for difference in differences if difference.wait is not None]
     waits = [*islice(dict.fromkeys(waits), 2 * WAITS_MAX), *islice(comparison.waits.why(extent, INCOMING), WAITS_MAX)]
     effects = _known_effects(tx, did, waits, differences, comparison.waits.are_answers_old)
+    verdict = None if entry is None else CurrentVerdicts(tx)({did: entry}).get(did)
+    is_summed = is_compared(entry) and verdict is not None and verdict.cause != DUE
     return DidStatus(
         did=did,
         instance=tx.me.name,
@@ -267,10 +274,11 @@ def _status(tx: RucioTransaction, did: Did, history: DidHistory, limit: int = 0)
         differences=differences,
         has_row=did in tx.rows.read([did]),
         waits=waits,
-        verdict=None if entry is None else CurrentVerdicts(tx)({did: entry}).get(did),
+        verdict=verdict,
         cut=history.cut,
         withdrawal=withdrawals.covering(tx.catalogue, [did]).get(did),
         is_outdated=bool(outdated.among(tx.connection, [did])),
+        not_public=not_public(current_sums(tx, kind=ReaderSums), did) if is_summed else None,
     )
 
 

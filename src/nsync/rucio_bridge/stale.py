@@ -25,6 +25,7 @@ from nsync.core.namespace.sheets import SheetParent
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata, scope_names
 from nsync.rucio_access.tables.parents import PublicAncestors, parents_of
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.storage import readable
 from nsync.rucio_bridge.sums import table as sums
@@ -83,6 +84,8 @@ class _Marks:
         self.ranges = ChangedRanges(tx)
         self.ancestors = PublicAncestors(tx.session)
         self._with_new_inventory: set[Did] = set()
+        self._restated: dict[Did, str] = {}
+        """The types of the collections whose inventory has changed."""
         self.public: dict[Did, str] = {}
         """The types of the PUBLIC DIDs, which may have no comparison and no count yet."""
 
@@ -99,8 +102,8 @@ class _Marks:
         self.ancestors.add(dids)
 
     def add_entries(self, part: ChangedEntries) -> None:
-        """Adds changed entries. A new inventory concerns only the comparison of its own collection,
-        and not at the instance that has just stated it."""
+        """Adds changed entries. A new inventory concerns only comparisons, and none at the instance
+        that has just stated it."""
         tx, changed_rows = self._tx, set(part)
         for did, was in part.before.items():
             entry = part[did]
@@ -112,6 +115,7 @@ class _Marks:
                 changed_rows.remove(did)
                 if entry.inventory is None or inventory_author(tx.charter, did, entry) != tx.me.name:
                     self._with_new_inventory.add(did)
+                self._restated[did] = entry.identity.type
         self.add_facts(changed_rows)
         self.public.update(opendata.public_among(part))
         self.ranges.add_whole([did for did, entry in part.items() if isinstance(did, Did) and entry is None])
@@ -120,10 +124,23 @@ class _Marks:
         """Marks all that was added."""
         connection = self._tx.connection
         self.ranges.mark()
-        COMPARISONS.mark(connection, self.ancestors.compared | self._with_new_inventory)
+        COMPARISONS.mark(connection, self.ancestors.compared | self._with_new_inventory | self._containers_of_others())
         comparisons.add(connection, [did for did, kind in self.public.items() if kind != fields.FILE])
         COUNTS.mark(connection, self.ancestors.counted)
         add_to_counts(connection, self._tx.charter, self.public)
+
+    def _containers_of_others(self) -> set[Did]:
+        """Returns the containers that are judged by a changed inventory: those with its collection,
+        or with a part of it (`completeness.parts`). A home judges its own by its rows."""
+        tx, above = self._tx, PublicAncestors(self._tx.session, counted_too=False)
+        above.add(self._restated)
+        for did, did_type in self._restated.items():
+            if did_type == fields.CONTAINER:
+                inside = tx.visibility(Audience.PRESERVATION).collections_in(did)
+                above.add(inside.keys() - comparisons.verdicts(tx.connection, inside).keys())
+        if all(tx.charter.is_home(tx.me, did.scope) for did in self._restated):
+            return {did for did in above.compared if not tx.charter.is_home(tx.me, did.scope)}
+        return above.compared
 
 
 # ---- other causes that concern some DIDs

@@ -33,8 +33,8 @@ class CauseAdvice(NamedTuple):
     actor: Actor
     heading: str
     fix: str
-    """The usual advice. {home} is that of the DID at fault. {diff} is the command that
-    compares all scopes of the collection."""
+    """The usual advice. {did} is the DID at fault, and {home} its home. {diff} is the command
+    that compares all scopes of the collection."""
 
 
 HOME, HERE = Actor
@@ -49,9 +49,9 @@ ADVICE = {
         "'nsync conflict list' shows what a merge rule has overruled, and who can change it"),
     codes.LOST: CauseAdvice(
         HOME, "files were lost at their home",
-        "{home} reopens the dataset, attaches the files again if it or a mirror has them, and closes it; Rucio"
+        "{home} reopens {did}, attaches the files again if it or a mirror has them, and closes it; Rucio"
         " attaches a LOST file only under a new name, or after that mark is cleared in the database. If"
-        " nobody has them, {home} accepts the loss by reopening and closing the dataset"),
+        " nobody has them, {home} accepts the loss by reopening and closing {did}"),
     codes.PARKED: CauseAdvice(
         HERE, "a part is parked",
         "'nsync conflict list' says why this Rucio cannot store it"),
@@ -99,6 +99,17 @@ def home_of(tx: RucioTransaction, did: Did) -> str:
     return inventory_author(tx.charter, did, entry if isinstance(entry, DidEntry) else None) or ""
 
 
+def how_to_refill(home: str, container: Did, taken: Did, exists: bool) -> str:
+    """Says what ends the report that a daemon has taken a collection out of a container."""
+    accept = f"{home} accepts the loss by reopening and closing {container}"
+    if exists:
+        return f"{home} reopens {container}, attaches {taken} again, and closes it. To do without {taken}, {accept}"
+    return (
+        f"{taken} was erased. If somebody has its files, {home} uploads them into a new dataset, reopens {container},"
+        f" attaches what is new, and closes it. Otherwise {accept}"
+    )
+
+
 def how_to_close(tx: RucioTransaction, root: Did, at_fault: Did) -> str:
     """Says what ends the report that the public DID `root` has lost the files of `at_fault`."""
     home, other = tx.charter.home(root.scope), tx.charter.home(at_fault.scope)
@@ -114,3 +125,12 @@ def how_to_close(tx: RucioTransaction, root: Did, at_fault: Did) -> str:
     if {instance.name for instance in home.instances} <= absent_instances(tx).keys():
         return f"{_CLOSING.format(root=root)}. That needs {home.name}, or its heir (docs/operator/ending.md)"
     return _CLOSING.format(root=root)
+
+
+def how_to_make_available(scope: str, name: str, rse: str) -> str:
+    """Says how a file whose replica at `rse` is UNAVAILABLE gets one that can be read."""
+    replica = {"scope": scope, "name": name, "state": "A"}
+    return (
+        f"upload the file to another RSE; or see that it is intact at its path at {rse}, and let an administrator"
+        f" call rucio.client.Client().update_replicas_states({rse!r}, [{replica!r}])"
+    )

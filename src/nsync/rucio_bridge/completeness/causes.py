@@ -14,8 +14,10 @@ from nsync.core.namespace.keys import Did, Fact, Replica, Rse
 from nsync.core.namespace.storage import DOWN
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import is_json
+from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import changed_fields
-from nsync.rucio_bridge.completeness.advice import ADVICE, HERE, home_of, how_to_close
+from nsync.rucio_bridge.completeness import losses
+from nsync.rucio_bridge.completeness.advice import ADVICE, HERE, home_of, how_to_close, how_to_make_available
 from nsync.rucio_bridge.storage.readable import absent_instances
 from nsync.rucio_bridge.sums.values import CauseCount
 from nsync.rucio_bridge.waiting import parked
@@ -121,13 +123,17 @@ class Causes:
         if did is not None:
             self._at_fault[cause] = did
 
-    def add_of_home(self, cause: str, home: str) -> None:
-        """Adds what the inventory names. A later version may know other causes."""
+    def add_of_home(self, cause: str, home: str, did: Did, is_container: bool, is_part: bool = False) -> None:
+        """Adds what the inventory of `did` names. A later version may know other causes. With
+        `is_part`, `did` is not the collection that is compared."""
         if cause == codes.PARKED:
             self.add(cause, f"some of it is parked at {home}", f"'nsync conflict list' at {home} says why", who=home)
             return
         understood = cause if cause in AT_HOME else codes.WITHHELD
-        self.add(understood, AT_HOME[understood].format(home=home), who=home)
+        text, fix = AT_HOME[understood].format(home=home), ""
+        if understood == codes.LOST and is_container:  # its inventory does not say which part has lost them
+            fix = f"'nsync did status {quote(str(did))}' at {home} names the part that is lost, and what to do"
+        self.add(understood, f"{did}: {text}" if is_part else text, fix, did=did, who=home)
 
     def add_unreadable(self, file: Did, text: str, advice: Advice, files: int = 1) -> None:
         """Adds files without a replica that can be read."""
@@ -136,7 +142,11 @@ class Causes:
     def add_lost(self, tx: RucioTransaction, file: Did, root: Did, files: int = 1) -> None:
         """Adds files of `root` for which `is_lost` holds."""
         fix = how_to_close(tx, root, file)
-        if home := home_of(tx, file):
+        home = home_of(tx, file)
+        if rse := losses.unavailable_at(tx.session, file):  # an upload to that RSE would be refused
+            way = how_to_make_available(swapped(file.scope), file.name, rse)
+            fix = f"its replica at {rse} is UNAVAILABLE. If somebody has the bytes, {way}. Otherwise {fix}"
+        elif home:
             fix = f"if somebody has the bytes, {home} uploads them again. Otherwise {fix}"
         self.add(codes.LOST, f"{file} is lost: no member has a replica any more", fix, files, file)
 
@@ -163,6 +173,8 @@ class Causes:
         usual, at_fault = ADVICE[first.cause], self._at_fault.get(first.cause, root)
         who, home = self._who[first.cause], home_of(tx, at_fault)
         if who and ((named := tx.charter.by_name(who)) is None or named.is_closed):  # by its last inventory
+            if at_fault != root and (of_root := home_of(tx, root)):
+                return of_root, f"{who} has left, and nobody can change its data; {of_root} can detach {at_fault}"
             return "", f"nothing is left to do, since {who} has left and nobody can change its data"
         # What another instance withholds is known only from its inventory, which has named it.
         if not who and (usual.actor is HERE or first.cause == codes.WITHHELD):
@@ -174,7 +186,8 @@ class Causes:
                 return who, f"nobody can change {at_fault}, since it has no home any more; {way_out}"
         diff = f"nsync diff {root.scope}" if set(scopes) <= {root.scope} else "nsync diff"
         closing = how_to_close(tx, root, at_fault)
-        return who or home, first.fix or usual.fix.format(diff=diff, home=home or "its home", closing=closing)
+        fix = first.fix or usual.fix.format(diff=diff, did=at_fault, home=home or "its home", closing=closing)
+        return who or home, fix
 
 
 class Troubles:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping
+from typing import Optional
 
 from sqlalchemy import Connection, text
 from sqlalchemy.orm import Session
@@ -79,6 +80,24 @@ def lost(session: Session, counts: Mapping[Did, int]) -> dict[Did, int]:
                 by_history[did] += 1
     lost_counts = {did: max(by_length.get(did, 0), by_history.get(did, 0)) for did in counts}
     return {did: count for did, count in lost_counts.items() if count > 0}
+
+
+def first_taken(session: Session, container: Did) -> Optional[tuple[Did, bool]]:
+    """Returns a DID that a container has lost since it was closed, and whether it still exists."""
+    columns = f"c.child_scope, c.child_name, f.name IS NOT NULL, {_IS_LOST}"
+    with using_indexes(session.connection()):
+        rows = list(look_up(session, columns, _SINCE_CLOSED, ("d.scope", "d.name"), [names_of(container)]))
+    taken = [(Did(external(scope), name), bool(exists)) for scope, name, exists, is_lost in rows if is_lost]
+    return min(taken, default=None)
+
+
+def unavailable_at(session: Session, file: Did) -> Optional[str]:
+    """Returns an RSE at which the replica of a file is UNAVAILABLE, and not left to the reaper."""
+    replicas = """
+        replicas r JOIN rses e ON e.id = r.rse_id AND r.state = 'U' AND (r.tombstone IS NULL OR r.lock_cnt > 0)
+        """
+    rows = look_up(session, "e.rse", replicas, ("r.scope", "r.name"), [names_of(file)])
+    return min((rse for (rse,) in rows), default=None)
 
 
 def note_erased(connection: Connection, dids: Collection[Did], now_ms: int) -> None:

@@ -11,9 +11,8 @@ from sqlalchemy import select
 
 from nsync.clocks import wall_ms
 from nsync.core.catalogue.collections import MIXED_RULE
-from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import holders
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.tables import PublicDataset
@@ -192,7 +191,9 @@ def _shortfall(view: PublicView, located: Located, document: Any) -> Optional[st
     if lacking := shortfall(document, all_files, all_bytes):
         return f"it has {lacking}"
     if located.did_type == fields.CONTAINER:
-        for did, its_lack in shortfalls(view.session.connection(), view.catalogue, amounts):
+        inside = view.collections_in(located.did)
+        of_containers = completeness.container_shortfalls(view.catalogue, view.sums.of(inside), inside, located.did)
+        for did, its_lack in chain(shortfalls(view.session.connection(), view.catalogue, amounts), of_containers):
             home = view.charter.home(did.scope)
             whose = "" if home is None else f", whose home is {home.name},"
             return f"{view.rename(did.scope)}:{did.name} in it{whose} has {its_lack}"
@@ -200,18 +201,28 @@ def _shortfall(view: PublicView, located: Located, document: Any) -> Optional[st
 
 
 def _missing(view: PublicView, located: Located) -> Optional[str]:
-    """Says which files a collection has lost or lacks by an inventory: its own, or that of a record
-    in which it lies."""
+    """Says which files a collection has lost or lacks by an inventory: its own, that of a record
+    in it, or that of a record in which it or a part of it lies."""
     if located.did_type == fields.FILE:
         return None
     if lost := _lost_here(view, located.did):
         return f"it has lost {lost} of its files since it was published"
-    for record in located.within:
-        verdict = comparisons.verdicts(view.session.connection(), [record]).get(record)
-        is_complete = verdict is not None and verdict.state == comparisons.COMPLETE  # it may be far larger
-        if not is_complete and (lacks := _lacks(view, record)) is not None:
-            return f"it may lack files: it is a part of {view.rename(record.scope)}:{record.name}, of which {lacks}"
-    return _lacks(view, located.did)
+    did, inside = located.did, view.collections_in(located.did).keys()
+    around = {*located.within, *completeness.records_around(view.sums.tx, did, inside)}
+    # These may be far larger, or very many. So only those are counted that may be incomplete.
+    others = (around | inside) - {did}
+    verdicts = comparisons.verdicts(view.session.connection(), others)
+    unsure = {other for other, verdict in verdicts.items() if verdict.state != comparisons.COMPLETE}
+    records = {did, *unsure, *(around - verdicts.keys())}
+    for record, (stated, _) in completeness.inventories(view.catalogue, records).items():
+        if stated is None or (lacks := _lacks(view, record, stated)) is None:
+            continue
+        name = f"{view.rename(record.scope)}:{record.name}"
+        if record in around:
+            what = "is a part" if record in located.within else "has a part"
+            return f"it may lack files: it {what} of {name}, of which {lacks}"
+        return lacks if record == did else f"it contains {name}, of which {lacks}"
+    return None
 
 
 def _lost_here(view: PublicView, did: Did) -> int:
@@ -227,21 +238,9 @@ def _lost_here(view: PublicView, did: Did) -> int:
     return sum(completeness.lost(view.session, counts).values()) if counts else 0
 
 
-def _inventory(view: PublicView, did: Did) -> Optional[fields.Inventory]:
-    """Returns what the home has stated last. It retracts that with each change, also with the loss
-    of a file, and states the next inventory only later."""
-    entry = view.catalogue.entries([did]).get(did)
-    if not isinstance(entry, DidEntry) or entry.opendata != fields.PUBLIC:
-        return None
-    last = None if entry.inventory else view.catalogue.statements.last_assert(Attribute(did, fields.INVENTORY))
-    return entry.inventory if last is None else fields.inventory_in(last.value)
-
-
-def _lacks(view: PublicView, did: Did) -> Optional[str]:
+def _lacks(view: PublicView, did: Did, stated: fields.Inventory) -> Optional[str]:
     """Compares a public collection with the inventory of its home (R7.9). It counts by itself,
     since the node's last comparison may be older than the last change."""
-    if (stated := _inventory(view, did)) is None:
-        return None
     files_here = sum(sums.links for ranges in view.sums.below(view.datasets_in(did)).values() for sums in ranges)
     if files_here < stated.files:
         return f"{stated.files - files_here} of the {stated.files} files at its home cannot be listed at {view.me}"

@@ -13,6 +13,7 @@ from sqlalchemy.orm import Session
 from nsync.peer_texts import RENAME_THE_VERSION, RENAME_YOUR_FILE
 from nsync.rucio_access.tables.lookup import Names, look_up
 from nsync.rucio_access.tables.metadata import checksum
+from nsync.rucio_bridge.completeness import how_to_make_available
 from nsync.web.uploads import rse_errors
 from nsync.web.uploads.request import Upload, UploadedFiles
 
@@ -57,7 +58,7 @@ def find(session: Session, upload: Upload) -> Missing:
         did = ":".join(name)
         _refuse_other(did, row, files[name], is_of_record=upload.record is not None)
         if name in replicas:
-            _refuse_in_transit(did, replicas[name], upload.rse)
+            _refuse_in_transit(name, replicas[name], upload.rse)
         if row.availability == DIDAvailability.LOST.value and name not in attached:
             raise UnsupportedOperation(f"{did} is LOST, and Rucio cannot attach a lost file; give yours another name")
         files[name] = {**files[name], "adler32": row.adler32, "md5": row.md5, "is_archive": row.is_archive}
@@ -75,13 +76,21 @@ def _replicas(session: Session, rse_id: str, files: Collection[Names]) -> dict[N
     return {(row.scope, row.name): row for row in rows if UUID(str(row.rse_id)) == UUID(rse_id)}
 
 
-def _refuse_in_transit(did: str, replica: Any, rse: str) -> None:
+def _refuse_in_transit(names: Names, replica: Any, rse: str) -> None:
     """Somebody has ordered the deletion of an obsolete replica, and a rule would cancel that."""
+    scope, name = names
+    did = f"{scope}:{name}"
     is_obsolete = str(replica.tombstone).startswith(str(OBSOLETE))  # SQLite gives text
     if is_obsolete and not replica.lock_cnt:
         raise DataIdentifierAlreadyExists(f"{did} is being deleted at {rse}; try again when Rucio's reaper has run")
+    if replica.state == ReplicaState.UNAVAILABLE.value:
+        raise DataIdentifierAlreadyExists(f"{did} is UNAVAILABLE at {rse}; {how_to_make_available(scope, name, rse)}")
     if replica.state != ReplicaState.AVAILABLE.value:
-        raise DataIdentifierAlreadyExists(f"{did} is currently being copied to {rse}")
+        state = ReplicaState(replica.state).name
+        raise DataIdentifierAlreadyExists(
+            f"{did} has a replica in the state {state} at {rse}; wait until Rucio's daemons have dealt with it,"
+            " or upload the file to another RSE"
+        )
 
 
 def _attached(session: Session, upload: Upload, files: Collection[Names]) -> set[Names]:

@@ -1,0 +1,101 @@
+"""Finds what is known of the collections in a container, whoever their homes are (R7.9).
+
+The inventory of a container is made from the rows of its home. These follow each loss of another
+home, so only the inventories of that other home can tell that something is missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple, Optional
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.inventory import is_compared
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.records.file_lists import shortfall
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge.sums.summing import Sums
+from nsync.rucio_bridge.sums.values import SHOWN, RangeSums, amount_in, distinct_files
+from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.records.documents import published_documents
+from nsync.store.sql.queries import chunks
+
+ENTRIES_AT_ONCE = 100
+"""How many entries of collections are read together. Each may have a large document."""
+
+
+class Stated(NamedTuple):
+    """What the home of a PUBLIC collection has stated last."""
+
+    inventory: Optional[fields.Inventory]
+    is_current: bool
+    """The home retracts it with each change, also with a loss, and states the next only later."""
+
+
+def inventories(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, Stated]:
+    """Returns the last inventories of those of `dids` that are PUBLIC collections."""
+    found = {}
+    for some in chunks(sorted(dids), ENTRIES_AT_ONCE):
+        entries = catalogue.entries(some)
+        for did in some:
+            entry = entries.get(did)
+            if not isinstance(entry, DidEntry) or not is_compared(entry):
+                continue
+            last = None if entry.inventory else catalogue.statements.last_assert(Attribute(did, fields.INVENTORY))
+            found[did] = Stated(entry.inventory if last is None else fields.inventory_in(last.value), last is None)
+    return found
+
+
+def records_around(tx: RucioTransaction, root: Did, inside: Collection[Did]) -> set[Did]:
+    """Returns the PUBLIC records outside `root` that give their state to its collections of other
+    homes. Such a collection has no inventory of its own."""
+    foreign = [did for did in inside if tx.inheritance.crosses(root.scope, did.scope)]
+    located = tx.visibility(Audience.PRESERVATION).above_each(foreign).values()
+    return {record for part in located if part.state == fields.PUBLIC for record in part.within} - {root, *inside}
+
+
+def ranges_below(below: Mapping[Did, Sequence[RangeSums]], did: Did) -> dict[Did, Sequence[RangeSums]]:
+    """Returns the part of the sums `below` that is about one collection, at any depth."""
+    children, unread = {}, [did]
+    while unread:
+        parent = unread.pop()
+        children[parent] = {inner for sums in below[parent] for inner in sums.inner if inner in below}
+        unread += children[parent] - children.keys()
+    return {parent: below[parent] for parent in children}
+
+
+def container_shortfalls(
+    catalogue: Catalogue, below: Mapping[Did, Sequence[RangeSums]], types: Mapping[Did, str], root: Did
+) -> Iterator[tuple[Did, str]]:
+    """Yields what the containers in `root` lack of what their documents state (R7.19)."""
+    containers = sorted(did for did in below if types.get(did) == fields.CONTAINER and did != root)
+    for did, document in published_documents(catalogue, containers):
+        inside = ranges_below(below, did)
+        ranges = [sums for inner in inside if types.get(inner) == fields.DATASET for sums in inside[inner]]
+        if lacking := shortfall(document, *amount_in(ranges)):
+            yield did, lacking
+
+
+class NotPublic(NamedTuple):
+    """Counts the files and collections in a PUBLIC collection that readers do not get."""
+
+    parts: int
+    example: Did
+
+
+def not_public(sums: Sums, did: Did) -> Optional[NotPublic]:
+    """Returns what readers do not get of a collection; None if they get all. It needs
+    `ReaderSums`."""
+    shown = sums.tx.visibility(Audience.READER).collections_in(did)
+    ranges = sums.of(shown)
+    inner = {
+        part for parent in shown if shown[parent] == fields.CONTAINER for of in ranges[parent] for part in of.inner
+    }
+    hidden = dict.fromkeys(inner - shown.keys(), 1)
+    files = distinct_files({parent: ranges[parent] for parent in shown if shown[parent] == fields.DATASET})
+    for placement, amount in sums.as_readers_see(files):
+        if placement.visibility != SHOWN:
+            hidden[Did(placement.scope, amount.example)] = amount.files
+    return NotPublic(sum(hidden.values()), min(hidden)) if hidden else None
