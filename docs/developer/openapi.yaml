@@ -65,7 +65,7 @@ paths:
             `/nsync/dids`. Among them, `meta` also has the objects `json_metadata` and `document`.
           headers:
             Nsync-Instances: {$ref: '#/components/headers/instances'}
-            Nsync-Whole: {schema: {type: string}, description: 'Is `true` if `/nsync/did` lists content, files or replicas without `instance`, and the DID is complete and has no parts. Otherwise ask `/nsync/record`.'}
+            Nsync-Whole: {schema: {type: string}, description: 'Is `true` if `/nsync/did` lists content, files or replicas, and this instance knows the DID as complete, current and without parts. Otherwise ask `/nsync/record`.'}
           content: {application/x-json-stream: {schema: {type: string}}}
         default: {$ref: '#/components/responses/error'}
   /nsync/dids/{scope}/{name}:
@@ -233,7 +233,7 @@ paths:
       summary: Lists the members, whose servers a reader can ask when this one is down.
       security: []
       parameters:
-        - {name: scope, in: query, schema: {type: string}, description: 'Limits `changes_pending` to the home of this scope, if it has one.'}
+        - {name: scope, in: query, schema: {type: string}, description: 'Limits `changes_pending` and `cut_off` to the home of this scope, if it has one.'}
       responses:
         '200':
           description: The instances.
@@ -257,6 +257,11 @@ paths:
                           description: >
                             The answering member may lack changes of this instance: its node has not applied
                             all known changes, or is not running.
+                        cut_off:
+                          type: boolean
+                          description: >
+                            The last exchange of the answering member with this instance has failed, so there
+                            may be changes of which it has not heard.
         default: {$ref: '#/components/responses/error'}
   /nsync/public/:
     get:
@@ -373,7 +378,7 @@ paths:
       summary: Lists the instances of the federation.
       security: []
       parameters:
-        - {name: scope, in: query, schema: {type: string}, description: 'Asks for `changes_pending` of the home of this scope, or with `*` of all instances. It needs a token.'}
+        - {name: scope, in: query, schema: {type: string}, description: 'Asks for `changes_pending` and `cut_off` of the home of this scope, or with `*` of all instances. It needs a token.'}
       responses:
         '200':
           description: The instances.
@@ -397,6 +402,8 @@ paths:
                     me: {type: boolean, description: Whether it is this instance.}
                     account: {type: string, description: The account that users of this instance have at others.}
                     changes_pending: {type: boolean, description: 'As in `/nsync/public/instances`. It comes only with `scope`.'}
+                    cut_off: {type: boolean, description: 'As in `/nsync/public/instances`. It comes only with `scope`.'}
+                    common_scope: {type: string, description: 'The name that `scope` has in the federation.'}
         default: {$ref: '#/components/responses/error'}
   /nsync/at/{instance}/{account}/token:
     parameters: &login

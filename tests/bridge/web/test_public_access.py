@@ -230,6 +230,13 @@ def test_a_member_says_whose_changes_it_may_lack(atlas, cms):
         for seq, behind in [(1, set()), (10**6, {"atlas"})]:
             peer_table.PeerTable(cms.engine).save([PeerRecord("atlas", heads=(Head(AUTHOR["atlas"], seq, bytes(16)),))])
             assert pending() == behind
+        for failures, scope, cut_off in [(1, SCOPE, ["atlas"]), (1, "cms.open", []), (0, SCOPE, [])]:
+            peer_table.PeerTable(cms.engine).save([PeerRecord("atlas", failures=failures, since_ms=failures or None)])
+            listed = client.get(f"/nsync/public/instances?scope={scope}").json["instances"]
+            assert [one["name"] for one in listed if one["cut_off"]] == cut_off
+            assert not pending()
+            found = client.get(RECORD.replace("/record?", "/lookup?")).json
+            assert ("record" in found) == (not failures), "the shortcut does not answer for the home"
 
 
 def test_an_error_within_rucio_is_not_called_a_wrong_request(atlas, monkeypatch):

@@ -6,6 +6,7 @@ wanted      reads what people type: a DID, a pattern, a DOI or a record id
 public      asks the public routes; `members` chooses whom to ask, and `requesting` sends it
 account     asks the user's own Rucio server
 backlog     tells whether a server may lack changes, so that its answer is not final
+comparison  compares the lists of such a server with those of a current member
 shapes      checks what servers answer
 addresses   reads the address of a member, and caches those of the others
 searching   writes the parameters of a search; `pages` follows the pages of a listing

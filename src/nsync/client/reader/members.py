@@ -7,6 +7,7 @@ calls the request wrong                     that is the answer
 does not have the data                      only their home may say otherwise (`ask_home`)
 may lack changes of the home (`backlog`)    its list or its "not found" is not final: the home and
                                             the others are asked, or MembersBehind is raised
+is cut off from the home                    its lists count only if no current member answers
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import NamedTuple, Optional
 from urllib.parse import parse_qsl, urlencode
 
 from nsync.client.reader.addresses import MEMBERS_MAX, recall_members, remember_members, usable_addresses
-from nsync.client.reader.backlog import Backlog, lacks
+from nsync.client.reader.backlog import LAGGING_S, Backlog, is_current, lacks
 from nsync.client.reader.errors import DataNotFound, MembersBehind, TookTooLong, WrongRequest
 from nsync.client.reader.requesting import MemberFailed, MemberTimedOut, Requester, awaited
 from nsync.client.reader.shapes import Json
@@ -71,6 +72,8 @@ class Members:
         self._instances: frozenset[str] = frozenset()
         """The names of all instances, also of those without an address."""
         self._silent_until: dict[str, float] = {}
+        self._none_current_until: dict[str, float] = {}
+        """By scope. A home that is gone must not cost requests for each of its records."""
         self._backlogs: dict[str, Backlog] = {}
         self._thread = threading.local()
         """Its attribute `member` says who has answered this thread last."""
@@ -106,9 +109,22 @@ class Members:
     def was_current(self, scope: str) -> bool:
         """Tells whether the member that answered last is known to have all changes in a scope."""
         try:
-            return not self._backlog(self._thread.member).pending(scope, may_wait=False)
+            backlog = self._backlog(self._thread.member)
+            return not backlog.pending(scope, may_wait=False) and not backlog.cut_off(scope)
         except MemberFailed:
             return False
+
+    def turn_to_current(self, scope: str, homes: frozenset[str]) -> Optional[str]:
+        """Returns a member that has all changes of the `homes` in a scope, and makes it the first
+        choice. Returns None if no such member answers."""
+        if self._none_current_until.get(scope, 0) > time.monotonic():
+            return None
+        for member, answer in self._ask_all(self._order, "instances", urlencode({"scope": scope}), {}):
+            if is_current(answer["instances"], homes):
+                self._prefer(member)
+                return member
+        self._none_current_until[scope] = time.monotonic() + LAGGING_S
+        return None
 
     def ask_home(self, route: str, query: str, records_in: Callable[[Json], list[Json]]) -> Optional[Json]:
         """Asks the other members for what the current one lacks. Returns the answer of the records'
@@ -213,11 +229,14 @@ class Members:
         asked_s = time.monotonic()
         try:
             pending = self._backlog(member).pending(scope, may_wait=not is_substitute)
+            cut_off = self._backlog(member).cut_off(scope) if scope else None
         except MemberFailed:
             self._note_failure(member, asked_s)
             raise
         if pending:
             raise _MemberLags(pending)
+        if scope and cut_off and self.turn_to_current(scope, cut_off) not in (None, member):
+            raise _MemberLags(cut_off)
 
     def _backlog(self, member: str) -> Backlog:
         return self._backlogs.setdefault(member, Backlog(partial(self._list_instances, member)))

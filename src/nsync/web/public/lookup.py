@@ -63,14 +63,13 @@ def record_with_files(audience: Audience, did: DidName, files_max: int, site: Op
 
 
 def is_whole(audience: Audience, did: DidName) -> bool:
-    """Tells whether a DID that exists is complete and has no parts. A private one has no record
-    that could say otherwise."""
+    """Tells whether a DID that exists is complete, current and has no parts. A private one has no
+    record that could say otherwise."""
     try:
-        with access.viewing(audience) as view:
-            record = records.record(view, *did)
+        record = _shared_record(audience, did)
     except DataIdentifierNotFound:
         return True
-    return not record["incomplete"] and not parts_of(record)
+    return record is not None and not record["incomplete"] and not parts_of(record)
 
 
 def _shared_record(audience: Audience, did: DidName) -> Optional[_Json]:
@@ -79,7 +78,7 @@ def _shared_record(audience: Audience, did: DidName) -> Optional[_Json]:
         # This comes first: changes that are applied after the record was read do not make it whole.
         members = instances.listed(view, view.rename(did.scope), time.time_ns() // 1_000_000)
         record = records.record(view, *did)
-    if record["did_type"] != "FILE" and any(member.get("changes_pending") for member in members):
+    if record["did_type"] != "FILE" and any(member["changes_pending"] or member["cut_off"] for member in members):
         return None
     return record
 

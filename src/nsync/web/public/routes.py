@@ -71,10 +71,10 @@ def look_up() -> flask.Response:
 
 @views.answered
 def show_did() -> flask.Response:
-    """Shows a DID or a part of it. A listing of this instance's own rows says if it is whole, so
-    that the client need not ask for the record."""
+    """Shows a DID or a part of it. A listing says if the record here is whole, so that the client
+    need not ask for it."""
     answer, args = views.show_named(), flask.request.args
-    is_listing = args.get("part") in ("dids", "files", "replicas") and args.keys() == {"scope", "name", "part"}
+    is_listing = args.get("part") in ("dids", "files", "replicas") and "common_names" not in args
     if is_listing and answer.status_code == 200:
         with suppress(RucioException, ConfigError):  # the client asks for the record, and gets the error
             if lookup.is_whole(_audience(), DidName(args["scope"], args["name"])):

@@ -154,6 +154,28 @@ def test_the_files_of_a_collection_come_from_a_member_that_has_all_changes(bed, 
     assert "s:d2 is read from a member that may lack" in caplog.text
 
 
+@pytest.mark.parametrize("use", ["open_files", "content"])
+@pytest.mark.parametrize("current", ["atlas", "ska"])
+def test_a_member_that_is_cut_off_gives_way_to_a_current_one(bed, monkeypatch, use, current):
+    monkeypatch.setenv("NSYNC_FROM", bed.cms.url)
+    bed.cms.cut_off, bed.ska.cut_off = True, current != "ska"
+    for stale in [member for member in bed if member.cut_off]:
+        stale.records["s:d"], stale.files["s:d"] = {**stale.records["s:d"], "length": 1}, stale.files["s:d"][:1]
+    if current == "ska":
+        bed.atlas.stop()
+    assert succeeds(use)
+
+
+@pytest.mark.parametrize("is_ska_cut_off", [True, None])
+def test_the_data_of_a_home_that_is_gone_stay_readable(bed, monkeypatch, is_ska_cut_off):
+    monkeypatch.setenv("NSYNC_FROM", bed.cms.url)
+    bed.cms.cut_off, bed.ska.cut_off, bed.ska.records = True, is_ska_cut_off, {}
+    bed.atlas.stop()
+    with Reader() as reader:
+        assert len(list(reader.files("s:*"))) == len(bed.cms.files["s:d"]) + 1
+    assert [route for route, _ in bed.ska.requests] == ["instances"], "it is asked once, and not for each record"
+
+
 def test_a_search_that_may_be_incomplete_gives_its_results_and_says_so(bed):
     bed.atlas.behind, bed.cms.behind, bed.ska.behind = {"cms"}, {"ska"}, {"cms"}
     done = cli.run("query", "--json")
