@@ -5,12 +5,15 @@ from __future__ import annotations
 import base64
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import NamedTuple, Optional
 
 DIGITS = {"adler32": 8, "md5": 32}
 """Gives the hex digits of each checksum that Rucio knows. The one that it prefers is first."""
+_ALL_DIGITS = {**DIGITS, "sha1": 40, "sha256": 64, "sha512": 128}
+"""Adds the checksums that only storage knows, by their names in `hashlib`."""
+_OTHER_NAMES = {"adler": "adler32", "sha": "sha1"}
 SUMMED_BYTES_PER_S = 20_000_000
 """How slowly a busy storage may compute a checksum that it has not stored."""
 
@@ -55,7 +58,7 @@ def checksum_wait_s(size: int) -> int:
 def as_hex(algorithm: str, value: Optional[str]) -> Optional[str]:
     """Returns a checksum in small hex digits with all leading zeros. It takes hex and base64, and
     returns None for all else."""
-    digits, value = DIGITS[algorithm], (value or "").strip()
+    digits, value = _ALL_DIGITS[algorithm], (value or "").strip()
     if re.fullmatch(rf"[0-9A-Fa-f]{{1,{digits}}}", value):
         return value.lower().zfill(digits)
     try:
@@ -65,8 +68,17 @@ def as_hex(algorithm: str, value: Optional[str]) -> Optional[str]:
     return decoded if len(decoded) == digits else None
 
 
-def digests_in(header: str) -> dict[str, str]:
-    """Returns the checksums in a header `Digest` (RFC 3230) that Rucio knows."""
-    parts = (part.partition("=") for part in header.split(","))
-    values = {name.strip().lower(): value for name, _, value in parts}
-    return {name: checksum for name in DIGITS if (checksum := as_hex(name, values.get(name)))}
+def digests_in(header: str, kinds: Collection[str] = DIGITS) -> dict[str, str]:
+    """Returns the checksums of these kinds in a list of `NAME=VALUE` (RFC 3230), `NAME=:VALUE:`
+    (RFC 9530) or `NAME:VALUE` (ownCloud)."""
+    pairs = re.findall(r"([\w-]{1,20}) ?[=:][ :]?([\w+/=]+)", header)
+    values = {_OTHER_NAMES.get(name.lower(), name.lower().replace("-", "")): value for name, value in pairs}
+    return {name: checksum for name in kinds if (checksum := as_hex(name, values.get(name)))}
+
+
+def checksums_in(headers: Mapping[str, str], is_whole_file: bool) -> dict[str, str]:
+    """Returns all checksums of a file in the headers of an answer. Content-MD5 is that of the
+    answer's body, so it counts only with `is_whole_file`."""
+    lists = [headers.get(name, "") for name in ("OC-Checksum", "Repr-Digest", "Digest")]
+    of_body = f"md5={headers.get('Content-MD5', '')}" if is_whole_file else ""
+    return digests_in(",".join([of_body, *lists]), _ALL_DIGITS)

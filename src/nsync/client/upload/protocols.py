@@ -18,7 +18,7 @@ from typing import Any, Callable, Literal, Optional, Union
 from rucio.common.exception import RSEChecksumUnavailable
 
 from nsync.client.storage import StorageClient
-from nsync.client.storage.facts import DIGITS, FileFacts, as_hex, checksum_wait_s, digests_in
+from nsync.client.storage.facts import DIGITS, FileFacts, as_hex, checksum_wait_s, checksums_in, digests_in
 from nsync.client.storage.failures import AccessRefused, ReplicaFailed
 from nsync.client.storage.https import Answer
 from nsync.client.upload.files import SMALL_BYTES, FileToUpload
@@ -29,7 +29,7 @@ WAIT_S = 300
 NOTHING = FileFacts(None, {})
 """Stands for an answer that says nothing about a file."""
 
-_WANT_DIGEST = {"Want-Digest": "adler32,md5;q=0.5"}
+_WANT_DIGEST = {"Want-Digest": "adler32,md5;q=0.5", "Want-Repr-Digest": "adler=3, md5=2, sha-256=1"}
 _BUSY = (429, 502, 503, 504)
 _KEY_HEADERS = ("x-amz-server-side-encryption-aws-kms-key-id", "x-goog-encryption-kms-key-name")
 """The headers of an object whose ETag looks like its MD5, and is not."""
@@ -99,14 +99,14 @@ class ByWebDav:
         return self._put(file, pfn)
 
     def stat(self, pfn: str, size: int) -> FileFacts:
-        """Returns the size, and the checksums that the storage offers (RFC 3230)."""
+        """Returns the size, and the checksums that the storage offers."""
         answer = None
         with suppress(AccessRefused):
             answer = self._ask("HEAD", pfn, _WANT_DIGEST, wait_s=WAIT_S + checksum_wait_s(size))
         if answer is None or answer.status not in (200, 404, *_BUSY):  # so XRootD answers without checksums
             answer = self._ask("HEAD", pfn)
         headers = _expect(answer, "HEAD", 200).headers
-        checksums = digests_in(headers.get("Digest", ""))
+        checksums = checksums_in(headers, is_whole_file=True)
         if self._needs_checksum and not checksums:
             raise RSEChecksumUnavailable
         if "Content-Length" in headers:
@@ -128,7 +128,9 @@ class ByWebDav:
 
     def _put(self, file: FileToUpload, pfn: str) -> FileFacts:
         answer = self._ask("PUT", pfn, body=Path(file.path), wait_s=WAIT_S + checksum_wait_s(file.bytes))
-        return FileFacts(None, digests_in(_expect(answer, "PUT", 200, 201, 204).headers.get("Digest", "")))
+        if _expect(answer, "PUT", 200, 201, 204).body:  # Repr-Digest would describe that text
+            return FileFacts(None, digests_in(answer.headers.get("Digest", "")))
+        return FileFacts(None, checksums_in(answer.headers, is_whole_file=False))
 
     def _make_folder(self, folder: str) -> None:
         """Makes a folder and those above it. If that fails, the next PUT tells the cause."""
@@ -207,7 +209,7 @@ Writer = Union[ByRucio, ByWebDav, BySignedUrls]
 
 
 def _checksums_of_object(answer: Answer) -> dict[str, str]:
-    checksums = digests_in(answer.headers.get("Digest", ""))
+    checksums = checksums_in(answer.headers, is_whole_file=False)
     etag = re.fullmatch(r'"?([0-9a-fA-F]{32})"?', answer.headers.get("ETag", ""))
     if etag and not any(name in answer.headers for name in _KEY_HEADERS):
         checksums["md5"] = etag[1].lower()

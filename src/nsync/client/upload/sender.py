@@ -1,17 +1,19 @@
 """Stores files at an RSE, by the settings that Rucio's `UploadClient` honours (R9.3).
 
 docs/reference/client.md lists them. A file is written under a temporary name, compared with all
-that the storage says of it, and only then renamed. What fails that comparison is deleted.
+that the storage says of it, renamed, and compared again. What fails a comparison is deleted.
 """
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
-from functools import partial
+from functools import lru_cache, partial
+from pathlib import Path
 from typing import Any, Callable, Optional
 
 from rucio.common.config import config_get_int
@@ -30,7 +32,7 @@ from nsync.client.site import NO_SITE, user_site
 from nsync.client.storage import StorageClient
 from nsync.client.storage.facts import FileFacts
 from nsync.client.storage.failures import AccessRefused, ReplicaFailed, StorageDown
-from nsync.client.upload.files import FileToUpload, UploadRefused
+from nsync.client.upload.files import READ_BYTES, FileToUpload, UploadRefused
 from nsync.client.upload.protocols import ByRucio, BySignedUrls, ByWebDav, Writer
 from nsync.errors import NsyncError
 from nsync.records.pfn import WEB_SCHEMES
@@ -166,16 +168,17 @@ class Sender:
     ) -> None:
         """Sends a file whose name is free. `delete` gets the ending of the name to delete."""
         ending = temporary if writer.renames else ""
-        if ending and writer.exists(pfn + ending):
-            delete(ending)
         try:
-            answers = [_put(writer, file, pfn + ending)]
+            answers = [_put(writer, file, pfn + ending, partial(delete, ending))]
             if self._asks_afterwards:
                 answers.append(_stat(writer, file, pfn + ending))
             file.check_unchanged()
             self._compare(file, answers)
             if writer.renames:
                 writer.rename(pfn + ending, pfn)
+                ending = ""  # only now is the file under the final name ours to delete
+                if self._asks_afterwards:  # some storage renames by copying
+                    self._compare(file, [*answers, _stat(writer, file, pfn)])
         except Exception:
             _clean_up(writer, pfn + ending, partial(delete, ending))
             raise
@@ -219,13 +222,16 @@ def _temporary_ending(file: FileToUpload, pfn_of: PfnOf) -> str:
     return TEMPORARY_BESIDE_NAMES if pfn_of(namesake) == pfn_of(file) + TEMPORARY else TEMPORARY
 
 
-def _put(writer: Writer, file: FileToUpload, pfn: str) -> FileFacts:
-    """Sends a file, and after a failure once more. A refusal has had its second try."""
+def _put(writer: Writer, file: FileToUpload, pfn: str, delete: Callable[[], None]) -> FileFacts:
+    """Sends a file, and after a failure once more. Some storage overwrites nothing, so what an
+    earlier attempt has left is deleted in between."""
     try:
         return writer.put(file, pfn)
-    except AccessRefused:
-        raise
     except Exception as error:
+        if writer.renames and _is_there(writer, pfn):
+            delete()
+        elif isinstance(error, AccessRefused):  # it has had its second try
+            raise
         LOG.debug("sending %s again, after: %s", file.name, error)
         return writer.put(file, pfn)
 
@@ -259,20 +265,34 @@ def _difference(file: FileToUpload, facts: FileFacts) -> Optional[str]:
     """Says in what the storage's facts differ from a file; None if in nothing."""
     if facts.size not in (None, file.bytes):
         return f"it has {facts.size} bytes, not {file.bytes}"
-    expected = file.checksums()
+    known = file.checksums()
     for kind, checksum in facts.checksums.items():
-        if checksum != expected[kind]:
-            return f"its {kind} is {checksum}, not {expected[kind]}"
+        expected = known.get(kind) or _hash_of(file.path, file.changed_ns, kind)
+        if checksum != expected:
+            return f"its {kind} is {checksum}, not {expected}"
     return None
+
+
+@lru_cache
+def _hash_of(path: str, changed_ns: int, kind: str) -> str:
+    """Computes a checksum that Rucio does not know, once for each version of a file."""
+    digest = hashlib.new(kind)
+    with Path(path).open("rb") as file:
+        while chunk := file.read(READ_BYTES):
+            digest.update(chunk)
+    return digest.hexdigest()
+
+
+def _is_there(writer: Writer, pfn: str) -> bool:
+    with suppress(Exception):
+        return writer.exists(pfn)
+    return False
 
 
 def _clean_up(writer: Writer, pfn: str, delete: Callable[[], None]) -> None:
     """Deletes what a failed attempt has written. Raises nothing that would hide that failure."""
-    is_there = False
-    with suppress(Exception):
-        is_there = writer.exists(pfn)
     try:
-        if is_there:
+        if _is_there(writer, pfn):
             delete()
     except Exception as error:
         LOG.warning("%s may be damaged; ask the RSE's operator to delete it, since this failed: %s", pfn, _cause(error))

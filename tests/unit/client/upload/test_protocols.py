@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import hashlib
+from base64 import b64encode
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, Optional
 from unittest.mock import Mock
 
 import pytest
 from rucio.rse.protocols import gfal
 from rucio.rse.protocols.protocol import RSEProtocol
 
-from nsync.client.storage.failures import ReplicaFailed
+from nsync.client.storage.failures import AccessRefused, ReplicaFailed
 from nsync.client.storage.https import Answer
 from nsync.client.storage.tokens import TOKEN_S, Tokens
+from nsync.client.upload import sender
 from nsync.client.upload.files import FileToUpload
 from nsync.client.upload.protocols import ByRucio, BySignedUrls, ByWebDav
-from nsync.client.upload.sender import _as_webdav
+from nsync.client.upload.sender import NotStored, Sender, _as_webdav
 
 PFN, MD5 = "https://storage.invalid:443/rse/f", "900150983cd24fb0d6963f7d28e17f72"
 SIZED = Answer(200, {"Content-Length": "3"}, b"")
@@ -105,3 +108,100 @@ def test_the_md5_is_sent_only_where_the_signature_allows_it(
     writer = BySignedUrls("SE", storage, lambda operation, pfn: f"{pfn}?{signature}=0")
     writer.put(FileToUpload("f", str(path), 3, path.stat().st_mtime_ns), PFN)
     assert storage.request.call_args.args[1:3] == ("PUT", headers)
+
+
+class MemoryDav:
+    """Stands in for WebDAV that overwrites nothing, and tells `headers` of each file."""
+
+    def __init__(self, headers: dict[str, str], after_move: Optional[bytes] = b"abc") -> None:
+        self.headers, self.after_move = headers, after_move
+        self.files: dict[str, bytes] = {}
+        self.methods: list[str] = []
+
+    def request(self, replica: Any, method: str, headers: Any, body: Any, wait_s: float) -> Answer:
+        self.methods.append(method)
+        name = replica["pfn"].rpartition("/")[2]
+        if method == "PUT":
+            if name in self.files:
+                raise AccessRefused("it exists")
+            self.files[name] = body.read_bytes()
+        if name not in self.files:
+            return Answer(404, {}, b"")
+        if method == "HEAD":
+            return Answer(200, {"Content-Length": str(len(self.files[name])), **self.headers}, b"")
+        if method in ("MOVE", "DELETE"):
+            del self.files[name]
+        if method == "MOVE" and self.after_move is not None:
+            self.files["f"] = self.after_move
+        return Answer(200, {}, b"")
+
+
+@pytest.fixture
+def send(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Provides a function that uploads the bytes `abc` as the file `f`."""
+    (path := tmp_path / "f").write_bytes(b"abc")
+    protocol = {"scheme": "https", "hostname": "storage.invalid"}
+    settings = {"rse": "SE", "domain": ["wan"], "deterministic": True, "verify_checksum": True}
+    monkeypatch.setattr(sender, "config_get_int", lambda *option, **more: 0)
+    monkeypatch.setattr(Sender, "protocols", lambda self, operation: [protocol])
+
+    def run(storage: Any, **attributes: Any) -> None:
+        writer = ByWebDav("SE", storage, renames=True, needs_checksum=False)
+        monkeypatch.setattr(Sender, "_using", lambda *given: given[-1](writer, lambda file: PFN))
+        Sender(settings, attributes, "s", storage, Mock()).send(
+            [FileToUpload("f", str(path), 3, path.stat().st_mtime_ns)], list
+        )
+
+    return run
+
+
+def in_base64(kind: str, data: bytes) -> str:
+    return b64encode(hashlib.new(kind, data).digest()).decode()
+
+
+@pytest.mark.parametrize(
+    ("header", "right", "wrong"),
+    [
+        ("Content-MD5", in_base64("md5", b"abc"), in_base64("md5", b"abd")),
+        ("Repr-Digest", f"md5=:{in_base64('md5', b'abc')}:", f"md5=:{in_base64('md5', b'abd')}:"),
+        ("Repr-Digest", "crc32c=:AAAAAA==:, adler=:Ak0BJw==:", "crc32c=:AAAAAA==:, adler=:Ak4BKA==:"),
+        ("Repr-Digest", f"sha-256=:{in_base64('sha256', b'abc')}:", f"sha-256=:{in_base64('sha256', b'abd')}:"),
+        ("Digest", f"SHA={in_base64('sha1', b'abc')}", f"SHA={in_base64('sha1', b'abd')}"),
+        ("OC-Checksum", f"MD5:{MD5} ADLER32:024d0127", f"MD5:{MD5} ADLER32:024e0128"),
+    ],
+)
+def test_a_checksum_counts_in_each_header(send: Any, header: str, right: str, wrong: str) -> None:
+    with pytest.raises(NotStored, match="damaged"):
+        send(damaging := MemoryDav({header: wrong}))
+    send(sound := MemoryDav({header: right}))
+    assert (damaging.files, sound.files) == ({}, {"f": b"abc"})
+
+
+def test_the_checksum_of_the_text_that_answers_a_put_does_not_count(tmp_path: Path) -> None:
+    (path := tmp_path / "f").write_bytes(b"abc")
+    file, of_text = FileToUpload("f", str(path), 3, 0), in_base64("md5", b"Created")
+    for answer in (
+        Answer(201, {"Repr-Digest": f"md5=:{of_text}:"}, b"Created"),
+        Answer(201, {"Content-MD5": MD5}, b""),
+    ):
+        assert webdav(answer).put(file, PFN).checksums == {}
+
+
+@pytest.mark.parametrize(("after_move", "cause"), [(b"ab", "2 bytes, not 3"), (None, "HTTP 404")])
+def test_a_file_that_the_renaming_cuts_or_loses_is_not_stored(send: Any, after_move: Any, cause: str) -> None:
+    with pytest.raises(NotStored, match=cause):
+        send(storage := MemoryDav({}, after_move))
+    assert storage.files == {}
+
+
+def test_a_small_file_takes_five_requests_or_three_without_asking(send: Any) -> None:
+    send(asked := MemoryDav({}))
+    send(unasked := MemoryDav({}), skip_upload_stat=True)
+    assert (asked.methods, unasked.methods) == (["HEAD", "PUT", "HEAD", "MOVE", "HEAD"], ["HEAD", "PUT", "MOVE"])
+
+
+def test_a_part_that_cannot_be_overwritten_is_deleted(send: Any) -> None:
+    storage = MemoryDav({})
+    storage.files["f.rucio.upload"] = b"a"
+    send(storage)
+    assert storage.files == {"f": b"abc"}
