@@ -55,3 +55,11 @@ def test_it_can_be_repeated_and_replaces_no_file(paste, tmp_path):
 def test_a_damaged_file_is_not_saved(paste, tmp_path):
     (tmp_path / "served/0").write_bytes(b"E1,E2\n60,66\n")
     assert paste() == (123, {name: data for name, data in FILES.items() if name != "a.csv"})
+
+
+def test_a_cut_file_without_a_checksum_is_not_saved(paste, tmp_path, capfd):
+    listed = tmp_path / "served/nsync/public/page"
+    listed.write_text("".join(f"{line.rpartition(' ')[0]}\n" for line in listed.read_text().splitlines()))
+    (tmp_path / "served/0").write_bytes(b"E1,E2\n")
+    assert paste() == (123, {name: data for name, data in FILES.items() if name != "a.csv"})
+    assert "./atlas_d/a.csv: wrong size\n" in capfd.readouterr().err

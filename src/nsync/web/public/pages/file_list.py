@@ -50,6 +50,7 @@ _VERIFY = (
 because it stands within both kinds of them."""
 _SAVES_FILE = (
     'part="${{1%/*}}/.part$$"; mkdir -p "${{1%/*}}" && {fetches}'
+    ' && {{ [ $(wc -c < "$part") -eq "$2" ] || ! printf "%s: wrong size\\n" "$1" >&2; }}'
     ' && if [ -e "$1" ]; then cmp "$part" "$1"; else mv "$part" "$1"; fi; code=$?; rm -f "$part"; exit $code'
 )
 """Gives a file its name only once it is verified. An existing file stays, and must be equal."""
