@@ -15,10 +15,11 @@ from __future__ import annotations
 import json
 import logging
 import os
+import re
 import time
 from base64 import urlsafe_b64decode
 from collections.abc import Callable, Mapping
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from copy import deepcopy
 from functools import lru_cache
 from pathlib import Path
@@ -32,10 +33,10 @@ from rucio.rse import rsemanager
 
 from nsync.client.storage import Retries, StorageClient
 from nsync.client.storage.facts import X509Files, user_proxy
-from nsync.client.storage.tokens import Tokens, libraries_find
+from nsync.client.storage.tokens import Tokens, libraries_find, without_token
 from nsync.client.storage.unverified import xrootd_advice
 from nsync.records.pfn import WEB_SCHEMES
-from nsync.rucio_access.host.vouching import is_vouched_for
+from nsync.rucio_access.host.vouching import VOUCHED, is_vouched_for
 
 VOUCHING_S = 300
 """Limits how long the attributes of an RSE count before the server is asked again."""
@@ -43,6 +44,8 @@ VOUCHING_S = 300
 _PROTOCOLS = "rucio.rse.protocols"
 _WITHOUT_DISCOVERY = {f"{_PROTOCOLS}.{name}" for name in ("webdav", "xrootd", "posix")}
 """The protocols that send only the token which they are given."""
+_XROOTD_REFUSES = re.compile(r"Auth failed|\[30[13]0\]")
+"""What XRootD's commands print for a failed login, kXR_NotAuthorized and kXR_AuthFailed."""
 
 log = logging.getLogger("nsync.client")
 _T = TypeVar("_T")
@@ -67,7 +70,8 @@ def is_for_storage(token: str) -> bool:
 
 def user_storage(client: Any, retries: Optional[Retries] = None) -> StorageClient:
     """Returns a client for storage with the credentials of the user of a `NsyncClient`."""
-    return StorageClient(_UserTokens(client).token_for, x509=None if user_proxy() else _other_x509(), retries=retries)
+    tokens, x509 = _UserTokens(client), None if user_proxy() else _other_x509()
+    return StorageClient(tokens.token_for, x509=x509, retries=retries, why_withheld=tokens.why_withheld)
 
 
 def _other_x509() -> Optional[X509Files]:
@@ -93,18 +97,30 @@ class _UserTokens:
         self._own_organisation = lru_cache(client._own_organisation)
 
     def token_for(self, rse: str) -> Optional[str]:
-        client = self._client
         try:
-            renew_login(client)
-            if is_for_storage(client.auth_token):
-                return str(client.auth_token) if self._takes_token(rse) else None
-            is_guest = "/nsync/at/" in client.auth_host  # cli.login
-            token: Optional[str] = None if is_guest else wlcg_token_discovery()
-            has_gfal = token and any(".gfal." in protocol["impl"] for protocol in self._about(rse)["protocols"])
-            return token if has_gfal and self._takes_token(rse) else None
+            token = self._users_token(rse)
+            return token if token and self._takes_token(rse) else None
         except RucioException as error:
             log.warning(f"{rse} gets no token, since its owner is unknown: {error}")
             return None
+
+    def why_withheld(self, rse: str) -> Optional[str]:
+        with suppress(RucioException):  # `token_for` has warned of it
+            if self._users_token(rse) and not is_vouched_for(self._about(rse, "/attr/"), self._own_organisation):
+                advice = f"if your Rucio's operator trusts it, she can set its attribute {VOUCHED}"
+                return f"your site does not vouch for {rse}; {advice}"
+        return None
+
+    def _users_token(self, rse: str) -> Optional[str]:
+        """Returns the token that an RSE gets if it is vouched for."""
+        client = self._client
+        renew_login(client)
+        if is_for_storage(client.auth_token):
+            return str(client.auth_token)
+        is_guest = "/nsync/at/" in client.auth_host  # cli.login
+        token: Optional[str] = None if is_guest else wlcg_token_discovery()
+        has_gfal = token and any(".gfal." in protocol["impl"] for protocol in self._about(rse)["protocols"])
+        return token if has_gfal else None
 
     def _takes_token(self, rse: str) -> bool:
         attributes = self._about(rse, "/attr/")
@@ -152,6 +168,8 @@ def with_protocol(
     server = f"{scheme}://{protocol.attributes['hostname']}:{protocol.attributes['port']}"
     if is_xrootd and "TLS error" in str(failures[0]) and (advice := xrootd_advice(server)):
         raise RSEAccessDenied(advice)
+    if is_xrootd and _XROOTD_REFUSES.search(str(failures[0])) and (why := tokens.why_withheld(settings["rse"])):
+        raise RSEAccessDenied(without_token(str(failures[0]).strip(), why))
     raise failures[0]
 
 

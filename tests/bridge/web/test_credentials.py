@@ -256,6 +256,21 @@ def test_a_check_gets_one_new_signed_url_after_a_refusal(storages: Storages) -> 
     assert outcomes() == (REFUSED, REFUSED, 1)
 
 
+@pytest.mark.parametrize("name", ["HTTPS, not vouched for", "XRootD with TLS, not vouched for"])
+def test_a_refusal_says_that_the_token_was_withheld(storages: Storages, name: str) -> None:
+    kind = storages.add(name)
+    if isinstance(kind.server, XrootdDoor):
+        kind.server.accepts = OIDC.__eq__
+    else:
+        kind.server.refuses.append(lambda query: True)
+    storages.site.log_in(OIDC)
+    for way in (download, upload):
+        with pytest.raises(
+            AssertionError, match=f"no token, since your site does not vouch for {kind.rse}.*nsync_vouched"
+        ):
+            way(storages.site, kind)
+
+
 def test_a_renewed_token_follows_a_refusal(storages: Storages, monkeypatch: Patch) -> None:
     """The user's agent renews the token while Rucio's protocol logs in with the old one."""
     kind, renewed = storages.add("XRootD with TLS"), f"{OIDC}new"

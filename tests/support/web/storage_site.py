@@ -81,13 +81,13 @@ class Site:
     def upload(self, rse: str, name: str) -> None:
         (self.directory / name).write_text(name)
         done = CliRunner().invoke(upload, ["--rse", rse, f"{SCOPE}:d", str(self.directory / name)])
-        assert name in self.atlas.children(SCOPE, "d"), (done.output, done.exception)
+        assert name in self.atlas.children(SCOPE, "d"), f"{done.output} {done.exception!r}"
 
     def download(self, *names: str) -> dict[str, bytes]:
         """Runs `nsync download`, and returns the files that it has stored."""
         target = self.directory / "fetched"
         done = CliRunner().invoke(download, [*(f"{SCOPE}:{name}" for name in names), "--dir", str(target), "--json"])
-        assert done.exit_code == 0, (done.output, done.exception)
+        assert done.exit_code == 0, f"{done.output} {done.exception!r}"
         return {path.name: path.read_bytes() for path in target.rglob("*") if path.is_file()}
 
 

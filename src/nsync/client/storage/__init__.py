@@ -35,7 +35,7 @@ from nsync.client.storage.failures import (
 from nsync.client.storage.http_ranges import HttpFile
 from nsync.client.storage.ranges import OpenFiles, RemoteFile, WantedRanges
 from nsync.client.storage.retries import Retries
-from nsync.client.storage.tokens import TokenFor, Tokens
+from nsync.client.storage.tokens import TokenFor, Tokens, without_token
 from nsync.client.storage.unverified import xrootd_advice
 from nsync.records.pfn import address, scheme_of
 
@@ -78,7 +78,7 @@ class StorageClient:
     and the token that it returns for the name of the RSE. `member` is the URL of the server that
     names the replicas: unless it is on this machine, no storage on this machine is read. `x509` is
     shown in place of the user's proxy. With `is_strict`, a storage must prove who it is. `retries`
-    decides what follows a failure.
+    decides what follows a failure. `why_withheld` is that of `Tokens`.
 
     A replica has the keys `rse` and `pfn`. With `needs_tls`, it is read only over verified TLS.
     """
@@ -91,8 +91,9 @@ class StorageClient:
         x509: Optional[X509Files] = None,
         is_strict: bool = False,
         retries: Optional[Retries] = None,
+        why_withheld: Callable[[str], Optional[str]] = lambda rse: None,
     ) -> None:
-        self.tokens, self._shows_x509 = Tokens(token_for), bool(token_for or x509)
+        self.tokens, self._shows_x509 = Tokens(token_for, why_withheld=why_withheld), bool(token_for or x509)
         self._member = urlsplit(member or "//localhost").hostname or ""
         self._is_local = cache(_is_local)
         self.warn_of_bypass = cache(_warn_of_bypass)
@@ -220,9 +221,11 @@ class StorageClient:
             except AccessRefused as refusal:
                 refusals.append(refusal)
             except TlsFailed as failure:
-                if (advice := xrootd_advice(origin(pfn))) is None:
+                if (advice := xrootd_advice(origin(replica["pfn"]))) is None:
                     raise
                 raise AccessRefused(f"{NO_CHECKSUM}, and {advice}" if replica.get("needs_tls") else advice) from failure
+        if why := self.tokens.why_withheld(rse):
+            raise AccessRefused(without_token(refusals[0], why))
         raise refusals[0]
 
     def _check_host(self, host: str) -> None:

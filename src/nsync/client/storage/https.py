@@ -45,7 +45,7 @@ from nsync.client.storage.failures import (
     origin,
 )
 from nsync.client.storage.retries import Retries
-from nsync.client.storage.tokens import Tokens, may_get_token
+from nsync.client.storage.tokens import Tokens, may_get_token, without_token
 from nsync.client.storage.unverified import UnverifiedTls, why_unverified
 from nsync.net import HttpPolicy
 from nsync.records.pfn import WEB_SCHEMES, is_signed
@@ -193,7 +193,12 @@ class Connections:
 
     def _stat_by_head(self, url: str, access: Access, algorithm: Optional[str], size: int) -> FileFacts:
         headers = {"Want-Digest": algorithm} if algorithm else {}
-        answer = self._follow("HEAD", url, access, headers, SILENCE_S + (checksum_wait_s(size) if algorithm else 0))
+        try:
+            answer = self._follow("HEAD", url, access, headers, SILENCE_S + (checksum_wait_s(size) if algorithm else 0))
+        except AccessRefused:
+            if algorithm:  # the refusal may concern only the checksum
+                return self._stat_by_head(url, access, None, size)
+            raise
         _release(answer)
         if algorithm and answer.status not in (200, 404, *_BUSY):  # so XRootD answers without that algorithm
             return self._stat_by_head(url, access, None, size)
@@ -318,19 +323,36 @@ class Connections:
     ) -> tuple[Any, str]:
         """Returns the answer after all tries and redirects, and the address that gave it. Raises
         AccessRefused if the cause of a refusal may be that the token had to stay here."""
-        first = origin(url)
+        first, explained = origin(url), None
         tokens = self._tokens.tries(access.rse, url, ends_without=method in _READING) if access.rse else [None]
         for token in tokens:
             answer, location = self._follow_once(method, url, token, access.needs_tls, headers, wait_s, body)
             if answer.status not in _REFUSED:
-                break
+                return answer, location
             _release(answer)
-            if token and first in self._unverified:
-                why = self._unverified[first].advice()
-                raise AccessRefused(f"{_refusal(answer, first)}, and gets no token, since {why}")
-            if first.startswith("http:") and self.has_token(url.replace("http", "https", 1), access):
-                raise AccessRefused(f"{_refusal(answer, first)}, and gets no token, since it has no TLS")
+            if why := self._why_no_token(url, location, access, token):
+                explained = without_token(_refusal(answer, origin(location)), why)
+            if first in self._unverified:  # each further try would be the same
+                break
+        if explained:
+            raise AccessRefused(explained)
         return answer, location
+
+    def _why_no_token(self, url: str, location: str, access: Access, token: Optional[str]) -> Optional[str]:
+        """Says why the user's token did not reach `location`, to which a request for `url` has led.
+        Returns None if it did, if she has none, or if a signature stands in for it."""
+        first = origin(url)
+        if access.rse is None or is_signed(url):
+            return None
+        if token is None:
+            if first.startswith("http:") and self.has_token(url.replace("http", "https", 1), access):
+                return "it has no TLS"
+            return self._tokens.why_withheld(access.rse)
+        if first in self._unverified:
+            return self._unverified[first].advice()
+        if origin(location) != first and not is_signed(location):
+            return f"{first} has redirected to it, and a token stays at its host and port; tell the storage's operator"
+        return None
 
     def _follow_once(
         self,

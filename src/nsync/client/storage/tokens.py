@@ -32,10 +32,24 @@ def may_get_token(pfn: str) -> bool:
     return scheme_of(pfn) in ("https", "davs", *XROOTD_SCHEMES) and not is_signed(pfn)
 
 
-class Tokens:
-    """Holds the token of each RSE for a short time. Threads can share it."""
+def without_token(refusal: object, why: str) -> str:
+    """Adds to the text of a refusal why the storage did not get the user's token."""
+    return f"{refusal}, and gets no token, since {why}"
 
-    def __init__(self, token_for: Optional[TokenFor] = None, now_s: Callable[[], float] = time.monotonic) -> None:
+
+class Tokens:
+    """Holds the token of each RSE for a short time. Threads can share it.
+
+    `why_withheld` says why an RSE does not get a token that the user has, or returns None.
+    """
+
+    def __init__(
+        self,
+        token_for: Optional[TokenFor] = None,
+        now_s: Callable[[], float] = time.monotonic,
+        why_withheld: Callable[[str], Optional[str]] = lambda rse: None,
+    ) -> None:
+        self.why_withheld = why_withheld
         self._token_for, self._now_s, self._lock = token_for, now_s, threading.Lock()
         self._known: dict[str, tuple[float, Optional[str]]] = {}
 

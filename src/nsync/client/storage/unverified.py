@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import shlex
 import socket
 import ssl
 import struct
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Optional
 from urllib.parse import urlsplit
 
@@ -23,6 +25,27 @@ WAIT_S = 10
 def why_unverified(host: str, cause: Exception) -> str:
     """Describes an error of the verification."""
     return f"the certificate of {host} cannot be verified ({getattr(cause, 'verify_message', cause)})"
+
+
+def _grid_folder() -> Path:
+    return Path(os.environ.get("X509_CERT_DIR") or "/etc/grid-security/certificates").absolute()
+
+
+def _trusting_command() -> str:
+    """Returns a shell command that trusts ca.pem beside the CAs that are trusted now.
+
+    Their folder may be shared or read-only, so a new one links its files, which keeps revocation
+    lists current. The links come last, since `rehash` would remove them.
+    """
+    folders = [_grid_folder()]
+    if not os.environ.get("X509_CERT_DIR") and (system := ssl.get_default_verify_paths().capath):
+        folders.append(Path(system).absolute())  # once the variable is set, Rucio's client trusts nothing else
+    files = " ".join(f"{shlex.quote(str(folder))}/*" for folder in folders if any(folder.glob("*")))
+    new = 'd=$(mktemp -d ~/ca.XXXXXX) && openssl x509 -in ca.pem -out "$d/ca.pem" && openssl rehash "$d"'
+    export = 'export X509_CERT_DIR="$d"'
+    if not files:
+        return f"{new} && {export}"
+    return f'{new} && {{ ln -s {files} "$d" 2>/dev/null; {export}; }}'  # a name may occur twice
 
 
 class UnverifiedTls(ssl.SSLContext):
@@ -50,10 +73,13 @@ class UnverifiedTls(ssl.SSLContext):
         """Says why the host is not trusted, and how it can be."""
         if not self._lacks_ca:
             return f"{self._why}; tell the operator of the storage"
-        return (
-            f"{self._why}. Get the certificate of its CA, {self._issuer()}, from a source that you trust, put it into"
-            " a folder, run 'openssl rehash FOLDER', and set X509_CERT_DIR=FOLDER"
+        advice = (
+            f"{self._why}. Get the certificate of its CA, {self._issuer()}, from a source that you trust, save it as"
+            f" ca.pem, and run '{_trusting_command()}'"
         )
+        if os.environ.get("X509_CERT_DIR"):
+            return advice
+        return f"{advice}. Rucio's client then ignores ca_cert; if that names a CA of your own, add it in the same way"
 
     def _issuer(self) -> str:
         from cryptography import x509  # it is slow to import
@@ -68,7 +94,7 @@ def xrootd_advice(host: str) -> Optional[str]:
     """Says why XRootD gets no verified TLS with SCHEME://HOST:PORT, and what to do; None if the
     cause may pass. XRootD has one error for all causes, so this connects by itself."""
     grid = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    grid.load_verify_locations(capath=os.environ.get("X509_CERT_DIR") or "/etc/grid-security/certificates")
+    grid.load_verify_locations(capath=_grid_folder())
     with suppress(OSError, struct.error):
         try:
             return None if _begins_tls(host, grid) else f"{host} has no TLS"

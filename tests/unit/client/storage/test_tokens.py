@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -113,6 +114,42 @@ def test_the_error_names_the_ca_and_its_advice_works(servers: Any, trust: Any, m
     assert (tokens_at(secure), tokens_at(plain)) == (["", "", "a.b.1"], [""])
 
 
+@pytest.mark.parametrize("variable", ["X509_CERT_DIR", "SSL_CERT_DIR"])
+def test_the_pasted_advice_keeps_the_cas_that_were_trusted(
+    servers: Any, certificate: Path, tmp_path: Path, monkeypatch: Patch, variable: str
+) -> None:
+    def pasted(error: object) -> str:
+        command = re.findall(r"run '(.*X509_CERT_DIR[^']*)'", str(error))[0]
+        shell = ["sh", "-c", f'{command} && printf %s "$X509_CERT_DIR"']
+        return subprocess.check_output(shell, cwd=tmp_path, env={**os.environ, "HOME": str(tmp_path)}, text=True)
+
+    monkeypatch.delenv("X509_CERT_DIR", raising=False)
+    monkeypatch.setenv(variable, str(old := trusted_folder(tmp_path / "my CAs", certificate)))
+    making = (
+        "req -x509 -newkey ed25519 -nodes -subj /CN=other -addext subjectAltName=IP:127.0.0.1 -keyout k -out ca.pem"
+    )
+    subprocess.run([left_out.program("openssl", "openssl"), *making.split()], cwd=tmp_path, check=True)
+    (both := tmp_path / "other.pem").write_text((tmp_path / "k").read_text() + (tmp_path / "ca.pem").read_text())
+    other, before = MadeUpServer("other", [], both), sorted(old.iterdir())
+    servers.append(other)
+    other.stored["/f"] = b"bytes"
+    with pytest.raises(AccessRefused, match="CN=other") as refusal:
+        read(f"{other.url}/f", needs_tls=True)
+    monkeypatch.setenv("X509_CERT_DIR", pasted(refusal.value))
+    monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+    assert [read(f"{server.url}/f", needs_tls=True) for server in (servers[0], other)] == [b"bytes"] * 2
+    assert sorted(old.iterdir()) == before
+
+
+def test_a_refusal_after_a_redirect_says_that_the_token_stayed(servers: Any, trust: Any) -> None:
+    trust()
+    door, pool, _ = servers
+    door.fault = lambda route, asked: Said(307, headers={"Location": f"{pool.url}/f"})
+    accept_only(pool, "a.b.1")
+    with pytest.raises(AccessRefused, match=f"401 from {pool.url}.*no token, since {door.url} has redirected"):
+        read(f"{door.url}/f")
+
+
 def test_a_file_without_a_checksum_needs_verified_tls_at_each_host(servers: Any, trust: Any) -> None:
     secure, redirecting, plain = servers
     redirecting.fault = lambda route, asked: Said(302, headers={"Location": f"{plain.url}/f"})
@@ -133,7 +170,7 @@ def test_xrootd_needs_verified_tls_too(certificate: Path, trust: Any, tmp_path: 
         secure.files["/f"] = plain.files["/f"] = b"bytes"
         with pytest.raises(AccessRefused, match="its CA, 'CN="):
             read(f"root://127.0.0.1:{secure.port}//f")
-        with pytest.raises(AccessRefused, match=r"without a checksum.* has no TLS"):
+        with pytest.raises(AccessRefused, match=r"without a checksum.* root://\S+ has no TLS"):
             read(f"root://127.0.0.1:{plain.port}//f", needs_tls=True)
         trust()
         assert read(f"root://127.0.0.1:{secure.port}//f", needs_tls=True) == b"bytes"
