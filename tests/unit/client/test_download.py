@@ -127,6 +127,19 @@ def test_each_kind_of_checksum_is_compared(world: MadeUpFederation, trusted: Any
     assert "more than 4 bytes" in said["long"]["reason"]
 
 
+def test_a_dry_run_knows_that_a_file_without_a_checksum_needs_tls(
+    world: MadeUpFederation,
+    trusted: Any,  # noqa: F811
+) -> None:
+    files = world.publish("s:d", {"plain": b"1", "secure": b"2"})
+    files["plain"]["adler32"] = None
+    drop_checksum(files["secure"], b"2", trusted)
+    for options in (["--dry-run"], []):
+        said = download("s:d", *options, code=1)
+        assert (said["plain"]["problem"], said["secure"]["problem"]) == ("refused", None)
+        assert "only over verified TLS" in said["plain"]["reason"]
+
+
 def test_a_file_without_a_checksum_is_never_verified_nor_already_here(
     world: MadeUpFederation,
     trusted: Any,  # noqa: F811

@@ -11,6 +11,8 @@ from nsync.client.download.disk import has_checksum
 from nsync.client.download.results import FileResult
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import StorageClient, why_unreadable
+from nsync.client.storage.failures import NO_CHECKSUM
+from nsync.records.pfn import XROOTD_SCHEMES, scheme_of
 
 ReplicaWay = Callable[[int], Union[Generator[bytes, None, None], Path]]
 """Stands for one way to read a replica. It yields the bytes after an offset, or returns a
@@ -21,6 +23,15 @@ def of_file(replica: Json, file: Json) -> Json:
     """Returns a replica with its `file`, and with `needs_tls` if nothing else vouches for the
     bytes."""
     return {**replica, "file": file, "needs_tls": file["bytes"] > 0 and not has_checksum(file)}
+
+
+def why_refused(replica: Json) -> Optional[str]:
+    """Returns why a replica is not read, if its address alone shows that it lacks the TLS that it
+    needs. A mounted disk needs none, and a server of root:// may have it."""
+    scheme = scheme_of(replica["pfn"])
+    if replica["needs_tls"] and scheme not in ("https", "davs", "file", *XROOTD_SCHEMES):
+        return f"{replica['rse']}: {NO_CHECKSUM}, and its protocol is {scheme}"
+    return None
 
 
 class ReplicaSources:

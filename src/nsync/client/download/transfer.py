@@ -13,7 +13,7 @@ from nsync.client.download import disk, results
 from nsync.client.download.disk import OnBytes, PartFile
 from nsync.client.download.plan import PlannedFile
 from nsync.client.download.results import FileResult, NotFetched
-from nsync.client.download.sources import ReplicaSources, ReplicaWay
+from nsync.client.download.sources import ReplicaSources, ReplicaWay, why_refused
 from nsync.client.download.speeds import FILE_BYTES_MIN, ReplicaSlow, RseSpeeds
 from nsync.client.local_names import PART
 from nsync.client.reader import did_of, why_unreadable
@@ -22,6 +22,7 @@ from nsync.client.storage import ReplicaFailed, StorageDown
 from nsync.client.storage.failures import ServerError
 from nsync.client.storage.retries import Retries, RsePfn
 from nsync.errors import NsyncError, some_of
+from nsync.records.pfn import scheme_of
 from nsync.wording import printable
 
 log = logging.getLogger("nsync.client")
@@ -123,6 +124,11 @@ class FileTransfer:
             if not any(map(self._is_right, self._paths)):
                 raise
             return results.ALREADY_DONE
+        allowed = [replica for replica in replicas if not why_refused(replica)]
+        if not allowed:
+            raise NotFetched("refused", "; ".join(filter(None, map(why_refused, replicas))))
+        if all(replica["needs_tls"] and scheme_of(replica["pfn"]) in ("root", "xroot") for replica in allowed):
+            self._notes.append("it is fetched only if its XRootD server has TLS, which a dry run does not ask")
         if all(replica.get("not_counted") in ("left", "silent") for replica in replicas):
             self._may_be_lost = True
             self._notes.append(results.ABSENT_HOLDERS)
