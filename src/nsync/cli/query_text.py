@@ -112,8 +112,8 @@ def _rows(line: _Line, show: Optional[str], is_terminal: bool) -> Iterator[tuple
             yield (pfn, state), (rse, pfn, state)
         if not replicas:
             yield None, (why_unreadable(line), state)
-    else:
-        cells = _summary(line, is_terminal)
+    else:  # only a file without replicas has a home, for the advice above
+        cells = _summary({**line, "home": None} if show == "files" else line, is_terminal)
         yield cells, cells
 
 

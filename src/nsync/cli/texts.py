@@ -145,7 +145,7 @@ def did_lines(status: DidStatus) -> Iterator[str]:
         yield (
             f"readers get it as incomplete: {hidden.parts} of the files or datasets in it"
             f" {'is' if hidden.parts == 1 else 'are'} SUSPENDED or not public, such as {hidden.example}"
-            "\n  to do: its home makes that PUBLIC, or a curator detaches it"
+            f"\n  to do: {hidden.home or 'its home'} makes that PUBLIC, or a curator of {status.did} detaches it"
         )
     yield from _wait_lines(status.waits)
     for difference in status.differences:

@@ -169,3 +169,4 @@ def test_the_status_says_that_readers_lack_a_suspended_file(pair):
     for at in pair:
         (line,) = lines(at)
         assert "1 of the files or datasets in it is SUSPENDED or not public, such as atlas:d.f1" in line
+        assert "to do: atlas makes that PUBLIC" in line

@@ -16,6 +16,7 @@ from nsync.core.namespace.keys import Attribute, Did
 from nsync.records.file_lists import shortfall
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge.completeness.advice import home_of
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.rucio_bridge.sums.values import SHOWN, RangeSums, amount_in, distinct_files
 from nsync.store.catalogue.catalogue import Catalogue
@@ -83,6 +84,8 @@ class NotPublic(NamedTuple):
 
     parts: int
     example: Did
+    home: str
+    """The home of the example; empty if it has none any more."""
 
 
 def not_public(sums: Sums, did: Did) -> Optional[NotPublic]:
@@ -98,4 +101,6 @@ def not_public(sums: Sums, did: Did) -> Optional[NotPublic]:
     for placement, amount in sums.as_readers_see(files):
         if placement.visibility != SHOWN:
             hidden[Did(placement.scope, amount.example)] = amount.files
-    return NotPublic(sum(hidden.values()), min(hidden)) if hidden else None
+    if not hidden:
+        return None
+    return NotPublic(sum(hidden.values()), min(hidden), home_of(sums.tx, min(hidden)))
