@@ -85,8 +85,12 @@ class ByWebDav:
         self.renames, self._needs_checksum = renames, needs_checksum
 
     def exists(self, pfn: str) -> bool:
-        """Tells whether the storage has something under this name."""
-        return _expect(self._ask("HEAD", pfn), "HEAD", 200, 404).status == 200
+        """Tells whether the storage has a file of this name. Raises ReplicaFailed for a folder,
+        since XRootD would never answer a request for its checksum."""
+        if _expect(self._ask("HEAD", pfn), "HEAD", 200, 404).status == 404:
+            return False
+        self._refuse_folder(pfn)
+        return True
 
     def put(self, file: FileToUpload, pfn: str) -> FileFacts:
         """Sends a file. Most storage makes its folders, and the rest refuses it in various ways. So
@@ -122,9 +126,12 @@ class ByWebDav:
 
     def delete(self, pfn: str) -> None:
         """Deletes a file, and no folder: DELETE would take all files in it."""
+        self._refuse_folder(pfn)
+        _expect(self._ask("DELETE", pfn), "DELETE", 200, 204, 404)
+
+    def _refuse_folder(self, pfn: str) -> None:
         if re.search(rb"<(\w+:)?collection\b", self._properties(pfn)):
             raise ReplicaFailed("the storage has a folder of this name")
-        _expect(self._ask("DELETE", pfn), "DELETE", 200, 204, 404)
 
     def _put(self, file: FileToUpload, pfn: str) -> FileFacts:
         answer = self._ask("PUT", pfn, body=Path(file.path), wait_s=WAIT_S + checksum_wait_s(file.bytes))
