@@ -55,9 +55,8 @@ def _mark_foreign_rses(tx: RucioTransaction, _is_polled: bool) -> bool:
     return False
 
 
-def _renew_advice(tx: RucioTransaction, _is_polled: bool) -> bool:
-    if comparisons.has_old_advice(tx.connection):
-        stale.mark_not_complete(tx)
+def _compare_again(tx: RucioTransaction, _is_polled: bool) -> bool:
+    comparisons.renew_if_outdated(tx.connection)
     return False
 
 
@@ -120,10 +119,10 @@ UPGRADES = (
         list_changes=lambda tx, _: grantee_removals.search_logs(tx),
     ),
     Upgrade(
-        "advice for incomplete collections",
+        "comparisons",
         UpgradeMoment.AFTER_PUBLISHING,
-        is_needed=comparisons.has_old_advice,
-        list_changes=_renew_advice,
+        is_needed=comparisons.may_be_outdated,
+        list_changes=_compare_again,
     ),
 )
 

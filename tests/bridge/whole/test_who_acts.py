@@ -161,11 +161,12 @@ def test_an_imported_record_is_left_to_the_member_that_has_imported_it(pair):
 
 
 @pytest.mark.postgres
-def test_an_upgraded_node_renews_the_advice_of_the_last_release_once(listed):
+def test_an_upgraded_node_renews_the_results_of_the_last_release_once(listed):
     atlas, cms = listed
     set_open_data(atlas, RECORD, meta=STATES_MORE)
     settle_and_compare(listed)
-    cms.edit("UPDATE nsync_comparison SET example = text, fix = 'cms imports the record again'")
+    cms.edit("UPDATE nsync_comparison SET state = 'complete', cause = '', example = '', fix = ''")
+    cms.edit("DELETE FROM nsync_kept WHERE name = 'compared with the parts'")
     cms.bridge = Bridge(cms.engine, cms.bridge.charter, cms.bridge.me, KEYS["cms"].sign, verify, EXPRESSION)
     settle_and_compare(listed)
     found = verdict(cms, FAVOURITES)
