@@ -84,6 +84,7 @@ def test_a_single_run_beside_the_service_disturbs_neither(atlas):
 def test_a_check_that_a_released_version_began_goes_on_and_is_not_called_opened(atlas):
     atlas.shelf.has_checksums = True  # so no file is read, which a weaker result would not replace
     assert atlas.verify(by_reading=False).by_checksum
+    atlas.shelf.has_checksums = False
     released = [atlas.instance.now_ms, Did("atlas", "d.f09"), False, 10, 250, 0, True, []]
     atlas.instance.edit("UPDATE nsync_verified SET by_run = NULL, latest = :latest", latest=json.dumps(released))
     atlas.shelf.asked.clear()
