@@ -171,6 +171,9 @@ class RecordLife(RuleBasedStateMachine):
                 break
             if unused := re.search(r"the pattern '(.*)' leaves nothing out", said):
                 choice = [option for option in choice if option != f"--exclude={unused[1]}"]
+            elif taking_out := re.search(r"out of the draft, add (.*)", said):
+                with_folder = True
+                options += [option for option in re.findall(r"--[a-z-]+", taking_out[1]) if option != "--rse"]
             elif option := re.search(r"(?<=add )--[a-z-]+", said):
                 options.append(option[0])
             elif re.search("(the record's|its|a) folder|the whole command", said):
@@ -283,3 +286,12 @@ def test_random_lives(site, cms):
         suppress_health_check=list(HealthCheck),
     )
     run_state_machine_as_test(lambda: RecordLife(site, cms), settings=limits)
+
+
+@pytest.mark.long
+def test_a_draft_with_an_included_key_is_judged_again_when_it_is_published(site, cms):
+    life = RecordLife(site, cms)
+    life.begin(PRIVATE)
+    life.include_a_key_once("sub/.env")
+    life.add_a_key_by_a_plain_upload()
+    assert KEY not in life.drafted.values()

@@ -65,7 +65,7 @@ def client(cms: Instance, template_database: Path, tmp_path_factory: pytest.Temp
             settle([cms, atlas])
         storage.add_rse(atlas, storage.protocol("davs"), name="TAPE", rse_type=RSEType.TAPE)
         held_copies.hold(atlas, "TAPE", [f"muons_{n}.root" for n in (1, 2, 3)], SCOPE, 2_200_000_000)
-        held_copies.sign_check(cms, PLAIN, 3, scope=SCOPE)
+        held_copies.sign_check(cms, PLAIN, 3, scope=SCOPE, size=2_200_000_000)
         settle([cms, atlas])
     publish_address(cms)
     with serving(cms) as made:

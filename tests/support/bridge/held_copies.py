@@ -67,10 +67,12 @@ def hold(at: Instance, rse: str, names: Sequence[str], scope: str = SCOPE, size:
         replica.add_replicas(files=files, account=ROOT, **its)
 
 
-def sign_check(at: Instance, name: str, files: int, bad: Sequence[BadFile] = (), scope: str = SCOPE) -> None:
-    """Signs the result of a check of a dataset at DISK."""
+def sign_check(
+    at: Instance, name: str, files: int, bad: Sequence[BadFile] = (), scope: str = SCOPE, size: int = 10
+) -> None:
+    """Signs the result of a check of a dataset at DISK, whose files have `size` bytes each."""
     undeclared = sum(not one.declared for one in bad)
-    result = SignedCheck(scope, name, CHECKED_MS, checks.BY_READING, files, 10 * files, len(bad), undeclared, (*bad,))
+    result = SignedCheck(scope, name, CHECKED_MS, checks.BY_READING, files, size * files, len(bad), undeclared, (*bad,))
     said = Assert(checks.result_key(Rse(at.name, "DISK"), Did(scope, name)), checks.result_value(result))
     at.bridge.publish_ops([encode_op([said])], at.now_ms)
 
