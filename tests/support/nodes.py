@@ -321,12 +321,14 @@ _NODE_VALUES = (
     "token key",
     "no guests by default",
     "public route is unfiltered",
+    "server makes foreign tokens",
     "storage settings",
     "connected RSEs",
     "lent RSEs",
     "readable RSEs",
     "twins since",
     "collation of the sums",
+    "compared with the parts",
 )
 """The stored values that are random, have generated ids, or are written only by a running node."""
 _NODE_TABLES = (

@@ -229,7 +229,8 @@ def test_two_releases_federate(release: str, with_dependencies: bool) -> None:
         said = cms.doctor()
         assert said["rucio"]["release"] == release
         assert ("no record ids" in (said["rucio"]["problem"] or "")) == release.startswith("38.")
-        assert [name for name, one in said.items() if one["problem"] and not one["is_note"]] == []
+        problems = [name for name, one in said.items() if one["problem"] and not one["is_note"]]
+        assert problems == ["server and storage"], "nothing listens at the added protocols"
         if with_dependencies:
             _try_to_publish_as_a_user(cms)
             _upload_as_guests(atlas, cms)
