@@ -8,41 +8,38 @@ from __future__ import annotations
 
 import gc
 import os
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-_lock = threading.Lock()
-_paused = 0
+_pauses: set[object] = set()
+"""A token for each block that has switched the collector off, and will switch it on again."""
 
 
 @contextmanager
 def collector_paused() -> Iterator[None]:
-    """Pauses the garbage collector until the last thread has left this context. If the program has
-    switched the collector off itself, it stays off."""
-    global _paused
-    process = os.getpid()
-    with _lock:
-        counts = gc.isenabled() or _paused > 0
-        if counts:
-            _paused += 1
-            gc.disable()
+    """Pauses the garbage collector. If it is off already, this does nothing.
+
+    So a pause ends with the block that has begun it, whatever other threads do. If it lasted until
+    the last of them has left, overlapping blocks could keep the collector off for ever.
+    """
+    if not gc.isenabled():
+        yield
+        return
+    token = object()
     try:
+        _pauses.add(token)
+        gc.disable()
         yield
     finally:
-        if counts and process == os.getpid():
-            with _lock:
-                _paused -= 1
-                if not _paused:
-                    gc.enable()
+        gc.enable()
+        _pauses.discard(token)
 
 
 def _resume_in_child() -> None:
-    """Ends the pause after a fork. The threads that would end it do not exist in the child."""
-    global _lock, _paused
-    if _paused:
+    """Ends the pause after a fork. The thread that would end it does not exist in the child."""
+    if _pauses:
         gc.enable()
-    _lock, _paused = threading.Lock(), 0
+        _pauses.clear()
 
 
 if hasattr(os, "register_at_fork"):  # Windows has no fork
