@@ -85,7 +85,7 @@ def _join(server: Any, template: str, directory: Path, changesets: Sequence[Any]
         atlas = opened.enter_context(nsync.Namespace.open(url, federation.charter, federation.keys["atlas"]))
         atlas.publish(nsync.rse(RSE, "https://storage.invalid/data"), nsync.dataset(OPEN))
         for statements in changesets:
-            atlas.publish(statements, strict=True)
+            atlas.publish(statements)
         public = len(list(atlas.dids(opendata="PUBLIC")))
 
         cms = Site(federation, opened.enter_context(server.database(template)), "cms", None)

@@ -55,9 +55,9 @@ def update(namespace, folder):
 
     changes = [*map(remove, gone), *(wanted[did] for did in new)]
     if is_first:
-        namespace.publish(rse("WEB", FOLDER_URL), dataset(DATASET), changes, opendata(DATASET, "PUBLIC"), strict=True)
+        namespace.publish(rse("WEB", FOLDER_URL), dataset(DATASET), changes, opendata(DATASET, "PUBLIC"))
     elif changes:  # only a close lets files into open data
-        namespace.publish(changes, close(DATASET), strict=True)
+        namespace.publish(changes, close(DATASET))
     print(f"{DATASET} is {namespace[DATASET].opendata}: {len(new)} files added, {len(gone)} removed")
 
 

@@ -38,7 +38,7 @@ def peer(name, folder, invitations, together):
 
         together.wait()  # nobody gossips now
         mine = f"{name}.open:{name}.root"
-        namespace.publish(file(mine, size=1000), attach(RUN, mine), set_metadata(RUN, "checked_by", name), strict=True)
+        namespace.publish(file(mine, size=1000), attach(RUN, mine), set_metadata(RUN, "checked_by", name))
         show("cut off", namespace)
         together.wait()
 

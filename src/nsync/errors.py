@@ -79,7 +79,7 @@ class _WithoutEffect(Exception):
 
 
 class NoEffect(_WithoutEffect, NsyncError):
-    """Reports statements that would have no effect, or would wait. Nothing was signed."""
+    """Reports statements that would have no effect, or would wait. Nothing was published."""
 
 
 class NoEffectWarning(_WithoutEffect, UserWarning):

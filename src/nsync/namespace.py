@@ -290,21 +290,21 @@ class Namespace:
 
     # ---- publish and exchange
 
-    def publish(self, *said: Said, strict: bool = False) -> str:
+    def publish(self, *said: Said, strict: bool = True) -> str:
         """Signs the statements in `said`, and in the lists and streams among them, as one
         changeset. Returns its name. Every instance applies a changeset as a whole, or not at all.
 
-        Each statement sees those before it. It is safe to repeat a call, also with `strict`.
+        Each statement sees those before it. It is safe to repeat a call: it lifts no suspension.
 
-        A statement that has no effect is left out, and one that waits is signed. Both cause a
-        NoEffectWarning. With `strict` they raise NoEffect and nothing is signed, unless they only
-        wait for the home. The warning also tells if a wrong stamp keeps the peers waiting. Also
+        If a statement has no effect, or would wait, it raises NoEffect and publishes nothing. With
+        `strict=False` it leaves out the former, signs the latter, and issues a NoEffectWarning.
+        What only waits for the home, or at the peers for a wrong stamp, always just warns. Also
         raises ConfigError, and RejectedSegment if no peer would accept a statement.
 
         Without any statement it signs nothing, and returns "".
         """
         me, key = self._database.signer()
-        packed = packing.pack(said, me.name)  # before the lock, since a stream may read the namespace
+        packed = list(packing.packed(said, me.name))  # before the lock, since a stream may read the namespace
         if not packed:
             return ""
         if (reason := self._database.why_not_signing(self._proxy)) is not None:

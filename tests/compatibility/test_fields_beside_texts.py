@@ -87,7 +87,7 @@ print(json.dumps(told[0].message.reasons))"""
     reasons = at_0_8(program, url := f"sqlite:///{tmp_path}/lab.db")
     key = SigningKey(bytes(32))
     with Namespace.open(url, trial_charter({"lab": key}), key) as lab, pytest.warns(NoEffectWarning) as told:
-        lab.publish(attach("lab:d", "lab:f"))
+        lab.publish(attach("lab:d", "lab:f"), strict=False)
     assert told[0].message.reasons == reasons
 
 

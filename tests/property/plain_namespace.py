@@ -61,10 +61,15 @@ class PlainNamespace:
     # ---- statements
 
     def say(self, statements):
-        """What a rule overrules at the end of the call is forgotten. What waits stays."""
+        """What a rule overrules at the end of the call is forgotten. What waits stays. A DID
+        that is still there stays SUSPENDED, unless the call republishes it."""
+        suspended = {did for did, state in self.states.items() if state == "SUSPENDED"}
         first_moment = next(_MOMENTS)
         for function, *arguments in statements:
             getattr(self, function)(*arguments)
+        for did in suspended & (self.dids | self.states.keys()):
+            if ("republish", did) not in statements:
+                self.states[did] = "SUSPENDED"
         links, owner = self.links(), self.doi_owner()
         for link, moment in list(self.attached.items()):
             if moment > first_moment and link not in links and set(link) <= self.dids and not self.is_late(link):
@@ -108,6 +113,9 @@ class PlainNamespace:
         if not self.closing.get(did, (0, False))[1]:
             self.close(did)
         self.states[did] = state
+
+    def republish(self, did):
+        self.opendata(did, "PUBLIC")
 
     def doi(self, did):
         if did not in self.claimed or did not in self.dids:

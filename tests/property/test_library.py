@@ -59,6 +59,7 @@ statements = st.one_of(
     plain,
     st.builds(lambda did, pair: nsync.set_metadata(did, *pair), dids, values),
     st.builds(nsync.opendata, dids, st.sampled_from(["public", "suspended"]), doi=st.sampled_from([None, "10.5072/a"])),
+    st.builds(nsync.opendata, dids, st.just("public"), republish=st.just(True)),
     st.builds(nsync.opendata, dids, doi=st.sampled_from(["10.5072/a", "10.5072/b"])),
     st.builds(nsync.remove, dids, recursive=st.booleans()),
     st.builds(nsync.remove_replica, files, st.just("DISK")),
@@ -148,7 +149,7 @@ class Histories(RuleBasedStateMachine):
         before, all_before = facts(namespace), (shown(namespace), namespace.conflicts())
         with warnings.catch_warnings(record=True) as caught, suppress(NoEffect):
             warnings.simplefilter("always")
-            namespace.publish(statement)
+            namespace.publish(statement, strict=False)
         if caught and isinstance(statement, nsync.Assert):
             assert before <= facts(namespace)
             if "Without effect" in str(caught[0].message):
@@ -217,6 +218,7 @@ steps = st.one_of(
     one_of_each("close", D + C),
     one_of_each("reopen", D + C),
     one_of_each("opendata", D + C, ["PUBLIC", "SUSPENDED"]),
+    one_of_each("republish", D + C),
     one_of_each("doi", D + C),
     one_of_each("set_metadata", F + D, ["a"], [1, 2, LARGE]),
     one_of_each("delete_metadata", F + D, ["a"]),
@@ -231,6 +233,7 @@ steps = st.one_of(
 SPELLED = {
     "file": lambda did: nsync.file(did, 1),
     "doi": lambda did: nsync.opendata(did, doi="10.5072/a"),
+    "republish": lambda did: nsync.opendata(did, "PUBLIC", republish=True),
     "remove": lambda did, recursive: nsync.remove(did, recursive=recursive),
     "rse": lambda: DISK,
     "remove_rse": lambda: nsync.remove_rse("DISK"),
@@ -320,7 +323,7 @@ def outcome(namespace, said):
     """Publishes. Returns what is shown, what has conflicts, and what the program is told."""
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
-        namespace.publish(said)
+        namespace.publish(said, strict=False)
     told = sorted(reason for warning in caught for reason in warning.message.reasons)
     return shown(namespace), {fact for fact, _ in namespace.conflicts()}, told
 

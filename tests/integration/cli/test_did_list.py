@@ -59,7 +59,9 @@ def test_open_data_are_listed_with_what_is_missing_here(store: Namespace) -> Non
     public = [Assert(Attribute(Did("atlas", f"d{number}"), "opendata"), "PUBLIC") for number in range(4)]
     shared = [dataset("atlas.x:d"), file("atlas:f", 1), *(attach(name, "atlas:f") for name in names)]
     with pytest.warns(NoEffectWarning):
-        store.publish(Assert(Did("atlas", "-"), dataset("atlas:-").value), *map(dataset, names), *shared, *public)
+        store.publish(
+            Assert(Did("atlas", "-"), dataset("atlas:-").value), *map(dataset, names), *shared, *public, strict=False
+        )
     park(store, Did("atlas", "d1"), Attachment(Did("atlas", "d2"), Did("atlas", "f")))
     park(store, Did("atlas", "d3"), changeset="atlas:d3", kind="hidden")
 
@@ -94,7 +96,12 @@ def test_a_search_finds_each_did_with_a_part_in_its_name_once(
     datasets = [f"{scope}:{name}" for scope in ("atlas", "atlas.x") for name in sorted(names)]
     files = [f"{did}.f" for did in datasets]
     with pytest.warns(NoEffectWarning):
-        store.publish(*map(dataset, datasets), *(file(did, 1) for did in files), attach("atlas:run1", "atlas:absent"))
+        store.publish(
+            *map(dataset, datasets),
+            *(file(did, 1) for did in files),
+            attach("atlas:run1", "atlas:absent"),
+            strict=False,
+        )
 
     assert searched(store, "") == datasets
     for part in ("a_b", "%", "_", "\\", "?", "[x]", "RUN1", "x:run", "Ärg", ".f", "atlas", "absent", "\0", "\ud800"):

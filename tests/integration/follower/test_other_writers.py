@@ -72,7 +72,9 @@ def test_the_suspension_of_an_operator_stands(site, name):
     site.follow(public("a"), nsync.opendata("atlas.open:a.000", "PUBLIC"))
     site.set_state(name, "SUSPENDED")
     for at_home in ("SUSPENDED", "PUBLIC"):
-        assert site.follow(nsync.opendata(subject, at_home)) == {subject: "suspended-here"}
+        assert site.follow(nsync.opendata(subject, at_home, republish=at_home == "PUBLIC")) == {
+            subject: "suspended-here"
+        }
     site.follow(compare=True)
     assert site.state(name) == "SUSPENDED"
     site.set_state(name, "PUBLIC")
@@ -90,7 +92,9 @@ def test_a_state_of_a_later_rucio_stands_like_a_suspension(site):
     with site.session() as session:
         session.execute(text(f"UPDATE {table} SET state = 'E'"))
     for at_home in ("SUSPENDED", "PUBLIC"):
-        assert site.follow(nsync.opendata("atlas.open:a", at_home)) == {"atlas.open:a": "suspended-here"}
+        assert site.follow(nsync.opendata("atlas.open:a", at_home, republish=at_home == "PUBLIC")) == {
+            "atlas.open:a": "suspended-here"
+        }
     site.follow(compare=True)
     with site.session() as session:
         assert session.scalars(text(f"SELECT state FROM {table}")).all() == ["E"]

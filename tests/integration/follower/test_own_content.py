@@ -46,11 +46,11 @@ CHANGES = {
     "suspension here": (lambda site: site.set_state(RUN, "SUSPENDED"), lambda site: site.set_state(RUN, "PUBLIC")),
     "suspension at the sidecar": (
         lambda site: imported(site, nsync.opendata(RUN, "SUSPENDED")),
-        lambda site: imported(site, nsync.opendata(RUN, "PUBLIC")),
+        lambda site: imported(site, nsync.opendata(RUN, "PUBLIC", republish=True)),
     ),
     "suspended file": (
         lambda site: imported(site, nsync.opendata(f"{RUN}.001", "SUSPENDED")),
-        lambda site: imported(site, nsync.opendata(f"{RUN}.001", "PUBLIC")),
+        lambda site: imported(site, nsync.opendata(f"{RUN}.001", "PUBLIC", republish=True)),
     ),
 }
 

@@ -97,7 +97,7 @@ CHANGES = {
 def test_an_inventory_follows_small_changes_by_their_difference(store_url, reads):
     with record(300, store_url) as atlas:
         for name, said in CHANGES.items():
-            atlas.publish(said, strict=True)
+            atlas.publish(said)
             reads.clear()
             duties.describe_own_data(atlas._database)
             assert sum(reads.values()) < 100, name

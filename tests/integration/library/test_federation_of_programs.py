@@ -62,13 +62,13 @@ class Programs(RuleBasedStateMachine):
 
         wait_until(has_joined, lambda: f"the admission of {name}", 60)
         self.heal()
-        self.namespaces["lab"].publish(grant(name, "lab.open", "write"), strict=True)
+        self.namespaces["lab"].publish(grant(name, "lab.open", "write"))
         self.heal()
 
     @initialize()
     def found(self):
         self.open("lab")
-        self.namespaces["lab"].publish(dataset(COMMON), strict=True)
+        self.namespaces["lab"].publish(dataset(COMMON))
         self.admit("early", "lab")
 
     @precondition(lambda self: "late" not in self.namespaces)

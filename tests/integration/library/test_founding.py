@@ -25,7 +25,7 @@ LAB = {"name": "lab", "url": "https://127.0.0.1:1", "scopes": ["lab."]}
 
 def test_a_founder_opens_its_federation_again_also_at_another_address(tmp_path, store_url):
     with Namespace.found(tmp_path, **LAB, database=store_url, federation="labs") as lab:
-        lab.publish(dataset("lab.o:d"), strict=True)
+        lab.publish(dataset("lab.o:d"))
         pins = lab.log.charter.by_name("lab").tls
     (tmp_path / "tls.pem").unlink()
     with Namespace.found(tmp_path, **{**LAB, "url": "https://127.0.0.1:2"}, database=store_url) as lab:

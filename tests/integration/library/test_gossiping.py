@@ -43,7 +43,7 @@ def test_a_program_does_the_duties_of_a_home(pair):
         atlas.publish(dataset(D), lasting, nsync.grant("cms", "atlas.x", "read", until=datetime.now(timezone.utc)))
         wait_until(lambda: cms.grants() == [lasting], "the revocation")
         with pytest.warns(NoEffectWarning, match="once atlas acknowledges it"):
-            cms.publish(file("cms:f", 1), attach(D, "cms:f"), nsync.opendata(D, "PUBLIC"), strict=True)
+            cms.publish(file("cms:f", 1), attach(D, "cms:f"), nsync.opendata(D, "PUBLIC"))
         wait_until(lambda: cms[D].inventory, "the inventory")
         first = cms[D]
         assert (first.opendata, first.closed, first.inventory.files) == ("PUBLIC", True, 1)

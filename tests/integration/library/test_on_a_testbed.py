@@ -49,7 +49,7 @@ with Namespace.join(**joining) as namespace, namespace.gossip():
         said += [replica(did, "DISK", path.name), set_metadata(did, {"events": 300, "beam": {"GeV": 6.5e3}})]
     said += [file("lab.open:inner", 1, "1"), attach("lab.open:0.root", "lab.open:inner", archive=True)]
     said += [opendata("lab.open:muons", "PUBLIC", doi="10.5072/lab.1", meta={"title": "Muons"})]
-    namespace.publish(said, attach("lab.open:all", "lab.open:muons"), opendata("lab.open:all", "PUBLIC"), strict=True)
+    namespace.publish(said, attach("lab.open:all", "lab.open:muons"), opendata("lab.open:all", "PUBLIC"))
 """
 
 

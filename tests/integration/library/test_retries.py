@@ -36,7 +36,7 @@ def settle(atlas, cms):
 
 
 @pytest.mark.parametrize("count", [3, 10], ids=["single ops", "a sheet"])
-@pytest.mark.parametrize("strict", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("strict", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_a_release_stays_whole_when_its_job_runs_again(store_url, count, strict):
     with Namespace.open(store_url, CHARTER, KEYS["atlas"]) as atlas:
         atlas.publish(dataset(E))
@@ -93,7 +93,7 @@ def test_an_attachment_does_not_pass_for_shown_while_its_removal_waits(atlas, cm
     settle(atlas, cms)
     quietly(cms, nsync.detach(D, F))
     with pytest.raises(NoEffect, match="waits until the home publishes close"):
-        cms.publish(attach(D, F), strict=True)
+        cms.publish(attach(D, F))
 
 
 JOBS = {
@@ -113,12 +113,12 @@ JOBS = {
 
 @pytest.mark.long
 @pytest.mark.parametrize("job", JOBS)
-def test_a_strict_job_can_run_again_later(atlas, cms, job):
+def test_a_job_can_run_again_later(atlas, cms, job):
     atlas.publish(release(), nsync.set_metadata(D, "a", "x" * 2000))
-    atlas.publish(JOBS[job], strict=True)
+    atlas.publish(JOBS[job])
     atlas.publish(dataset("atlas.o:between"))
     once = shown(atlas)
-    atlas.publish(JOBS[job], strict=True)
+    atlas.publish(JOBS[job])
     assert shown(atlas) == once
 
 
@@ -126,14 +126,14 @@ def test_a_retry_does_not_act_on_what_its_own_last_statements_did(atlas):
     atlas.publish(dataset(D), file(F, 1))
     replace = [remove(D, recursive=True), dataset(D), attach(D, F)]
     for _ in range(3):
-        atlas.publish(replace, strict=True)
+        atlas.publish(replace)
         assert content(atlas) == [F]
     for _ in range(2):
         with pytest.warns(NoEffectWarning, match="waits until the home publishes close"):
-            atlas.publish(dataset(E), close(E), attach(E, F))
+            atlas.publish(dataset(E), close(E), attach(E, F), strict=False)
         assert content(atlas, E) == []
     with pytest.raises(NoEffect):
-        atlas.publish(dataset(E), close(E), attach(E, F), strict=True)
+        atlas.publish(dataset(E), close(E), attach(E, F))
 
 
 def test_what_a_repetition_means_in_the_merge_stays(atlas, cms):
@@ -141,7 +141,7 @@ def test_what_a_repetition_means_in_the_merge_stays(atlas, cms):
     job = [nsync.set_metadata(D, "a", 1), opendata(D, "SUSPENDED"), attach(E, F)]
     atlas.publish(job)
     cms.pull(atlas)
-    quietly(cms, nsync.set_metadata(D, "a", 2), opendata(D, "PUBLIC"))
+    quietly(cms, nsync.set_metadata(D, "a", 2), opendata(D, "PUBLIC", republish=True))
     atlas.publish(job)
     settle(atlas, cms)
     assert (atlas[D].metadata, atlas[D].opendata) == ({"a": 1}, "SUSPENDED")
@@ -181,9 +181,9 @@ def test_a_statement_without_effect_takes_nothing_away(atlas, reason):
     atlas.publish(release(), first)
     before = shown(atlas)
     with pytest.raises(NoEffect):
-        atlas.publish(then, strict=True)
-    with pytest.warns(NoEffectWarning) as told:
         atlas.publish(then)
+    with pytest.warns(NoEffectWarning) as told:
+        atlas.publish(then, strict=False)
     assert shown(atlas) == before
     assert reason in str(told[0].message.reasons)
 
@@ -192,7 +192,7 @@ def test_other_content_does_not_become_a_replica_of_the_old_one(atlas):
     atlas.publish(release())
     before = shown(atlas)
     with pytest.raises(NoEffect, match=IDENTITY_RULE):
-        atlas.publish(file(F, 10), nsync.replica(F, "DISK", "other"))
+        atlas.publish(file(F, 10), nsync.replica(F, "DISK", "other"), strict=False)
     assert shown(atlas) == before
     quietly(atlas, file("atlas.o:g", 1), nsync.replica("atlas.o:g", "DISK"), file("atlas.o:g", 2))
     assert atlas.urls("atlas.o:g")
@@ -202,14 +202,14 @@ def test_other_content_does_not_become_a_replica_of_the_old_one(atlas):
 def test_a_repeated_attachment_does_not_lose_to_a_hidden_one(atlas, rival):
     atlas.publish(dataset(D), nsync.container(C), nsync.container("atlas.o:inner"), attach(C, "atlas.o:inner"))
     quietly(atlas, rival)
-    atlas.publish(attach(C, "atlas.o:inner"), strict=True)
+    atlas.publish(attach(C, "atlas.o:inner"))
     assert content(atlas, C) == ["atlas.o:inner"]
     assert content(atlas, "atlas.o:inner") == []
 
 
 def test_two_datasets_can_exchange_their_dois(atlas):
     atlas.publish(release(), dataset(E), opendata(E, doi="10.5072/e"))
-    atlas.publish(opendata(D, doi="10.5072/e"), opendata(E, doi="10.5072/d"), strict=True)
+    atlas.publish(opendata(D, doi="10.5072/e"), opendata(E, doi="10.5072/d"))
     assert (atlas[D].doi, atlas[E].doi) == ("10.5072/e", "10.5072/d")
 
 
@@ -218,8 +218,48 @@ def test_a_dataset_that_an_earlier_release_has_emptied_is_found_and_mended(atlas
     quietly(atlas, [(nsync.detach(D, name), attach(D, name)) for name in FILES])
     assert content(atlas) == []
     assert {str(key.parent) for key, conflict in atlas.conflicts() if conflict.rule == CLOSED_RULE} == {D}
-    atlas.publish(close(D), strict=True)
+    atlas.publish(close(D))
     assert content(atlas) == FILES
+
+
+# ---- after a suspension
+
+LIFTING = {
+    "a release": release(3),
+    "a replacement": [remove(D, recursive=True), release(3)],
+    "a replacement without a state": [remove(D, recursive=True), release(3)[:-1], close(D)],
+    "a plain statement": nsync.Assert(nsync.Attribute(nsync.Did("atlas.o", "d"), "opendata"), "PUBLIC"),
+}
+
+
+@pytest.mark.parametrize("job", LIFTING)
+def test_a_job_that_runs_again_lifts_no_suspension(atlas, cms, job):
+    atlas.publish(release(3))
+    cms.pull(atlas)
+    cms.publish(opendata(D, "SUSPENDED"))
+    atlas.pull(cms)
+    heads = atlas.log.heads()
+    with pytest.raises(NoEffect, match=r"stays SUSPENDED.* republish=True"):
+        atlas.publish(LIFTING[job], dataset(E))
+    assert atlas.log.heads() == heads
+    for _ in range(2):
+        with pytest.warns(NoEffectWarning, match="stays SUSPENDED"):
+            atlas.publish(LIFTING[job], dataset(E), strict=False)
+    cms.pull(atlas)
+    assert (cms[D].opendata, content(cms), E in cms) == ("SUSPENDED", FILES[:3], True)
+
+
+def test_a_grantee_lifts_a_suspension_only_by_saying_so(atlas, cms):
+    atlas.publish(release(3), opendata(D, "SUSPENDED"), dataset(E), opendata(E, "SUSPENDED"))
+    cms.pull(atlas)
+    with pytest.raises(NoEffect, match=f"state of {E}: it stays SUSPENDED"):
+        cms.publish(opendata(D, "PUBLIC", republish=True), opendata(E, "PUBLIC"))
+    for republish, state in [(False, "SUSPENDED"), (True, "PUBLIC")]:
+        quietly(cms, opendata(D, "PUBLIC", republish=republish))
+        settle(atlas, cms)
+        assert atlas[D].opendata == state
+    with pytest.raises(ValueError, match="needs the state 'PUBLIC'"):
+        opendata(D, doi="10.5072/d", republish=True)
 
 
 # ---- in order
@@ -242,7 +282,7 @@ def test_files_move_to_a_new_version_while_the_old_one_is_removed(store_url, str
 @pytest.mark.parametrize("before", [close(D), opendata(D, "PUBLIC")], ids=["closed", "public"])
 def test_a_reopened_dataset_is_published_with_its_new_file(atlas, before):
     atlas.publish(dataset(D), file(F, 1), before)
-    atlas.publish(nsync.reopen(D), attach(D, F), opendata(D, "PUBLIC"), strict=True)
+    atlas.publish(nsync.reopen(D), attach(D, F), opendata(D, "PUBLIC"))
     assert content(atlas) == [F]
     assert atlas[D].closed
 
@@ -262,12 +302,12 @@ def test_a_suspension_in_the_same_changeset_guards_a_removal(atlas):
 
 def test_a_revocation_takes_back_a_grant_of_the_same_changeset(atlas):
     rights = [nsync.grant("cms", "atlas.o", verb) for verb in ("meta", "attach")]
-    atlas.publish(rights[0], nsync.revoke("cms", "atlas.o"), rights[1], strict=True)
+    atlas.publish(rights[0], nsync.revoke("cms", "atlas.o"), rights[1])
     assert atlas.grants() == rights[1:]
 
 
 def test_a_large_value_outlasts_its_did_being_stated_again(atlas):
-    atlas.publish(dataset(D), nsync.set_metadata(D, "a", "x" * 2000), dataset(D), strict=True)
+    atlas.publish(dataset(D), nsync.set_metadata(D, "a", "x" * 2000), dataset(D))
     assert atlas[D].metadata == {"a": "x" * 2000}
 
 

@@ -32,7 +32,7 @@ def test_a_statement_without_effect_does_not_act_when_its_obstacle_goes(atlas, c
     atlas.publish(release(), first)
     before = shown(atlas)
     with pytest.warns(NoEffectWarning, match="Without effect") as told:
-        atlas.publish(statement)
+        atlas.publish(statement, strict=False)
     assert "rucio " not in str(told[0].message)
     assert (shown(atlas), atlas.conflicts()) == (before, [])
     atlas.publish(later)
@@ -43,7 +43,7 @@ def test_a_statement_without_effect_does_not_act_when_its_obstacle_goes(atlas, c
 def test_the_rest_of_a_call_can_end_the_obstacle(atlas, case):
     first, statement, later, effect = OVERRULED[case]
     atlas.publish(release(), first, dataset(NEW))
-    atlas.publish(statement, remove(NEW, recursive=True), later, strict=True)
+    atlas.publish(statement, remove(NEW, recursive=True), later)
     assert effect(atlas)
 
 
@@ -54,15 +54,15 @@ def test_other_content_within_one_call_is_left_out_with_its_replicas(atlas, coun
     files = [(file(name, 1), replica(name, "DISK")) for name in [NEW, *(f"{NEW}{n}" for n in range(1, count))]]
     said = [file(NEW, 2), files, [replica(NEW, "DISK", path) for path in paths]]
     with pytest.raises(nsync.NoEffect, match="never change"):
-        atlas.publish(said, strict=True)
-    with pytest.warns(NoEffectWarning, match=f"Without effect: {NEW}: .* replica of {NEW} "):
         atlas.publish(said)
+    with pytest.warns(NoEffectWarning, match=f"Without effect: {NEW}: .* replica of {NEW} "):
+        atlas.publish(said, strict=False)
     assert (atlas[NEW].identity.size, atlas.urls(NEW), atlas.conflicts()) == (2, [], [])
 
 
 def test_no_text_passes_for_a_statement_that_waits(atlas):
     with pytest.warns(NoEffectWarning, match="published. Without effect: [^;]*$"):
-        atlas.publish(nsync.set_metadata("cms:d", "note: it waits", 1))
+        atlas.publish(nsync.set_metadata("cms:d", "note: it waits", 1), strict=False)
 
 
 def test_a_void_statement_is_not_in_the_log(atlas):
@@ -84,13 +84,11 @@ def test_a_statement_that_waits_acts_later_unless_its_advice_is_followed(atlas, 
     statement, awaited, effect = WAITING[case]
     atlas.publish(release())
     with pytest.warns(NoEffectWarning, match="Not yet in effect: .*: it waits") as told:
-        atlas.publish(statement)
+        atlas.publish(statement, strict=False)
     if is_cancelled:
         advice = re.search("To cancel it, publish (.*)", told[0].message.reasons[0])[1]
-        atlas.publish(
-            eval(advice, {name: getattr(nsync, name) for name in re.findall(r"(\w+)\(", advice)}), strict=True
-        )
-    atlas.publish(awaited, strict=True)
+        atlas.publish(eval(advice, {name: getattr(nsync, name) for name in re.findall(r"(\w+)\(", advice)}))
+    atlas.publish(awaited)
     assert bool(effect(atlas)) != is_cancelled
 
 
@@ -104,7 +102,7 @@ def test_a_close_names_the_attachment_that_it_lets_in(atlas, caplog, strict):
 
 
 def test_no_statement_signs_nothing(atlas):
-    assert (atlas.publish([], iter(()), strict=True), atlas.log.heads()) == ("", [])
+    assert (atlas.publish([], iter(())), atlas.log.heads()) == ("", [])
 
 
 @pytest.mark.parametrize("recursive", [None, True])
@@ -137,6 +135,6 @@ def test_a_grantee_cancels_its_close_and_not_that_of_the_home(atlas, cms, is_clo
 
 def test_a_removal_that_cancels_something_is_not_called_without_effect(atlas):
     quietly(atlas, nsync.set_metadata(D, "k", 1))
-    atlas.publish(remove(D), strict=True)
+    atlas.publish(remove(D))
     atlas.publish(dataset(D))
     assert atlas[D].metadata == {}

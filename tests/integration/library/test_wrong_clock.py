@@ -67,7 +67,7 @@ def test_a_stamp_is_the_databases_or_both_sides_are_told(pair, store_url):
         assert not atlas.problems()
         return
     with pytest.warns(NoEffectWarning, match="change 1 of atlas is stamped .* rotate_key"):
-        atlas.publish(dataset("atlas.o:second"), strict=True)
+        atlas.publish(dataset("atlas.o:second"))
     cms.pull(atlas)
     for (problem,) in (atlas.problems(), cms.problems()):
         assert problem.startswith("change 1 of atlas is stamped")
@@ -110,7 +110,7 @@ def test_a_joined_program_goes_back_by_rotating_its_key(tmp_path, monkeypatch):
             assert not atlas.problems()
             assert atlas["atlas.o:d"].opendata == "SUSPENDED"
             with atlas.gossip():
-                atlas.publish(dataset("atlas.o:e"), strict=True)
+                atlas.publish(dataset("atlas.o:e"))
                 wait_until(lambda: "atlas.o:e" in cms and not cms.progress().behind, cms.progress)
         assert cms["atlas.o:d"].opendata == "SUSPENDED"
         assert not cms.problems()

@@ -107,10 +107,10 @@ class FollowingSite:
         self.name, self.sessions = VO, sessionmaker(engine)
         self.options: dict[str, Any] = {}
 
-    def publish(self, *said: Any) -> None:
+    def publish(self, *said: Any, strict: bool = True) -> None:
         """Lets atlas publish, and the sidecar receive it."""
         self.atlas.pull(self.sidecar)
-        self.atlas.publish(*said)
+        self.atlas.publish(*said, strict=strict)
         self.sidecar.pull(self.atlas)
 
     def round(self, **arguments: bool) -> Report:

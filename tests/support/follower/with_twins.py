@@ -97,7 +97,7 @@ class TwinSite:
             return False
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", nsync.NoEffectWarning)
-            self.site.publish(*said)
+            self.site.publish(*said, strict=False)
         return True
 
     def _create(self, name):
@@ -115,7 +115,7 @@ class TwinSite:
         return self._publishes([parent, child], nsync.detach(full(parent), full(child)))
 
     def _publish(self, name):
-        return self._publishes([name], nsync.opendata(full(name), "PUBLIC", meta={"title": name}))
+        return self._publishes([name], nsync.opendata(full(name), "PUBLIC", meta={"title": name}, republish=True))
 
     def _suspend(self, name):
         return self._publishes([name], nsync.opendata(full(name), "SUSPENDED"))

@@ -44,7 +44,7 @@ def shown(namespace):
     return dids, namespace.rses(), namespace.grants()
 
 
-def quietly(namespace, *said, **options):
+def quietly(namespace, *said, strict=False):
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", NoEffectWarning)
-        return namespace.publish(*said, **options)
+        return namespace.publish(*said, strict=strict)
