@@ -62,6 +62,7 @@ nav:
           - operator/completeness.md
           - operator/taking_back.md
           - operator/personal_data.md
+          - operator/redaction.md
           - user/what_happens_when.md
       - Import:
           - operator/importing_records.md

@@ -24,7 +24,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.signing import verify
 from nsync.store.catalogue import run_index
 from nsync.store.logs import damage
-from nsync.store.redaction import blanking, old_values
+from nsync.store.redaction import blanking, old_values, orders
 from tests.reference import redaction as reference
 from tests.reference.world import History
 from tests.support.charters import listed, signed
@@ -447,3 +447,75 @@ def test_orders_without_votes_leave_room_for_other_proposals(monkeypatch):
         assert "without a vote" in refusal(atlas, atlas.order(D1))
         atlas.learn([signed(amendments.charter_with(atlas.known, [listed("dune")]), [ROOTS["atlas"]])])
         assert requests.to_sign(atlas.known, requests.waiting(atlas.known), ["atlas", "dune"], None).order is None
+
+
+def test_a_home_that_has_cancelled_too_often_goes_on_after_a_vote(monkeypatch):
+    monkeypatch.setattr(open_orders, "WAITING_MAX", 1)
+    with RedactingFederation() as federation:
+        atlas, mark = federation.atlas, corrected(federation)
+        atlas.vote(atlas.order(D1))
+        atlas.vote(cancellation := open_orders.next_order(atlas.known, "atlas", ()))
+        assert "without a vote" in refusal(atlas, atlas.order(D1))
+        assert open_orders.waiting(atlas.known) == [cancellation]
+        federation.approve(cancellation)
+        assert (open_orders.waiting(atlas.known), mark in atlas.marks()) == ([], True)
+        federation.approve(atlas.order(D1))
+        assert mark not in atlas.marks()
+
+
+def overtake(federation, order):
+    """Gives an order a majority, and lets its version lose."""
+    before = federation.atlas.known
+    federation.approve(order)
+    federation.atlas.learn([competitor(before)])
+
+
+def test_an_order_counts_once_and_all_its_copies_have_a_second_limit(monkeypatch):
+    with RedactingFederation() as federation:
+        atlas = federation.atlas
+        for _ in range(60):
+            atlas.state(D1, KEY)
+        order = atlas.order(D1)
+        needed = open_orders.room_for(atlas.known, open_orders.version_with(atlas.known, order)).needed
+        monkeypatch.setattr(open_orders, "ORDERS_BYTES_MAX", needed + 200)
+        monkeypatch.setattr(open_orders, "STORED_BYTES_MAX", 2 * needed)
+        assert "the charter is full" in refusal(atlas, order), "it could not be signed again"
+
+        monkeypatch.setattr(open_orders, "STORED_BYTES_MAX", 4 * needed)
+        atlas.vote(order)
+        atlas.vote(open_orders.next_order(atlas.known, "atlas", ()))
+        overtake(federation, order := atlas.order(D1))
+        federation.approve(order)
+        assert open_orders.waiting(atlas.known) == []
+        corrected(federation)
+        with pytest.raises(ConfigError, match="the charter is full"):
+            atlas.vote(atlas.order(D1))
+
+
+def test_a_new_order_repeats_one_that_had_a_majority_and_only_late_votes_are_reported():
+    with RedactingFederation() as federation:
+        atlas, first = federation.atlas, corrected(federation)
+        overtake(federation, lost := atlas.order(D1))
+        assert open_orders.cancellable(atlas.known, "atlas") is None
+        second = atlas.state(D2, KEY)
+        atlas.state(D2, KEY)
+        with atlas.writing() as tx:
+            both = orders.redactions_of(tx.catalogue, list(old_values.of(tx.catalogue, [D2])), [lost])
+        federation.approve(open_orders.next_order(atlas.known, "atlas", both))
+        assert open_orders.waiting(atlas.known) == open_orders.completed_late(atlas.known, "atlas") == []
+        late = federation.member("belle2")
+        assert late.pull(atlas) == []
+        assert not {first, second} & late.marks()
+
+
+def test_a_key_takes_the_parts_of_its_large_values_and_no_others():
+    with RedactingFederation() as federation:
+        atlas = federation.atlas
+        chosen, other = atlas.state(D1, KEY, is_large=True), atlas.state(D1, DOCUMENT, is_large=True)
+        for field in (KEY, DOCUMENT):
+            atlas.state(D1, field, is_large=True)
+        with atlas.writing() as tx:
+            (values,) = old_values.by_field(old_values.of(tx.catalogue, [D1]), [Attribute(D1, KEY)]).values()
+            redactions = orders.redactions_of(tx.catalogue, values)
+        federation.approve(Order("atlas", 1, redactions))
+        assert {chosen, other} & atlas.marks() == {other}

@@ -93,7 +93,7 @@ def did_status(did: str, limit: int, json_: bool) -> None:
     (signed)" counts those for which a signature of that instance proves it. The lines below the
     table say whether DID is suspended, whether it is complete here, why each change waits, and
     what to do next. A --limit above 1000 also lets that much content be compared row by row.
-    After 'nsync did redact', they also say who has removed the old values.
+    After 'nsync did redact', they also say who has removed the old values, and which are left.
 
     Exit codes: 0 done, 1 failed, or there are no statements.
     """
@@ -105,7 +105,7 @@ def did_status(did: str, limit: int, json_: bool) -> None:
     texts.did_table(report).print(texts.did_title(report))
     for line in texts.did_lines(report):
         click.echo(line)
-    redact.print_report(redaction)
+    redact.print_report(report.did, redaction)
     if report.cut:
         click.echo(f"older changesets are left out (--limit, now {limit} ops)")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from shlex import quote
 from typing import TYPE_CHECKING, Any, Optional
 
@@ -12,8 +13,9 @@ from nsync.cli import library, param_types
 from nsync.cli.options import examples
 from nsync.cli.output import AskingOnStderr, Terminal, as_json
 from nsync.cli.signing import print_states, signs_charter, states_json
+from nsync.core.namespace.keys import Attribute, Did
 from nsync.federation.signing import Signing
-from nsync.wording import counted, quoted
+from nsync.wording import counted, printable, quoted
 
 if TYPE_CHECKING:
     from nsync.federation.redacting import RedactionReport
@@ -21,38 +23,67 @@ if TYPE_CHECKING:
 
 @click.command(
     short_help="Remove old values of own DIDs from the logs of all members.",
-    epilog=examples("nsync did redact --dry-run atlas.open:run1", "nsync did redact atlas.open:run1"),
+    epilog=examples(
+        "nsync did redact --dry-run atlas.open:run1",
+        "nsync did redact atlas.open:run1 --key contact --key opendata_meta",
+        "nsync did redact --cancel",
+    ),
 )
-@click.argument("dids", type=param_types.DID_OR_DOI, nargs=-1, required=True)
+@click.argument("dids", type=param_types.DID_OR_DOI, nargs=-1)
+@click.option(
+    "--key",
+    "keys",
+    type=param_types.NAME,
+    multiple=True,
+    metavar="KEY",
+    help="Remove only the old values of this JSON key, or with opendata_meta those of the document. Can be repeated.",
+)
 @click.option("--with-content", is_flag=True, help="Include your own DIDs that are or were in these collections.")
+@click.option("--cancel", is_flag=True, help="Take back your order that waits for votes. Takes no DIDS.")
 @click.option("--dry-run", is_flag=True, help="Only list the old values, and sign nothing.")
 @signs_charter
 def redact(
     dids: tuple[str, ...],
+    keys: tuple[str, ...],
     with_content: bool,
+    cancel: bool,
     dry_run: bool,
     signing: Signing,
     terminal: Terminal,
     json_: bool,
 ) -> None:
     """Remove the old open-data documents and JSON values of DIDS (SCOPE:NAME or a DOI) from the
-    logs of all members. This cannot be undone.
+    logs of all members. Once they have voted, this cannot be undone.
 
     First correct or delete the value in your Rucio: a value that is shown is never removed. Of a
     withdrawn or erased DID, all values are old. Names, columns, checksums and reasons stay in the
     logs, and your own rows are not changed.
 
-    The command lists the fields, and asks. More than half of the members must then agree with
-    'nsync approve'. 'nsync did status' shows who has removed the values.
+    The command lists the fields and the room that they need in the charter, and asks. More than
+    half of the members must then agree with 'nsync approve'. 'nsync did status' shows who has
+    removed the values.
+
+    Your organisation has one order at a time: a new one replaces the one that waits for votes.
+    Late votes can still complete an order that is replaced or cancelled.
 
     Exit codes: 0 done, 1 failed, 4 a concurrent value stays in the logs.
     """
-    named = [library.did_report.did_in(did) for did in dids]
     dialogue = AskingOnStderr(terminal.yes)
-    plan, states = library.redacting.redact(named, with_content, dry_run, signing, dialogue)
+    if cancel:
+        if dids or keys or with_content:
+            raise click.UsageError("--cancel takes back the whole order; leave out DIDS, --key and --with-content")
+        _print_cancelled(library.redacting.cancel(dry_run, signing, dialogue), dry_run, json_)
+        return
+    if not dids:
+        raise click.UsageError("Missing argument 'DIDS...'.")
+
+    named = [library.did_report.did_in(did) for did in dids]
+    plan, states = library.redacting.redact(named, with_content, keys, dry_run, signing, dialogue)
     if json_:
         listed = {name: value for name, value in plan._asdict().items() if name not in ("order", "unchanged")}
-        as_json({**listed, "fields": [field._asdict() for field in plan.fields], "signed": states_json(states)})
+        fields = [field._asdict() for field in plan.fields]
+        room = None if plan.room is None else plan.room._asdict()
+        as_json({**listed, "fields": fields, "room": room, "signed": states_json(states)})
     elif plan.order is None:
         click.echo("there is no further old value to remove; a value that is shown must be corrected in Rucio first")
     elif dry_run:
@@ -67,6 +98,15 @@ def redact(
         raise SystemExit(exit_codes.ATTENTION)
 
 
+def _print_cancelled(dropped: Sequence[str], dry_run: bool, json_: bool) -> None:
+    if json_:
+        as_json({"dropped": dropped})
+    elif dry_run:
+        click.echo("nothing is signed; run this again without --dry-run")
+    else:
+        click.echo("the redaction is cancelled; your node notifies the members, and their nodes stop offering it")
+
+
 def report_json(report: Optional[RedactionReport]) -> Optional[dict[str, Any]]:
     """Returns the field `redaction` of `nsync did status --json`."""
     if report is None:
@@ -74,7 +114,7 @@ def report_json(report: Optional[RedactionReport]) -> Optional[dict[str, Any]]:
     return {**report._asdict(), "instances": {name: state._asdict() for name, state in report.instances.items()}}
 
 
-def print_report(report: Optional[RedactionReport]) -> None:
+def print_report(did: Did, report: Optional[RedactionReport]) -> None:
     """Prints the lines of `nsync did status` about a redaction."""
     if report is None:
         return
@@ -84,7 +124,15 @@ def print_report(report: Optional[RedactionReport]) -> None:
         click.echo(f"the redaction of {counted(report.redacted, 'old value')} is approved:")
         for name, (state, why) in sorted(report.instances.items()):
             click.echo(f"  {name}  {state}: {why}" if why else f"  {name}  {state}")
+    if report.remaining:
+        command = library.redacting.command_for([Attribute(did, field) for field in report.remaining])
+        names = ", ".join(map(quoted, report.remaining))
+        click.echo(f"a further old value of {names} STAYS in the logs; the home runs: {printable(command)}")
     for field in map(quoted, report.concurrent):
         click.echo(f"a concurrent value of {field} STAYS in the logs; the home sets another value, and redacts again")
     for field in map(quoted, report.in_rows):
-        click.echo(f"the row here still has a redacted value in {field}; change or remove it in Rucio")
+        click.echo(f"the row here still has an old value in {field}; change or remove it in Rucio")
+    if report.is_erased:
+        click.echo(f"holders keep the values of an erased DID; the home runs: nsync did withdraw {quote(str(did))}")
+    if report.other_fields:
+        click.echo(f"no order covers the old values of {', '.join(map(quoted, report.other_fields))}")

@@ -1,5 +1,5 @@
-"""Proposes to remove the old values of own DIDs from all logs, and reports how far that is: for
-`nsync did redact` and `nsync did status` (R5.10)."""
+"""Proposes to remove old values of own DIDs from all logs, cancels that, and reports how far it is:
+for `nsync did redact` and `nsync did status` (R5.10)."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from shlex import join
 from typing import NamedTuple, Optional
 
 from nsync.core.charter import open_orders
-from nsync.core.charter.charter import redactions_in
+from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
+from nsync.core.charter.open_orders import Room
 from nsync.core.charter.redactions import Order
-from nsync.core.namespace import blanks
-from nsync.core.namespace.keys import Attachment, Constituent, Did
+from nsync.core.namespace import blanks, fields
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did
 from nsync.errors import ConfigError, some_of
 from nsync.federation import redaction_votes, stored
 from nsync.federation.redaction_votes import OldField
@@ -28,13 +29,19 @@ from nsync.rucio_bridge.withdrawal import redacted_rows
 from nsync.store import documents
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.redaction import old_values, orders, peers
-from nsync.store.redaction.peers import RedactionState
+from nsync.store.redaction import coverage, old_values, orders, peers
+from nsync.store.redaction.old_values import OldValue
+from nsync.store.redaction.peers import DONE, NOT_YET, RedactionState
 from nsync.store.sql.queries import chunks
+from nsync.wording import choices, quoted
 
 _OUT_OF_REACH = (
     "A redaction does not reach the values that are shown now, nor names, columns, checksums and reasons. It does not"
     " reach backups, downloads, or members that have left."
+)
+_LATE_VOTES = (
+    "Signatures stay valid, so late votes can still complete that order. All members then carry it out, and 'nsync"
+    " status' tells you. Ask the members not to approve it"
 )
 
 
@@ -51,13 +58,18 @@ class RedactionPlan(NamedTuple):
     erased: Sequence[str]
     """The DIDs that have left without a withdrawal, so that holders keep their values."""
     unchanged: Sequence[str]
-    """The named DIDs that have no old value left."""
+    """The named DIDs and keys that have no old value left."""
+    other_fields: Sequence[str]
+    """The fields with old values that the keys leave out."""
+    dropped: Sequence[str]
+    """The fields of the order that this one replaces, whose values it does not repeat."""
     order: Optional[Order]
     """None if there is nothing to propose."""
+    room: Optional[Room] = None
 
 
 def redact(
-    dids: Sequence[Did], with_content: bool, dry_run: bool, signing: Signing, dialogue: Dialogue
+    dids: Sequence[Did], with_content: bool, keys: Sequence[str], dry_run: bool, signing: Signing, dialogue: Dialogue
 ) -> tuple[RedactionPlan, list[DocumentState]]:
     """Signs the order that removes the old values of `dids`. Raises ConfigError."""
     settings = config.read_public()
@@ -65,49 +77,131 @@ def redact(
         known = documents.known(tx.connection)
         stored.require_present(known, tx.me.organisation)
         catalogue = redaction_votes.catalogue_of(tx.connection, known)
-        plan = plan_of(tx, catalogue, known, dids, with_content)
+        plan = plan_of(tx, catalogue, known, dids, with_content, keys)
         for warning in _warnings(plan):
             dialogue.warn(warning)
+        if plan.other_fields:
+            dialogue.note(f"The old values of other fields stay in the logs: {_some_of(plan.other_fields)}")
         dialogue.note(_OUT_OF_REACH)
         if plan.order is None:
             return plan, []
         version = open_orders.version_with(known, plan.order)
         redaction_votes.review(tx.connection, known, version, tx.me.name, dialogue)
     check_competing(known, [version], settings.me.organisation, signing, dialogue)
-    if dry_run:
-        return plan, []
-    with_keys = config.read()
-    signed = sign(known, [version], signing, with_keys.root_key, dialogue)
-    return plan, stored.states(stored.save(get_engine(), signed, with_keys.key_file, checked=known), [version])
+    plan = plan._replace(room=open_orders.room_for(known, version))
+    return plan, [] if dry_run else stored.states(_sign(known, version, signing, dialogue), [version])
+
+
+def cancel(dry_run: bool, signing: Signing, dialogue: Dialogue) -> Sequence[str]:
+    """Ends the order of this organisation that never had a majority, and returns its fields. Raises
+    ConfigError if there is none, unless that is because it is cancelled already."""
+    with snapshot() as tx:
+        known, home = documents.known(tx.connection), tx.me.organisation
+        stored.require_present(known, home)
+        if open_orders.cancellable(known, home) is None:
+            _require_cancelled(known, home)
+            return []
+        dropped = _dropped(redaction_votes.catalogue_of(tx.connection, known), known, home, ())
+    dialogue.note(f"This cancels the redaction of {_some_of(dropped)}.")
+    dialogue.warn(_LATE_VOTES)
+    if not dry_run:
+        # It competes with no other version, since it needs no votes.
+        _sign(known, open_orders.version_with(known, open_orders.next_order(known, home, ())), signing, dialogue)
+    return dropped
+
+
+def _require_cancelled(known: KnownDocuments, home: str) -> None:
+    own = open_orders.signed_by(known, home)
+    if not own:
+        raise ConfigError(f"nothing is cancelled: no redaction of {home} is known here")
+    if own[-1].redactions or open_orders.completed_late(known, home):
+        raise ConfigError(
+            f"nothing is cancelled: the last redaction of {home} has had a majority, so all members carry it out. To"
+            " publish such a value again, see docs/operator/redaction.md"
+        )
+
+
+def _sign(known: KnownDocuments, version: Document, signing: Signing, dialogue: Dialogue) -> KnownDocuments:
+    settings = config.read()
+    signed = sign(known, [version], signing, settings.root_key, dialogue)
+    return stored.save(get_engine(), signed, settings.key_file, checked=known)
 
 
 def plan_of(
-    tx: RucioTransaction, catalogue: Catalogue, known: KnownDocuments, named: Sequence[Did], with_content: bool
+    tx: RucioTransaction,
+    catalogue: Catalogue,
+    known: KnownDocuments,
+    named: Sequence[Did],
+    with_content: bool,
+    keys: Sequence[str] = (),
 ) -> RedactionPlan:
-    """Finds the old values. The order includes the one that waits for votes, which it replaces."""
+    """Finds the old values of the fields `keys`; without keys, those of all fields. The order
+    replaces the one that waits for votes, and repeats only what had a majority."""
     for did in named:
         _require_own(tx, did)
     dids = _with_content(tx, named) if with_content else set(named)
     _require_published(tx, dids)
-    home = tx.me.organisation
-    earlier = open_orders.signed_by(known, home)[-1:]
-    values = {*old_values.of(catalogue, dids), *orders.values_in(catalogue, earlier)}
+    chosen = _fields_named(catalogue, dids, keys)
+    old = values = list(old_values.of(catalogue, dids))
+    if chosen:
+        by_field = old_values.by_field(old, (Attribute(did, field) for did in dids for field in chosen))
+        values = [value for its_values in by_field.values() for value in its_values]
 
-    order = None
+    home, order, dropped = tx.me.organisation, None, []
     if redactions := orders.redactions_of(catalogue, values):
-        is_repeated = bool(earlier) and earlier[0].redactions == redactions
-        order = earlier[0] if is_repeated else Order(home, earlier[0].number + 1 if earlier else 1, redactions)
+        if lost := [order for order in open_orders.lost(known) if order.home == home]:
+            redactions = orders.redactions_of(catalogue, values, lost)
+        order = open_orders.next_order(known, home, redactions)
+        dropped = _dropped(catalogue, known, home, values)
+
     concerned, fingerprints = {value.at.did for value in values}, {value.fingerprint for value in values}
-    gone = set(named) - tx.catalogue.entries(named).keys()
+    unchanged = [] if with_content else [str(did) for did in named if did not in concerned]
+    concurrent = [key for key in old_values.concurrent(catalogue, dids) if not chosen or key.field in chosen]
     return RedactionPlan(
         fields=redaction_votes.old_fields(values),
-        concurrent=sorted(map(str, old_values.concurrent(catalogue, dids))),
-        in_rows=sorted(map(str, redacted_rows.with_values(tx, concerned | dids, fingerprints))),
+        concurrent=sorted(map(str, concurrent)),
+        in_rows=sorted(map(str, redacted_rows.with_values(tx, dids, fingerprints))),
         imported=sorted(set(map(str, redacted_rows.imported(tx, concerned, fingerprints)))),
-        erased=[str(did) for did in named if did in gone - withdrawals.covering(catalogue, gone).keys()],
-        unchanged=[] if with_content else [str(did) for did in named if did not in concerned],
+        erased=[str(did) for did in _erased(tx, catalogue, named)],
+        unchanged=[*unchanged, *sorted(chosen - {value.field for value in values})],
+        other_fields=_fields_of(set(old) - set(values)),
+        dropped=dropped,
         order=order,
     )
+
+
+def _fields_named(catalogue: Catalogue, dids: Collection[Did], keys: Sequence[str]) -> set[str]:
+    """Returns the fields that `keys` name. Raises ConfigError for one that `dids` never had, since
+    a mistyped key would look like one that is redacted already."""
+    chosen = {key if blanks.is_json(key) else f"{fields.JSON_PREFIX}{key}" for key in keys}
+    stated = old_values.ever_stated(catalogue, dids) if chosen else set()
+    if unknown := sorted(chosen - stated):
+        raise ConfigError(
+            f"nothing is signed: no log has the field {quoted(unknown[0])} for these DIDs. For a key inside the"
+            f" open-data document, use --key {fields.OPENDATA_META}. Their fields are:"
+            f" {choices(unknown[0], sorted(map(quoted, stated)))}"
+        )
+    return chosen
+
+
+def _dropped(catalogue: Catalogue, known: KnownDocuments, home: str, repeated: Collection[OldValue]) -> list[str]:
+    """Returns the fields of which the next order of `home` ends a redaction."""
+    replaced = open_orders.cancellable(known, home)
+    if replaced is None:
+        return []
+    values = set(orders.values_in(catalogue, [replaced]))
+    return _fields_of(values.difference(repeated, orders.values_in(catalogue, open_orders.lost(known))))
+
+
+def _fields_of(values: Collection[OldValue]) -> list[str]:
+    return sorted({str(Attribute(value.at.did, value.field)) for value in values if value.field})
+
+
+def _erased(tx: RucioTransaction, catalogue: Catalogue, dids: Sequence[Did]) -> list[Did]:
+    """Returns those of `dids` that have left without a withdrawal."""
+    gone = set(dids) - tx.catalogue.entries(dids).keys()
+    withdrawn = withdrawals.covering(catalogue, gone)
+    return [did for did in dids if did in gone and did not in withdrawn]
 
 
 def _require_own(tx: RucioTransaction, did: Did) -> None:
@@ -147,19 +241,30 @@ def _with_content(tx: RucioTransaction, roots: Collection[Did]) -> set[Did]:
     return {did for did in reached if tx.charter.is_home(tx.me, did.scope)}
 
 
+def _some_of(fields_named: Sequence[str]) -> str:
+    return some_of(fields_named, redacted_rows.FIELDS_NAMED_MAX)
+
+
 def _warnings(plan: RedactionPlan) -> Iterator[str]:
-    most = redacted_rows.FIELDS_NAMED_MAX
+    if plan.dropped:
+        yield (
+            f"this REPLACES your order that waits for votes, and drops its redaction of {_some_of(plan.dropped)}. To"
+            f" keep that, name those too, or wait for the votes. {_LATE_VOTES}"
+        )
     if plan.concurrent:
         yield (
-            f"a concurrent value STAYS in the logs, of {some_of(plan.concurrent, most)}."
+            f"a concurrent value STAYS in the logs, of {_some_of(plan.concurrent)}."
             " First give the field another value in this Rucio, and then run this again"
         )
     if plan.in_rows:
-        yield f"your own rows keep their values, and still have an old one in {some_of(plan.in_rows, most)}"
+        yield f"your own rows keep their values, and still have an old one in {_some_of(plan.in_rows)}"
     if plan.unchanged and plan.order is not None:
-        yield f"nothing is removed of {some_of(plan.unchanged, most)}; a value that is shown must be corrected first"
+        yield f"nothing is removed of {_some_of(plan.unchanged)}; a value that is shown must be corrected first"
     if plan.imported:
-        yield f"an import keeps an old value of {some_of(plan.imported, most)}; correct its source, and import again"
+        yield (
+            f"the source of an import last had an old value of {_some_of(plan.imported)}; correct it there, since an"
+            " import writes a deleted value again"
+        )
     if plan.erased:
         yield (
             "members that hold an erased DID keep its values in their rows. To clear those, run:"
@@ -178,29 +283,55 @@ class RedactionReport(NamedTuple):
     waiting: int
     """Of how many an order waits for votes."""
     instances: dict[str, RedactionState]
-    """Empty unless an order is approved."""
+    """Empty unless an order is approved. None is done while a covered field has a value left."""
+    remaining: Sequence[str]
+    """The fields that an order covers, with a further old value that none names."""
+    other_fields: Sequence[str]
+    """The fields with old values that no order covers."""
     concurrent: Sequence[str]
     """The fields with a value that is not shown, and stays in the logs."""
     in_rows: Sequence[str]
-    """The fields whose rows here still have a redacted value."""
+    """The fields whose rows here still have a redacted value, or an old one of a covered field."""
+    is_erased: bool
+    """Whether the DID has left without a withdrawal, so that holders keep its values."""
 
 
 def report(did: Did) -> Optional[RedactionReport]:
     """Returns how far the redaction of `did` is; None if no order names one of its values."""
     with snapshot() as tx:
-        known = documents.known(tx.connection)
-        if not any(document.order for document in known):
-            return None
-        catalogue = redaction_votes.catalogue_of(tx.connection, known)
-        waiting = [redaction for order in open_orders.waiting(known) for redaction in order.redactions]
-        approved = orders.naming(catalogue, redactions_in(catalogue.charter).in_effect.values(), did)
-        unapproved = orders.naming(catalogue, waiting, did) - approved
-        if not approved and not unapproved:
-            return None
-        return RedactionReport(
-            redacted=len(approved),
-            waiting=len(unapproved),
-            instances=peers.states(catalogue, tx.me.name) if approved else {},
-            concurrent=sorted(key.field for key in old_values.concurrent(catalogue, [did])),
-            in_rows=sorted(key.field for key in redacted_rows.with_values(tx, [did], set())),
-        )
+        return report_of(tx, did)
+
+
+def report_of(tx: RucioTransaction, did: Did) -> Optional[RedactionReport]:
+    """Does what `report` does, in a transaction."""
+    known = documents.known(tx.connection)
+    if not any(document.order for document in known):
+        return None
+    catalogue = redaction_votes.catalogue_of(tx.connection, known)
+    found = coverage.of(catalogue, known, {did})
+    if not found.covered:
+        return None
+
+    concurrent = sorted(old_values.concurrent(catalogue, [did]))
+    states = peers.states(catalogue, tx.me.name) if found.approved else {}
+    if found.waiting or found.remaining or found.covered.intersection(concurrent):
+        unfinished = RedactionState(NOT_YET, "it has carried out what is approved, but a further value is in the logs")
+        states = {name: unfinished if state.state == DONE else state for name, state in states.items()}
+    old = old_values.by_field(old_values.of(catalogue, [did]), found.covered)
+    fingerprints = {value.fingerprint for values in old.values() for value in values}
+    return RedactionReport(
+        redacted=found.approved,
+        waiting=found.waiting,
+        instances=states,
+        remaining=[key.field for key in found.remaining],
+        other_fields=[key.field for key in found.others],
+        concurrent=[key.field for key in concurrent],
+        in_rows=sorted(key.field for key in redacted_rows.with_values(tx, [did], fingerprints)),
+        is_erased=bool(_erased(tx, catalogue, [did])),
+    )
+
+
+def command_for(remaining: Collection[Attribute]) -> str:
+    """Returns the command that redacts these fields."""
+    keys = [word for field in sorted({key.field for key in remaining}) for word in ("--key", field)]
+    return f"nsync did redact {join([*sorted({str(key.fact) for key in remaining}), *keys])}"

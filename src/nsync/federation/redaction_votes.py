@@ -44,12 +44,15 @@ def catalogue_of(connection: Connection, known: KnownDocuments) -> Catalogue:
 
 
 def review(connection: Connection, known: KnownDocuments, version: Document, me: str, dialogue: Dialogue) -> None:
-    """Lists what the order in `version` removes. Raises ConfigError unless it fits into the
-    charter, is right by the logs here, and no peer is known to be too old for it."""
+    """Lists what the order in `version` removes, and its room. Raises ConfigError unless it fits
+    into the charter, is right by the logs here, and no peer is known to be too old for it."""
     assert version.order is not None
+    if not version.order.redactions:  # nothing may hold up a cancellation
+        return
     catalogue = catalogue_of(connection, known)
-    open_orders.require_room(known, version)
+    room = open_orders.require_room(known, version)
     dialogue.note(_listing(version.order.home, old_fields(orders.check(catalogue, version.order))))
+    dialogue.note(f"This needs {room.needed:,} of the {room.left:,} bytes that the charter has left for redactions.")
     _refuse_older_peers(catalogue, me)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
 from nsync import files
-from nsync.core.charter import amendments, requests, splits
+from nsync.core.charter import amendments, open_orders, requests, splits
 from nsync.core.charter.documents import CHARTER, Document, charter_body, manifest_body, plain_document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.quorum import roots_of
@@ -146,12 +146,14 @@ def check_competing(
 
 
 def _gives_way(known: KnownDocuments, competitor: Document, document: Document) -> bool:
-    """Tells whether `competitor` is a redaction that `document` replaces, or that loses against it
-    at every node and is then approved again (R5.10)."""
+    """Tells whether `competitor` is a redaction that has ended, that `document` replaces, or that
+    loses against it at every node and is then approved again (R5.10)."""
     order, own = known.new_order(competitor), known.new_order(document)
     if order is None or splits.changes_members(known, competitor):
         return False
-    return document.hash < competitor.hash if own is None else own.home == order.home and own.number > order.number
+    if own is None:
+        return document.hash < competitor.hash
+    return order not in open_orders.waiting(known) or (own.home == order.home and own.number > order.number)
 
 
 def _has_signed_before(known: KnownDocuments, document: Document, organisation: str) -> bool:

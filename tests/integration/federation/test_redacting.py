@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -16,8 +17,10 @@ from nsync.store.peers import peer_table
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from tests.compatibility.observed import json_lines
+from tests.support.charters import signed
 from tests.support.databases.instances import everything, settle
 from tests.support.federation_commands import root_of
+from tests.support.fixed_keys import ROOTS
 from tests.support.json_page import undocumented
 from tests.support.nodes import nsync
 from tests.support.voting_members import bed  # noqa: F401 - a fixture
@@ -25,9 +28,9 @@ from tests.support.voting_members import bed  # noqa: F401 - a fixture
 RUN1, RUN2 = Did("atlas.open", "run1"), Did("atlas.open", "run2")
 
 
-def set_contact(site, did, value):
+def set_contact(site, did, value, key="contact"):
     """Signs the value without a row, since Rucio has no JSON metadata on SQLite."""
-    site.publish(Assert(Attribute(did, "json.contact"), json.dumps(value)))
+    site.publish(Assert(Attribute(did, f"json.{key}"), json.dumps(value)))
 
 
 @pytest.fixture
@@ -77,17 +80,21 @@ def test_the_home_proposes_and_a_majority_approves_also_offline(members, tmp_pat
     assert f"nothing is removed of {RUN1}.f0" in asked
     assert members.known(atlas).digest == first
 
-    # The second order includes the first, and a repetition signs the same one.
-    for did in (RUN1, RUN2, RUN2):
-        assert "nsync approve atlas" in members.says(atlas, "did", "redact", str(did))
+    # The second order replaces the first, and a repetition signs the same one.
+    for dids in ([RUN1], [RUN1, RUN2], [RUN1, RUN2]):
+        said = members.says(atlas, "did", "redact", *map(str, dids))
+        assert ("nsync approve atlas" in said, "REPLACES" in said) == (True, False)
     assert len(members.known(cms).proposals) == 2
     assert "person-of" not in members.known(cms).text()
     assert answer(atlas, "did status", str(RUN1))["redaction"] == {
         "redacted": 0,
         "waiting": 1,
         "instances": {},
+        "remaining": [],
+        "other_fields": [],
         "concurrent": [],
         "in_rows": [],
+        "is_erased": False,
     }
     assert "approval" in [problem["code"] for problem in answer(cms, "status", code=4)["problems"]]
 
@@ -171,3 +178,57 @@ def test_a_concurrent_value_is_named_and_needs_attention(members):
     members.says(members.cms, "approve", "atlas")
     carry_out(members)
     assert holders(members) == []
+
+
+def codes(site):
+    report = json.loads(nsync(site, "status", "--json").stdout)
+    return {one["code"]: one for one in (*report["problems"], *report["notes"])}
+
+
+def test_done_speaks_of_the_fields_that_the_operator_chose(members):
+    atlas = members.atlas
+    for hour in range(3):
+        set_contact(atlas, RUN1, hour * 100, key="checked")
+    settle(members.sites)
+    assert "Did you mean 'json.contact'" in members.says(atlas, "did", "redact", str(RUN1), "--key", "contcat", code=1)
+    plan = answer(atlas, "did redact", str(RUN1), "--key", "contact", "--yes")
+    assert [one["field"] for one in plan["fields"]] == ["json.contact"]
+    assert plan["other_fields"] == [str(Attribute(RUN1, "json.checked"))]
+    assert 100 < plan["room"]["needed"] < 150 < plan["room"]["left"]
+    members.spread(members.known(atlas))
+    members.says(members.cms, "approve", "atlas")
+    carry_out(members)
+
+    def report():
+        found = answer(atlas, "did status", str(RUN1))["redaction"]
+        return found["instances"]["atlas"]["state"], found["remaining"], found["other_fields"]
+
+    assert report() == ("done", [], ["json.checked"])
+    set_contact(atlas, RUN1, "office")
+    assert report() == ("not yet", ["json.contact"], ["json.checked"])
+    assert "unredacted" not in codes(atlas)
+    assert nsync(atlas, "did", "withdraw", str(RUN1), "--reason", "request").returncode == 0
+    assert codes(atlas)["unredacted"]["command"] == f"nsync did redact {RUN1} --key json.contact"
+
+
+def test_an_order_is_replaced_and_cancelled_and_late_votes_are_reported(members):
+    atlas, cms = members.atlas, members.cms
+    members.says(atlas, "did", "redact", str(RUN1))
+    cms_before = members.known(cms)
+    plan = answer(atlas, "did redact", str(RUN2), "--yes")
+    assert [one["did"] for one in plan["fields"]] == [str(RUN2)]
+    assert plan["dropped"] == [str(Attribute(RUN1, "json.contact"))]
+
+    let_belle2_run(members, "0.7.0")  # which refuses a redaction, and not its cancellation
+    assert "late votes" in members.says(atlas, "did", "redact", "--cancel")
+    assert answer(atlas, "did redact", "--cancel") == {"dropped": []}
+    assert "has no pending request" in members.says(cms, "approve", "atlas", code=1)
+    assert answer(cms, "charter show")["proposals"] == []
+    assert not {"unsigned", "late-redaction"} & codes(atlas).keys()
+
+    (first,) = cms_before.proposals
+    members.spread([signed(first.document, [ROOTS["cms"]])])
+    carry_out(members)
+    assert str(RUN1) in codes(atlas)["late-redaction"]["text"]
+    assert "has had a majority" in members.says(atlas, "did", "redact", "--cancel", code=1)
+    assert set(re.findall(r"person-of-run\d", repr([everything(site) for site in members.sites]))) == {"person-of-run2"}

@@ -58,14 +58,20 @@ def between(before: Document, after: Document) -> list[CharterDifference]:
 
     general_clauses = list(_clauses(_outside_entries(before), _outside_entries(after), {}))
     if (order := after.order) is not None and order != before.order:
-        segments = counted(len(order.redactions), "segment")
-        general_clauses.append(f"REDACT old values of {quoted(order.home)} for ever, in {segments} of the logs")
+        general_clauses.append(_redaction(order))
     keeps_order = list(new)[: len(old)] == list(old)  # newcomers are appended
     if not keeps_order:
         general_clauses.append(f"list the organisations in the order {', '.join(new)}")
     if general_clauses:
         differences.append(CharterDifference(None, general_clauses))
     return differences
+
+
+def _redaction(order: redactions.Order) -> str:
+    if not order.redactions:
+        return f"cancel the last redaction of {quoted(order.home)}, and remove nothing"
+    segments = counted(len(order.redactions), "segment")
+    return f"REDACT old values of {quoted(order.home)} for ever, in {segments} of the logs"
 
 
 def is_same(entry: ListedEntry, other: ListedEntry) -> bool:

@@ -54,6 +54,11 @@ class Redaction(NamedTuple):
         """Returns the mask of each op, by its seq."""
         return {seq: mask for low, high, mask in self.ranges for seq in range(low, high + 1)}
 
+    def plain(self) -> dict[str, Any]:
+        """Returns the redaction as an order has it."""
+        statements = " ".join(f"{low}-{high}:{mask:x}" for low, high, mask in self.ranges)
+        return {"segment": self.segment.hex(), "first": self.first, "statements": statements, "body": self.body.hex()}
+
     def includes(self, other: Redaction) -> bool:
         """Tells whether this removes all that `other` removes from the same segment."""
         if self.ranges == other.ranges:  # the usual case needs no masks
@@ -69,13 +74,11 @@ class Order(NamedTuple):
     number: int
     """Counts the orders of the home. One that waits for votes is replaced by the next."""
     redactions: tuple[Redaction, ...]
+    """Empty in an order that only cancels the one before."""
 
     def plain(self) -> dict[str, Any]:
         """Returns the order as a charter has it."""
-        segments = []
-        for segment, first, ranges, body in self.redactions:
-            statements = " ".join(f"{low}-{high}:{mask:x}" for low, high, mask in ranges)
-            segments.append({"segment": segment.hex(), "first": first, "statements": statements, "body": body.hex()})
+        segments = [redaction.plain() for redaction in self.redactions]
         return {"home": self.home, "number": self.number, "segments": segments}
 
 

@@ -1,13 +1,26 @@
-"""Checks that redactions are carried out here."""
+"""Checks that redactions are carried out here, and remove what their home has meant (R5.10)."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 
+from nsync.core.charter import open_orders
 from nsync.core.charter.charter import redactions_in
-from nsync.instance.checks import Fault, Subject
-from nsync.store.redaction import blanking
-from nsync.wording import counted
+from nsync.errors import some_of
+from nsync.federation.redacting import command_for
+from nsync.federation.redaction_votes import catalogue_of
+from nsync.instance.checks import NAMED_MAX, Fault, Subject
+from nsync.store import documents
+from nsync.store.catalogue import withdrawals
+from nsync.store.redaction import blanking, coverage, orders
+from nsync.wording import counted, printable
+
+STATEMENTS_READ_MAX = 1000
+"""How many redacted statements the node reads to find their DIDs, the newest orders first. It
+checks itself every few seconds, while a command can read them all."""
+FIELDS_ADVISED_MAX = 100
+"""How many fields one advised command names."""
 
 
 def unfinished(subject: Subject) -> Iterator[Fault]:
@@ -18,4 +31,37 @@ def unfinished(subject: Subject) -> Iterator[Fault]:
         yield Fault(
             f"the values of {counted(len(failed), 'segment')} are not removed here, since the approved order does not"
             " fit the log; the node's log names them. Their home has to redact its DIDs again"
+        )
+
+
+def remaining_values(subject: Subject) -> Iterator[Fault]:
+    """Finds the own withdrawn DIDs with a further old value in a field that an order covers."""
+    known, home = documents.known(subject.connection), subject.settings.me.organisation
+    if subject.has_left or not any(document.order for document in known):
+        return
+    catalogue = catalogue_of(subject.connection, known)
+    in_effect = filter(None, (known.document(version).order for version in reversed(known.charter_chain())))
+    own = dict.fromkeys(order for order in (*open_orders.waiting(known), *in_effect) if order.home == home)
+    named = (at for order in own for at in orders.named_by(catalogue, order.redactions))
+    dids = {at.did for at in islice(named, None if subject.reads_config else STATEMENTS_READ_MAX)}
+    withdrawn = withdrawals.covering(catalogue, dids - catalogue.entries(dids).keys())
+    if withdrawn and (remaining := coverage.of(catalogue, known, withdrawn.keys()).remaining):
+        text = (
+            "a further old value of a withdrawn DID stays in the logs, and may repeat the redacted one:"
+            f" {some_of(list(map(str, remaining)), NAMED_MAX)}"
+        )
+        if open_orders.cancellable(known, home) is not None:
+            text += ". First wait for the votes on your last redaction, since a new one replaces it"
+        yield Fault(printable(text), printable(command_for(remaining[:FIELDS_ADVISED_MAX])), things=len(remaining))
+
+
+def completed_late(subject: Subject) -> Iterator[Fault]:
+    """Finds the orders that got a majority although this organisation had taken them back."""
+    known = documents.known(subject.connection)
+    for order in open_orders.completed_late(known, subject.settings.me.organisation):
+        named = orders.named_by(catalogue_of(subject.connection, known), order.redactions)
+        dids = sorted({str(at.did) for at in islice(named, STATEMENTS_READ_MAX)})
+        yield Fault(
+            "late votes have completed a redaction that you had cancelled or replaced, so all members remove old"
+            f" values of {some_of(dids, NAMED_MAX)}. Check these DIDs with 'nsync did status'"
         )

@@ -11,7 +11,7 @@ The parts of a large value are never retracted. They are old unless a value that
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from nsync.core.catalogue import large_fields
@@ -61,6 +61,30 @@ def of(catalogue: Catalogue, dids: Collection[Did]) -> Iterator[OldValue]:
                 at = StatementAt(position, key)
                 if value is not None and blanks.blank(key, value) != value and at.did in some and at not in staying:
                     yield OldValue(at, op.stamp, fingerprints.field_of(key, value), fingerprints.of(key, value))
+
+
+def by_field(values: Iterable[OldValue], wanted: Iterable[Attribute]) -> dict[Attribute, list[OldValue]]:
+    """Returns the `values` of each field in `wanted` that has some, including parts."""
+    owners = {}
+    for key in wanted:
+        owners[key.fact, key.field] = owners[key.fact, large_values.large_field(key.field)] = key
+    found: dict[Attribute, list[OldValue]] = {}
+    for value in values:
+        name = value.field or value.at.key[1].rpartition(".")[0]  # a part ends with its number
+        if (owner := owners.get((value.at.did, name))) is not None:
+            found.setdefault(owner, []).append(value)
+    return found
+
+
+def ever_stated(catalogue: Catalogue, dids: Collection[Did]) -> set[str]:
+    """Returns the documents and JSON keys to which a log has given a value for one of `dids`."""
+    stated = set()
+    for some in map(set, chunks(sorted(dids))):
+        for _, op in catalogue.statements.ops(catalogue.statements.ever_about(some)):
+            for key, value in op.values.items():
+                if key[0] == fields.ATTRIBUTE and key[2:] in some:
+                    stated.add(fingerprints.field_of(key, value))
+    return stated - {""}
 
 
 def concurrent(catalogue: Catalogue, dids: Collection[Did]) -> Iterator[Attribute]:

@@ -63,27 +63,37 @@ def values_in(catalogue: Catalogue, orders: Iterable[Order]) -> list[OldValue]:
     return [value for value in old_values.of(catalogue, {at.did for at in named}) if value.at in named]
 
 
-def naming(catalogue: Catalogue, redactions: Iterable[Redaction], did: Did) -> set[StatementAt]:
-    """Returns the statements about `did` that `redactions` name, without parts of large values."""
-    positions = catalogue.statements.ever_about([did])
+def named_by(catalogue: Catalogue, redactions: Iterable[Redaction]) -> Iterator[StatementAt]:
+    """Yields the statements about fields of DIDs that `redactions` name."""
+    for redaction, row in stored(catalogue, redactions):
+        yield from filter(_is_field, statements_in(catalogue, redaction, row))
+
+
+def naming(catalogue: Catalogue, redactions: Collection[Redaction], dids: Collection[Did]) -> dict[StatementAt, str]:
+    """Returns the statements about `dids` that `redactions` name, each with its field. That is
+    empty for a part of a large value."""
+    positions = catalogue.statements.ever_about(dids) if redactions else ()
     segments = {catalogue.branches.segment_with(position).hash for position in positions}
-    found = stored(catalogue, [redaction for redaction in redactions if redaction.segment in segments])
-    named = (at for redaction, row in found for at in statements_in(catalogue, redaction, row) if at.key[2:] == did)
-    return {
-        at for at in named if fingerprints.field_of(at.key, catalogue.statements.reader.op(at.position).values[at.key])
-    }
+    named = named_by(catalogue, [redaction for redaction in redactions if redaction.segment in segments])
+    reader = catalogue.statements.reader
+    return {at: fingerprints.field_of(at.key, reader.op(at.position).values[at.key]) for at in named if at.did in dids}
+
+
+def _is_field(at: StatementAt) -> bool:
+    return bool(at.key[0] == fields.ATTRIBUTE and at.key[2] == fields.DID)
 
 
 def _is_of(catalogue: Catalogue, home: str, at: StatementAt) -> bool:
-    is_field = at.key[0] == fields.ATTRIBUTE and at.key[2] == fields.DID
-    return is_field and catalogue.charter.deciding_organisation(at.key) == home
+    return _is_field(at) and catalogue.charter.deciding_organisation(at.key) == home
 
 
-def redactions_of(catalogue: Catalogue, values: Collection[OldValue]) -> tuple[Redaction, ...]:
-    """Returns the redactions that remove `values`, and are not in effect yet. Each includes the
-    earlier ones of its segment. Raises DamagedSegment."""
+def redactions_of(
+    catalogue: Catalogue, values: Collection[OldValue], lost: Collection[Order] = ()
+) -> tuple[Redaction, ...]:
+    """Returns the redactions that remove `values`, repeat the `lost` orders, and are not in effect
+    yet. Each includes the earlier ones of its segment. Raises DamagedSegment."""
     keys_at = defaultdict(set)
-    for value in values:
+    for value in [*values, *values_in(catalogue, lost)]:
         keys_at[value.at.position].add(value.at.key)
     masks_in: dict[tuple[int, Any], dict[int, int]] = {}
     branch, row = -1, None
@@ -92,6 +102,9 @@ def redactions_of(catalogue: Catalogue, values: Collection[OldValue]) -> tuple[R
             branch, row = position.branch, catalogue.branches.segment_with(position)
         bits = [1 << index for index, key in enumerate(op.values) if key in keys_at[position]]
         masks_in.setdefault((branch, row), {})[position.seq] = WHOLE_OP if len(bits) == len(op.values) else sum(bits)
+    # If a lost order was carried out here, its values are gone, and `_earlier` names them.
+    for _, row in stored(catalogue, [redaction for order in lost for redaction in order.redactions]):
+        masks_in.setdefault((row.branch, catalogue.branches.segment_with(LogPosition(row.branch, row.first))), {})
 
     redactions = []
     for (branch, row), masks in masks_in.items():
@@ -99,8 +112,9 @@ def redactions_of(catalogue: Catalogue, values: Collection[OldValue]) -> tuple[R
         ops = read.signed_ops(catalogue.connection, catalogue.charter, branch, header)
         for earlier in _earlier(catalogue, row.hash, ops):
             masks.update({seq: mask | masks.get(seq, 0) for seq, mask in earlier.masks.items()})
-        body = body_hash(blanks.blanked(ops, header.first, masks))
-        redactions.append(Redaction.of(row.hash, header.first, masks, body))
+        if masks:
+            body = body_hash(blanks.blanked(ops, header.first, masks))
+            redactions.append(Redaction.of(row.hash, header.first, masks, body))
     return tuple(
         sorted(redaction for redaction in redactions if not redactions_in(catalogue.charter).covers(redaction))
     )
