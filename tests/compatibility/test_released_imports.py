@@ -1,4 +1,4 @@
-"""Tests that the present code repeats an import of records that 0.7.0 has made."""
+"""Tests that the present code repeats an import of records that an earlier release has made."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from rucio.core import rse
 from tests.support.bridge import storage
 from tests.support.databases.instances import everything
 from tests.support.idle_nodes import wait_until_idle
-from tests.support.released import RELEASE_0_7, mixed
+from tests.support.released import RELEASE_0_7, RELEASE_0_8, mixed
 
 pytestmark = [pytest.mark.postgres, pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -64,3 +64,34 @@ def test_repeating_an_import_of_0_7_changes_and_signs_nothing(postgres_server, r
         assert imported(wrongly_joined, codes=(4,)) == ["unchanged", "refused"]
         assert imported(perhaps_joined, codes=(4,)) == ["unchanged", "unchanged"]
         assert rows() == before
+
+
+def test_the_upgrade_from_0_8_leaves_only_hashes_and_imports_still_spare_local_edits(
+    postgres_server, rucio_on_postgres, tmp_path
+):
+    def imported(contact):
+        titles = {1: "edited here", 2: "plain", 3: "large \u00e4 " * 10_000}
+        records = [
+            {**record(n, f"root://eos.example.org//eos/open/{n}"), "title": title, "contact": contact}
+            for n, title in titles.items()
+        ]
+        (path := tmp_path / "records.json").write_text(json.dumps(records))
+        words = ("import", "records", str(path), "--scope=atlas.open", "--publish", "--json")
+        return [outcome["result"] for outcome in json.loads(site.says(*words, codes=(0, 4)))["records"]]
+
+    def parts():
+        return b"".join(stated for (stated,) in site.query("SELECT stated FROM nsync_imported_part"))
+
+    with mixed(postgres_server, rucio_on_postgres, tmp_path, [RELEASE_0_8]) as (site,):
+        assert imported("zq7person") == ["created"] * 3
+        site.edit("""UPDATE dids_opendata_meta SET meta = meta || '{"contact": "gone"}' WHERE name = 'record-1'""")
+        assert parts().count(b"zq7person") == 3
+        site.upgrade()
+        converted = parts()
+        assert b"zq7person" not in converted
+
+        assert imported("zq7person") == ["unchanged"] * 3
+        assert parts() == converted
+        assert imported("desk") == ["unchanged", "changed", "changed"]
+        contacts = site.query("SELECT meta ->> 'contact' FROM dids_opendata_meta ORDER BY name")
+        assert contacts == [("gone",), ("desk",), ("desk",)]

@@ -208,7 +208,9 @@ def refusal_of(session: Session, write: Callable[[], object]) -> Optional[str]:
         database_error = _database_error_behind(error)
         if database_error is not None and database_error.connection_invalidated:
             raise
-        return " ".join(str(error if database_error is None else database_error.orig).split())
+        if database_error is None:
+            return " ".join(str(error).split())
+        return str(database_error.orig).partition("\n")[0]  # PostgreSQL's further lines quote the row
     savepoint.commit()
     return None
 

@@ -34,6 +34,7 @@ from nsync.rucio_bridge import cited_values
 from nsync.rucio_bridge.waiting import doubtful_rows, parked, waiting_states
 from nsync.store import schema
 from nsync.store.catalogue.changes import ChangedEntries
+from nsync.store.redaction.stated_values import StatedValues
 from nsync.store.sql import query_cache
 from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.bulk_insert import bulk_insert
@@ -69,8 +70,8 @@ class ChangedFields:
         self._later: dict[Fact, set[str]] = {}
         """The changed fields among _LATER, for each DID that had a row."""
         self._before: dict[Fact, DidEntry] = {}
-        """The replaced entries whose documents have private or suspect keys. These may be redacted
-        (R5.10)."""
+        """The replaced entries whose documents have private or suspect keys. Their statements may
+        have become void."""
         self.unpublished_suspensions: set[Did] = set()
         """The DIDs that stay SUSPENDED, and whose rows the next drain must read."""
         self.unpublished: Collection[Fact] = ()
@@ -141,10 +142,13 @@ class ChangedFields:
         private = self._tx.private.in_document(row.opendata_meta)
         if not private:
             return {}
-        stated = stated_private_keys(self._tx, did)
-        if did in self._before:
-            stated += self._tx.private.in_document(self._before[did].opendata_meta).items()
-        return {key: value for key, value in private.items() if (key, value) not in stated}
+        stated, was = StatedValues(self._tx.catalogue, Attribute(did, fields.OPENDATA_META)), self._before.get(did)
+        before = self._tx.private.in_document(was and was.opendata_meta)
+        return {
+            key: value
+            for key, value in private.items()
+            if (key, value) not in before.items() and not stated.statements_of(row.opendata_meta, key).certain
+        }
 
     def _log_private(self, part: ChangedEntries, targets: RowTargets, kept: RowTargets) -> None:
         """Logs that other instances have set private keys, which the rows do not get."""
@@ -338,16 +342,6 @@ def without_outdated(
             outdated = [field for field, old_value in old_values.items() if old_value in (None, hashes[field])]
             current[did] = row.with_values({field: stated.get(field) for field in outdated})
     return current
-
-
-def stated_private_keys(tx: RucioTransaction, did: Did, by: Optional[str] = None) -> list[tuple[str, Any]]:
-    """Returns each private key that a document of `did` has ever had in the logs, with its value.
-    `by` names the only instance that counts."""
-    stated: list[tuple[str, Any]] = []
-    for slot in cited_values.all_statements(tx, Attribute(did, fields.OPENDATA_META)):
-        if not slot.retract and by in (None, tx.charter.name_of(slot.dot.author)):
-            stated += tx.private.in_document(slot.value).items()
-    return stated
 
 
 def _hashes(entry: Optional[Entry], names: Collection[str], private: PrivateKeys) -> dict[str, bytes]:

@@ -12,15 +12,13 @@ instead, or that there is none. Its row follows, so no later drain finds a diffe
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping, Sequence
-from functools import cached_property
+from collections.abc import Iterable, Mapping
+from functools import cache, cached_property
 from typing import Any, Optional
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.readings import SlotReader, open_data_key
-from nsync.core.catalogue.readings import shown as printable
 from nsync.core.log.branches import LogPosition
-from nsync.core.namespace import large_values
 from nsync.core.namespace.keys import Attribute, Did, Fact, Key, did_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.crdt import Slot
@@ -29,6 +27,7 @@ from nsync.rucio_access.tables.metadata import agree
 from nsync.store.catalogue import withdrawals
 from nsync.store.logs.deps import last_end
 from nsync.store.records.rows import as_published, is_cited, is_of_publisher
+from nsync.store.redaction.stated_values import StatedValues, valid_slots
 
 LOG = logging.getLogger(__name__)
 
@@ -37,7 +36,7 @@ def with_citations_as_before(
     tx: RucioTransaction, statements: list[Statement], rows: Mapping[Fact, Entry], shown: Mapping[Fact, Entry]
 ) -> list[Statement]:
     """Returns the statements of a drain, with the values of publishers in place of those that other
-    grantees have given the entering records. Logs each value that it replaces."""
+    grantees have given the entering records. Logs each key that it replaces."""
     asserted = {statement.key for statement in statements if isinstance(statement, Assert)}
     replacements: dict[Key, Statement] = {}
     for key, value in _values_in_doubt(tx, asserted, rows, shown).items():
@@ -51,13 +50,12 @@ def with_citations_as_before(
             if published.stated().get(key.field) == cited:
                 continue  # the home has never signed the grantee's value, so both can stay
         replacements[key] = Retract(key) if cited is None else Assert(key, cited)
-        LOG.warning(
-            "%s is %s, also in this Rucio, since %s had set it to %s without the right to publish."
-            " If readers are to get that value, set it here again",
+        LOG.warning(  # without the values, since no redaction reaches a log file
+            "%s is %s, also in this Rucio, since %s had set it without the right to publish."
+            " If readers are to get that value, which 'nsync log' shows, set it here again",
             key,
-            "removed" if cited is None else f"set back to {printable(cited)}",
+            "removed" if cited is None else "set back",
             grantee,
-            printable(value),
         )
     return [*(statement for statement in statements if statement.key not in replacements), *replacements.values()]
 
@@ -68,11 +66,6 @@ def is_replaced(tx: RucioTransaction, key: Attribute, row: DidEntry) -> bool:
     if not is_cited(key.field) or not _has_grantees(tx, did_of(key.fact)):
         return False
     return _History(tx, key).was_set_by_grantee(row.stated().get(key.field))
-
-
-def all_statements(tx: RucioTransaction, key: Attribute) -> Sequence[Slot]:
-    """Returns all valid statements that were ever made about a field of a DID."""
-    return _History(tx, key).statements
 
 
 def _has_grantees(tx: RucioTransaction, did: Did) -> bool:
@@ -122,29 +115,22 @@ class _History:
         """The statements that stand for acts of users, the oldest first."""
         self._removals: list[Slot] = []
         """The retractions with which the DID has left, unless it is back."""
-        self.statements = self._with_large_values()
+        self._stated = StatedValues(tx.catalogue, key)
+        self._statements_of = cache(lambda value: set(self._stated.statements_of(value).certain))
         erasure = self._last_erasure()
-        for slot in self.statements:
+        for slot in self._stated.slots:
             if erasure is None or slot.order > erasure.order:
                 self._add(slot)
 
     def cited_value(self) -> Any:
-        """Returns the last value of a publisher; None if there is none."""
+        """Returns the last value of a publisher; None if there is none, or if it is redacted."""
         winner = self._newest(filter(self._is_of_publisher, self._meant))
-        return None if winner is None else winner.value
+        return None if winner is None or self._stated.is_redacted(winner) else winner.value
 
     def grantee_of(self, value: Any) -> Optional[str]:
-        """Returns the instance without `publish` from which the row has `value`, if any.
-
-        No row is written while its DID is out. So it has the newest value that the removal has
-        seen, or else a concurrent one.
-        """
-        unseen = [slot for slot in self._meant if self._removals and not self._reader.saw(self._removals[0], slot)]
-        newest = self._newest(slot for slot in self._meant if slot not in unseen)
-        for slot in (newest, *unseen):
-            if slot is not None and self._is_grantees(slot, value):
-                return self._reader.name(slot.dot.author)
-        return None
+        """Returns the instance without `publish` from which the row has `value`, if any."""
+        slot = next((slot for slot in self._origins() if self._is_grantees(slot, value)), None)
+        return None if slot is None else self._reader.name(slot.dot.author)
 
     def was_set_by_grantee(self, value: Any) -> bool:
         """Tells whether an instance without `publish` has ever stated `value`."""
@@ -155,7 +141,7 @@ class _History:
         of_did = next((identity for identity in self._identities if self._are_together(slot, identity)), None)
         if of_did is not None and of_did.retract and slot.retract:
             self._removals.append(slot)
-        elif of_did is not None and self.grantee_of(slot.value) is not None:
+        elif of_did is not None and self._repeats_grantee(slot):
             self._removals = []  # it has returned as no record, and so with the grantee's value
         elif any(self._reader.saw(slot, removal) for removal in self._removals):  # it has returned without it
             self._meant += [*self._removals, slot]
@@ -163,12 +149,26 @@ class _History:
         else:
             self._meant.append(slot)
 
+    def _origins(self) -> list[Slot]:
+        """Returns the statements from which the row can have its value.
+
+        No row is written while its DID is out. So it has the newest value that the removal has
+        seen, or else a concurrent one.
+        """
+        unseen = [slot for slot in self._meant if self._removals and not self._reader.saw(self._removals[0], slot)]
+        newest = self._newest(slot for slot in self._meant if slot not in unseen)
+        return unseen if newest is None else [newest, *unseen]
+
+    def _repeats_grantee(self, slot: Slot) -> bool:
+        same = (origin for origin in self._origins() if self._stated.have_same_value(origin, slot))
+        return not all(map(self._is_of_publisher, same))
+
     def _newest(self, slots: Iterable[Slot]) -> Optional[Slot]:
         last_by_instance = {self._reader.name(slot.dot.author): slot for slot in slots}
         return self._reader.value(self._key, list(last_by_instance.values()))
 
     def _is_grantees(self, slot: Slot, value: Any) -> bool:
-        return not slot.retract and agree(self._key.field, slot.value, value) and not self._is_of_publisher(slot)
+        return slot in self._statements_of(value) and not self._is_of_publisher(slot)
 
     def _is_of_publisher(self, slot: Slot) -> bool:
         return is_of_publisher(self._tx.catalogue, self._did, slot)
@@ -203,19 +203,5 @@ class _History:
         ]
         return ends_before[0] == ends_before[1]
 
-    def _with_large_values(self) -> Sequence[Slot]:
-        """Returns the valid statements about the key, with the texts of large values (R3.8)."""
-
-        def parts_in(field: str) -> list[Any]:
-            return [slot.value for slot in self._valid(Attribute(self._did, field))]
-
-        slots, large_field = self._valid(self._key), large_values.large_field(self._key.field)
-        for slot in self._valid(Attribute(self._did, large_field)):
-            large = large_values.named_by(large_field, slot.value)
-            if large is not None and (text := large_values.joined(large, parts_in)) is not None:
-                slots.append(slot._replace(value=text))
-        return sorted(slots, key=lambda slot: slot.order)
-
     def _valid(self, key: Key) -> list[Slot]:
-        history = self._tx.catalogue.statements.history(key)
-        return [statement.slot for statement, ruling in history if ruling is not None and ruling.effective]
+        return valid_slots(self._tx.catalogue, key)

@@ -115,7 +115,8 @@ def test_an_undo_keeps_the_citation_even_while_its_row_is_held(either, caplog, m
     atlas.bridge.retry_parked(atlas.now_ms)
     audited(both)
     assert cited(both) == [keys_of(atlas, R), keys_of(cms, R)] == [expected] * 2
-    assert 'is removed, also in this Rucio, since cms had set it to "MIT"' in caplog.text
+    assert f"json.license of {R} is removed, also in this Rucio, since cms had set it" in caplog.text
+    assert "MIT" not in caplog.text
 
 
 def test_later_drains_keep_the_citation_and_the_home_can_adopt_the_value(both):

@@ -14,6 +14,7 @@ from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartKind
 from nsync.store import migrations, schema
 from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode, code_from_peer
+from tests.support.stores.database import run_printed_upgrade
 
 DID = Did("cms", "d1")
 KINDS = {
@@ -56,15 +57,6 @@ def session(engine):
     migrations.upgrade(engine)
     with Session(engine) as session:
         yield session
-
-
-def run_printed_upgrade(engine):
-    with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
-        script, driver = migrations.upgrade_sql(connection), connection.connection.driver_connection
-        if engine.name == "sqlite":
-            driver.executescript(script)
-        else:
-            driver.execute(script)
 
 
 @pytest.mark.parametrize("upgrade", [migrations.upgrade, run_printed_upgrade])

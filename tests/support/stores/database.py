@@ -18,7 +18,7 @@ from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.crdt import Slot
 from nsync.signing import verify
-from nsync.store import schema
+from nsync.store import migrations, schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records import index as record_index
 from nsync.store.sql.stand_alone import create_tables
@@ -165,6 +165,17 @@ def reference_contents(state: MemoryNamespace) -> dict[str, Any]:
     }
 
 
+def run_printed_upgrade(engine: Engine) -> None:
+    """Upgrades the tables as their owner does, with the SQL that nsync prints."""
+    with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        script, driver = migrations.upgrade_sql(connection), connection.connection.driver_connection
+        assert driver is not None
+        if engine.name == "sqlite":
+            driver.executescript(script)
+        else:
+            driver.execute(script)
+
+
 def set_back_to_0012(engine: Engine) -> None:
     """Gives current tables the columns and the revision of release 0.4.0."""
     added = import_module("nsync.store.migrations.versions.0014_codes_for_texts").COLUMNS
@@ -174,6 +185,7 @@ def set_back_to_0012(engine: Engine) -> None:
         connection.exec_driver_sql("ALTER TABLE nsync_unwritten DROP COLUMN old_value")
         connection.exec_driver_sql("ALTER TABLE nsync_withheld DROP COLUMN digest")
         connection.exec_driver_sql("DROP TABLE nsync_outdated")
+        connection.exec_driver_sql("DROP TABLE nsync_redacted")
         connection.exec_driver_sql("DROP INDEX nsync_record_newest")
         connection.exec_driver_sql("DROP INDEX nsync_parked_cause")
         for column in ("excerpt", "published_s"):

@@ -5,7 +5,6 @@ It changes only DIDs that an item has written before. Their content, replicas an
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
@@ -13,10 +12,11 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.importing.writer.desired_state import AT, MADE, Values, metadata_values, open_data_values
 from nsync.importing.writer.items import ImportedValues, OpenDataValues
-from nsync.importing.writer.parts import ImportCase, ImportedPart
+from nsync.importing.writer.parts import ImportCase, ImportedPart, remembered
 from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.importing.writer.writing import ImportWriter
 from nsync.records.file_lists import ADDED, INDICES, object_in, objects_in
+from nsync.rucio_access.tables.private_values import parsed_document
 
 OUTDATED = "outdated"
 """The code of the note that a document stays, although the source has taken back a part of it."""
@@ -63,7 +63,8 @@ def _asked(given: ImportedValues, case: ImportCase, written: Values, report: Ite
     if given.opendata is None or fields.OPENDATA not in case.values:  # these come with the first state
         left.update((fields.OPENDATA_META, *_NAMES))
     else:
-        earlier, document = json.loads(written.get(fields.OPENDATA_META, "{}")), given.opendata.document
+        # The part has only a hash of the earlier document, so the row stands for it.
+        earlier, document = parsed_document(case.row.opendata_meta) or {}, given.opendata.document
         if isinstance(document, Mapping) and given.do_files_wait:
             document = (_with_earlier_references if given.keeps_references else _without_new_files)(document, earlier)
         try:
@@ -73,11 +74,21 @@ def _asked(given: ImportedValues, case: ImportCase, written: Values, report: Ite
             if not set(_leaves(earlier)) <= set(_leaves(document)):
                 _, why = refusal.args
                 report.note(OUTDATED, why)
+        if document != given.opendata.document and _would_adopt(asked, case, written):
+            left.add(fields.OPENDATA_META)
         if not given.keeps_references:
             asked |= open_data_values(given.opendata._replace(document=None), report)
     if given.only_removes:
-        asked = {key: value for key, value in asked.items() if written.get(key) == value}
+        asked = {key: value for key, value in asked.items() if written.get(key) == remembered(key, value)}
     return _without(asked, *left), [key for key in written if key in left or key.startswith(AT)]
+
+
+def _would_adopt(asked: Values, case: ImportCase, written: Values) -> bool:
+    """Tells whether the asked document equals one that was edited here. If it owes that to the
+    references of the row, the source has not agreed, and the edit must not become the item's."""
+    key = fields.OPENDATA_META
+    in_row = case.values.get(key)
+    return asked.get(key) == in_row and remembered(key, in_row) != written.get(key)
 
 
 def _without_new_files(document: Mapping[str, Any], earlier: Mapping[str, Any]) -> dict[str, Any]:

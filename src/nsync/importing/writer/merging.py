@@ -10,6 +10,9 @@ ask for now.
 
 So a second import changes nothing, even if two items disagree.
 
+Items remember only hashes of documents and JSON values. So if a row loses such a value, and an item
+outside the batch has asked for another one, the row gets that with the next import of that item.
+
 A value that was set here becomes the item's once its source agrees. A suspension does so only for
 records, which need --republish to lift it: another Rucio would lift it without anybody's word.
 
@@ -22,10 +25,10 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple, Optional
 
-from nsync.core.namespace import fields
+from nsync.core.namespace import blanks, fields
 from nsync.importing.writer.desired_state import KEEP_STATE, MADE, Values
 from nsync.importing.writer.items import DRAFT
-from nsync.importing.writer.parts import ImportedPart
+from nsync.importing.writer.parts import ImportedPart, remembered
 from nsync.importing.writer.rses import RECORDS
 
 
@@ -54,9 +57,9 @@ def merged(
     """
     result = MergedValues({}, {item: {} for item in desired}, [])
     for key in _keys_to_decide(parts, desired):
-        in_row = current.get(key)
+        in_row = remembered(key, current.get(key))
         written = {item: part.values[key] for item, part in parts.items() if key in part.values}
-        asked = {item: values[key] for item, values in desired.items() if key in values}
+        asked = {item: remembered(key, values[key]) for item, values in desired.items() if key in values}
 
         is_recovered = is_sidecar and (key != fields.OPENDATA or in_row in asked.values())
         if in_row is None or in_row in written.values() or is_recovered:  # the importer may change it
@@ -72,13 +75,21 @@ def merged(
             stated = _stated_beside_local_value(in_row, written, asked)
 
         if target != in_row:
-            result.changed[key] = target
+            result.changed[key] = _in_full(key, target, desired)
         for item, value in stated.items():
             result.stated[item][key] = value
         for item, value in asked.items():
             if value != target:
                 result.overruled.append((item, key))
     return result
+
+
+def _in_full(key: str, target: Any, desired: Mapping[int, Values]) -> Any:
+    """Returns the value that a row gets for a remembered one; None if only its hash is known."""
+    if not blanks.is_json(key):
+        return target
+    asked = (values[key] for values in desired.values() if key in values)
+    return next((value for value in asked if remembered(key, value) == target), None)
 
 
 def _keys_to_decide(parts: Mapping[int, ImportedPart], desired: Mapping[int, Values]) -> list[str]:

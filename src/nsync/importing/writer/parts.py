@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from hashlib import sha256
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Optional
@@ -21,7 +22,7 @@ from sqlalchemy import Column, Integer, LargeBinary, String, TextClause, text
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace import codec, fields
+from nsync.core.namespace import blanks, codec, fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
 from nsync.importing.writer.desired_state import AT, MADE, DesiredState, Values
@@ -58,10 +59,18 @@ class ImportedPart(NamedTuple):
 
     source: str
     values: Values
+    """The values as they are `remembered`."""
     is_attached: bool = False
     """Tells whether the import has attached the DID to the item."""
     is_listed: bool = True
     """Tells whether the item still names the DID. If not, something here still needs its rows."""
+
+
+def remembered(key: str, value: Any) -> Any:
+    """Returns what a part stores of a value. Of a document or a JSON value that is its SHA-256,
+    since no redaction reaches a copy (R5.10). Other values, and such hashes, stay as they are."""
+    is_json_text = isinstance(value, str) and blanks.is_json(key)
+    return sha256(value.encode()).digest() if is_json_text else value
 
 
 @dataclass
@@ -191,7 +200,7 @@ class PartStore:
             if part is None:
                 deleted.append((*names_of(did), item))
             else:
-                packed = codec.pack(tuple(part.values.items()))
+                packed = codec.pack([(key, remembered(key, value)) for key, value in part.values.items()])
                 stored.append((*names_of(did), item, part.is_listed, part.is_attached, now, packed))
         self._execute_on(stored, _PUT, _CHANGED.columns.keys())
         self._execute_on(deleted, _DELETE, ["scope", "name", "item"])

@@ -23,7 +23,7 @@ from nsync.core.namespace.fields import CONTAINER, FILE, OPENDATA, OPENDATA_META
 from nsync.core.namespace.keys import Did
 from nsync.importing.writer.desired_state import AT, Values
 from nsync.importing.writer.items import ImportedDid
-from nsync.importing.writer.parts import AT_ROW, DIDS_MAX, ImportCase, PartStore
+from nsync.importing.writer.parts import AT_ROW, DIDS_MAX, ImportCase, PartStore, remembered
 from nsync.importing.writer.reports import ItemReport
 from nsync.records.doubts import File, Kind, Lifetime, Publication, causes, doubt_about, doubts
 from nsync.records.true_names import TrueNames
@@ -166,7 +166,7 @@ def _review(item: ImportedDid, report: ItemReport, own: ImportCase, is_in_public
         return None
     stored: Mapping[str, Any] = document_of(own.row) if own.row else {}
     written = own.parts[report.id].values if report.id in own.parts else {}
-    is_edited = bool(stored) and own.values.get(OPENDATA_META) != written.get(OPENDATA_META)
+    is_edited = bool(stored) and remembered(OPENDATA_META, own.values.get(OPENDATA_META)) != written.get(OPENDATA_META)
     document = stored if is_edited else item.opendata and item.opendata.document  # a curator's document stays
     published = document if PUBLIC in (state, asked) else None
     return _Review(item, report, own.row, is_correction, published, TrueNames(document), TrueNames(stored))

@@ -40,6 +40,7 @@ from nsync.rucio_bridge.drain.redacted_values import RedactedValues
 from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids
 from nsync.rucio_bridge.waiting import parked, waiting_states
 from nsync.store import schema, withheld
+from nsync.store.redaction.stated_values import StatedValues
 from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_in
 from nsync.store.withheld import NO_FIELD, Withheld
@@ -200,14 +201,16 @@ class StatementMaker:
 
     def _is_document_of_others(self, did: Did, public: str, shown_document: str) -> bool:
         """Tells whether the row's document differs from the shown one only in private keys, and
-        these are not the home's own, which a grantee's edit has only repeated."""
+        these are not the home's own, which a grantee's edit has only repeated. If that is
+        unknown, the shown document stays."""
         if not metadata.agree(fields.OPENDATA_META, public, self.tx.private.public_document(shown_document)):
             return False
         private = self.tx.private_in(did.scope).in_document(shown_document)
         if not private:
             return True
-        own = [pair for name in self._own_names for pair in changed_fields.stated_private_keys(self.tx, did, by=name)]
-        return not any(pair in own for pair in private.items())
+        stated = StatedValues(self.catalogue, Attribute(did, fields.OPENDATA_META))
+        slots = (slot for key in private for slot in stated.statements_of(shown_document, key).certain)
+        return not any(self.tx.charter.name_of(slot.dot.author) in self._own_names for slot in slots)
 
     @cached_property
     def _own_names(self) -> set[str]:

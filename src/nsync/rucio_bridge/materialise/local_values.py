@@ -2,7 +2,7 @@
 
 Both are one file, but no other place has these values. So no changeset replaces or deletes them.
 A value that any log has ever stated for its field is not among them, so that its home can correct
-it.
+it. A redacted value that this member never saw cannot have come into its rows from a log.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Fact, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import was_stated
-from nsync.rucio_bridge import cited_values, twins
+from nsync.rucio_bridge import twins
 from nsync.rucio_bridge.changed_fields import RowTargets
+from nsync.store.redaction.stated_values import StatedValues
 
 LocalValues = dict[Did, dict[str, Any]]
 """Files, each with its local columns and JSON keys."""
@@ -62,4 +63,4 @@ def _is_from_a_log(tx: RucioTransaction, about: DidStatements, did: Did, field: 
         return False
     if any(slot.value == value for slot in about.slots.get(key, ())):
         return True
-    return any(slot.value == value for slot in cited_values.all_statements(tx, key))
+    return bool(StatedValues(tx.catalogue, key).statements_of(value).certain)

@@ -13,9 +13,8 @@ from nsync.core.namespace.keys import Attribute, Did, Fact, did_of
 from nsync.core.namespace.ops import Assert
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.doubtful_values import Doubt, with_values_of
-from nsync.rucio_bridge import cited_values
 from nsync.store import withheld
-from nsync.store.redaction import fingerprints
+from nsync.store.redaction.stated_values import StatedValues
 from nsync.store.withheld import DOUBTFUL, Withheld
 
 
@@ -80,11 +79,12 @@ def only_here(
     entries from which the rows were last written, as far as these are known.
 
     A suspect value that has come from a log is not among them, so that its home can correct it.
+    One of which that is unknown stays withheld.
     """
     at_stake = new_in(tx, rows, targets)
     if not at_stake:
         return {}
-    known, redacted = listed(tx, at_stake), fingerprints.stored(tx.connection)
+    known = listed(tx, at_stake)
 
     def is_from_a_log(did: Did, doubt: Doubt) -> bool:
         row, was = rows[did], before.get(did)
@@ -92,11 +92,9 @@ def only_here(
             return False  # users have set it, even if it was published in the past
         if isinstance(was, DidEntry) and doubt.is_same_in(row, was):
             return True
-        if doubt.field in map(tx.fingerprints_in(did, row).get, redacted.get(did, ())):
-            return True
-        history = cited_values.all_statements(tx, Attribute(did, doubt.field))
-        stated = (slot.value for slot in history if not slot.retract)
-        return any(doubt.is_same_in(row, row.with_values({doubt.field: value})) for value in stated)
+        stated = StatedValues(tx.catalogue, Attribute(did, doubt.field))
+        document_key = doubt.key if doubt.is_of_document else None
+        return bool(stated.statements_of(row.stated().get(doubt.field), document_key).certain)
 
     local = {did: [doubt for doubt in doubts if not is_from_a_log(did, doubt)] for did, doubts in at_stake.items()}
     return {did: doubts for did, doubts in local.items() if doubts}

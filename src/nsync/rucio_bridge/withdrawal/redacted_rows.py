@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from hashlib import sha256
+from typing import Any
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter import open_orders
-from nsync.core.namespace import codec
+from nsync.core.namespace import blanks, codec
 from nsync.core.namespace.keys import Attribute, Did, did_of
 from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.database import RucioTransaction
@@ -28,11 +30,17 @@ def with_values(tx: RucioTransaction, dids: Collection[Did], values: set[bytes])
 
 def imported(tx: RucioTransaction, dids: Collection[Did], values: set[bytes]) -> Iterator[Attribute]:
     """Yields the fields to which the source of an import has last given such a value. The import
-    keeps a copy of it."""
+    would write it again into a row that lacks the field."""
     names = list(map(names_of, dids))
     for part in look_up(tx.session, "scope, name, stated", schema.imported_part.name, ("scope", "name"), names, True):
         did = Did(external(part.scope), part.name)
-        yield from _among(did, fingerprints.of_fields(did, dict(codec.load(part.stated))), values)
+        for field, value in codec.load(part.stated):
+            if blanks.is_json(field) and fingerprints.of_digest(did, field, _digest(value)) in values:
+                yield Attribute(did, field)
+
+
+def _digest(value: Any) -> Any:
+    return sha256(value.encode()).digest() if isinstance(value, str) else value
 
 
 def _rows(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[tuple[Did, DidEntry]]:

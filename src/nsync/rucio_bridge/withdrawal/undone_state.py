@@ -21,9 +21,9 @@ from nsync.errors import ConfigError, some_of
 from nsync.records.description import tombstone_reason
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
-from nsync.rucio_bridge import cited_values
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
+from nsync.store.redaction.stated_values import StatedValues
 from nsync.store.sql.queries import chunks
 
 
@@ -60,7 +60,7 @@ def _was_public(tx: RucioTransaction, did: Did) -> bool:
         return False
     since_ms = withdrawn.since_ms(tx.connection, did)
     last_of_author = {}
-    for slot in sorted(cited_values.all_statements(tx, open_data_key(did)), key=lambda slot: slot.order):
+    for slot in StatedValues(tx.catalogue, open_data_key(did)).slots:
         is_own = tx.charter.name_of(slot.dot.author) == tx.me.name
         is_of_withdrawal = is_own and slot.value == fields.SUSPENDED and slot.stamp.ms >= since_ms
         if not slot.retract and not is_of_withdrawal:

@@ -3,6 +3,7 @@
 old_values     which values may go
 orders         makes an order, and checks it before a vote
 blanking       carries the orders out
-fingerprints   lets a member recognise a removed value in its own rows
+fingerprints   lets a member recognise a removed value
+stated_values  whether a value was stated, and by whom, also after its redaction
 peers          who has carried them out, and whom an order would stall
 """

@@ -13,9 +13,10 @@ from sqlalchemy import Connection, bindparam, update
 
 from nsync.core.charter.charter import Charter, redactions_in
 from nsync.core.charter.redactions import Redaction
+from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import Segment, body_hash, decode_header, header_hash
-from nsync.core.namespace import blanks, codec
-from nsync.core.namespace.keys import key_of
+from nsync.core.namespace import blanks, codec, fields, large_values
+from nsync.core.namespace.keys import Attribute, Did, key_of
 from nsync.errors import DamagedSegment
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
@@ -23,8 +24,8 @@ from nsync.store.logs import damage, read
 from nsync.store.logs.append import SEGMENT_COLUMNS, rows_of
 from nsync.store.logs.branches import Branches
 from nsync.store.records import index as record_index
-from nsync.store.redaction import fingerprints, orders
-from nsync.store.redaction.fingerprints import ByDid
+from nsync.store.redaction import fingerprints, orders, stated_values
+from nsync.store.redaction.fingerprints import ByDid, Fingerprints
 from nsync.store.redaction.old_values import StatementAt
 from nsync.store.sql import named_values
 from nsync.store.update.deriver import Deriver
@@ -77,6 +78,7 @@ def carry_out(catalogue: Catalogue, staying_in_rows: Callable[[ByDid], ByDid]) -
     if not redactions and not any(before):
         return
     failed, in_rows = set(), fingerprints.stored(connection)
+    removed_values = _RemovedValues(catalogue)
     for redaction, row in orders.stored(catalogue, [one for one in redactions if one.id not in before.done]):
         try:
             segment = _blanked(catalogue, redaction, row)
@@ -91,6 +93,7 @@ def carry_out(catalogue: Catalogue, staying_in_rows: Callable[[ByDid], ByDid]) -
         if values := _values_in(catalogue, redaction, row):
             for did, staying in staying_in_rows(_fingerprints_of(values)).items():
                 in_rows.setdefault(did, set()).update(staying)
+            removed_values.add(values)
             _replace(catalogue, row.branch, segment, values)
     fingerprints.store(connection, in_rows)
     done = {redaction.id for redaction in redactions} - failed
@@ -121,6 +124,41 @@ def _fingerprints_of(values: Mapping[StatementAt, Any]) -> ByDid:
     for at, value in values.items():
         by_did.setdefault(at.did, set()).add(fingerprints.of(at.key, value))
     return by_did
+
+
+class _RemovedValues:
+    """Stores the fingerprints of values before they are blanked."""
+
+    def __init__(self, catalogue: Catalogue) -> None:
+        self._catalogue = catalogue
+        self._large_documents: dict[Did, dict[LogPosition, Optional[Collection[bytes]]]] = {}
+        """The fingerprints of their keys. The parts of one document can lie in several segments, so
+        all documents of a DID are read before the first part goes."""
+
+    def add(self, values: Mapping[StatementAt, Any]) -> None:
+        by_statement = {}
+        for at, value in values.items():
+            if at.key[1].startswith(large_values.DOCUMENT_FIELD) and at.did not in self._large_documents:
+                self._large_documents[at.did] = self._keys_of_documents(at.did)
+            if field := fingerprints.field_of(at.key, value):
+                author = self._catalogue.branches.by_id[at.position.branch].author
+                statement = fingerprints.statement_id(field, author, at.position.seq)
+                by_statement[at.did, statement] = self._fingerprints(at, field, value)
+        fingerprints.add_removed(self._catalogue.connection, by_statement)
+
+    def _fingerprints(self, at: StatementAt, field: str, value: Any) -> Fingerprints:
+        if isinstance(value, str):
+            return Fingerprints.of_text(Attribute(at.did, field), value)
+        of_keys = self._large_documents[at.did].get(at.position) if field == fields.OPENDATA_META else ()
+        return Fingerprints(fingerprints.of(at.key, value), of_keys)
+
+    def _keys_of_documents(self, did: Did) -> dict[LogPosition, Optional[Collection[bytes]]]:
+        key = Attribute(did, fields.OPENDATA_META)
+        return {
+            LogPosition(slot.dot.branch, slot.dot.seq): Fingerprints.of_text(key, slot.value).of_keys
+            for slot in stated_values.with_large_values(self._catalogue, key)
+            if not slot.retract
+        }
 
 
 def _replace(catalogue: Catalogue, branch: int, segment: Segment, removed: Collection[StatementAt]) -> None:

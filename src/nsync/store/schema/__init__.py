@@ -33,7 +33,7 @@ from nsync.store.schema.bridge import (
 from nsync.store.schema.catalogue import conflict, did, entry, feed, shared
 from nsync.store.schema.columns import metadata
 from nsync.store.schema.imports import imported, imported_part, source, source_did
-from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, revocation, segment, step
+from nsync.store.schema.logs import about, branch, damaged, decider, grant, op, redacted, revocation, segment, step
 from nsync.store.schema.nodes import named_value, node, peer
 from nsync.store.schema.preservation import bad_copy, dataset, dataset_in, mirror, mirrored, verification, verified
 from nsync.store.schema.records import record
@@ -73,6 +73,7 @@ __all__ = [
     "parked",
     "peer",
     "record",
+    "redacted",
     "replica_mark",
     "returned",
     "revocation",

@@ -32,7 +32,8 @@ imported_part = Table(
     Column("stated", LargeBinary, nullable=False),
     Index("nsync_imported_part_item", "item"),
 )
-"""What an item has written of itself, and of each DID in it (importing.writer.parts)."""
+"""What an item has written of itself, and of each DID in it (importing.writer.parts). Of
+documents and JSON values it has only hashes."""
 
 
 # ---- Defines the tables of the other Rucios that this instance imports (importing.remote).

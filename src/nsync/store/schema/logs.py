@@ -14,7 +14,7 @@ from sqlalchemy import (
     Text,
 )
 
-from nsync.store.schema.columns import ID, SERIAL, metadata, position_columns
+from nsync.store.schema.columns import ID, SERIAL, by_bytes, metadata, position_columns
 
 branch = Table(
     "nsync_branch",
@@ -124,3 +124,15 @@ revocation = Table(
     sqlite_with_rowid=False,
 )
 """The applied ops that are revocations, each with the segment and the number of its grant."""
+
+redacted = Table(
+    "nsync_redacted",
+    metadata,
+    Column("scope", by_bytes(255), primary_key=True),
+    Column("name", by_bytes(1024), primary_key=True),
+    Column("statement", LargeBinary, primary_key=True),
+    Column("fingerprint", LargeBinary, nullable=False),
+    Column("of_keys", LargeBinary),
+)
+"""The hashes of the values that redactions have removed from the logs here, by the DID and the
+statement (store.redaction.fingerprints). They are never sent."""
