@@ -9,7 +9,7 @@ import unicodedata
 
 from nsync.records import doi, formulas
 from nsync.records.authors import Creator
-from nsync.records.citation import SUSPENDED, Citation
+from nsync.records.citation import Citation, suspension_remark
 
 BIBTEX_AUTHORS_MAX = 100
 """Limits the authors before "and others". Some styles print them all."""
@@ -34,8 +34,13 @@ _SYMBOL_NAMES = {char: name for name, char in formulas.SYMBOLS.items()}
 _SYMBOL_ACCENTS = {"\u0303": "tilde", "\u0304": "bar", "\u0305": "bar"}
 """The accents of superpartners and antiparticles, for letters that LaTeX has only in formulas."""
 _SCRIPTS = {"^": "⁰¹²³⁴⁵⁶⁷⁸⁹⁺⁻", "_": "₀₁₂₃₄₅₆₇₈₉₊₋"}
-_PIECE = re.compile("".join(f"[{chars}]+|" for chars in _SCRIPTS.values()) + ".[\u0300-\u036f]*", re.DOTALL)
-"""Matches a superscript, a subscript, or a character with its accents."""
+_GREEK_WORD = re.compile(f"(?<![Ά-ώ])[Ά-ώ]*(?![{''.join(_SYMBOL_NAMES)}])[Ά-ώ][Ά-ώ]*")
+"""Matches Greek letters of which one is no symbol, such as a vowel with an accent. They are a name,
+while μμ is physics."""
+_PIECE = re.compile(
+    "|".join([_GREEK_WORD.pattern, *(f"[{chars}]+" for chars in _SCRIPTS.values()), ".[\u0300-\u036f]*"]), re.DOTALL
+)
+"""Matches a Greek word, a superscript, a subscript, or a character with its accents."""
 _LIGATURE = re.compile(r"([-',])(?=\1)")
 """Matches the first of two signs that TeX would join to another one."""
 _PLAIN = re.compile(r"[A-Za-z0-9._:/-]+")
@@ -47,6 +52,8 @@ def as_bibtex(citation: Citation) -> str:
     if len(citation.creators) > len(names):
         names.append("others")
     notes = [citation.version and f"Version {citation.version}", f"Rucio DID {citation.did}"]
+    if citation.is_suspended:
+        notes.append(suspension_remark(citation))
     fields = {
         "author": " and ".join(names),
         "title": f"{{{_with_formulas(citation.title) or _escaped(citation.did)}}}",  # the braces keep the letter case
@@ -55,7 +62,7 @@ def as_bibtex(citation: Citation) -> str:
         # Styles read these two unescaped. The link can carry any DOI, percent-encoded.
         "doi": citation.doi if re.fullmatch(r"[A-Za-z0-9._:/;()+-]+", citation.doi) else "",
         "url": citation.doi and doi.url(citation.doi),
-        "note": _escaped(". ".join(filter(None, [*notes, SUSPENDED] if citation.is_suspended else notes))),
+        "note": _escaped(". ".join(filter(None, notes))),
     }
     lines = "".join(f"  {name} = {{{value}}},\n" for name, value in fields.items() if value)
     return f"@misc{{{_key(citation)},\n{lines}}}"
@@ -89,6 +96,8 @@ def _escaped(text: str) -> str:
 
 def _piece(piece: str) -> str:
     """Returns a match of _PIECE in LaTeX. What LaTeX has no command for stays in UTF-8."""
+    if _GREEK_WORD.fullmatch(piece):
+        return piece
     for sign, chars in _SCRIPTS.items():
         if piece[0] in chars:
             plain = piece.translate(str.maketrans(chars, "0123456789+-"))

@@ -14,7 +14,7 @@ from nsync.records import doi, forms, markup
 from nsync.records.authors import Creator, creators_of
 from nsync.records.description import RecordKeys, describe, tombstone_reason
 from nsync.records.funding import Funder, funders_of
-from nsync.records.relations import related_identifiers
+from nsync.records.relations import leading_on, related_identifiers, successors_in
 
 TEXT_AUTHORS_MAX = 10
 """Limits the authors in a line of text. A longer list becomes its first author and "et al."."""
@@ -150,8 +150,13 @@ def as_text(citation: Citation) -> str:
     elif citation.title:  # otherwise the DID is the title already
         sentences.append(f"Rucio DID {citation.did}")
     if citation.is_suspended:
-        sentences.append(f"[{SUSPENDED}]")
+        sentences.append(f"[{suspension_remark(citation)}]")
     return " ".join(sentences)
+
+
+def suspension_remark(citation: Citation) -> str:
+    """Returns what each form of a citation says of a SUSPENDED record."""
+    return leading_on(SUSPENDED, successors_in(citation.related))
 
 
 def _licence(keys: RecordKeys) -> tuple[str, str]:

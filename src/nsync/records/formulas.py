@@ -21,11 +21,16 @@ SYMBOLS = {
 }
 """Maps the commands of LaTeX that stand for one character to this character."""
 
-_COMMANDS = {r"\bar": "bar", r"\overline": "bar", r"\sqrt": "root", r"\mathrm": "group"}
+_COMMANDS = {
+    **{r"\bar": "bar", r"\overline": "bar", r"\sqrt": "root"},
+    **dict.fromkeys((r"\mathrm", r"\mathit", r"\mathcal"), "group"),
+}
+_OTHER_SIGNS = {"'": "′", **dict.fromkeys((r"\,", r"\;", "\\ ", "~"), "\u202f")}
 _SCRIPTS = {"^": "above", "_": "below"}
 _FORMULA = re.compile(r"\$([^$]{1,200})\$")
 """Matches what may be a formula. Its length limits how deep its braces are."""
-_SIGN = re.compile(r"\\[A-Za-z]+|[^ ]")
+_WORDS = re.compile(r"\\text(?:rm)?\{([A-Za-z0-9 .,+/()-]*)\}")
+_SIGN = re.compile(r"\\text(?:rm)?\{[^{}]*\}|\\[A-Za-z]+|\\[,; ]|[^ ]")
 _PLAIN = re.compile(r"[A-Za-z0-9()\[\]+*/=<>|.,:-]")
 
 
@@ -55,7 +60,7 @@ def split(text: str) -> Iterator[tuple[str, Optional[Term]]]:
 def _formula(text: str) -> Term:
     """Parses the text between two dollar signs. Raises ValueError or IndexError if it is no
     formula."""
-    if not re.search(r"[\\^_]|\A[A-Za-z]\Z", text):
+    if not re.search(r"[\\^_]|\A(?:[A-Za-z]'*){1,3}\Z", text):
         raise ValueError("it can be the text between two prices")
     # A stack with the next sign on top. The added brace ends the whole formula.
     signs = ["}", *reversed(_SIGN.findall(text))]
@@ -76,10 +81,20 @@ def _until_brace(signs: list[str]) -> tuple[Union[str, Term], ...]:
         elif sign in _COMMANDS and signs[-1] != "[":  # \sqrt[ takes one more argument
             scripts = ""
             parts.append(Term(_COMMANDS[sign], (_atom(signs.pop(), signs),)))
+        elif sign == "'" and "^" in scripts:
+            raise ValueError("TeX takes a prime for a second superscript")
+        elif sign == r"\frac":
+            scripts = ""
+            parts += [_bracketed(_atom(signs.pop(), signs)), "/", _bracketed(_atom(signs.pop(), signs))]
         else:
             scripts = ""
-            parts.append(_atom(sign, signs))
+            parts.append(_OTHER_SIGNS.get(sign) or _atom(sign, signs))
     return tuple(parts)
+
+
+def _bracketed(part: Union[str, Term]) -> Union[str, Term]:
+    """Returns one side of a fraction as it is written in a line."""
+    return Term("group", ("(", part, ")")) if isinstance(part, Term) and len(part.parts) > 1 else part
 
 
 def _atom(sign: str, signs: list[str]) -> Union[str, Term]:
@@ -87,6 +102,8 @@ def _atom(sign: str, signs: list[str]) -> Union[str, Term]:
         return Term("group", _until_brace(signs))
     if _PLAIN.fullmatch(sign):
         return sign
+    if words := _WORDS.fullmatch(sign):
+        return Term("group", tuple(words[1]))
     if sign[1:] in SYMBOLS:
         return SYMBOLS[sign[1:]]
     raise ValueError(f"{sign} is not known")

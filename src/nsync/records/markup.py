@@ -2,7 +2,7 @@
 
 Of HTML only paragraphs, list items, code and links remain, as values. So no markup of a
 curator reaches a page. Physicists also write "pT < 20 GeV" and "<pT>", so only a whole tag with a
-name that HTML knows is markup.
+name that HTML knows is markup, and not even each of those: "<p> = 0.7 GeV" is a mean momentum.
 """
 
 from __future__ import annotations
@@ -35,9 +35,15 @@ _SIGNS = {"sub": "_", "sup": "^"}
 
 _NAMES = "|".join(sorted(_BLOCKS | _CELLS | _UNSEEN | _OTHERS))
 _ATTRIBUTE = r"""\s+[a-z][a-z0-9:-]*\s*=\s*(?:"[^"<]*"|'[^'<]*'|[^\s"'<>]+)"""
+_NO_TAGS = (
+    r"<(?P<unclosed>[abiu]|script|style)>(?!(?:(?!<(?P=unclosed)[\s>]).)*</(?P=unclosed)>)",
+    r"<p>(?=\s*[=≈≃])",  # its end tag may be left out, so its place must tell
+    r"(?-i:(?<=[a-z,] )<p>(?= [a-z(~≤≥]|[,.;)]))",
+)
+"""Matches what has the form of a tag, but is a mean value or a word."""
 _MARKUP = re.compile(
-    rf"(?P<markup></?(?:{_NAMES})(?:{_ATTRIBUTE})*\s*/?>|&#?\w{{1,32}};)|<!--[^<]*?-->|(?P<sign>[<&])",
-    re.IGNORECASE | re.ASCII,
+    rf"(?!{'|'.join(_NO_TAGS)})(?P<markup></?(?:{_NAMES})(?:{_ATTRIBUTE})*\s*/?>|&#?\w{{1,32}};)|<!--[^<]*?-->|(?P<sign>[<&])",
+    re.IGNORECASE | re.ASCII | re.DOTALL,
 )
 _UNPRINTABLE = re.compile("[\0-\x08\x0e-\x1b\x7f-\x84\x86-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff\ufffe\uffff]")
 """Matches what controls a terminal, turns the direction of writing, or is no UTF-8."""
@@ -97,6 +103,12 @@ def paragraphs(text: str, read_link: LinkReader = link) -> tuple[Paragraph, ...]
     parser.close()
     parser.end_paragraph()
     return tuple(parser.paragraphs)
+
+
+def code(value: Any) -> tuple[Paragraph, ...]:
+    """Returns a script as one paragraph, in which nothing is markup. Any other value gives none."""
+    text = _printable(value, TEXT_CHARS_MAX).strip() if isinstance(value, str) else ""
+    return (Paragraph("code", (Phrase(text),)),) if text else ()
 
 
 def plain(parsed: tuple[Paragraph, ...]) -> str:

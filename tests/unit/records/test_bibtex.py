@@ -91,3 +91,9 @@ def test_an_odd_doi_is_only_in_the_link() -> None:
 def test_similar_names_get_different_keys() -> None:
     names = ["a-b", "a b", "a,b", "A-b", "a-b" + "c" * 200, "a-b" + "c" * 201]
     assert len({entry({}, doi=None, name=name).key.lower() for name in names}) == len(names)
+
+
+def test_a_greek_name_stays_whole_beside_symbols():
+    found = entry({"title": "$Z'$ → μμ", "authors": ["Παπαδόπουλος, Γιώργος"]})
+    assert str(found.persons["author"][0]) == "Παπαδόπουλος, Γιώργος"
+    assert found.fields["title"] == r"{$Z'$ {\ensuremath{\rightarrow}} {\ensuremath{\mu}}{\ensuremath{\mu}}}"

@@ -7,7 +7,13 @@ import pytest
 from nsync.records import formulas
 
 
-@pytest.mark.parametrize("formula", [r"$B^{\pm} \to J/\psi$", r"$\sqrt{s_{\mathrm{NN}}}$", r"$\bar t_1^2$", "$Z$"])
+@pytest.mark.parametrize(
+    "formula",
+    [
+        *(r"$B^{\pm} \to J/\psi$", r"$\sqrt{s_{\mathrm{NN}}}$", r"$\bar t_1^2$", "$Z$", "$Z'$", "$pp$"),
+        *(r"$13\,\text{TeV}$", r"$p_\text{T}$", r"$\frac{a+b}{2}$"),
+    ],
+)
 def test_a_formula_of_physics_is_found_among_prices(formula: str) -> None:
     pieces = list(formulas.split(f"$5 {formula} $6"))
     assert [(text, term is not None) for text, term in pieces] == [("$5 ", False), (formula, True), (" $6", False)]
@@ -20,6 +26,9 @@ def test_a_formula_of_physics_is_found_among_prices(formula: str) -> None:
         r"$\input{x}$",
         "$a^b^c$",
         "$a^$",
+        "$a^b'$",
+        r"$\text{a_b}$",
+        r"$\frac{a}$",
         r"$\sqrt[$",
         "$a_{b$",
         "$a_b}{$",

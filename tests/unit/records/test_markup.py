@@ -44,3 +44,17 @@ def test_a_long_text_is_cut_visibly() -> None:
     (found,) = markup.paragraphs("&#" + "9" * 10 * markup.TEXT_CHARS_MAX + ";")
     assert len(found.text) == markup.TEXT_CHARS_MAX + 1
     assert found.text.endswith(markup.CUT)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Mean <b> = 3.5 fm, <p> = 0.7 GeV, <u> = 0.6c.",
+        "<p> = 0.7 GeV",
+        "The mean <p> rises with <b>, and so does <p>.",
+        "Call <script> with a file, and wait",
+    ],
+)
+@pytest.mark.parametrize("around", ["{}", "<p>{}</p>", "<P>{} <b></b><script></script><p>"])
+def test_a_mean_value_is_no_tag(text, around):
+    assert markup.plain(markup.paragraphs(around.format(text))) == text
