@@ -292,8 +292,11 @@ paths:
         - {name: name, in: query, schema: {type: string}}
         - {name: doi, in: query, schema: {type: string}}
         - {name: cite, in: query, schema: {type: string, enum: [bibtex, datacite]}, description: Gives only the citation.}
-        - {name: list, in: query, schema: {type: string, enum: [wget, xrdcp]}, description: 'Gives only the list of the files, with the addresses for this program.'}
+        - {name: list, in: query, schema: {type: string, enum: [curl, wget, xrdcp]}, description: 'Gives only the list of the files, with the addresses for this program.'}
         - {name: after_dataset, in: query, schema: {type: string}, description: The cursor for the next page of a container's datasets.}
+        - {name: file, in: query, schema: {type: string}, description: Shows only the files whose true names contain this text.}
+        - {name: before, in: query, schema: {type: string}, description: 'In place of `after`, the DID before which the files end.'}
+        - {name: at, in: query, schema: {type: string}, description: 'The position of the DID in `after` or `before`, from which the files are numbered.'}
         - *after
       responses:
         '200':
@@ -503,6 +506,16 @@ components:
         name: {type: string}
         doi: {type: string, nullable: true}
         reason: {type: string, description: Plain text.}
+        newer:
+          type: array
+          description: The newer versions that its document names. Only one that is public here has a scope and a name.
+          items:
+            type: object
+            required: [scope, name, doi]
+            properties:
+              scope: {type: string, nullable: true}
+              name: {type: string, nullable: true}
+              doi: {type: string, nullable: true}
         citation: {type: string}
         datacite: {type: object, description: The same citation in DataCite's JSON.}
     record:

@@ -51,7 +51,7 @@ def cite(wanted: tuple[str, ...], form: str, url: Optional[str], json_: bool) ->
         citations = {citation.did: citation for what in wanted for citation in client.cite(what, reader)}.values()
     for citation in citations:
         if citation.is_suspended:
-            warn(suspended_sentence(citation.did, citation.tombstone))
+            warn(suspended_sentence(citation.did, citation.tombstone, citation.related))
         if citation.missing:
             warn(f"{citation.did} has no {', '.join(citation.missing)}; only its curator can add that")
     if json_:

@@ -48,6 +48,10 @@ class RecordKeys:
         """Yields the values of these keys, the one that wins first."""
         return (source[key] for source in self._sources for key in keys if key in source)
 
+    def inner(self, key: str) -> RecordKeys:
+        """Returns the keys of the object that wins."""
+        return RecordKeys(next(self.values(key), None), None)
+
     def lines(self, *keys: str) -> tuple[str, ...]:
         """Returns the different texts in the value that wins."""
         for value in self.values(*keys):

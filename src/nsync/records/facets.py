@@ -21,14 +21,14 @@ _INSIGNIFICANT = re.compile(r"(?<=\S)\s+physics\s*$|(?<=[a-z])-(?=[a-z]{2})|\s")
 def facets_of(keys: RecordKeys) -> dict[str, list[str]]:
     """Returns the values of each facet. The year is that in which the data were taken or made, if
     the record says it, and else that of its publication."""
-    energies = _inner(keys, "collision_information", "energy") or keys.lines("energy")
+    energies = keys.inner("collision_information").lines("energy") or keys.lines("energy")
     stated = {
         "experiment": experiments_of(keys),
         "type": keys.lines("type", "datatype"),
         "year": _YEAR.findall(" ".join(keys.lines("date_created", "year"))),
         "energy": [_UNIT.sub(" ", energy) for energy in energies],
         "format": [name.lower() for name in formats_of(keys)],
-        "collision": _inner(keys, "collision_information", "type") or keys.lines("collision"),
+        "collision": keys.inner("collision_information").lines("type") or keys.lines("collision"),
         "category": keys.lines("categories", "category"),
     }
     facets = {}
@@ -56,22 +56,18 @@ def experiments_of(keys: RecordKeys) -> tuple[str, ...]:
 
 def formats_of(keys: RecordKeys) -> tuple[str, ...]:
     """Returns the formats of the files."""
-    return _inner(keys, "distribution", "formats") or keys.lines("formats", "format")
+    return keys.inner("distribution").lines("formats") or keys.lines("formats", "format")
 
 
 def events_of(keys: RecordKeys) -> tuple[str, ...]:
     """Returns the number of events, as it is written."""
-    return _inner(keys, "distribution", "number_events") or keys.lines("number_events", "events")
+    return keys.inner("distribution").lines("number_events") or keys.lines("number_events", "events")
 
 
 def software_of(keys: RecordKeys) -> dict[str, tuple[str, ...]]:
     """Returns what is needed to read the data, by its label."""
     return {
-        "Software": _inner(keys, "system_details", "release") or keys.lines("software"),
-        "Global tag": _inner(keys, "system_details", "global_tag"),
-        "Container images": _inner(keys, "system_details", "container_images"),
+        "Software": keys.inner("system_details").lines("release") or keys.lines("software"),
+        "Global tag": keys.inner("system_details").lines("global_tag"),
+        "Container images": keys.inner("system_details").lines("container_images"),
     }
-
-
-def _inner(keys: RecordKeys, outer: str, inner: str) -> tuple[str, ...]:
-    return RecordKeys(next(keys.values(outer), None), None).lines(inner)

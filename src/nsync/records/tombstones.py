@@ -1,16 +1,20 @@
-"""Writes and reads the tombstone of a retracted record: its citation and the reason (ADR 46)."""
+"""Writes and reads the tombstone of a retracted record: its citation, the reason, and its newer
+versions (ADR 46)."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Optional
 
 from nsync.records.citation import Citation, as_text
 from nsync.records.datacite import as_datacite
+from nsync.records.relations import NEWER, RUCIO_DID
 
 
-def tombstone_of(record: Mapping[str, Any]) -> Optional[dict[str, Any]]:
-    """Returns all that readers may know of a SUSPENDED record; None if it stays hidden."""
+def tombstone_of(record: Mapping[str, Any], newer: Sequence[Mapping[str, Any]] = ()) -> Optional[dict[str, Any]]:
+    """Returns all that readers may know of a SUSPENDED record; None if it stays hidden. Each of its
+    `newer` versions has a `doi`, or a `scope` and a `name`, or all three."""
     whole = Citation.of(record)
     if not whole.tombstone:
         return None
@@ -31,12 +35,14 @@ def tombstone_of(record: Mapping[str, Any]) -> Optional[dict[str, Any]]:
         keywords=(),
         abstract="",
         size=None,
+        related=_related(newer),
     )
     return {
         "scope": record["scope"],
         "name": record["name"],
         "doi": shown.doi or None,
         "reason": whole.tombstone,
+        "newer": list(newer),
         "citation": as_text(shown),
         "datacite": as_datacite(shown),
     }
@@ -46,4 +52,14 @@ def citation_in(tombstone: Mapping[str, Any]) -> Citation:
     """Returns the citation in a tombstone."""
     document = {**tombstone["datacite"], "tombstone": tombstone["reason"]}
     named = {key: tombstone[key] for key in ("scope", "name", "doi")}
-    return Citation.of({**named, "state": "SUSPENDED", "document": document})
+    citation = Citation.of({**named, "state": "SUSPENDED", "document": document})
+    return replace(citation, related=_related(tombstone.get("newer", ())), related_details=())
+
+
+def _related(newer: Sequence[Mapping[str, Any]]) -> tuple[tuple[str, str, str], ...]:
+    """Names each version by its DOI, or else by its DID."""
+    related = []
+    for version in newer:
+        did = f"{version['scope']}:{version['name']}"
+        related.append((NEWER, "DOI", version["doi"]) if version["doi"] else (NEWER, RUCIO_DID, did))
+    return tuple(related)

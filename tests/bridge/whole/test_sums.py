@@ -171,12 +171,12 @@ def plain_inventory(at):
     return total.inventory()
 
 
-def listed(at, holders, limit):
+def listed(at, holders, limit, cursor):
     with at.bridge.database.reading() as tx:
-        view, found, following = PublicView(tx.session, Audience.OWN_USER, tx.charter, at.name), [], ""
-        while following is not None:
-            rows, following = file_pages._children(view, holders, file_pages._cursor_in(following), limit)
-            found += [Did(row.scope, row.name) for row in rows]
+        view, found = PublicView(tx.session, Audience.OWN_USER, tx.charter, at.name), []
+        while page := list(file_pages._children(view, holders, cursor, limit))[:limit]:
+            found += page
+            cursor = cursor._replace(did=page[-1])
     return found
 
 
@@ -191,7 +191,8 @@ def check(at):
         assert len(sizes) <= 2 * sum(sizes) // summing.LINKS_MAX + 2 + summing.LINKS_MAX // summing.PIECE_LINKS_MAX
     everything = sorted({file for files in content.values() for file in files})
     assert summed_count(distinct_files(stored)) == plain_count(at, everything)
-    assert listed(at, list(content), 3) == everything
+    assert listed(at, list(content), 3, file_pages.Cursor.read("")) == everything
+    assert listed(at, list(content), 5, file_pages.Cursor.read("z:", is_backward=True)) == everything[::-1]
     assert at.catalogue()[ALL].inventory == plain_inventory(at)
     assert verdict(at, ALL).cause in ("", "unreadable")
 

@@ -1,4 +1,4 @@
-"""Tests the `wget` line of a record's page in a real shell, against a web server on loopback."""
+"""Tests the lines of a record's page in a real shell, against a web server on loopback."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ import zlib
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
+import pandas as pd
 import pytest
 
-from nsync.web.public.pages import file_list
+from nsync.web.public.pages import file_list, snippets
 from tests.support.plugins import left_out
 
 RECORD = {"scope": "atlas", "name": "d"}
@@ -63,3 +64,68 @@ def test_a_cut_file_without_a_checksum_is_not_saved(paste, tmp_path, capfd):
     (tmp_path / "served/0").write_bytes(b"E1,E2\n")
     assert paste() == (123, {name: data for name, data in FILES.items() if name != "a.csv"})
     assert "./atlas_d/a.csv: wrong size\n" in capfd.readouterr().err
+
+
+ODD = {**FILES, 'a"μ #1 [1-2] {x,y} %PATH%&.csv': b"odder"}
+
+
+@pytest.fixture
+def with_curl(tmp_path, monkeypatch):
+    """Provides a function that lists files by their true names, and runs the line of curl."""
+    left_out.program("curl", "curl")
+    served, here = tmp_path / "served", tmp_path / "here"
+    (served / "nsync/public").mkdir(parents=True)
+    here.mkdir()
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=served)) as server:
+        url = f"http://127.0.0.1:{server.server_port}"
+
+        def run(files, incomplete=None):
+            listed = []
+            for number, (path, data) in enumerate(files.items()):
+                replicas = [] if data is None else [{"pfn": f"{url}/[{number}]"}]
+                listed.append({"scope": "atlas", "name": f"f{number}", "path": path, "replicas": replicas})
+                listed[-1].update(bytes=1, problem="tape" if data is None else None)
+                if data != b"lost":
+                    (served / f"[{number}]").write_bytes(data or b"")
+            monkeypatch.setattr(file_list.files, "page", lambda *_: {"files": listed, "next": None})
+            record = {**RECORD, "incomplete": incomplete}
+            (served / "nsync/public/page").write_text(file_list.written(None, url, record, "curl", ""))
+            line = file_list.commands(url, record, listed)["curl"]
+            code = subprocess.run(["sh", "-c", line], cwd=here, check=False).returncode
+            saved = (path for path in tmp_path.rglob("*") if path.is_file() and served not in path.parents)
+            saved = {str(path.relative_to(here / "atlas_d")): path.read_bytes() for path in saved}
+            return code, {name: data for name, data in saved.items() if name != ".curl-list"}
+
+        run.url = url
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield run
+        server.shutdown()
+
+
+def test_curl_saves_the_true_names_and_only_in_a_new_folder(with_curl):
+    assert with_curl(ODD) == (0, ODD)
+    assert with_curl(dict.fromkeys(ODD, b"other")) == (1, ODD)
+
+
+@pytest.mark.parametrize("name", ["../up", "a/../../up", "..\\up", ".. /up", 'a"\noutput = "../up'])
+def test_no_name_makes_curl_write_elsewhere(with_curl, name):
+    assert with_curl({name: b"1"}) == (0, {"atlas%3Af0": b"1"})
+
+
+@pytest.mark.parametrize(
+    ("first", "incomplete", "saved"),
+    [(None, None, {"b": b"2"}), (b"lost", None, {}), (b"", "why", {"a": b"", "b": b"2"})],
+)
+def test_curl_fails_after_a_part_of_the_files(with_curl, first, incomplete, saved):
+    code, found = with_curl({"a": first, "b": b"2"}, incomplete)
+    assert code != 0
+    assert found == saved
+
+
+def test_the_line_of_pandas_reads_the_first_table(with_curl):
+    with_curl(FILES)
+    rows = [{"path": path, "url": f"{with_curl.url}/%5B0%5D?{path}'"} for path in ("a.root", "._a.csv", "a.CSV")]
+    names = {}
+    exec(snippets.for_pandas(rows), names)
+    assert "?a.CSV" in snippets.for_pandas(rows)
+    assert names["table"].equals(pd.DataFrame({"E1": [60], "E2": [65]}))

@@ -33,14 +33,13 @@ from werkzeug.serving import make_server
 
 from nsync.importing.records import reading
 from nsync.instance.server_limits import ServerLimits
-from nsync.records import root_files
+from nsync.records import pasted, root_files
 from nsync.rucio_access.host.engine import searching_schema
 from nsync.store import schema
 from nsync.web.limits import turns
 from nsync.web.limits.shares import READERS, GuestName, ThreadShares
-from nsync.web.public import records
-from nsync.web.public.pages import file_list
-from nsync.web.public.pages import record as record_page
+from nsync.web.public import named_files, records
+from nsync.web.public.pages import file_list, file_table, snippets
 from tests.support.bridge import held_copies, storage
 from tests.support.databases.instances import Instance, settle
 from tests.support.plugins import left_out
@@ -197,7 +196,17 @@ def test_hostile_texts_stay_text_and_fit_a_phone(page: Page) -> None:
     assert json.loads(page.locator("script").text_content() or "")["name"] == HOSTILE
     command = page.locator("#client pre").first.inner_text()
     said = subprocess.run(["sh", "-c", f"printf '%s\\n' {command}"], capture_output=True, text=True, check=True)
-    assert said.stdout.splitlines() == ["nsync", "download", "--true-names", "--from", SERVER, f"{SCOPE}:{ODD_NAME}"]
+    *words, what = said.stdout.splitlines()
+    assert words == ["nsync", "download", "--true-names", "--from", SERVER]
+    assert pasted.parse(what).text == f"{SCOPE}:{ODD_NAME}"
+
+
+def test_the_lines_for_both_shells_have_nothing_that_cmd_exe_reads_otherwise(client):
+    shown = BeautifulSoup(client.get(path_of(ODD_NAME)).text, "html.parser")
+    lines = [line.text for line in shown.select("#curl, #client pre")]
+    assert len(lines) == 5
+    for line in lines[:-1]:  # the last one is Python
+        assert re.fullmatch(r'(?:[\w ./:-]|&&|"[\w./:?&=%*,[\]-]*")*', line), line
 
 
 @pytest.mark.long
@@ -329,7 +338,7 @@ def test_the_example_for_uproot_names_a_file_that_it_can_open(odd):
         {"scope": "cms.open", "name": f"f{number}", "path": path, "replicas": [{}]}
         for number, path in enumerate([odd, "z.root"])
     ]
-    *_, example = record_page._commands("https://127.0.0.1", record(), rows).values()
+    *_, example = snippets.commands("https://127.0.0.1", record(), rows).values()
     assert example.endswith("/z.root')")
 
 
@@ -446,7 +455,7 @@ def test_an_incomplete_record_says_so(client: FlaskClient) -> None:
         ("/nsync/public/page?doi=10.5072/none", 404, "has the DOI 10.5072/none"),
         ("/nsync/public/page", 400, "scope and name"),
         (path_of(PLAIN, cite="ris"), 400, "bibtex or datacite"),
-        (path_of(PLAIN, list="ftp"), 400, "wget or xrdcp"),
+        (path_of(PLAIN, list="ftp"), 400, "one of curl, wget, xrdcp"),
         (path_of("withdrawn", list="wget"), 404, "no such public record"),
         ("/nsync/public/?text=muon&filters=energy", 400, 'value="energy"'),
         ("/nsync/public/?text=wrong", 200, "No public record matches"),
@@ -482,3 +491,119 @@ def test_any_document_and_any_input_give_a_page(client: FlaskClient, document: o
     assert answer.status_code in (200, 400)
     assert answer.mimetype == "text/html"
     assert "<script" not in answer.text
+
+
+def test_a_reader_gets_to_one_file_by_a_filter_and_by_pages_both_ways(browser, home, monkeypatch):
+    monkeypatch.setattr(file_table, "FILES_PER_PAGE", 4)
+    with closing(browser.new_context(java_script_enabled=False, base_url=home)) as context:
+        page = context.new_page()
+
+        def click(link, position, names):
+            page.get_by_role("link", name=link).click()
+            expect(page.locator("#position")).to_have_text(f"Files {position}")
+            expect(page.locator("#files td:first-child")).to_contain_text(names)
+
+        page.goto("../.." + path_of(ODD_NAME, after=f"{SCOPE}:{'y' * 250}", at="4"))
+        click("Next page", "9 to 12 of 54", ["z04", "z05", "z06", "z07"])
+        click("Previous page", "5 to 8 of 54", ["z00", "z01", "z02", "z03"])
+        click("Previous page", "1 to 4 of 54", list(ODD_FILES)[:4])
+        expect(page.get_by_role("link", name="Previous page")).to_have_count(0)
+
+        page.get_by_label("Part of a file's name").fill("Z3")
+        page.get_by_role("button", name="Filter").click()
+        expect(page.locator("#position")).to_contain_text("1 to 4 of those that match")
+        click("Next page", "5 to 8 of those that match. Show all", ["z34", "z35", "z36", "z37"])
+        click("Previous page", "1 to 4 of those that match. Show all", ["z30", "z31", "z32", "z33"])
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "names"), [(ODD_NAME, "%", ["a#?%.root"]), (ODD_NAME, "_", []), ("all", "s_2", ["muons_2.root"])]
+)
+def test_a_filter_takes_its_text_as_it_is(client, name, text, names):
+    shown = BeautifulSoup(client.get(path_of(name, file=text)).text, "html.parser")
+    assert [link.text for link in shown.select("#files td a")] == names
+    assert ("No file has this in its name" in shown.text) == (not names)
+
+
+def test_a_collection_that_is_too_large_has_no_filter(client, monkeypatch):
+    monkeypatch.setattr(named_files, "FILES_MAX", len(ODD_FILES) - 1)
+    assert 'name="file"' not in client.get(path_of(ODD_NAME)).text
+    assert client.get(path_of(ODD_NAME, file="z")).status_code == 400
+
+
+def test_the_did_of_a_file_leads_to_its_page(client):
+    shown = BeautifulSoup(client.get(f"/nsync/public/?text={SCOPE}:muons_1.root").text, "html.parser")
+    assert f"/nsync/public/{shown.select_one('.note a')['href']}" == path_of("muons_1.root")
+    assert "within a record" not in client.get(f"/nsync/public/?text={SCOPE}:private").text
+
+
+LINK = ["url", "description"], ["title", "recid"]
+FOR_READERS = {
+    **dict.fromkeys(("title", "title_additional", "publisher", "accelerator", "cms_confdb_id", "date_reprocessed")),
+    **dict.fromkeys(("language", "magnet_polarity")),
+    **{key: [None] for key in ("date_created", "experiment", "keywords", "run_numbers", "run_period", "signature")},
+    **{
+        key: {"description": None, "links": [dict.fromkeys(keys) for keys in LINK]}
+        for key in ("abstract", "usage", "use_with", "note", "pileup", "validation")
+    },
+    "links": [dict.fromkeys(keys) for keys in LINK],
+    "source_code_repository": dict.fromkeys(("description", "url")),
+    "authors": [dict.fromkeys(("name", "affiliation"))],
+    "collaboration": dict.fromkeys(("name", "group", "recid")),
+    "categories": {"primary": None, "secondary": [None]},
+    "type": {"primary": None, "secondary": [None]},
+    "collision_information": dict.fromkeys(("energy", "type")),
+    "cross_section": dict.fromkeys(("total_value", "total_value_uncertainty", "filter_efficiency")),
+    "dataset_semantics": [dict.fromkeys(("variable", "type", "unit", "description"))],
+    "dataset_semantics_files": {"url": None},
+    "distribution": {"formats": [None], "number_events": None, "number_entries": None},
+    "files": [dict.fromkeys(("uri", "description"))],
+    "license": {"attribution": None},
+    "methodology": {
+        "description": None,
+        "links": [{"recid": None}],
+        "steps": [
+            {
+                **dict.fromkeys(("type", "release", "global_tag", "output_dataset", "note")),
+                "generators": [None],
+                "configuration_files": [dict.fromkeys(("title", "process", "cms_confdb_id", "script", "url"))],
+            }
+        ],
+    },
+    "prepublication": dict.fromkeys(("date", "place", "publisher", "report_number")),
+    "stripping": dict.fromkeys(("stream", "version")),
+    "system_details": {
+        **dict.fromkeys(("description", "global_tag", "release", "recid")),
+        "container_images": [dict.fromkeys(("name", "description"))],
+    },
+}
+"""Has the keys of the CERN Open Data portal's records that the page must show."""
+TESTED_ELSEWHERE = {"date_published", "relations"}
+LEFT_OUT = {
+    "collections": "the portal's own grouping",
+    "doi": "the federation decides who bears one",
+    "recid": "the record id is that of Rucio's entry",
+}
+
+
+def test_the_page_shows_each_key_that_the_portal_has_for_readers(client, monkeypatch):
+    places = {}
+
+    def filled(shape, path):
+        if isinstance(shape, dict):
+            return {key: filled(inner, f"{path}.{key}") for key, inner in shape.items()}
+        if isinstance(shape, list):
+            return [filled(inner, path) for inner in shape]
+        word = f"w{len(places):03}w"
+        places[word] = path
+        return f"https://example.org/{word}" if path.endswith(".url") else word
+
+    shown = str(shown_with(client, monkeypatch, filled(FOR_READERS, "")).body)
+    assert [path for word, path in places.items() if word not in shown] == []
+    stated = {key for document in list(documents())[5:] for key in document}  # those of NSYNC_RECORDS
+    assert stated <= {*FOR_READERS, *TESTED_ELSEWHERE, *LEFT_OUT}
+
+
+def test_a_link_that_is_a_records_whole_content_is_not_folded_away(client, monkeypatch):
+    document = {"abstract": "See the page.", "links": [{"url": "https://example.org/class"}], "note": "Old."}
+    assert shown_with(client, monkeypatch, document).select_one("section.prose a")["href"].endswith("/class")

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from nsync.client.reader.shapes import Json, did_of
 from nsync.errors import NsyncError, TransportError
+from nsync.records.relations import leading_on
 from nsync.wording import printable
 
 
@@ -19,7 +20,9 @@ class DataRetracted(DataNotFound):
         self.tombstone = tombstone
 
     def __str__(self) -> str:
-        return printable(f"{did_of(self.tombstone)} was retracted by its publisher: {self.tombstone['reason']}")
+        sentence = f"{did_of(self.tombstone)} was retracted by its publisher: {self.tombstone['reason']}"
+        newer = [version["doi"] or did_of(version) for version in self.tombstone.get("newer", ())]
+        return printable(leading_on(sentence, newer))
 
 
 class DataIncomplete(NsyncError):

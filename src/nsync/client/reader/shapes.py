@@ -44,7 +44,8 @@ COUNTS = {
     "capped": bool,
     "facets": [{"name": str, "values": [{"value": str, "hits": int}], "more_values": int}],
 }
-TOMBSTONE = {**_DID, "doi": _TEXT, "reason": str, "datacite": dict}
+_VERSION = {"scope": _TEXT, "name": _TEXT, "doi": _TEXT}
+TOMBSTONE = {**_DID, "doi": _TEXT, "reason": str, "datacite": dict, "newer?": [_VERSION]}
 ANSWERS: dict[str, Json] = {
     "instances": {"instances": [{"name": str, "rucio": _TEXT, "me": bool}]},
     "records": {

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from typing import Optional
 
 from nsync.client.reader.errors import DataSuspended
 from nsync.client.reader.shapes import Json, did_of
 from nsync.errors import some_of
 from nsync.records.description import tombstone_reason
-from nsync.records.relations import PART, related_of
+from nsync.records.relations import PART, leading_on, related_identifiers, related_of, successors_in
 from nsync.wording import printable
 
 log = logging.getLogger("nsync.client")
@@ -20,16 +21,17 @@ def suspension(record: Json) -> Optional[str]:
     if record["state"] == "SUSPENDED":
         if record.get("metadata", {}).get("withdrawn") is True:
             return printable(f"{did_of(record)} was withdrawn by its publisher, and counts as SUSPENDED here")
-        return suspended_sentence(did_of(record), tombstone_reason(record.get("document")))
+        return suspended_sentence(did_of(record), tombstone_reason(record.get("document")), related_identifiers(record))
     if inside := list(map(did_of, record["suspended"])):
         return printable(f"{did_of(record)} holds SUSPENDED data: {some_of(inside)}")
     return None
 
 
-def suspended_sentence(did: str, reason: str) -> str:
-    """Says that a record is SUSPENDED, with the reason of its tombstone if it has one."""
+def suspended_sentence(did: str, reason: str, related: Iterable[tuple[str, str, str]]) -> str:
+    """Says that a record is SUSPENDED, with the reason of its tombstone and its newer versions if
+    it has any."""
     sentence = f"{did} is SUSPENDED by its publisher"
-    return printable(f"{sentence} (reason: {reason})" if reason else sentence)
+    return printable(leading_on(f"{sentence} (reason: {reason})" if reason else sentence, successors_in(related)))
 
 
 def check_suspension(record: Json, is_allowed: bool, how: str = "--allow-suspended") -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from operator import attrgetter
+from functools import cmp_to_key
 from typing import Any, NamedTuple, Optional
 
 from rucio.common.exception import InvalidObject
@@ -31,20 +31,57 @@ PAGE_MAX = 1000
 """How many DIDs a page has at most, as Rucio's own requests do."""
 
 
+class Cursor(NamedTuple):
+    """The name beyond which a page begins, and the direction in which it goes."""
+
+    did: Did
+    is_backward: bool = False
+
+    @classmethod
+    def read(cls, text: str, is_backward: bool = False) -> Cursor:
+        """Raises InvalidObject."""
+        if text and ":" not in text:
+            raise InvalidObject("the parameter 'after' should be the value of 'next' from the previous page")
+        scope, _, name = text.partition(":")
+        return cls(Did(scope, name), is_backward)
+
+    def place_of(self, did: Did) -> Any:
+        """Returns a value that is greater for a DID that comes later in this direction."""
+        return cmp_to_key(_compare_backward)(did) if self.is_backward else did
+
+    def precedes(self, did: Did) -> bool:
+        """Tells whether a DID lies beyond the cursor."""
+        return bool(self.place_of(did) > self.place_of(self.did))
+
+
+def _compare_backward(one: Did, other: Did) -> int:
+    if one == other:
+        return 0
+    return -1 if one > other else 1
+
+
 def page(view: PublicView, scope: str, name: str, after: str = "", limit: int = PAGE_MAX) -> dict[str, Any]:
     """Returns the next files in a collection at any depth, each once. A file lists itself."""
-    located, start = view.locate(scope, name), _cursor_in(after)
+    return page_from(view, view.locate(scope, name), Cursor.read(after), limit)
+
+
+def page_from(view: PublicView, located: Located, cursor: Cursor, limit: int) -> dict[str, Any]:
+    """Does the same in either direction."""
     if located.did_type == fields.FILE:
-        files, following = [located.did] if located.did > start else [], None
-    else:
-        rows, following = _children(view, view.datasets_in(located.did), start, limit)
-        files = [Did(row.scope, row.name) for row in rows]
-    return {"files": storage.describe(view, files, true_names(view, located, files)), "next": following}
+        return page_of(view, located, [located.did] if cursor.precedes(located.did) else [], limit)
+    return page_of(view, located, list(_children(view, view.datasets_in(located.did), cursor, limit)), limit)
+
+
+def page_of(view: PublicView, located: Located, next_files: Sequence[Did], limit: int) -> dict[str, Any]:
+    """Describes the first of these files, in ascending order. `next` goes on in their own one."""
+    files = sorted(next_files[:limit])
+    return {"files": storage.describe(view, files, true_names(view, located, files)), "next": _next(next_files, limit)}
 
 
 def content(view: PublicView, scope: str, name: str, after: str = "", limit: int = PAGE_MAX) -> dict[str, Any]:
     """Returns the next DIDs that are directly in a collection."""
-    rows, following = _children(view, [view.locate(scope, name).did], _cursor_in(after), limit)
+    children = _children(view, [view.locate(scope, name).did], Cursor.read(after), limit)
+    rows = list(children.values())[:limit]
     shown = [
         {**view.named(Did(row.scope, row.name)), "did_type": DIDType(row.did_type).name, "bytes": row.bytes}
         for row in rows
@@ -53,51 +90,46 @@ def content(view: PublicView, scope: str, name: str, after: str = "", limit: int
     for did, hides in hides_parts(view, collections if view.audience is Audience.READER else ()).items():
         if hides:  # Rucio's size counts the hidden files too
             collections[did]["bytes"] = None
-    return {"content": shown, "next": following}
+    return {"content": shown, "next": _next(list(children), limit)}
 
 
-def _cursor_in(after: str) -> Did:
-    if after and ":" not in after:
-        raise InvalidObject("the parameter 'after' should be the value of 'next' from the previous page")
-    scope, _, name = after.partition(":")
-    return Did(scope, name)
+def _next(dids: Sequence[Did], limit: int) -> Optional[str]:
+    """Returns where the page begins that follows the first `limit` of these."""
+    return f"{dids[limit - 1].scope}:{dids[limit - 1].name}" if len(dids) > limit else None
 
 
-def _children(
-    view: PublicView, parents: Collection[Did], after: Did, limit: int
-) -> tuple[list[Row[Any]], Optional[str]]:
-    """Returns a page of the children of collections, and where the next one begins. If some of the
-    first ones are not shown, or are attached twice, it asks for more."""
+def _children(view: PublicView, parents: Collection[Did], cursor: Cursor, limit: int) -> dict[Did, Row[Any]]:
+    """Returns the next children of collections: more than `limit` if there are more. If some of the
+    first ones are not shown, or are attached twice, it asks again."""
     ranges = [summed for its_ranges in view.sums.as_stored(parents).values() for summed in its_ranges]
     children: dict[Did, Row[Any]] = {}
-    rows_max = limit + 1  # one more tells whether another page follows
+    rows_max = limit + 1
     while len(children) <= limit:
-        rows, read_until = _next_rows(view, ranges, after, rows_max)
+        rows, read_until = _next_rows(view, ranges, cursor, rows_max)
         links = {_link(row): row for row in rows if row.is_shown}
         shown_links = view.visibility.shown_links(links)
         children.update((link.child, row) for link, row in links.items() if link in shown_links)
         if read_until is None:
             break
-        after, rows_max = read_until, PAGE_MAX + 1
-    rows = list(children.values())[:limit]
-    has_more = len(children) > limit
-    return rows, f"{rows[-1].scope}:{rows[-1].name}" if has_more else None
+        cursor, rows_max = cursor._replace(did=read_until), PAGE_MAX + 1
+    return children
 
 
 def _next_rows(
-    view: PublicView, ranges: Sequence[SummedRange], after: Did, rows_max: int
+    view: PublicView, ranges: Sequence[SummedRange], cursor: Cursor, rows_max: int
 ) -> tuple[list[Row[Any]], Optional[Did]]:
     """Returns the links to the next children, without a gap. Also returns the name up to which
     these are all; None if no child follows."""
-    spans, complete_until = _spans_after(ranges, after, rows_max)
-    rows = _first_children(view, spans, after, rows_max)
+    spans, complete_until = _spans_beyond(ranges, cursor, rows_max)
+    rows = _first_children(view, spans, cursor, rows_max)
     if len(rows) == rows_max:  # the query was cut off
         last_read = Did(rows[-1].scope, rows[-1].name)
-        complete_until = last_read if complete_until is None else min(complete_until, last_read)
+        complete_until = last_read if complete_until is None else min(complete_until, last_read, key=cursor.place_of)
     if complete_until is None:
         return list(rows), None
     # A range that was not read may have names before the later rows.
-    return [row for row in rows if Did(row.scope, row.name) <= complete_until], complete_until
+    end = cursor._replace(did=complete_until)
+    return [row for row in rows if not end.precedes(Did(row.scope, row.name))], complete_until
 
 
 def _link(row: Row[Any]) -> Attachment:
@@ -105,15 +137,15 @@ def _link(row: Row[Any]) -> Attachment:
 
 
 class _LaterRange(NamedTuple):
-    """A range with valid sums that has names after the cursor."""
+    """A range with valid sums that has names beyond the cursor."""
 
-    least: Did
-    greatest: Did
+    nearest: Did
+    farthest: Did
     links: int
     span: Span
 
 
-def _spans_after(ranges: Sequence[SummedRange], after: Did, count: int) -> tuple[list[Span], Optional[Did]]:
+def _spans_beyond(ranges: Sequence[SummedRange], cursor: Cursor, count: int) -> tuple[list[Span], Optional[Did]]:
     """Returns ranges that have the next `count` names, and the name up to which they have all; None
     if no other range has a later one."""
     unsummed: list[Span] = []  # these may have any names, so they are always read
@@ -122,33 +154,36 @@ def _spans_after(ranges: Sequence[SummedRange], after: Did, count: int) -> tuple
         if summed.sums is None or not summed.is_valid:
             unsummed.append(summed.span)
         elif summed.sums.bounds is not None:
-            least, greatest = summed.sums.bounds
-            if greatest > after:
-                later.append(_LaterRange(least, greatest, summed.sums.links, summed.span))
+            nearest, farthest = sorted(summed.sums.bounds, key=cursor.place_of)
+            if cursor.precedes(farthest):
+                later.append(_LaterRange(nearest, farthest, summed.sums.links, summed.span))
 
-    last = _end_of_enough_names(later, after, count)
-    needed = [candidate.span for candidate in later if last is None or candidate.least <= last]
-    return [*unsummed, *needed], last
+    last = _end_of_enough_names(later, cursor, count)
+    if last is not None:
+        end = cursor._replace(did=last)
+        later = [candidate for candidate in later if not end.precedes(candidate.nearest)]
+    return [*unsummed, *(candidate.span for candidate in later)], last
 
 
-def _end_of_enough_names(ranges: Sequence[_LaterRange], after: Did, count: int) -> Optional[Did]:
-    """Returns a name up to which at least `count` names follow `after`; None if there may be
+def _end_of_enough_names(ranges: Sequence[_LaterRange], cursor: Cursor, count: int) -> Optional[Did]:
+    """Returns a name up to which at least `count` names follow the cursor; None if there may be
     fewer."""
     names = 0
-    for candidate in sorted(ranges, key=attrgetter("greatest")):
-        if candidate.least > after:  # otherwise it is unknown how many of its names follow
+    for candidate in sorted(ranges, key=lambda candidate: cursor.place_of(candidate.farthest)):
+        if cursor.precedes(candidate.nearest):  # otherwise it is unknown how many of its names follow
             names += candidate.links
         if names >= count:
-            return candidate.greatest
+            return candidate.farthest
     return None
 
 
-def _first_children(view: PublicView, spans: Sequence[Span], after: Did, most: int) -> Sequence[Row[Any]]:
+def _first_children(view: PublicView, spans: Sequence[Span], cursor: Cursor, most: int) -> Sequence[Row[Any]]:
     """Returns the first children in these ranges. The database picks them without sorting all, and
     asks only of those whether they are shown."""
     connection = view.session.connection()
     scope, name = as_in_nsync(view.session, "c.child_scope", "c.child_name")
     local_scope, local_name = as_in_rucio(view.session, "s.scope", "s.name")
+    beyond, order = ("<", "DESC") if cursor.is_backward else (">", "ASC")
     sql = f"""
         SELECT s.*, {view.visibility.shows_sql(local_scope, local_name)} AS is_shown,
             (SELECT d.bytes FROM dids d WHERE d.scope = {local_scope} AND d.name = {local_name}) AS bytes
@@ -156,12 +191,13 @@ def _first_children(view: PublicView, spans: Sequence[Span], after: Did, most: i
             SELECT {scope} AS scope, {name} AS name, CAST(c.child_type AS TEXT) AS did_type,
                 c.scope AS parent_scope, c.name AS parent_name
             FROM ({links_sql(SPANS.sql(connection))}) c
-            WHERE ({scope}, {name}) > (:after_scope, :after_name) ORDER BY 1, 2 LIMIT {most}
-        ) s ORDER BY s.scope, s.name
+            WHERE ({scope}, {name}) {beyond} (:cursor_scope, :cursor_name) ORDER BY 1 {order}, 2 {order} LIMIT {most}
+        ) s ORDER BY s.scope {order}, s.name {order}
         """
     values = SPANS.values(connection, [span.row() for span in spans])
+    values = {**values, "cursor_scope": cursor.did.scope, "cursor_name": cursor.did.name}
     with using_indexes(connection):
-        return connection.execute(text(sql), {**values, "after_scope": after.scope, "after_name": after.name}).all()
+        return connection.execute(text(sql), values).all()
 
 
 # ---- the true names of the files in a listing

@@ -5,7 +5,10 @@ The server renders all of it, and the pages have no script. They edit nothing.
 search      finds what a person has typed
 record      collects what the page of a record shows
 texts       collects its texts, and resolves their links
-file_list   lists its files for wget and xrdcp
+facts       collects the short facts beside them
+file_table  chooses the files that it shows
+file_list   lists its files for curl, wget and xrdcp
+snippets    writes the commands of the client, and lines of Python
 sitemap     lists the pages of all records
 rendering   fills the templates, and tells the browser to load nothing else
 """

@@ -1,18 +1,21 @@
-"""Writes the list of a record's files, and the lines with which wget and xrdcp fetch them.
+"""Writes the list of a record's files, and the lines with which curl, wget and xrdcp fetch them.
 
     URL PATH BYTES [CHECKSUM]
 
-The list is read by xargs, which knows the quotes of a shell and expands nothing. So the texts of a
-record are only ever arguments. What the list lacks has a line too, with a scheme that no program
-knows: the command then names it and fails, and never ends well with a part of the data.
+curl reads the first two from a file of options, and needs no other program, so it works on Windows.
+For the others, xargs reads the list; it knows the quotes of a shell and expands nothing. So the
+texts of a record are only ever arguments. What the list lacks has a line too, with a scheme that no
+program knows: the command then names it and fails, and never ends well with a part of the data.
 """
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, NamedTuple, Optional
+from urllib.parse import quote
 
 from nsync.records import markup, pfn
 from nsync.records.tree_paths import FileTree
@@ -25,11 +28,18 @@ from nsync.web.public.view import PublicView
 FILES_MAX = 5000
 """Limits the files of one list to about three seconds of a server."""
 
+SCHEMES = {"curl": pfn.WEB_SCHEMES, "wget": pfn.WEB_SCHEMES, "xrdcp": ("root", "roots", "xroot", "xroots")}
+"""What each program can fetch."""
+
+_CURL_OPTIONS = (
+    *("globoff", "location", 'proto = "=http,https"', "create-dirs", "fail", "fail-early", "remove-on-error"),
+    "no-clobber",  # Windows and macOS take names that differ only in letter case for the same
+)
+
 
 class Program(NamedTuple):
-    """Describes a program that fetches files."""
+    """Describes a program that fetches one file for each line of the list."""
 
-    schemes: Collection[str]
     saves_list: str
     """The start of a command that saves a URL under the name that follows."""
     fetches: str
@@ -57,14 +67,12 @@ _SAVES_FILE = (
 
 PROGRAMS = {
     "wget": Program(
-        pfn.WEB_SCHEMES,
         "python3 -V && wget -nv -O",  # without Python, it ends before the first file
         f'wget -nv -O "$part" "$0" && python3 -Ic "{_VERIFY}" "${{3#*:}}" "$1: wrong checksum" < "$part"',
         ("md5", "adler32"),
         "and verifies their checksums with python3",
     ),
     "xrdcp": Program(
-        ("root", "roots", "xroot", "xroots"),
         "curl -fsS -o",
         'xrdcp --force ${3:+--cksum "$3"} "$0" "$part"',
         ("adler32", "md5"),
@@ -76,7 +84,7 @@ PROGRAMS = {
 def address_for(program: str, file: Mapping[str, Any]) -> Optional[str]:
     """Returns the address of the best replica that a program can fetch."""
     pfns = (replica["pfn"] for replica in file["replicas"])
-    addresses = (pfn.address(its) for its in pfns if pfn.scheme_of(its) in PROGRAMS[program].schemes)
+    addresses = (pfn.address(its) for its in pfns if pfn.scheme_of(its) in SCHEMES[program])
     return next((address for address in addresses if address.isprintable()), None)
 
 
@@ -103,12 +111,19 @@ def name_of(record: Mapping[str, Any]) -> str:
 def commands(server: str, record: Mapping[str, Any], some_files: Collection[Mapping[str, Any]]) -> dict[str, str]:
     """Returns the line for each program that can fetch one of these files of a record."""
     lines, saved = {}, name_of(record)
+    if any(address_for("curl", file) for file in some_files):  # mkdir fails in both shells if the folder exists
+        lines["curl"] = f"mkdir {folder_of(record)} && {_with_curl(server, record)}"
     for name, program in PROGRAMS.items():
         if any(address_for(name, file) for file in some_files):
-            url = shlex.quote(_url(server, record, list=name))
+            url = shlex.quote(url_of(server, record, list=name))
             saves_file = _SAVES_FILE.format(fetches=program.fetches)
             lines[name] = f"{program.saves_list} {saved} {url} && xargs -L1 sh -c '{saves_file}' < {saved}"
     return lines
+
+
+def _with_curl(server: str, record: Mapping[str, Any], **args: str) -> str:
+    saved, url = f"{folder_of(record)}/.curl-list", url_of(server, record, list="curl", **args)
+    return f'curl -fsS -o {saved} "{url}" && curl -K {saved}'
 
 
 def written(view: PublicView, server: str, record: Mapping[str, Any], program: str, after: str) -> str:
@@ -120,32 +135,53 @@ def written(view: PublicView, server: str, record: Mapping[str, Any], program: s
         page = files.page(view, record["scope"], record["name"], following, at_once)
         files_by_did.update((f"{file['scope']}:{file['name']}", file) for file in page["files"])
         following = page["next"]
-    folder, lines = f"./{folder_of(record)}/", []
+    folder, fetched, lacking = f"./{folder_of(record)}/", [], []
     for path, did in _paths(files_by_did).items():
         file = files_by_did[did]
         address = address_for(program, file) or f"unavailable://{file['problem'] or f'not-for-{program}'}"
-        lines.append(_line([address, folder + path, str(file["bytes"] or 0), checksum_of(file, program)]))
+        checksum = checksum_of(file, program) if program in PROGRAMS else ""
+        fetched.append([address, folder + path, str(file["bytes"] or 0), checksum])
     if following is not None:
-        lines.append(_line([f"next-list+{_url(server, record, list=program, after=following)}", folder + "UNLISTED"]))
+        lacking.append(f"next-list+{url_of(server, record, list=program, after=following)}")
     elif record["incomplete"]:
-        lines.append(_line(["incomplete://see-the-page-of-the-record", folder + "UNLISTED"]))
+        lacking.append("incomplete://see-the-page-of-the-record")
     if following is None and has_parts(record):
-        lines.append(_line(["parts://see-the-pages-of-the-parts", folder + "UNLISTED"]))
-    return "".join(lines)
+        lacking.append("parts://see-the-pages-of-the-parts")
+    entries = [*fetched, *([address, folder + "UNLISTED"] for address in lacking)]
+    if program != "curl":
+        return "".join(shlex.join(filter(None, entry)) + "\n" for entry in entries)
+    how_to_go_on = [] if following is None else [f"# For the next files: {_with_curl(server, record, after=following)}"]
+    return "\n".join([*_for_curl(entries), *how_to_go_on, ""])
+
+
+def _for_curl(entries: list[list[str]]) -> Iterator[str]:
+    """Yields the lines of a file of options. curl stops at the first failure, or it would end with
+    the status of its last file. So what it cannot fetch comes last."""
+    yield from _CURL_OPTIONS
+    for address, path, *_ in sorted(entries, key=lambda entry: pfn.scheme_of(entry[0]) not in SCHEMES["curl"]):
+        yield f"url = {json.dumps(address, ensure_ascii=False)}"  # of printable text, both escape only " and \
+        yield f"output = {json.dumps(path, ensure_ascii=False)}"
 
 
 def _paths(files_by_did: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
     """Returns the DID at each path. A name with a line break gives way to the DID, as does one that
     would leave the folder."""
     true_names = (
-        (did, path if path.isprintable() else "") for did, file in files_by_did.items() for path in paths_of(file)
+        (did, path if _is_usable(path) else "") for did, file in files_by_did.items() for path in paths_of(file)
     )
     return FileTree(true_names).dids
 
 
-def _line(words: Iterable[str]) -> str:
-    return shlex.join(filter(None, words)) + "\n"
+def _is_usable(path: str) -> bool:
+    """Windows drops the dots and spaces at the end of a name, so a name of only these is none."""
+    return path.isprintable() and all(part.strip(". ") for part in path.lstrip("/").split("/"))
 
 
-def _url(server: str, record: Mapping[str, Any], **args: str) -> str:
-    return f"{server}/nsync/public/{page_link(record, **args)}"
+def url_for_shells(url: str) -> str:
+    """Returns an address without the characters that a shell reads within double quotes."""
+    return quote(url, safe="%/:?&=+[]@")
+
+
+def url_of(server: str, record: Mapping[str, Any], **args: str) -> str:
+    """Returns the whole address of a record's page."""
+    return url_for_shells(f"{server}/nsync/public/{page_link(record, **args)}")

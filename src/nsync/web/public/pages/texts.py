@@ -26,7 +26,7 @@ from nsync.web.public.records import describe_related
 from nsync.web.public.view import PublicView
 
 LINKS_MAX = 100
-"""Limits the links that follow one text."""
+"""Limits the links that follow one text, and the entries of any other list."""
 COLUMNS_MAX = 2000
 """Limits the columns that are shown. The portal's widest table has 622."""
 RECORDS_MAX = 1000
@@ -34,9 +34,21 @@ RECORDS_MAX = 1000
 
 _SECTIONS = {
     "About": ("abstract", "description"),
-    "How the data were made": ("methodology",),
+    "Source code": ("source_code_repository",),
     "How to use": ("usage",),
+    "Use with": ("use_with",),
+    "Software environment": ("system_details",),
+    "How the data were made": ("methodology",),
+    "Pile-up": ("pileup",),
+    "How the data were validated": ("validation",),
     "Note": ("note",),
+}
+"""Gives the keys of each text. The first text of a page is open, and the others are folded."""
+_STEP_FACTS = {
+    "release": "Software",
+    "global_tag": "Global tag",
+    "generators": "Generators",
+    "output_dataset": "Output",
 }
 _PORTALS = {"cern open data portal": "https://opendata.cern.ch/"}
 """Gives the addresses of those publishers whose documents do not state their own."""
@@ -66,7 +78,14 @@ class Texts(NamedTuple):
 
 def texts_of(view: PublicView, record: Mapping[str, Any], keys: RecordKeys) -> Texts:
     """Returns the texts of a record."""
-    sections = {heading: section for heading, names in _SECTIONS.items() if (section := _section(keys, names))}
+    sections = {heading: _section(keys, names) for heading, names in _SECTIONS.items()}
+    sections["About"] += _link_paragraphs(next(keys.values("links"), None))  # a link can be a record's whole content
+    sections["How the data were made"] += _steps(keys)
+    sections["Runs"] = _runs(keys)
+    sections["About the files"] = _file_descriptions(keys)
+    if author_list := keys.inner("collaboration").line("recid"):
+        sections["Authors"] = _link_paragraphs([{"description": "The list of authors", "recid": author_list}])
+    sections = {heading: section for heading, section in sections.items() if section}
     columns, more_columns = _columns(keys)
     texts = [*sections.values(), *(column.meaning for column in columns), more_columns]
     links = _Links(view, record, _source(keys), (paragraph for text in texts for paragraph in text))
@@ -86,9 +105,48 @@ def _source(keys: RecordKeys) -> Optional[str]:
 
 
 def _section(keys: RecordKeys, names: tuple[str, ...]) -> list[Paragraph]:
-    """Returns a text of the document. The portal's texts end with a list of links."""
-    links = next((text.get("links") for text in keys.values(*names) if isinstance(text, dict)), None)
-    return [*keys.paragraphs(*names, read_link=markup.reference), *_link_paragraphs(links)]
+    """Returns a text of the document. The portal's texts end with one link, or a list of them."""
+    text = next((text for text in keys.values(*names) if isinstance(text, dict)), {})
+    own_link = {key: text.get(key) for key in ("url", "recid")}
+    paragraphs = keys.paragraphs(*names, read_link=markup.reference)
+    return [*paragraphs, *_link_paragraphs([own_link]), *_link_paragraphs(text.get("links"))]
+
+
+def _entries(keys: RecordKeys, name: str) -> list[RecordKeys]:
+    """Returns the first objects in a list."""
+    entries = next(keys.values(name), None)
+    return [RecordKeys(entry, None) for entry in entries[:LINKS_MAX]] if isinstance(entries, list) else []
+
+
+def _item(text: str) -> Paragraph:
+    return Paragraph("item", (Phrase(text),))
+
+
+def _steps(keys: RecordKeys) -> list[Paragraph]:
+    """Returns the steps of the production, each with its software and its configuration."""
+    paragraphs = []
+    for number, step in enumerate(_entries(keys.inner("methodology"), "steps"), start=1):
+        paragraphs.append(Paragraph("text", (Phrase(f"Step {number}: {step.line('type')}".removesuffix(": ")),)))
+        for key, label in _STEP_FACTS.items():
+            if values := step.lines(key):
+                paragraphs.append(_item(f"{label}: {', '.join(values)}"))
+        paragraphs += step.paragraphs("note", read_link=markup.reference)
+        for file in _entries(step, "configuration_files"):
+            title = ", ".join(filter(None, map(file.line, ("title", "process", "cms_confdb_id"))))
+            paragraphs += _link_paragraphs([{"title": title, "url": file.line("url"), "recid": file.line("recid")}])
+            paragraphs += markup.code(next(file.values("script"), None))
+    return paragraphs
+
+
+def _runs(keys: RecordKeys) -> list[Paragraph]:
+    """Returns the numbers of the runs. There can be more than `lines` reads."""
+    runs = next(keys.values("run_numbers"), None)
+    return list(markup.paragraphs(", ".join(map(markup.line, runs)))) if isinstance(runs, list) else []
+
+
+def _file_descriptions(keys: RecordKeys) -> list[Paragraph]:
+    described = (file for file in _entries(keys, "files") if file.line("description"))
+    return [_item(f"{file.line('uri').rpartition('/')[2]}: {file.line('description')}") for file in described]
 
 
 def _link_paragraphs(links: Any) -> list[Paragraph]:

@@ -1,0 +1,69 @@
+"""Lists those files of a collection whose true names contain a text, in pages.
+
+No index finds a part of a name, and only the record's document tells the true ones. So all names
+are read. Whether a file is shown costs more, and is asked only for about a page of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from operator import attrgetter
+from typing import Any
+
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Attachment, Did
+from nsync.records.true_names import TrueNames, composed
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.visibility import Located
+from nsync.store.records.documents import DOCUMENTS_AT_ONCE, published_documents
+from nsync.store.sql.queries import chunks
+from nsync.web.public.files import PAGE_MAX, Cursor, page_of
+from nsync.web.public.view import PublicView
+
+FILES_MAX = 100_000
+"""The size of the largest collection that may be searched. Its names take about a second."""
+
+_LINK = ("c.scope", "c.name", "c.child_scope", "c.child_name")
+
+
+def page(view: PublicView, located: Located, text: str, cursor: Cursor, limit: int) -> dict[str, Any]:
+    """Returns the next files that have `text` in their names, in any letter case."""
+    wanted = _compared(text)
+    links = [link for link, name in _names(view, located) if wanted in _compared(name) and cursor.precedes(link.child)]
+    links.sort(key=attrgetter("child"), reverse=cursor.is_backward)
+    files: dict[Did, None] = {}
+    for some in chunks(links, PAGE_MAX):
+        shown = _shown(view, some)
+        files.update((link.child, None) for link in some if link in shown)
+        if len(files) > limit:
+            break
+    return page_of(view, located, list(files), limit)
+
+
+def _compared(name: str) -> str:
+    return composed(name).casefold()
+
+
+def _names(view: PublicView, located: Located) -> Iterator[tuple[Attachment, str]]:
+    """Yields each link to a file with the name that `files.true_names` gives it, shown or not."""
+    for datasets in chunks(view.datasets_in(located.did), DOCUMENTS_AT_ONCE):
+        documents = dict(published_documents(view.catalogue, datasets))
+        true_names = {dataset: TrueNames(documents.get(dataset)) for dataset in datasets}
+        keys = list(map(names_of, datasets))
+        for row in look_up(view.session, ", ".join(_LINK), "contents c", _LINK[:2], keys, many=True):
+            link = _link(row)
+            name = true_names[link.parent].of(link.child.name)
+            if name != link.child.name and located.did_type == fields.CONTAINER:
+                name = f"{link.parent.name}/{name}"
+            yield link, name
+
+
+def _shown(view: PublicView, links: Sequence[Attachment]) -> set[Attachment]:
+    columns = f"{', '.join(_LINK)}, {view.visibility.shows_sql(*_LINK[2:])} AS is_shown"
+    keys = [(*names_of(link.parent), *names_of(link.child)) for link in links]
+    rows = look_up(view.session, columns, "contents c", _LINK, keys)
+    return view.visibility.shown_links([_link(row) for row in rows if row.is_shown])
+
+
+def _link(row: Sequence[Any]) -> Attachment:
+    return Attachment(Did(external(row[0]), row[1]), Did(external(row[2]), row[3]))
