@@ -64,7 +64,9 @@ def record(
     users have changed is published first, which marks its collections. Replicas that the node
     gathers mark them later: each of their changesets would otherwise force out the next one."""
     is_gathering = publisher.gathers_replicas and outbox.has_only_replicas(tx.connection)
-    published = [] if is_gathering else publisher.publish(tx, now_ms)
+    published, has_backlog = ([], False) if is_gathering else publisher.publish_next(tx, now_ms)
+    if has_backlog:
+        results = []  # they may rest on changes that are not published yet
     ops = list(further_ops)
     before = comparisons.last_causes(tx.connection, [compared.did for compared in results])
     rows = {row: verdict and verdict.as_row() for _, row, (verdict, _) in results}

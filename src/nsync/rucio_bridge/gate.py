@@ -123,7 +123,7 @@ class Gate:
 
     def _stated(self, dids: Collection[Did]) -> dict[Did, Optional[str]]:
         """Returns the states of those of `dids` that the catalogue shows."""
-        entries = self._tx.catalogue.entries(dids)
+        entries = self._tx.catalogue.outlines(dids)
         return {did: entry.opendata for did in dids if isinstance(entry := entries.get(did), DidEntry)}
 
     # ---- Rucio's own route, which also serves records that are not shared

@@ -232,7 +232,7 @@ def renew_all(tx: RucioTransaction) -> None:
     collections = [Did(*row) for row in tx.session.execute(named)]
     sums.renew_all(tx.connection, collections)
     for some in chunks(collections):
-        entries = tx.catalogue.entries(some)
+        entries = tx.catalogue.outlines(some)
         comparisons.add(tx.connection, [did for did in some if is_compared(entries.get(did))])
 
 

@@ -129,7 +129,7 @@ class Inheritance:
 
     def _never_shared(self, dids: set[Did]) -> set[Did]:
         catalogue = self._tx.catalogue
-        unshown = dids.difference(catalogue.entries(dids)) if dids else dids
+        unshown = dids.difference(catalogue.outlines(dids)) if dids else dids
         return {did for did, about in catalogue.about(unshown).items() if not about.claims} if unshown else set()
 
     def _makers(self, links: Collection[AnyLink]) -> dict[AnyLink, list[Instance]]:

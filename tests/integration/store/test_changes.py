@@ -29,7 +29,7 @@ def connection(store_url):
 def test_each_fact_comes_in_its_order_also_if_it_is_added_meanwhile(connection, monkeypatch, part_facts, memory_bytes):
     monkeypatch.setattr(changes, "PART_FACTS", part_facts)
     monkeypatch.setattr(changes, "MEMORY_BYTES", memory_bytes)
-    lists = Changes(connection, lambda _: {})
+    lists = Changes(connection, lambda _: {}, lambda _: {})
     for _ in range(2):
         lists.add(DIDS[:3], 20)
         lists.forget(20)
@@ -48,7 +48,7 @@ def test_each_fact_comes_in_its_order_also_if_it_is_added_meanwhile(connection, 
 
 def test_an_entry_is_read_again_after_entries_have_changed(connection):
     shown = {}
-    lists = Changes(connection, lambda _: shown)
+    lists = Changes(connection, lambda _: shown, lambda _: {})
     lists.add([Scope("atlas")])
     assert list(lists.parts(fields.SCOPE)) == [{Scope("atlas"): None}]
     shown[Scope("atlas")] = ScopeEntry("atlas")
@@ -61,4 +61,4 @@ def test_a_temporary_directory_that_takes_no_file_is_named(connection, monkeypat
     monkeypatch.setattr(changes, "MEMORY_BYTES", 1)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
     with pytest.raises(ConfigError, match="TMPDIR"):
-        Changes(connection, lambda _: {}).add(DIDS)
+        Changes(connection, lambda _: {}, lambda _: {}).add(DIDS)

@@ -50,6 +50,24 @@ class LargeValue(NamedTuple):
     parts: int
 
 
+class StoredPart:
+    """Stands for the bytes of a part, which are read only when its value is joined."""
+
+    def __init__(self, read: Callable[[], bytes]) -> None:
+        self.read = read
+
+    def __eq__(self, other: object) -> bool:
+        return self.read() == (other.read() if isinstance(other, StoredPart) else other)
+
+    def __hash__(self) -> int:
+        return hash(self.read())
+
+
+def is_part(value: Any) -> bool:
+    """Tells whether a value has the form of a part."""
+    return type(value) is tuple and tuple(map(type, value)) in ((bytes, bytes), (bytes, StoredPart))
+
+
 def can_be_large(field: str) -> bool:
     """Tells whether `field` can have a large value."""
     return field == fields.OPENDATA_META or field.startswith(fields.JSON_PREFIX) or field in TEXT_COLUMNS
@@ -115,5 +133,5 @@ def joined(
 
 
 def _part(digest: bytes, values: Sequence[Any]) -> bytes:
-    parts = (value for value in values if type(value) is tuple and tuple(map(type, value)) == (bytes, bytes))
-    return next((raw for part_digest, raw in parts if part_digest == digest), b"")
+    part = next((raw for part_digest, raw in filter(is_part, values) if part_digest == digest), b"")
+    return part.read() if isinstance(part, StoredPart) else part

@@ -6,6 +6,7 @@ that differ from the rows. Both use the same comparison (`matches`).
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Optional, TypeVar
 
@@ -43,6 +44,7 @@ from nsync.rucio_access.tables.lookup import (
 )
 from nsync.rucio_access.tables.metadata import CONTENTS as CONTENTS
 from nsync.rucio_access.tables.metadata import DIDS as DIDS
+from nsync.rucio_access.tables.opendata import DOCUMENTS
 from nsync.rucio_access.tables.opendata import OPEN as OPEN
 from nsync.rucio_access.tables.paths import PathRule
 from nsync.rucio_access.tables.rse_names import FORMER, ORIGIN, SHARED_NAME, rse_name, shared_rse
@@ -53,6 +55,7 @@ from nsync.rucio_access.tables.rse_rows import (
     shared_attributes,
 )
 from nsync.store import schema
+from nsync.store.catalogue.sizes import SMALL_BYTES
 from nsync.store.inheritance import ContentLink, children_by_parent
 from nsync.store.sql import direct
 from nsync.store.sql.bound_rows import KEYS_MAX, rows_of
@@ -83,6 +86,11 @@ _SINCE_CLOSE = (
 _IN_DID = rows_of(f"{CONTENTS.name} c", "c.scope = d.scope AND c.name = d.name")
 _PARENT, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
 _EDGE = ", ".join((*_PARENT, *_CHILD))
+
+_SIZES = tuple(
+    Search("c.scope, c.name, coalesce(octet_length(CAST(c.meta AS text)), 0)", f"{table.name} c", _PARENT)
+    for table in (DOCUMENTS, metadata.DID_META)
+)
 
 RSE_ID = "replace(CAST(c.rse_id AS VARCHAR(36)), '-', '')"
 _REPLICA_COLUMNS = "c.scope, c.name, c.path, c.state"
@@ -236,6 +244,14 @@ class Rows:
         if len(dids) <= FEW_ROWS:  # then `read_dids` needs no query of its own for them
             search = Search(reader.columns, reader.source, AT_DID)
         return reader.states(look_up_once(self.session, (search,), list(map(names_of, dids))))
+
+    def sizes(self, dids: Collection[Did]) -> dict[Did, int]:
+        """Returns the bytes of the documents and JSON keys of those `dids` that have many."""
+        sizes = Counter[Did]()
+        if metadata.supports_json(self.session):
+            for scope, name, size in look_up_all(self.session, _SIZES, list(map(names_of, dids))):
+                sizes[Did(external(scope), name)] += size
+        return {did: size for did, size in sizes.items() if size > SMALL_BYTES}
 
     def _dids(self, facts: Collection[Did]) -> Iterable[tuple[Did, DidEntry]]:
         if not facts:

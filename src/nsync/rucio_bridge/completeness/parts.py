@@ -39,7 +39,7 @@ def inventories(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, Stated
     """Returns the last inventories of those of `dids` that are PUBLIC collections."""
     found = {}
     for some in chunks(sorted(dids), ENTRIES_AT_ONCE):
-        entries = catalogue.entries(some)
+        entries = catalogue.outlines(some)
         for did in some:
             entry = entries.get(did)
             if not isinstance(entry, DidEntry) or not is_compared(entry):

@@ -55,7 +55,7 @@ class HiddenLinks:
 
     def _mixed_containers(self) -> list[Statement]:
         tx = self._tx
-        entries = tx.catalogue.entries(self._child_types) if self._child_types else {}
+        entries = tx.catalogue.outlines(self._child_types) if self._child_types else {}
         contents = {did: entry.content for did, entry in entries.items() if isinstance(entry, DidEntry)}
         # Rucio has no index on the types, so its rows are read only if the logs will have both.
         mixed = [did for did, types in self._child_types.items() if len(types.union(contents.get(did, ""))) > 1]

@@ -6,7 +6,7 @@ make. So what the bridge wrote itself, or what changed and changed back, makes n
 
 A drain makes one changeset of what was committed at one moment
 (`store.sql.transactions.repeatable_read`). So it never publishes a part of a transaction of Rucio.
-However large this is, the rows are read and compared part by part (`FactSet`).
+However large this is, the rows are read and compared part by part (`FactSet`, `sizes`).
 """
 
 from __future__ import annotations
@@ -17,14 +17,13 @@ from enum import Enum, auto
 from itertools import chain, islice
 from typing import NamedTuple, Optional
 
-import zstandard
 from sqlalchemy import bindparam, delete, func, select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.inventory import is_compared
 from nsync.core.catalogue.opendata import UNIQUE_FIELDS
-from nsync.core.namespace import codec, fields, keys
+from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Replica, did_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
@@ -38,7 +37,7 @@ from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.drain import accepting
 from nsync.rucio_bridge.drain.differences import takes_back
 from nsync.rucio_bridge.drain.new_files import NewFiles
-from nsync.rucio_bridge.drain.ordering import Phase, group_of, ops_of
+from nsync.rucio_bridge.drain.ordering import Phase, Spool, group_of, ops_of
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
 from nsync.rucio_bridge.drain.redacted_values import RedactedValues
 from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids
@@ -48,6 +47,7 @@ from nsync.rucio_bridge.runs.finding import RunFinder
 from nsync.rucio_bridge.withdrawal import corrections
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import WHOLE, PartPlan
 from nsync.store import schema
+from nsync.store.catalogue import sizes
 from nsync.store.inheritance import PUBLISH
 from nsync.store.sql import direct, query_cache
 from nsync.store.sql.fact_set import FactSet
@@ -109,13 +109,14 @@ class Drain:
         self.entered_scopes: set[str] = set()
         """The scopes of the DIDs that this changeset adds."""
 
-    def drain(self, named_by: NamedBy = NamedBy.CAPTURE) -> Optional[Drained]:
-        """Returns ops for all that has changed; None if the outbox is empty. Call `forget` once
-        they are in the log."""
-        ids = _outbox_ids(self.session)
+    def drain(self, named_by: NamedBy = NamedBy.CAPTURE, until: Optional[int] = None) -> Optional[Drained]:
+        """Returns ops for all that has changed, or that the rows up to the id `until` name; None if
+        the outbox is empty. Call `forget` once they are in the log."""
+        ids = outbox_ids(self.session)
         if not ids and not self._plan.hidden_links:
             return None
-        until = max(ids[-1:], default=0)
+        if until is None:
+            until = max(ids[-1:], default=0)
         if self._plan.links_max is not None and len(ids) > self._plan.links_max:
             self.sharing.set_aside_erased(until, self._plan.links_max)
 
@@ -171,15 +172,15 @@ class Drain:
 
     def _compare(self, shared: FactSet) -> tuple[Iterator[bytes], dict[Key, Statement]]:
         """Compares rows and catalogue. Returns the ops about files, and all other statements, which
-        come before or after them. The ops wait compressed, since there can be millions."""
-        compressed_parts, other_statements = [], dict[Key, Statement]()
-        for facts in shared.parts():
+        come before or after them. Ops and long values wait in a spool, since they can be many."""
+        spool, file_ops, other_statements = Spool(), list[Iterator[bytes]](), dict[Key, Statement]()
+        sources = self.tx.rows.sizes, self.catalogue.tables.sizes
+        for facts in (list(some) for part in shared.parts() for some in sizes.in_parts(part, *sources)):
             of_files, rest = self._statements(facts)
             self.tx.note_read_dids(len([fact for fact in facts if isinstance(fact, Did)]))
-            compressed_parts.append(zstandard.compress(codec.pack(tuple(ops_of(of_files)))))
-            other_statements.update((statement.key, statement) for statement in rest)
-        file_ops = (op for part in compressed_parts for op in codec.load(zstandard.decompress(part)))
-        return file_ops, other_statements
+            file_ops.append(spool.keep_ops(ops_of(of_files)))
+            other_statements.update((statement.key, spool.keep(statement)) for statement in rest)
+        return chain.from_iterable(file_ops), other_statements
 
     def _context(self, statements: Sequence[Statement]) -> list[Statement]:
         """Returns what must be stated with `statements`, and notes where they add DIDs."""
@@ -321,17 +322,17 @@ class Drain:
 def outdated_inventories(tx: RucioTransaction, changed: PublicAncestors) -> list[Statement]:
     """Retracts the inventories of collections whose content a changeset changes. Otherwise peers
     would compare the new rows with the old inventory (R7.9)."""
-    entries = tx.catalogue.entries(changed.compared).items()
+    entries = tx.catalogue.outlines(changed.compared).items()
     stated = (did for did, entry in entries if isinstance(entry, DidEntry) and entry.inventory is not None)
     return tx.catalogue.allowed_statements(tx.me, (Retract(Attribute(did, fields.INVENTORY)) for did in stated))
 
 
 def outbox_is_empty(session: Session) -> bool:
     """Tells whether nothing waits to be published. It takes no lock."""
-    return not _outbox_ids(session)
+    return not outbox_ids(session)
 
 
-def _outbox_ids(session: Session) -> range:
+def outbox_ids(session: Session) -> range:
     """Returns the ids from the oldest row of the outbox to the newest."""
     connection = session.connection()  # by the triggers, a write of any table may add rows
     ((oldest, newest),) = query_cache.once(connection, None, _ENDS, lambda: direct.tuples(connection, _ENDS))

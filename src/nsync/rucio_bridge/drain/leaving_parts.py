@@ -137,7 +137,7 @@ class LeavingParts:
             yield from ((link, sizes.get(link.child, 0)) for link in part)
 
     def _entries(self, dids: Collection[Did]) -> list[tuple[Did, DidEntry]]:
-        entries = self._tx.catalogue.entries(dids) if dids else {}
+        entries = self._tx.catalogue.outlines(dids) if dids else {}
         return [(did, entry) for did in dids if isinstance(entry := entries.get(did), DidEntry)]
 
     # ---- changes meanwhile

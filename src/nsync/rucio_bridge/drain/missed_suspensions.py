@@ -74,7 +74,7 @@ def ops(tx: RucioTransaction, missed: Collection[Did]) -> list[bytes]:
 
 def _open(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[Did]:
     for some in chunks(sorted(dids), PART_RECORDS):
-        entries = tx.catalogue.entries(some)
+        entries = tx.catalogue.outlines(some)
         yield from (did for did in some if isinstance(entry := entries[did], DidEntry) and entry.closed is False)
 
 
@@ -143,7 +143,7 @@ def _taken_back(tx: RucioTransaction, dids: Collection[Did]) -> list[Did]:
     }
     suspects -= _without_written_state(tx, {did: states[did] for did in suspects})
     # The entries come last, since each has a document, and a node may postpone thousands of states.
-    shown = tx.catalogue.entries(suspects)
+    shown = tx.catalogue.outlines(suspects)
     taken_back = []
     for did in sorted(suspects - twins.find(tx, shown).keys()):
         entry = shown.get(did)

@@ -6,15 +6,24 @@ closed collection shows.
 
 from __future__ import annotations
 
+import os
+import weakref
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
+from itertools import chain
+from tempfile import SpooledTemporaryFile
+from typing import Any, NamedTuple
+
+import zstandard
 
 from nsync.core.catalogue.opendata import UNIQUE_FIELDS
-from nsync.core.namespace import fields, keys, large_values
+from nsync.core.namespace import codec, fields, keys, large_values
 from nsync.core.namespace.keys import Attribute, Did, Key, did_of
-from nsync.core.namespace.ops import STATEMENTS_MAX, Retract, Statement, encode_op
+from nsync.core.namespace.ops import STATEMENTS_MAX, Assert, Retract, Statement, encode_op
 from nsync.errors import RejectedSegment
 from nsync.rucio_bridge.drain.withholding import is_small
+from nsync.store.catalogue.changes import MEMORY_BYTES
+from nsync.store.catalogue.sizes import SMALL_BYTES
 from nsync.store.sql.queries import chunks
 
 
@@ -35,6 +44,41 @@ _OF_FIELD = {
 }
 
 
+class _Spooled(NamedTuple):
+    """Stands for a value in a `Spool`."""
+
+    spool: Spool
+    start: int
+    length: int
+
+    def read(self) -> Any:
+        self.spool.file.seek(self.start)
+        return codec.load(zstandard.decompress(self.spool.file.read(self.length)))
+
+
+class Spool:
+    """Keeps ops and long values until it is their turn: compressed, and beyond MEMORY_BYTES in a
+    temporary file."""
+
+    def __init__(self) -> None:
+        self.file = SpooledTemporaryFile(MEMORY_BYTES)  # noqa: SIM115 - it lives as long as the spool
+        weakref.finalize(self, self.file.close)
+
+    def keep_ops(self, ops: Iterable[bytes]) -> Iterator[bytes]:
+        """Returns the same ops, which are read when the first is needed."""
+        return chain.from_iterable(map(_Spooled.read, [self._keep(tuple(ops))]))
+
+    def keep(self, statement: Statement) -> Statement:
+        """Returns a statement that `ops_of` encodes like this one."""
+        if isinstance(statement, Assert) and isinstance(statement.value, str) and len(statement.value) > SMALL_BYTES:
+            return Assert(statement.key, self._keep(statement.value))
+        return statement
+
+    def _keep(self, value: Any) -> _Spooled:
+        packed = zstandard.compress(codec.pack(value), 1)
+        return _Spooled(self, self.file.seek(0, os.SEEK_END), self.file.write(packed))
+
+
 def ops_of(statements: Iterable[Statement], of_files: Iterable[bytes] = ()) -> Iterator[bytes]:
     """Yields an op for each group of statements, and the ops `of_files` before the closes. Peers
     must accept each statement (`withholding`)."""
@@ -46,8 +90,14 @@ def ops_of(statements: Iterable[Statement], of_files: Iterable[bytes] = ()) -> I
     for phase, fact in sorted(groups, key=_order):
         if phase >= Phase.CLOSES:
             yield from file_ops  # a close accepts only the attachments that come before it
-        yield from _encoded(groups[phase, fact])
+        yield from _encoded(list(map(_with_its_value, groups[phase, fact])))
     yield from file_ops
+
+
+def _with_its_value(statement: Statement) -> Statement:
+    if isinstance(statement, Assert) and isinstance(statement.value, _Spooled):
+        return Assert(statement.key, statement.value.read())
+    return statement
 
 
 def _encoded(group: list[Statement]) -> Iterator[bytes]:

@@ -112,7 +112,7 @@ class PublishLimit:
     def _without_new_content(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids` that are shared, with all their children and files."""
         tx = self._tx
-        shown = dids.intersection(tx.catalogue.entries(dids))
+        shown = dids.intersection(tx.catalogue.outlines(dids))
         if not shown:
             return set()
         is_shown = _is_shown_sql(tx, "c.child_scope", "c.child_name")

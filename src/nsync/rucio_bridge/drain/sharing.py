@@ -267,7 +267,7 @@ class Sharing:
         return {did for did in public - self.forbidden if open_data_key(did) not in earlier}
 
     def _stated_public(self, dids: set[Did]) -> set[Did]:
-        entries = self._catalogue.entries(dids)
+        entries = self._catalogue.outlines(dids)
         return {did for did in dids if is_public(entries.get(did)) or did in self.returning}
 
     @cached_property
@@ -353,7 +353,7 @@ class Sharing:
         """Says which links of shared files are shared, as far as their parents alone decide it."""
         shared = self._shared(parents)
         # The rows of twins are judged one by one. One that was made anew is not parked yet.
-        entries = self._catalogue.entries(shared)
+        entries = self._catalogue.outlines(shared)
         private = twins.find(self._tx, entries, waiting=twins.without_row(self._tx, shared)).keys()
         may_leave = {did for did in shared if self._may_leave(did)} - self._entering.among(shared)
         staying = (shared - may_leave) | self._public(may_leave)
@@ -383,7 +383,7 @@ class Sharing:
         self.parts.request(self.parts.set_aside, self.parts.set_aside)
         for part in facts.parts():
             dids = {fact for fact in part if isinstance(fact, Did) and self._is_own(fact)}
-            entries = self._catalogue.entries(dids)  # once, since most may be packed files
+            entries = self._catalogue.outlines(dids)  # once, since most may be packed files
             records = {did for did in dids if isinstance(entry := entries.get(did), DidEntry) and entry.opendata}
             for did in self.lacking_their_state(records):
                 # An audit cannot tell whether a state that others have signed has ever had a row.
@@ -571,7 +571,7 @@ def stale_links(tx: RucioTransaction, collections: Collection[Did]) -> set[Attac
 
 def shown_records(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
     """Returns those of `dids` that the catalogue shows as open data."""
-    entries = tx.catalogue.entries(dids) if dids else {}
+    entries = tx.catalogue.outlines(dids) if dids else {}
     return {did for did in dids if isinstance(entry := entries.get(did), DidEntry) and entry.opendata is not None}
 
 

@@ -21,7 +21,7 @@ class StatedFacts:
 
     def shown(self, facts: Collection[Fact]) -> set[Fact]:
         """Returns those of `facts` that the catalogue shows."""
-        return set(self._catalogue.entries(facts)) if facts else set()
+        return set(self._catalogue.outlines(facts)) if facts else set()
 
     def among(self, facts: Collection[Fact]) -> set[Fact]:
         """Returns the facts that are shown, or were signed from the rows here. Another hidden link

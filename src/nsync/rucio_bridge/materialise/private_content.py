@@ -39,7 +39,7 @@ def links_to_read(tx: RucioTransaction, resumed: set[Did]) -> set[Fact]:
         types = _shared_types(tx, level)
         next_level: set[Did] = set()
         for links in _passing_links_from(tx, types):
-            shown = tx.catalogue.entries({link.child for link in links})
+            shown = tx.catalogue.outlines({link.child for link in links})
             for link in links:
                 if link.child not in shown and not tx.inheritance.is_foreign(link.child.scope):
                     to_private.add(link)
@@ -92,5 +92,5 @@ def _new_and_newly_public(tx: RucioTransaction) -> tuple[set[Did], set[Did]]:
 
 def _shared_types(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, str]:
     """Returns the types of those of `dids` that are shared."""
-    entries = tx.catalogue.entries(dids) if dids else {}
+    entries = tx.catalogue.outlines(dids) if dids else {}
     return {did: entry.identity.type for did in dids if isinstance(entry := entries.get(did), DidEntry)}

@@ -156,7 +156,7 @@ class Removal:
         stated = {link for link, last in self._last_statements(links).items() if not last.retract}
         # As in Rucio, links go with their child: a grantee may delete what it made in an own scope.
         own_children = {child for child in map(child_of, stated) if self.is_own(child)}
-        deleted_children = self.removable(own_children - self.catalogue.entries(own_children).keys())
+        deleted_children = self.removable(own_children - self.catalogue.outlines(own_children).keys())
         deleted_children -= erased_records(self._tx, deleted_children).keys()
         with_their_child = {link for link in stated if child_of(link) not in deleted_children}
         return with_their_child - self._detached_by_grantees(with_their_child)
@@ -225,7 +225,7 @@ class Removal:
             return set()
         reader = SlotReader(self.catalogue.rulings)
         slots = self.catalogue.slots(attachments)
-        shown = self.catalogue.entries({end for link in attachments for end in ends_of(link)})
+        shown = self.catalogue.outlines({end for link in attachments for end in ends_of(link)})
         detached: set[Key] = set()
         for link in attachments:
             has_both_ends = link.parent in shown and link.child in shown

@@ -12,6 +12,7 @@ from __future__ import annotations
 import marshal
 import os
 import weakref
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import chain
@@ -27,12 +28,14 @@ from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Did, Fact, key_of
 from nsync.core.namespace.runs import RunTopic
 from nsync.errors import ConfigError
+from nsync.store.catalogue import sizes
 from nsync.store.catalogue.entries import ChangedFact
 from nsync.store.sql import long_keys
 from nsync.store.sql.gc_pause import collector_paused
 
 PART_FACTS = 1 << 14
-"""How many facts are in memory at once, with their entries and rows."""
+"""How many facts are in memory at once, with their entries and rows; fewer if these are large
+(`sizes`)."""
 
 MEMORY_BYTES = 8 << 20
 """How much of the compressed parts stays in memory: some hundred thousand facts."""
@@ -50,6 +53,7 @@ _DIFFERENCES = text(
 
 _Listed = tuple[bytes, Optional[bytes], Optional[bytes]]
 """Stands for a `ChangedFact` without its kind."""
+_FactsByKey = dict[bytes, tuple[Fact, Optional[Entry]]]
 _UNCHANGED = b""
 """Stands for the earlier entry of a fact that is listed although its entry has not changed."""
 
@@ -67,6 +71,15 @@ class ChangedEntries(dict[Fact, Optional[Entry]]):
 
 
 ReadEntries = Callable[[Collection[Fact]], Mapping[Fact, Entry]]
+
+
+class _Span(NamedTuple):
+    """Locates a full part in the temporary file."""
+
+    start: int
+    length: int
+    until: int
+    """How many facts its list has up to the end of this part."""
 
 
 class SheetFiles(NamedTuple):
@@ -109,18 +122,21 @@ class ChangedRun(NamedTuple):
 class Changes:
     """The lists of one transaction. Make one for each changeset: a new one is empty."""
 
-    def __init__(self, connection: Connection, entries: ReadEntries) -> None:
+    def __init__(self, connection: Connection, entries: ReadEntries, entry_sizes: sizes.Sizes) -> None:
         """`entries` reads the entries that are shown now."""
         self.connection = connection
-        self._entries = entries
+        self._entries, self._entry_sizes = entries, entry_sizes
         self._counts: dict[int, int] = {}
         self._last: dict[int, list[_Listed]] = {}
         """The part of each list that is not full."""
-        self._full: dict[int, list[tuple[int, int]]] = {}
-        """The start and length of each full part in `_file`."""
+        self._last_bytes = Counter[int]()
+        """How many bytes the earlier entries in that part have."""
+        self._full: dict[int, list[_Span]] = {}
         self._part_facts = PART_FACTS
-        self._cached: dict[bytes, tuple[Fact, Optional[Entry]]] = {}
+        self._cached: _FactsByKey = {}
         """Facts and their entries by their keys, while all lists together are one part."""
+        self._small: set[tuple[int, int, int]] = set()
+        """The parts that need not be split by size, each by its list, its start and its end."""
         self.sheets: list[SheetFiles] = []
         """The new files that came in sheets, and are shown as these state them. Their facts
         are in no list."""
@@ -148,7 +164,7 @@ class Changes:
     def put(self, facts: Sequence[ChangedFact]) -> None:
         """Adds facts in their stored form, each with its list. Call it whenever entries have
         changed."""
-        self._cached = {}
+        self._cached, self._small = {}, set()
         self._append(facts)
 
     @collector_paused()
@@ -157,12 +173,16 @@ class Changes:
             self._counts[list_] = self._counts.get(list_, 0) + 1
             last = self._last.setdefault(list_, [])
             last.append((key, whole, was))
-            if len(last) == self._part_facts:
-                self._full.setdefault(list_, []).append(self._store(self._last.pop(list_)))
+            if was:
+                self._last_bytes[list_] += len(was)
+            if len(last) == self._part_facts or (was and self._last_bytes[list_] >= sizes.PART_BYTES):
+                span = _Span(*self._store(self._last.pop(list_)), until=self._counts[list_])
+                self._full.setdefault(list_, []).append(span)
+                del self._last_bytes[list_]
 
     def add_differences(self) -> None:
         """Adds the facts whose entries differ from the saved copy (`CatalogueTables.save_copy`)."""
-        self._cached = {}
+        self._cached, self._small = {}, set()
         with self.connection.execute(_DIFFERENCES) as rows:
             self._append(
                 (kind, key, whole, was if kind == fields.DID else None)
@@ -172,7 +192,7 @@ class Changes:
 
     def keys_in_parts(self) -> Iterator[list[bytes]]:
         """Yields the bytes of the keys in all lists."""
-        full = (self._load(*span) for spans in self._full.values() for span in spans)
+        full = (self._load(span) for spans in self._full.values() for span in spans)
         last = [listed for part in self._last.values() for listed in part]
         for part in chain(full, [last] if last else []):
             yield sorted(whole or key for key, whole, _ in part)
@@ -180,7 +200,7 @@ class Changes:
     def as_stored(self) -> Iterator[ChangedFact]:
         """Yields the facts of all lists in the form that `put` takes."""
         for list_ in self._counts:
-            full = (self._load(*span) for span in self._full.get(list_, ()))
+            full = (self._load(span) for span in self._full.get(list_, ()))
             for part in chain(full, [self._last.get(list_, [])]):
                 yield from ((list_, *listed) for listed in part)
 
@@ -189,17 +209,18 @@ class Changes:
         are read too."""
         after = 0
         while after < self.count(list_):
-            part, after = self._part(list_, after)
-            yield part
+            span = next((span for span in self._full.get(list_, ()) if span.until > after), None)
+            until = self.count(list_) if span is None else span.until
+            rows = (self._last[list_] if span is None else self._load(span))[after - until :]
+            if self._cache_all():
+                yield self._part(rows, self._cached)
+            else:
+                for some in self._by_size(rows, (list_, after, until)):
+                    yield self._part(some, self._read(some))
+            after = until
 
     @collector_paused()
-    def _part(self, list_: int, after: int) -> tuple[ChangedEntries, int]:
-        """Returns the next part of a list, and the number of its last fact."""
-        number, start = divmod(after, self._part_facts)
-        full_parts = self._full.get(list_, ())
-        whole_part = self._load(*full_parts[number]) if number < len(full_parts) else self._last[list_]
-        rows = whole_part[start:]
-        facts_by_key = self._facts_with_entries(rows)
+    def _part(self, rows: Sequence[_Listed], facts_by_key: _FactsByKey) -> ChangedEntries:
         part = ChangedEntries()
         for key, _, was in rows:
             fact, entry = facts_by_key[key]
@@ -208,20 +229,33 @@ class Changes:
             elif was is None and fact not in part.before:
                 part.new.add(fact)
             part[fact] = entry
-        return part, after + len(rows)
+        return part
 
-    def _facts_with_entries(self, rows: Sequence[_Listed]) -> Mapping[bytes, tuple[Fact, Optional[Entry]]]:
-        """Returns at least the facts of `rows` with their entries, by their keys. While all lists
-        together are one part, it reads them all at once and caches them, which saves queries."""
+    def _cache_all(self) -> bool:
+        """Reads all lists at once if they are one part together, which saves queries. Tells
+        whether they are."""
         if sum(self._counts.values()) > self._part_facts or self._full:
-            return self._read(rows)
+            return False
         unread = [(key, whole, was) for key, whole, was in chain(*self._last.values()) if key not in self._cached]
-        self._cached.update(self._read(unread))
-        return self._cached
+        _, *others = sizes.in_parts(_facts_of(unread).values(), self._entry_sizes)
+        if not others:
+            self._cached.update(self._read(unread))
+        return not others
 
-    def _read(self, rows: Sequence[_Listed]) -> dict[bytes, tuple[Fact, Optional[Entry]]]:
+    def _by_size(self, rows: Sequence[_Listed], where: tuple[int, int, int]) -> list[Sequence[_Listed]]:
+        """Splits a part by the sizes of the entries that are shown now."""
+        if where not in self._small:
+            facts = _facts_of(rows)
+            parts = list(map(set, sizes.in_parts(facts.values(), self._entry_sizes)))
+            if len(parts) > 1:
+                return [[row for row in rows if facts[row[0]] in part] for part in parts]
+            self._small.add(where)
+        return [rows]
+
+    @collector_paused()
+    def _read(self, rows: Sequence[_Listed]) -> _FactsByKey:
         """Returns facts with their entries, by their keys."""
-        facts: dict[bytes, Any] = {key: key_of(codec.load(whole or key)) for key, whole, _ in rows}
+        facts = _facts_of(rows)
         entries = self._entries(facts.values()) if facts else {}
         return {key: (fact, entries.get(fact)) for key, fact in facts.items()}
 
@@ -229,14 +263,16 @@ class Changes:
         """Empties all lists."""
         self.sheets, self.runs, self.withdrawals, self.is_exact = [], [], set(), True
         self._counts, self._last, self._full, self._cached = {}, {}, {}, {}
+        self._last_bytes, self._small = Counter(), set()
         if "_file" in vars(self):
             self._file.truncate(0)
 
     def forget(self, *lists: int) -> None:
         """Empties some lists, for example after the rollback of a savepoint in which they were
         filled."""
+        self._small = set()
         for list_ in lists:
-            for by_list in (self._counts, self._last, self._full):
+            for by_list in (self._counts, self._last, self._last_bytes, self._full):
                 by_list.pop(list_, None)
 
     @cached_property
@@ -255,9 +291,13 @@ class Changes:
                 " Set TMPDIR to a directory with 1 GB of free space for each million"
             ) from error
 
-    def _load(self, start: int, length: int) -> list[_Listed]:
-        self._file.seek(start)
-        return list(marshal.loads(zstandard.decompress(self._file.read(length))))  # noqa: S302 - `_store` wrote it
+    def _load(self, span: _Span) -> list[_Listed]:
+        self._file.seek(span.start)
+        return list(marshal.loads(zstandard.decompress(self._file.read(span.length))))  # noqa: S302 - by `_store`
+
+
+def _facts_of(rows: Iterable[_Listed]) -> dict[bytes, Any]:
+    return {key: key_of(codec.load(whole or key)) for key, whole, _ in rows}
 
 
 def _is_older_form(key: bytes, was: bytes, now: bytes) -> bool:

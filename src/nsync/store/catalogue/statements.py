@@ -10,7 +10,7 @@ has made many of them void.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from operator import itemgetter
 from typing import Any, NamedTuple, Optional
 
@@ -22,13 +22,14 @@ from nsync.core.catalogue.state import DidStatements, other_end
 from nsync.core.charter.charter import Instance
 from nsync.core.charter.permissions import EFFECTIVE, Ruling, Rulings
 from nsync.core.log.branches import OPEN, LogPosition
-from nsync.core.namespace import fields
+from nsync.core.namespace import fields, large_values
 from nsync.core.namespace.keys import Did, Key, anchor_of, did_of, fact_of, key_of
 from nsync.crdt import Dot, Slot, earliest_per_instance, latest_per_instance
 from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END, IndexKey, NameHashes, name_node
 from nsync.store.catalogue.run_index import RunIndex
+from nsync.store.catalogue.sizes import SMALL_BYTES
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.op_reader import CACHED_OPS_MAX, RETRACT, DecodedOp, OpReader
 from nsync.store.sql.bound_rows import BoundQuery, KeyedSql
@@ -93,11 +94,12 @@ class Statements:
         return slots
 
     def about(self, dids: Collection[Did]) -> dict[Did, DidStatements]:
-        """Returns the valid statements about each DID, and about what is indexed under it."""
+        """Returns the valid statements about each DID, and about what is indexed under it. The
+        parts of large values stay in the database (`large_values.StoredPart`)."""
         by_did: dict[Any, dict[Key, Sequence[Slot]]] = {did: {} for did in dids}
         nodes = [(node | kind, 0, _KEY_MAX) for node in map(self.hashes.node, by_did) for kind in (ITSELF, LINK)]
         ends = self._ends(nodes, by_did)
-        newest, oldest = self._newest_slots(ends, lambda key: anchor_of(key) in by_did)
+        newest, oldest = self._newest_slots(ends, lambda key: anchor_of(key) in by_did, keeps_parts=False)
         for key, slots in newest.items():
             by_did[anchor_of(key)][key] = slots
         return {
@@ -136,7 +138,7 @@ class Statements:
         return {did: (position, self.reader.packed_op(position)) for did, position in positions}
 
     def _newest_slots(
-        self, ends: Collection[LogPosition], is_wanted: Callable[[Any], bool]
+        self, ends: Collection[LogPosition], is_wanted: Callable[[Any], bool], keeps_parts: bool = True
     ) -> tuple[dict[Key, list[Slot]], dict[Key, dict[int, int]]]:
         """Reads the ops `ends` backwards. Returns for each wanted key the newest valid statement on
         each branch, and the least seq at which the key was met on each branch."""
@@ -154,6 +156,8 @@ class Statements:
                     continue
                 slot = _slot(key, op, dot, segment)
                 if counts and ruling(key, slot).validity == EFFECTIVE:
+                    if op.size > SMALL_BYTES and not keeps_parts:
+                        slot = self._without_part(key, position, slot)
                     slots_by_key.setdefault(key, []).insert(0, slot)
                 elif (older := self._first(key, position, newest=True)) is not None:
                     slots_by_key.setdefault(key, []).insert(0, older)
@@ -162,6 +166,16 @@ class Statements:
             if len(slots) > 1:
                 slots_by_key[key] = latest_per_instance(slots, branches, self.same)
         return slots_by_key, least_seqs
+
+    def _without_part(self, key: Any, position: LogPosition, slot: Slot) -> Slot:
+        if not (large_values.is_part(slot.value) and key.field.startswith(fields.LARGE_PREFIX)):
+            return slot
+        digest, _ = slot.value
+        return slot._replace(value=(digest, large_values.StoredPart(partial(self._read_part, key, position))))
+
+    def _read_part(self, key: Key, position: LogPosition) -> bytes:
+        _, part = self.reader.op(position).values[key]
+        return bytes(part)
 
     def same(self, one: Slot, other: Slot) -> bool:
         """Tells whether one instance made both statements."""

@@ -97,7 +97,7 @@ def covering(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, StatedWit
     if not dids or not catalogue.statements.has_any_at(_common_key(catalogue)):
         return {}
     ancestry = _walk_up(catalogue, dids)
-    shown = catalogue.entries(ancestry.dids) if ancestry.withdrawals else {}
+    shown = catalogue.outlines(ancestry.dids) if ancestry.withdrawals else {}
     covered = _pass_down(ancestry, shown)
     return {did: covered[did] for did in dids if did in covered}
 

@@ -24,6 +24,9 @@ ANSWERS_MAX = 512
 """How many answers of one kind are cached. That is enough for a small changeset, and a large one
 gains nothing by them."""
 
+ANSWER_BYTES_MAX = 32 << 10
+"""How many bytes of values a cached answer about one key may have."""
+
 LOCKED = frozenset({schema.named_value.name})
 """Names the table of the write lock. A transaction with that lock reads no value there that others
 write without the lock."""
@@ -106,9 +109,10 @@ def once_each(
     question: Hashable,
     keys: Collection[K],
     read: Callable[[Collection[K]], Mapping[K, T]],
+    size_of: Callable[[T], int],
 ) -> Mapping[K, T]:
     """Returns what `read` finds for `keys`. It gets only the keys that were not asked for before,
-    and leaves out those for which there is nothing."""
+    and leaves out those for which there is nothing. `size_of` gives the bytes of an answer."""
     if not keys:
         return {}
     if len(keys) > ANSWERS_MAX:
@@ -120,13 +124,29 @@ def once_each(
         new_answers = read(unread)
         for key in unread:
             answers[key] = new_answers.get(key)  # None too, so that a missing key is not read again
-    return _existing(answers, keys)
+    found: dict[K, T] = _existing(answers, keys)
+    _forget_large(answers, unread, size_of)
+    return found
 
 
-def remember_each(connection: Connection, tables: Tables, question: Hashable, written: Mapping[K, Any]) -> None:
+def remember_each(
+    connection: Connection,
+    tables: Tables,
+    question: Hashable,
+    written: Mapping[K, Any],
+    size_of: Callable[[Any], int],
+) -> None:
     """Gives `once_each` the answers that the caller has just written; None for a deleted one."""
     if len(written) <= ANSWERS_MAX:
-        _answers_by_key(connection, tables, question, len(written)).update(written)
+        answers = _answers_by_key(connection, tables, question, len(written))
+        answers.update(written)
+        _forget_large(answers, written, size_of)
+
+
+def _forget_large(answers: dict[K, Optional[T]], keys: Collection[K], size_of: Callable[[T], int]) -> None:
+    for key, answer in _existing(answers, keys).items():
+        if size_of(answer) > ANSWER_BYTES_MAX:
+            del answers[key]
 
 
 def _answers_by_key(connection: Connection, tables: Tables, question: Hashable, room: int) -> dict[Any, Any]:

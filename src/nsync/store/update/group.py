@@ -36,7 +36,7 @@ from nsync.core.namespace.runs import common_topic
 from nsync.core.namespace.sheets import SHEET_KIND, Sheet, read_sheet
 from nsync.crdt.clock import Stamp
 from nsync.store import schema
-from nsync.store.catalogue import rules_version
+from nsync.store.catalogue import rules_version, sizes
 from nsync.store.catalogue.acknowledgements import decider_rows
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.changes import SheetFiles
@@ -148,7 +148,8 @@ class _Group:
     @property
     def is_full(self) -> bool:
         """Tells whether the group takes as much memory as it may."""
-        return max(len(self._state), len(self._index_rows)) >= FACTS_MAX
+        has_many = max(len(self._state), len(self._index_rows)) >= FACTS_MAX
+        return has_many or self._state.value_bytes >= sizes.PART_BYTES
 
     def apply(self, branch: BranchRow, header: Header, raw_ops: Sequence[bytes], seen: NewlySeen) -> int:
         """Derives a changeset of one segment, and fills `Catalogue.changes`. Returns how many of

@@ -20,6 +20,7 @@ from nsync.core.catalogue.state import Derived, DidStatements, Link, LinkEnd, ot
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key, anchor_of, ends_of, fact_of
 from nsync.crdt import Dot, Slot, earliest_per_instance, latest_per_instance
+from nsync.store.catalogue import sizes
 from nsync.store.catalogue.catalogue import Catalogue
 
 LINKS_MAX = 1000
@@ -53,6 +54,8 @@ class PendingState:
         self._conflicts: dict[Fact, Sequence[Conflict]] = {}
         self._in_conflict: dict[Did, set[Attachment]] = defaultdict(set)
         """The attachments that have had a pending conflict, by their parents."""
+        self.value_bytes = 0
+        """How many bytes of documents and metadata were read or derived."""
 
     # ---- pending changes
 
@@ -129,6 +132,7 @@ class PendingState:
     def keep(self, results: Iterable[Derived]) -> None:
         """Adds what `derive` has returned to the `result`."""
         for derived in results:
+            self.value_bytes += sum(map(sizes.value_bytes, derived.entries.values()))
             self._entries.update(derived.entries)
             self._conflicts.update(derived.conflicts)
 
@@ -176,10 +180,17 @@ class PendingState:
     def entries(self, facts: Collection[Fact]) -> Mapping[Fact, Entry]:
         if unread := [fact for fact in facts if fact not in self._shown]:
             named = [fact for fact in unread if anchor_of(fact) not in self._unnamed]
+            dids = [fact for fact in named if isinstance(fact, Did)]
+            if len(list(sizes.in_parts(dids, self._catalogue.tables.sizes))) > 1:
+                raise NotInMemory("many large values are concerned")
             stored = self._catalogue.entries(named) if named else {}
+            self.value_bytes += sum(map(sizes.value_bytes, stored.values()))
             for fact in unread:
                 self._shown[fact] = self._stored[fact] = stored.get(fact)
         return {fact: entry for fact in facts if (entry := self._shown[fact]) is not None}
+
+    def outlines(self, facts: Collection[Fact]) -> Mapping[Fact, Entry]:
+        return self.entries(facts)
 
     def links_to(self, ends: Collection[LinkEnd]) -> Iterable[Link]:
         named = [end for end in ends if end not in self._unnamed]

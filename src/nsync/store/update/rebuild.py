@@ -19,8 +19,10 @@ from nsync.errors import RejectedSegment
 from nsync.store import schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.catalogue.sizes import SMALL_BYTES
 from nsync.store.records import index as record_index
 from nsync.store.sql.gc_pause import collector_paused
+from nsync.store.sql.long_keys import key_column
 from nsync.store.update.deriver import Deriver
 
 PART_OPS = 1 << 11
@@ -44,11 +46,11 @@ class _SegmentOps(NamedTuple):
 def rebuild(state: Catalogue) -> int:
     """Derives the whole catalogue. Returns how many ops were read."""
     # These are read before the entries are deleted.
-    rses = list(_shown_rses(state))
+    rses, sizes = list(_shown_rses(state)), _large_entries(state)
     state.tables.clear()
     record_index.clear(state.connection)
     until = dict.fromkeys(state.branches.by_id, 0)
-    deriver = Deriver(state, until)
+    deriver = Deriver(state, until, lambda dids: {did: sizes.get(key_column(did), 0) for did in dids} if sizes else {})
     deriver.changed_keys.update(rses)
     _derive(deriver, until, ())
     count = sum(_derive(deriver, until, part) for part in _parts(state))
@@ -64,6 +66,12 @@ def _shown_rses(state: Catalogue) -> Iterator[Key]:
     for raw in state.connection.execute(query).scalars().all():
         with suppress(RejectedSegment):  # the catalogue may be damaged
             yield from_key_bytes(raw)
+
+
+def _large_entries(state: Catalogue) -> dict[bytes, int]:
+    """Returns the bytes of the large entries, by their keys."""
+    size = func.length(_ENTRY.entry)
+    return dict(state.connection.execute(select(_ENTRY.key, size).where(size > SMALL_BYTES)).tuples().all())
 
 
 @collector_paused()

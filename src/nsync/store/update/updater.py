@@ -20,7 +20,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import scope_of
 from nsync.failpoints import failpoint
 from nsync.store import schema
-from nsync.store.catalogue import rules_version
+from nsync.store.catalogue import rules_version, sizes
 from nsync.store.catalogue.acknowledgements import decider_rows
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.logs import read
@@ -34,7 +34,7 @@ from nsync.store.update.indexer import Indexer, who_decides
 
 PART_STATEMENTS = 1 << 15
 """After how many statements of a changeset the catalogue is updated, within the same transaction.
-So only these are in memory at once."""
+So only these are in memory at once; fewer if they have more than `sizes.PART_BYTES`."""
 
 
 class Updater:
@@ -50,7 +50,7 @@ class Updater:
         """Applies `changeset`, whose segments have these `deps`. Returns how many of its statements
         are void. Without `derives`, the catalogue stays as it is until a rebuild."""
         deriver = self.deriver if derives else None
-        void_count = 0
+        void_count = part_bytes = 0
         valid_before, indexer = counted_logs(self.branches), Indexer(self.catalogue, deriver)
         for (branch, header), positions in zip(changeset.segments, deps):
             newly_seen = self.branches.extend_past(branch.id, header.first, positions)
@@ -58,7 +58,8 @@ class Updater:
             ops = self._signed_ops(self.branches.charter, branch.id, header)
             with collector_paused():
                 indexer.index_segment(branch, header, ops)
-            ends_part = header.commit or indexer.statement_count >= PART_STATEMENTS
+            part_bytes += sum(map(len, ops))
+            ends_part = header.commit or indexer.statement_count >= PART_STATEMENTS or part_bytes >= sizes.PART_BYTES
             if ends_part:
                 failpoint("log-slots-joined")
             # The head moves before the rules run, since they know only what is applied.
@@ -71,6 +72,7 @@ class Updater:
             else:
                 rules_version.mark_behind(self.connection)
             void_count += indexer.count_void()
+            part_bytes = 0
             valid_before, indexer = counted_logs(self.branches), Indexer(self.catalogue, deriver)
         return void_count
 
