@@ -14,7 +14,7 @@ import click
 from nsync import exit_codes
 from nsync.cli import library, param_types, preview
 from nsync.cli.options import examples, json_option, yes_option
-from nsync.cli.output import AskingOnStderr, stream_json
+from nsync.cli.output import REFUSALS_MAX, AskingOnStderr, more_refusals, stream_json
 from nsync.wording import counted, printable, size
 
 if TYPE_CHECKING:
@@ -117,8 +117,12 @@ def records(
             stream_json(report.totals, "records", map(_as_json, report.outcomes()))
         else:
             for record in report.outcomes():
+                if record.outcome.result == "refused" and report.totals["refused"] > REFUSALS_MAX:
+                    continue
                 for line in _lines(record, dry_run):
                     click.echo(printable(line))
+            if report.totals["refused"] > REFUSALS_MAX:
+                click.echo(more_refusals(report.totals["refused"]))
             if job.preview is not None:
                 preview.print_import(job.preview)
     finally:  # the records before an error stay imported, so they are summed up too

@@ -18,7 +18,7 @@ from click.core import ParameterSource
 from nsync import exit_codes
 from nsync.cli import library, param_types, preview
 from nsync.cli.options import examples, json_option
-from nsync.cli.output import Terminal, as_json
+from nsync.cli.output import REFUSALS_MAX, Terminal, as_json, more_refusals
 from nsync.wording import counted, printable
 
 if TYPE_CHECKING:
@@ -291,6 +291,8 @@ class _RoundPrinter:
             click.echo(printable(line), err=True)
 
     def _print_lists(self, report: RoundReport) -> None:
+        if report.results["refused"] > REFUSALS_MAX:
+            self._once(more_refusals(report.results["refused"]))
         for did, changes in report.corrected.items():
             result = "would be corrected" if self._options.dry_run else "corrected"
             click.echo(printable(f"{did}  {result}  {'; '.join(changes)}"))
@@ -310,7 +312,7 @@ class _RoundPrinter:
             what = [*(outcome.changes if outcome.result == "changed" else size), *(text for _, text in outcome.notes)]
             result = f"would be {outcome.result}" if self._options.dry_run else outcome.result
             click.echo(printable(f"{outcome.did}  {result}  {'; '.join(what)}".rstrip()))
-        else:
+        elif outcome.result != "refused" or (self._report and self._report.results["refused"] <= REFUSALS_MAX):
             self._once(f"{outcome.did}  {outcome.result}  {'; '.join(text for _, text in outcome.notes)}")
 
     def _once(self, line: str, err: bool = False) -> None:

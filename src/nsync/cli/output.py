@@ -20,6 +20,13 @@ from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
 
 FILE = click.Path(dir_okay=False, path_type=Path)
+REFUSALS_MAX = 100
+"""How many refusals an import prints. More would hide all else."""
+
+
+def more_refusals(count: int) -> str:
+    """Returns the line that stands for those of `count` refusals that were not printed."""
+    return f"... and {count - REFUSALS_MAX:,} more are refused; --json lists all"
 
 
 def as_json(value: Any) -> None:

@@ -89,6 +89,18 @@ def state_of(at, did):
         return opendata.get_opendata_did(**key(did), include_files=False, session=session)["state"].name
 
 
+def test_wrong_records_get_a_short_answer_with_their_true_cause(sites):
+    atlas, _ = sites
+    wrong = [{"recid": number, "files": 1} for number in range(9001, 12_000)]
+
+    said = imported(atlas, [record(9000, numbers=[1e300] * 15_000), *wrong], code=4)
+
+    assert "4,500,000 more digits" in said
+    assert said.count(" is refused") == 100
+    assert "is not read from record number 1001 on" in said
+    assert "900 more are refused" in said
+
+
 def test_records_are_drafts_until_they_are_published_and_then_equal_at_a_peer(sites):
     atlas, cms = sites
     odd = (file("a.root"), file(LONG, "adler32:1b2c3d", 8), file("notes.txt~", "sha1:" + "0f" * 20, 9))

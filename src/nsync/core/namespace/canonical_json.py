@@ -29,6 +29,7 @@ LARGE_DIGITS_MAX = 4000
 
 _INTEGER_MIN, _INTEGER_MAX = -(1 << 63), (1 << 63) - 1
 _NUL = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
+_STRING, _EXPONENT = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"'), re.compile(r"e[+-](\d+)")
 
 
 def canonical_json(value: Any) -> str:
@@ -119,6 +120,14 @@ def normal_json(document: str) -> str:
         return written(read_as_stored(document))
     except (ValueError, RecursionError):
         return document
+
+
+def added_digits(text: str) -> int:
+    """Returns about how many digits PostgreSQL adds to a canonical text. It writes each number
+    without an exponent, so 1e+300 gets 300."""
+    if not _EXPONENT.search(text):
+        return 0
+    return sum(map(int, _EXPONENT.findall(_STRING.sub("", text))))
 
 
 def read_as_stored(document: str) -> Any:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Any, NoReturn, Optional
 
@@ -15,10 +16,13 @@ from nsync.errors import ConfigError
 from nsync.importing.records.pages import Pages, is_later_page
 from nsync.records.restrictions import stating_keys
 from nsync.records.saved_json import UnreadableFile as UnreadableFile
-from nsync.records.saved_json import values_in
+from nsync.records.saved_json import items_in
 
 SUFFIXES = (".json", ".jsonl")
 """The endings of the files that are read in a folder."""
+WRONG_RECORDS_MAX = 1000
+"""After how many wrong records in a row a file is given up: it has something else."""
+_ACCEPTED = "records in the JSON of the CERN Open Data portal"
 
 
 def files_in(paths: Sequence[Path], without: Optional[Path] = None) -> list[Path]:
@@ -40,15 +44,22 @@ def files_in(paths: Sequence[Path], without: Optional[Path] = None) -> list[Path
 def records_in(path: Path, pages: Optional[Pages] = None) -> list[Any]:
     """Returns what a file has in place of records, and notes its answers of a search in `pages`.
     Raises UnreadableFile."""
-    records, pages = [], pages or Pages()
-    may_be_empty = False
+    records, pages = list[Any](), pages or Pages()
+    may_be_empty, wrong_in_a_row = False, 0
     try:
-        for value in _flattened(values_in(path, "records in the JSON of the CERN Open Data portal")):
-            in_value = list(_unwrapped(value))
+        for value in chain.from_iterable(map(_flattened, items_in(path, _ACCEPTED))):
+            first = len(records)
+            for record in _unwrapped(value):
+                wrong_in_a_row = 0 if isinstance(record, dict) and "recid" in record else wrong_in_a_row + 1
+                if wrong_in_a_row > WRONG_RECORDS_MAX:
+                    raise UnreadableFile(
+                        f"from record number {len(records) - WRONG_RECORDS_MAX + 1} on, more than {WRONG_RECORDS_MAX}"
+                        " in a row are no objects with the key 'recid'; remove them"
+                    )
+                records.append(record)
             if _is_answer(value):
-                pages.note(path, value, in_value)
+                pages.note(path, value, records[first:])
                 may_be_empty = is_later_page(value)  # a cursor ends with an empty page
-            records += in_value
     except RecursionError as error:
         raise UnreadableFile("it is nested too deeply") from error
     if not (records or may_be_empty):

@@ -13,6 +13,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any, NamedTuple, Optional, Union
 
+from more_itertools import chunked
+
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
@@ -43,11 +45,12 @@ from nsync.records.file_lists import has_indexes, is_expanded, shortfall
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge.own_rows import still_in_use
-from nsync.store.sql.queries import chunks
+from nsync.store.catalogue import sizes as value_sizes
 from nsync.wording import counted, size
 
 BATCH_RECORDS, BATCH_FILES = 200, 10_000
-"""Say with how many records or files a transaction is full."""
+"""Say with how many records or files a transaction is full. So it is with `sizes.PART_BYTES` of
+documents, old and new ones together."""
 
 _CORRECT = "give it a new name at the same address with --allow-corrections"
 _LOSSES = {
@@ -74,6 +77,8 @@ class _Input(NamedTuple):
     recid: str
     record: Mapping[str, Any]
     before: EarlierImport
+    size: int
+    """The bytes of the record and of its earlier document."""
 
 
 class _Prepared(NamedTuple):
@@ -125,6 +130,7 @@ class RecordImport:
         self._replaced: set[Did] = set()
         self._has_files = self._has_republished = False
         self.preview = self._importer.start_preview()
+        self._wrong_in_a_row = 0
         self._published: dict[Optional[str], _Input] = {}
         """The published records that wait for their outcome, by their recids."""
         self._agreed = self._agree_to_expansions() if options.expands_published else set()
@@ -158,18 +164,22 @@ class RecordImport:
 
     def _outcomes(self) -> Iterator[RecordOutcome]:
         batch: list[_Prepared] = []
-        files = 0
+        files = batch_bytes = 0
         with closing(self._indexes):
             for read in self._inputs():
                 prepared = read if isinstance(read, _Refusal) else self._prepared(read)
                 if isinstance(prepared, _Refusal):
+                    if prepared.recid not in self._published:  # these may still be corrected or suspended
+                        self._wrong_in_a_row += 1
                     yield self._refused(prepared)
                     continue
+                self._wrong_in_a_row = 0
                 batch.append(prepared)
+                batch_bytes += prepared.read.size
                 files += sum(1 for _ in prepared.item.files)
-                if len(batch) >= BATCH_RECORDS or files >= BATCH_FILES:
+                if len(batch) >= BATCH_RECORDS or files >= BATCH_FILES or batch_bytes >= value_sizes.PART_BYTES:
                     yield from self._write(batch)
-                    batch, files = [], 0
+                    batch, files, batch_bytes = [], 0, 0
             yield from self._write(batch)
         self.undone += [*self._pages.gaps(), *self._target.unshared, *self._unfinished_corrections()]
         for text in self._unused_options():
@@ -188,21 +198,35 @@ class RecordImport:
             except reading.UnreadableFile as error:
                 records = []
                 yield _Refusal(path, None, str(error))
-            by_recid = {}
-            for number, record in enumerate(records, 1):
-                recid = None
-                try:
-                    recid = mapping.recid_of(record)
-                    if _is_new(seen, recid, record, path):
-                        by_recid[recid] = record
-                except BadRecord as error:
-                    yield _Refusal(path, recid, str(error) if recid else f"record number {number} in it: {error}")
-            for recids in chunks(by_recid, BATCH_RECORDS):
-                with self._database.quick_read() as tx:
-                    earlier_by_did = earlier.earlier_imports(tx, list(map(self._did, recids)))
-                for recid in recids:
-                    yield _Input(path, recid, by_recid[recid], earlier_by_did.get(self._did(recid), EarlierImport()))
+            self._wrong_in_a_row = 0
+            for some in chunked(enumerate(records, 1), BATCH_RECORDS):
+                if self._wrong_in_a_row >= reading.WRONG_RECORDS_MAX and self._options.state != fields.SUSPENDED:
+                    why = f"{self._wrong_in_a_row} records in a row are wrong; correct or remove them"
+                    self.undone.append(f"{path} is not read from record number {some[0][0]} on, since {why}")
+                    break
+                yield from self._inputs_among(path, some, seen)
             self.files_read += 1
+
+    def _inputs_among(
+        self, path: Path, numbered: Sequence[tuple[int, Any]], seen: dict[str, tuple[Path, bytes]]
+    ) -> Iterator[Union[_Input, _Refusal]]:
+        new: dict[Did, _Input] = {}
+        for number, record in numbered:
+            recid = None
+            try:
+                recid, text = mapping.recid_of(record), json.dumps(record, sort_keys=True)
+                if _is_new(seen, recid, text, path):
+                    new[self._did(recid)] = _Input(path, recid, record, EarlierImport(), len(text))
+            except BadRecord as error:
+                yield _Refusal(path, recid, str(error) if recid else f"record number {number} in it: {error}")
+        with self._database.quick_read() as tx:
+            earlier_sizes = tx.rows.sizes(new)
+        for dids in value_sizes.in_parts(new, lambda _: earlier_sizes):
+            with self._database.quick_read() as tx:
+                before = earlier.earlier_imports(tx, dids)
+            for did in dids:
+                all_bytes = new[did].size + earlier_sizes.get(did, 0)
+                yield new[did]._replace(before=before.get(did, EarlierImport()), size=all_bytes)
 
     def _did(self, recid: str) -> Did:
         return mapping.did_of(self._options.scope, recid)
@@ -421,10 +445,10 @@ def _with_advice(code: str, text: str) -> str:
     return f"{text}; {_CORRECT}" if code == "checksum" else text
 
 
-def _is_new(seen: dict[str, tuple[Path, bytes]], recid: str, record: Any, path: Path) -> bool:
+def _is_new(seen: dict[str, tuple[Path, bytes]], recid: str, text: str, path: Path) -> bool:
     """Tells whether this is the first record with its recid. Raises BadRecord for another one that
     differs."""
-    digest = sha256(json.dumps(record, sort_keys=True).encode()).digest()
+    digest = sha256(text.encode()).digest()
     if recid not in seen:
         seen[recid] = (path, digest)
         return True

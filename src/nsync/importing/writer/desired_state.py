@@ -15,7 +15,7 @@ from uuid import UUID
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields, large_values
-from nsync.core.namespace.canonical_json import normal_json, written
+from nsync.core.namespace.canonical_json import added_digits, normal_json, written
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did, Rse
 from nsync.errors import RejectedSegment
@@ -201,6 +201,11 @@ def _json(value: Any) -> str:
         raise ValueError(f"it is not valid JSON ({error})") from error
     if ("\\u0000" in text or not text.isascii()) and _NOT_IN_JSONB.search(text):
         raise ValueError("PostgreSQL cannot store one of its characters")
+    if (digits := added_digits(text)) > large_values.DOCUMENT_BYTES_MAX:
+        raise ValueError(
+            f"PostgreSQL would write its numbers without exponents, with {digits:,} more digits, and at most"
+            f" {large_values.DOCUMENT_BYTES_MAX:,} are imported; give such numbers as text"
+        )
     return normal_json(text)
 
 

@@ -106,3 +106,9 @@ def test_a_record_keeps_the_restriction_that_its_envelope_states(tmp_path):
         {**ONE, "access": {"files": "restricted"}},
         ONE,
     ]
+
+
+def test_a_file_is_given_up_after_many_wrong_records_before_its_rest_is_parsed(tmp_path):
+    text = f"[{json.dumps(ONE)}, {'0, ' * 1001} this is not read"
+    with pytest.raises(UnreadableFile, match="from record number 2 on, more than 1000 in a row"):
+        records_in(saved(tmp_path, text.encode()))
