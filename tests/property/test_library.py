@@ -5,7 +5,6 @@ from __future__ import annotations
 import warnings
 from contextlib import suppress
 from itertools import chain, permutations
-from unittest.mock import patch
 
 import pytest
 from hypothesis import example, given, settings
@@ -14,9 +13,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 import nsync
 from nsync import Namespace, NoEffect, NoEffectWarning, SigningKey
-from nsync.library import duties, inventories, packing
+from nsync.library import duties, inventories
 from tests.property.plain_namespace import PlainNamespace
 from tests.support.plugins.repetitions import times
+from tests.support.stores.bulk_histories import singly
 
 KEYS = {name: SigningKey(bytes([number]) * 32) for number, name in enumerate(("atlas", "cms", "dune"), 1)}
 CHARTER = nsync.trial_charter(KEYS)
@@ -351,5 +351,5 @@ def test_one_changeset_with_sheets_shows_what_single_statements_show(before, aft
     ):
         statements = [statement for item in said for statement in (item if isinstance(item, list) else [item])]
         with_sheets = outcome(packed, said)
-        with patch.object(packing._Stretch, "take", return_value=False):
+        with singly():
             assert with_sheets == outcome(single, statements)
