@@ -15,7 +15,7 @@ from typing import NamedTuple, Optional
 
 from benchmarks import age, copies, crdt, diff, following, importing, library, live, locks, steady, verify
 from benchmarks.life import family as life
-from benchmarks.life import first_share, stock_client, triggers, used
+from benchmarks.life import first_share, stock_client, through_library, triggers, used
 from benchmarks.memory import ROOT
 from benchmarks.real_size import family as real_size
 from benchmarks.results import Goal, Row, number
@@ -62,6 +62,7 @@ FAMILIES: Mapping[str, Family] = {
     "busy_host": Family(busy_host.NAMES, busy_host.measure, busy_host.GOALS),
     "crdt": Family(crdt.NAMES, crdt.measure, crdt.GOALS),
     "library": Family(library.NAMES, library.measure, library.GOALS),
+    "library.life": Family(through_library.NAMES, through_library.measure, through_library.GOALS),
 }
 GOALS: Mapping[str, Goal] = {name: goal for family in FAMILIES.values() for name, goal in family.goals.items()}
 

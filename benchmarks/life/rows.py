@@ -7,10 +7,11 @@ and `replicas`.
 
 from __future__ import annotations
 
-import random
 from typing import Any
 
 import psycopg
+
+from benchmarks import instances
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 
@@ -70,12 +71,10 @@ def connect(url: str) -> Connection:
 
 def stage(connection: Connection, count: int) -> None:
     """Makes the functions, and the files from 0 to `count`. They are the same each time."""
-    rng = random.Random(1)
     connection.execute(_FUNCTIONS)
     with connection.cursor().copy("COPY bench_files FROM STDIN") as copy:
-        for number in range(count):
-            size, adler32, guid = int(rng.lognormvariate(20.5, 0.8)), rng.getrandbits(32), rng.getrandbits(128)
-            copy.write_row((number, file_name(number), size, f"{adler32:08x}", f"{guid:032x}", 1000 + size % 9000))
+        for number, file in enumerate(instances.files(count)):
+            copy.write_row((number, *file))
     connection.execute("ANALYZE bench_files")
 
 
@@ -100,6 +99,20 @@ def files(scope: str, name: str, rse: str, numbers: range) -> str:
 def replicas(scope: str, rse: str, numbers: range) -> str:
     """Returns the statement that gives known files one more replica."""
     return f"SELECT bench_replicas('{scope}', '{rse}', {numbers.start}, {numbers.stop})"
+
+
+def delete_replicas(scope: str, rse: str, numbers: range) -> str:
+    """Returns the statement that deletes the replicas of known files at one RSE."""
+    return f"DELETE FROM replicas WHERE {_named(scope, numbers)} AND rse_id = (SELECT id FROM rses WHERE rse = '{rse}')"
+
+
+def set_datatype(scope: str, datatype: str, numbers: range) -> str:
+    """Returns the statement that changes one column of known files."""
+    return f"UPDATE dids SET datatype = '{datatype}', updated_at = now() WHERE {_named(scope, numbers)}"
+
+
+def _named(scope: str, numbers: range) -> str:
+    return f"scope = '{scope}' AND name BETWEEN '{file_name(numbers[0])}' AND '{file_name(numbers[-1])}'"
 
 
 def attach(scope: str, name: str, numbers: range) -> str:

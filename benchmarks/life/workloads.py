@@ -1,10 +1,11 @@
-"""Lists what happens to data in their life, with the goals, and makes the SQL of each workload."""
+"""Lists what happens to data in their life, with the goals, and makes the changes of each."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple, Optional
+from types import ModuleType
+from typing import Any, NamedTuple, Optional
 
 from benchmarks.life import rows
 from benchmarks.life.nodes import FIRST, SECOND, SHARED, THIRD, UNSHARED
@@ -51,55 +52,52 @@ class Change(NamedTuple):
 
     name: str
     units: int
-    transactions: Sequence[str]
-    at_mirror: Sequence[str] = ()
+    transactions: Sequence[Any]
+    at_mirror: Sequence[Any] = ()
 
 
 class Writer:
-    """Makes statements about files that no earlier statement has used."""
+    """Makes statements about files that no earlier statement has used. `make` is the module
+    that writes them: `rows` for Rucio's users, or `statements` for a program on the library."""
 
-    def __init__(self) -> None:
-        self.used, self._rng = 0, random.Random(2)
+    def __init__(self, make: ModuleType = rows) -> None:
+        self.used, self._make, self._rng = 0, make, random.Random(2)
 
     def take(self, count: int) -> range:
         self.used += count
         return range(self.used - count, self.used)
 
-    def dataset(self, scope: str, files: int) -> str:
-        return rows.dataset(scope, f"record.{self.used}", FIRST, self.take(files))
+    def dataset(self, scope: str, files: int) -> Any:
+        return self._make.dataset(scope, f"record.{self.used}", FIRST, self.take(files))
 
-    def small_datasets(self, scope: str, count: int) -> list[str]:
+    def small_datasets(self, scope: str, count: int) -> list[Any]:
         return [self.dataset(scope, self._rng.randint(1, SMALL_FILES_MAX)) for _ in range(count)]
 
     def warm_up(self) -> Change:
         """Returns a change after which both nodes know the scopes, and have compiled their SQL."""
         datasets = [self.dataset(scope, files) for scope in (SHARED, UNSHARED) for files in (40, 3)]
-        return Change("warm_up", 1, [*datasets, rows.dataset(SHARED, "open", FIRST, self.take(1), False, False)])
+        return Change("warm_up", 1, [*datasets, self._make.dataset(SHARED, "open", FIRST, self.take(1), False, False)])
 
     def bulk(self, files: int) -> Iterator[Change]:
         """Yields the changes of BULK before the new member."""
         release, datasets = self.take(files), max(1, files // FILES_A_DATASET)
-        theirs = (
-            f"scope = '{SHARED}' AND name BETWEEN '{rows.file_name(release[0])}' AND '{rows.file_name(release[-1])}'"
-        )
-        at_first = f"rse_id = (SELECT id FROM rses WHERE rse = '{FIRST}')"
-        yield Change("release", files, [rows.dataset(SHARED, "release", FIRST, release)])
-        yield Change("second_replica", files, [rows.replicas(SHARED, SECOND, release)])
-        yield Change("replicas_deleted", files, [f"DELETE FROM replicas WHERE {theirs} AND {at_first}"])
-        at_mirror = [rows.replicas(SHARED, FIRST, release)]
-        yield Change("mirror_replica", files, [rows.replicas(SHARED, THIRD, release)], at_mirror)
-        yield Change("column_changed", files, [f"UPDATE dids SET datatype = 'DAOD', updated_at = now() WHERE {theirs}"])
+        yield Change("release", files, [self._make.dataset(SHARED, "release", FIRST, release)])
+        yield Change("second_replica", files, [self._make.replicas(SHARED, SECOND, release)])
+        yield Change("replicas_deleted", files, [self._make.delete_replicas(SHARED, FIRST, release)])
+        at_mirror = [self._make.replicas(SHARED, FIRST, release)]
+        yield Change("mirror_replica", files, [self._make.replicas(SHARED, THIRD, release)], at_mirror)
+        yield Change("column_changed", files, [self._make.set_datatype(SHARED, "DAOD", release)])
         yield Change("datasets_public", datasets, self.small_datasets(UNSHARED, datasets))
         yield Change("datasets_shared", datasets, self.small_datasets(SHARED, datasets))
 
     def attachments(self, files: int) -> Iterator[Change]:
         """Yields a release, and then the changes of ATTACHMENTS."""
         release = self.take(files)
-        yield Change("release", files, [rows.dataset(SHARED, "known", FIRST, release)])
-        yield Change("attached", files, [rows.attach(SHARED, "open", release)])
-        yield Change("detached", files, [rows.detach(SHARED, "open", release)])
+        yield Change("release", files, [self._make.dataset(SHARED, "known", FIRST, release)])
+        yield Change("attached", files, [self._make.attach(SHARED, "open", release)])
+        yield Change("detached", files, [self._make.detach(SHARED, "open", release)])
 
     def single(self, count: int) -> Iterator[Change]:
         """Yields the changes of SINGLE. Each transaction is to become a changeset."""
-        yield Change("one_file", count, [rows.files(SHARED, "open", FIRST, self.take(1)) for _ in range(count)])
+        yield Change("one_file", count, [self._make.files(SHARED, "open", FIRST, self.take(1)) for _ in range(count)])
         yield Change("one_dataset", count, self.small_datasets(SHARED, count))

@@ -9,7 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, Optional
 
 from benchmarks.families import is_missed
-from benchmarks.life import used
+from benchmarks.life import through_library, used
+from benchmarks.life.workloads import WORKLOADS
 from benchmarks.report.headlines import NOT_MEASURED, Results, by_name, table
 from benchmarks.results import Row, number
 
@@ -123,6 +124,21 @@ def crdt(results: Results) -> Iterator[str]:
         figures = {name: number(value) for name, value in rows[row].figures.items()}
         cells.append((task.format(**figures), our_cell(figures["ours"], rows[row]), figures["rival"], figures["loro"]))
     yield from table(("task", "`nsync.crdt`", "pycrdt", "loro"), cells)
+
+
+def library_life(results: Results) -> Iterator[str]:
+    """Yields the table of the library beside the node."""
+    if "library.life" not in results:
+        yield f"This is {NOT_MEASURED}."
+        return
+    rows, cells = by_name(results), []
+    for name, workload in WORKLOADS.items():
+        row = rows[f"library_life_{name}"]
+        figures = {figure: number(value) for figure, value in row.figures.items()}
+        ratios = [f"{figures[database]} ({figures[f'{database}_tenth']})" for database in through_library.DATABASES]
+        size, node = f"{figures['units']} {workload.unit}s", f"{figures['rival']} µs"
+        cells.append((workload.title, size, node, *ratios, our_cell(number(row.value), row)))
+    yield from table(("workload", "size", "the node, CPU for each", "SQLite", "PostgreSQL", "the worst"), cells)
 
 
 def compared(lines: Sequence[Line], results: Results) -> Iterator[str]:

@@ -120,6 +120,7 @@ _BLOCKS: Mapping[str, Callable[[Results], Iterator[str]]] = {
     "workloads": _workloads,
     **{mark: partial(comparisons.compared, lines) for mark, lines in comparisons.TABLES.items()},
     "crdt": comparisons.crdt,
+    "library_life": comparisons.library_life,
     "missed": _missed,
     "headlines": headlines.readme,
     "portal": headlines.portal,

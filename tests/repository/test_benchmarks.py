@@ -14,6 +14,7 @@ import pytest
 from benchmarks import families
 from benchmarks.__main__ import main
 from benchmarks.families import FAMILIES, GOALS
+from benchmarks.life.through_library import DATABASES
 from benchmarks.life.workloads import WORKLOADS
 from benchmarks.report import comparisons, headlines, pages, recorded
 from benchmarks.results import Row
@@ -94,6 +95,15 @@ def test_real_nodes_and_the_script_make_the_same_rows() -> None:
     assert [row.figures["units"] for row in rows] == [20]
 
 
+@pytest.mark.long
+@pytest.mark.postgres
+def test_the_library_makes_each_change_that_the_nodes_make() -> None:
+    """The family fails if a namespace differs from the rows of a Rucio."""
+    rows = families.measure("library.life", None, entries=2000)
+    assert rows is not None
+    assert [row.name for row in rows] == [f"library_life_{name}" for name in WORKLOADS]
+
+
 class Checkout:
     """Holds a repository with the pages and no results, whose families yield made-up rows."""
 
@@ -127,6 +137,7 @@ class Checkout:
         """Returns the exit code, and the families that were measured."""
         measured = []
         names = {name for row in headlines.by_name(recorded.read(ROOT)).values() for name in row.figures}
+        names |= {f"{database}{size}" for database in DATABASES for size in ("", "_tenth")}
         figures = {**dict.fromkeys(names, 10), **FOLLOWER_FIGURES, "sender": 50, "receiver": 20, "logical": 14}
 
         def measure(family: str, _: Optional[Path], entries: int) -> Optional[list[Row]]:
