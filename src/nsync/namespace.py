@@ -35,7 +35,7 @@ from nsync.core.namespace.large_values import large_field
 from nsync.core.namespace.ops import Grant
 from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment, TransportError
 from nsync.files import with_home
-from nsync.library import arguments, clock_guard, duties, guards, packing, reading
+from nsync.library import arguments, clock_guard, duties, guards, limits, reading
 from nsync.library.arguments import Name
 from nsync.library.changes import ChangeStream
 from nsync.library.content import ContentPage, Listing, pages
@@ -299,12 +299,13 @@ class Namespace:
         If a statement has no effect, or would wait, it raises NoEffect and publishes nothing. With
         `strict=False` it leaves out the former, signs the latter, and issues a NoEffectWarning.
         What only waits for the home, or at the peers for a wrong stamp, always just warns. Also
-        raises ConfigError, and RejectedSegment if no peer would accept a statement.
+        raises ConfigError, RejectedSegment if no peer would accept a statement, and ValueError if
+        the call is too large for a changeset.
 
         Without any statement it signs nothing, and returns "".
         """
         me, key = self._database.signer()
-        packed = list(packing.packed(said, me.name))  # before the lock, since a stream may read the namespace
+        packed = limits.packed(said, me.name)  # before the lock, since a stream may read the namespace
         if not packed:
             return ""
         if (reason := self._database.why_not_signing(self._proxy)) is not None:

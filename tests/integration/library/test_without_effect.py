@@ -138,3 +138,17 @@ def test_a_removal_that_cancels_something_is_not_called_without_effect(atlas):
     atlas.publish(remove(D))
     atlas.publish(dataset(D))
     assert atlas[D].metadata == {}
+
+
+@pytest.mark.parametrize("later", [nsync.delete_metadata(D, "a"), nsync.set_metadata(D, "a", 1)], ids=["none", "small"])
+def test_a_large_value_that_the_same_call_replaces_is_not_called_without_effect(atlas, later):
+    atlas.publish(dataset(D), nsync.set_metadata(D, "a", "x" * 70_000), later)
+    assert atlas[D].metadata == ({"a": 1} if isinstance(later, list) else {})
+
+
+def test_many_records_that_are_closed_and_published_are_applied_once(atlas):
+    names, savepoints = [f"{D}{number}" for number in range(20)], []
+    event.listen(atlas.log.engine, "savepoint", lambda *_: savepoints.append(1))
+    atlas.publish((dataset(name), close(name), opendata(name, "PUBLIC")) for name in names)
+    assert {(atlas[name].closed, atlas[name].opendata) for name in names} == {(True, "PUBLIC")}
+    assert 1 <= len(savepoints) <= 2
