@@ -83,6 +83,8 @@ def test_the_upgrade_from_0_8_leaves_only_hashes_and_imports_still_spare_local_e
         return b"".join(stated for (stated,) in site.query("SELECT stated FROM nsync_imported_part"))
 
     with mixed(postgres_server, rucio_on_postgres, tmp_path, [RELEASE_0_8]) as (site,):
+        site.serve()
+        wait_until_idle(site)
         assert imported("zq7person") == ["created"] * 3
         site.edit("""UPDATE dids_opendata_meta SET meta = meta || '{"contact": "gone"}' WHERE name = 'record-1'""")
         assert parts().count(b"zq7person") == 3
