@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from nsync.core.log import segment
 from nsync.core.namespace import blanks
-from nsync.store.redaction import blanking, old_values
+from nsync.importing.writer import parts
+from nsync.store.redaction import barred, blanking, coverage, fingerprints, old_values
 from tests.planted.faults import Fault, function, method, wrapped
 
 TESTS = "property.test_redaction"
+HISTORY = "bridge.keeping.test_redaction_histories::test_a_history_keeps_the_promises"
 
 
 class _NoDeriver:
@@ -24,6 +26,14 @@ def _only_small_values(original):
 
 def _unredacted(frame, _redactions=None, original=segment.decode_frame):
     return original(frame)
+
+
+def _only_after_the_vote(original):
+    return lambda catalogue, statements: original(catalogue, statements) if catalogue.charter.version > 1 else []
+
+
+def _nothing_remains(original):
+    return lambda *arguments: original(*arguments)._replace(remaining=[])
 
 
 REDACTION_FAULTS = [
@@ -46,5 +56,25 @@ REDACTION_FAULTS = [
         "a new member stores a redacted value",
         function(segment.decode_frame, _unredacted),
         f"{TESTS}::test_a_relay_can_change_nothing_else_of_a_redacted_segment",
+    ),
+    Fault(
+        "an import keeps a copy of a document",
+        function(parts.remembered, lambda _key, value: value),
+        f"{HISTORY}[import]",
+    ),
+    Fault(
+        "a redacted value passes for one that no log has stated",
+        method(fingerprints, "add_removed", lambda *_: None),
+        f"{HISTORY}[equal file]",
+    ),
+    Fault(
+        "a value is barred only after the vote",
+        wrapped(barred, "among", _only_after_the_vote),
+        f"{HISTORY}[vote waits]",
+    ),
+    Fault(
+        "a member is done although a further value is in the logs",
+        wrapped(coverage, "of", _nothing_remains),
+        f"{HISTORY}[absent grantee]",
     ),
 ]

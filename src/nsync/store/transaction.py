@@ -47,7 +47,6 @@ from nsync.store.logs.stamps import signing_ms
 from nsync.store.logs.waiting import StoredChangeset, WaitingChangesets, has_seen
 from nsync.store.records import index as record_index
 from nsync.store.redaction import blanking
-from nsync.store.redaction.fingerprints import ByDid
 from nsync.store.update.group import GroupUpdater
 from nsync.store.update.rebuild import rebuild
 from nsync.store.update.updater import Updater, adopt
@@ -271,20 +270,16 @@ class Transaction:
             Updater(self.catalogue).update({})
             feed.add_changes(self.catalogue, "an upgrade of nsync")
         if blanking.is_due(self.connection, self.charter):
-            blanking.carry_out(self.catalogue, self.staying_in_rows)
+            blanking.carry_out(self.catalogue)
             documents.renew_hash(self.connection)
             feed.add_changes(self.catalogue, "a redaction")
         return len(self.catalogue.changes)
-
-    def staying_in_rows(self, redacted: ByDid) -> ByDid:
-        """Returns those of the `redacted` values that rows outside the store keep."""
-        return {}
 
     def adopt(self, charter: Charter) -> int:
         """Changes to a new version of the charter. Returns how many entries change by it
         (`Catalogue.changes`)."""
         adopt(self.catalogue, charter)
-        blanking.carry_out(self.catalogue, self.staying_in_rows)
+        blanking.carry_out(self.catalogue)
         feed.add_changes(self.catalogue, f"charter version {charter.version}")
         return len(self.catalogue.changes)
 

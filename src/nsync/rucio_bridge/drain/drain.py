@@ -34,12 +34,11 @@ from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.cited_values import with_citations_as_before
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.drain import accepting
+from nsync.rucio_bridge.drain import accepting, redacted_values
 from nsync.rucio_bridge.drain.differences import takes_back
 from nsync.rucio_bridge.drain.new_files import NewFiles
 from nsync.rucio_bridge.drain.ordering import Phase, Spool, group_of, ops_of
 from nsync.rucio_bridge.drain.publish_limit import PublishLimit
-from nsync.rucio_bridge.drain.redacted_values import RedactedValues
 from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids
 from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.drain.withholding import WithheldList, as_forbidden, as_late, as_withdrawn
@@ -95,7 +94,6 @@ class Drain:
         self.sharing = Sharing(tx, plan, limit, admits=not only_takes_back)
         self._maker = StatementMaker(tx, self.sharing.scopes)
         self._withheld = WithheldList(tx.connection)
-        self._redacted = RedactedValues(tx)
         self._names = DrainedNames(tx.connection)
         self._restated = PublicAncestors(tx.session, counted_too=False)
         """The public collections whose inventory is outdated by this changeset."""
@@ -207,7 +205,6 @@ class Drain:
         # The drained names describe Rucio's rows as they are, so they come before `rows` is edited.
         self._names.add_facts(facts)
         self._names.add_public(rows)
-        self._redacted.forget_corrected(rows)
 
         unshared = self.sharing.unshared(facts, rows, shown)
         private_rows = {fact: rows.pop(fact) for fact in rows.keys() & unshared.private}
@@ -223,9 +220,11 @@ class Drain:
         if self._only_takes_back:
             statements = [statement for statement in statements if takes_back(statement, shown)]
         statements = with_citations_as_before(self.tx, statements, rows, shown)
+        # Last, so that no other step can state a barred value.
+        statements, barred = redacted_values.withhold(self.tx, statements, shown)
 
         missed = [*self._missed_by_others(unshared, unshared_rows), *self._of_twins(private_rows)]
-        self._withheld.replace(facts, [*decision.withheld, *not_yet_public, *missed])
+        self._withheld.replace(facts, [*decision.withheld, *barred, *not_yet_public, *missed])
         stated_facts = {keys.fact_of(statement.key) for statement in statements}
         self._restated.add(fact for fact in stated_facts if not isinstance(fact, Replica))
         retracted = [statement.key for statement in statements if isinstance(statement, Retract)]

@@ -87,11 +87,11 @@ def as_of_others(link: Key) -> Withheld:
 
 
 def confirm(tx: RucioTransaction, rows: Collection[Withheld]) -> None:
-    """Lets the next drain publish these doubtful removals."""
+    """Lets the next drain publish what these rows list: doubtful removals, or barred values."""
     facts = {row.fact for row in rows}
     others = set(withheld.of(tx.connection, facts)).difference(rows)
     withheld.forget(tx.connection, facts)
-    confirmed = (row._replace(code=withheld.CONFIRMED, reason="the operator has confirmed its removal") for row in rows)
+    confirmed = (row._replace(code=withheld.CONFIRMED, reason="the operator has confirmed it") for row in rows)
     withheld.add(tx.connection, [*confirmed, *(row for row in others if row.digest)])
     outbox.capture_again(tx.connection, facts, tx.me.name)
 

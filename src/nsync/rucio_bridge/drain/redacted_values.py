@@ -1,55 +1,62 @@
-"""Withholds the redacted values that rows here have kept, when their DIDs or keys are shared again
-(R5.10)."""
+"""Withholds the values of rows that an order of redaction bars (R5.10).
+
+A row keeps its value when its DID leaves, or when its key becomes private. An import or a user can
+also set the value again. Runs leave such a file to the drain, so all of them pass here.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from functools import cached_property
+from collections.abc import Mapping, Sequence
 
 from nsync.core.catalogue.entries import Entry
-from nsync.core.charter.charter import redactions_in
 from nsync.core.namespace.keys import Attribute, Did, Fact, Key, did_of
-from nsync.core.namespace.ops import Assert, Statement
+from nsync.core.namespace.ops import Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.capture import outbox
+from nsync.rucio_bridge.drain import granted_removals
+from nsync.rucio_bridge.drain.differences import stated_values
+from nsync.rucio_bridge.drain.statements import Decision
 from nsync.rucio_bridge.drain.withholding import withheld_for
 from nsync.store import withheld
-from nsync.store.redaction import fingerprints
-from nsync.store.redaction.fingerprints import ByDid
-from nsync.store.withheld import REDACTED, Withheld
+from nsync.store.redaction import barred
+from nsync.store.withheld import CONFIRMED, REDACTED, Withheld
 
 
-class RedactedValues:
-    """Answers within one transaction. It reads nothing unless the charter has a redaction."""
+def withhold(tx: RucioTransaction, statements: Sequence[Statement], shown: Mapping[Fact, Entry]) -> Decision:
+    """Takes the barred values out of `statements`, unless the operator has released them.
 
-    def __init__(self, tx: RucioTransaction) -> None:
-        self._tx = tx
+    The home retracts a published value that one of them has replaced, since a user may have meant
+    to take that back.
+    """
+    listing = {key: _as_withheld(key) for key, _ in barred.among(tx.catalogue, statements)}
+    if not listing:
+        return Decision(list(statements), [])
+    listed = withheld.of(tx.connection, {row.fact for row in listing.values()})
+    released = {(row.fact, row.field) for row in listed if row.code == CONFIRMED}
+    listing = {key: row for key, row in sorted(listing.items()) if (row.fact, row.field) not in released}
 
-    @cached_property
-    def _stored(self) -> ByDid:
-        return fingerprints.stored(self._tx.connection) if redactions_in(self._tx.charter).approved else {}
+    passing = [statement for statement in statements if statement.key not in listing]
+    for key in listing:
+        assert isinstance(key, Attribute)
+        if key.field in stated_values(shown.get(key.fact)) and tx.charter.is_home(tx.me, did_of(key.fact).scope):
+            passing.append(Retract(key))
+    return Decision(passing, list(listing.values()))
 
-    def among(self, statements: Iterable[Statement]) -> dict[Key, Withheld]:
-        """Returns the keys of those `statements` that have such a value."""
-        found: dict[Key, Withheld] = {}
-        for statement in statements if self._stored else ():
-            key = statement.key
-            if isinstance(statement, Assert) and isinstance(key, Attribute) and key.fact in self._stored:
-                did = did_of(key.fact)
-                if self._stored[did] & fingerprints.of_fields(did, {key.field: statement.value}).keys():
-                    found[key] = withheld_for(key, REDACTED, "this value was redacted in the logs")
-        return found
 
-    def forget_corrected(self, rows: Mapping[Fact, Entry]) -> None:
-        """Forgets the values that `rows` no longer have. Who sets one again means to publish it."""
-        dids = [did_of(fact) for fact in rows if fact in self._stored]
-        staying = {did: self._stored[did] & self._tx.fingerprints_in(did, rows[did]).keys() for did in dids}
-        fingerprints.store(self._tx.connection, {did: its for did, its in staying.items() if its != self._stored[did]})
+def _as_withheld(key: Key) -> Withheld:
+    return withheld_for(key, REDACTED, "its home has signed the redaction of this value")
 
 
 def release(tx: RucioTransaction, did: Did) -> list[Withheld]:
-    """Lets the next drain publish the redacted values of a DID that are withheld. Returns them."""
+    """Lets the next drain publish the barred values of a DID that are withheld. Returns them."""
     if rows := [row for row in withheld.of(tx.connection, [did]) if row.code == REDACTED]:
-        fingerprints.store(tx.connection, {did: set()})
-        outbox.capture_again(tx.connection, [did], tx.me.name)
+        granted_removals.confirm(tx, rows)
     return rows
+
+
+def judge_again(tx: RucioTransaction) -> None:
+    """Lets the next drain read the withheld values again, since their order may be cancelled."""
+    if REDACTED in withheld.codes(tx.connection):
+        outbox.capture_again(
+            tx.connection, {row.fact for row in withheld.listing(tx.connection, [REDACTED])}, tx.me.name
+        )

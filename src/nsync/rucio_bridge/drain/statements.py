@@ -36,7 +36,6 @@ from nsync.rucio_bridge.capture.outbox import can_leave
 from nsync.rucio_bridge.drain import accepting, doubts, granted_removals, predecessors, withholding
 from nsync.rucio_bridge.drain.before_grant import BeforeGrant
 from nsync.rucio_bridge.drain.differences import definition, differences, stated_values
-from nsync.rucio_bridge.drain.redacted_values import RedactedValues
 from nsync.rucio_bridge.drain.sharing import Sharing, Unshared, is_public, links_among, named_dids
 from nsync.rucio_bridge.waiting import parked, waiting_states
 from nsync.store import schema, withheld
@@ -73,7 +72,6 @@ class StatementMaker:
         self.charter, self.me = tx.charter, tx.me
         self._shared_scopes = shared_scopes
         self._before_grant = BeforeGrant(tx)
-        self._redacted = RedactedValues(tx)
 
     def about(self, facts: Sequence[Fact], rows: Entries, shown: Entries, unshared: Unshared) -> Decision:
         """Decides what must be stated about `facts`, and what of them is withheld. A DID must be
@@ -251,9 +249,8 @@ class StatementMaker:
         ]
 
     def _refused_by_peers(self, statements: Sequence[Statement], shown: Entries) -> dict[Key, Withheld]:
-        """Returns the keys of those statements that no peer would accept or show, or that repeat a
-        redacted value, with the reasons."""
-        refused = self._redacted.among(statements)
+        """Returns the keys of the statements that no peer would accept or show, and why."""
+        refused: dict[Key, Withheld] = {}
         for statement in statements:
             if (refusal := withholding.refusal(statement)) is not None:
                 refused[statement.key] = refusal

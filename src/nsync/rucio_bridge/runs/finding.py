@@ -2,8 +2,8 @@
 column by column (R7.1).
 
 It states just what the drain would state fact by fact, and leaves it all that is not plain: other
-states of replicas, other identities, flags, what is private, doubtful or not allowed. A file that
-the drain reads anyway, for example because it leaves the namespace, is left to it too.
+states of replicas, other identities, flags, what is private, doubtful, barred or not allowed. A
+file that the drain reads anyway, for example because it leaves the namespace, is left to it too.
 
 A *run* is an op that makes one kind of change to many files. A file is *packed* if it came in bulk,
 and only runs have changed it since. The *drain* turns the rest of the outbox into statements.
@@ -18,7 +18,7 @@ import zstandard
 from rucio.db.sqla.constants import ReplicaState
 
 from nsync.core.namespace import codec, fields, runs
-from nsync.core.namespace.keys import Did, Rse, did_of, key_of
+from nsync.core.namespace.keys import Attribute, Did, Rse, did_of, fact_of, key_of
 from nsync.core.namespace.ops import Assert, Statement, checked_op
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import hashed_paths
@@ -33,6 +33,7 @@ from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.runs import files
 from nsync.rucio_bridge.runs.outbox import JSON, CapturedFiles, OutboxGroup, OutboxReader
 from nsync.store.catalogue.packed_files import PackedColumns
+from nsync.store.redaction import barred
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 
@@ -164,8 +165,9 @@ class RunFinder:
         self, shown: PackedColumns, part: CapturedFiles, changed: dict[RunTopic, dict[str, Any]]
     ) -> set[str]:
         """Adds the JSON keys that differ to `changed`. Returns the files that fit no run: they have
-        a private key, too many keys or changes, or a long value."""
+        a private key, too many keys or changes, or a long or barred value."""
         shown_keys, unfit = shown.json_keys(), set[str]()
+        new_values = []
         for name, document in zip(shown.names, part.columns[JSON]):
             if document is None and name not in shown_keys:
                 continue
@@ -179,7 +181,9 @@ class RunFinder:
                 continue
             for field in different:
                 changed.setdefault(RunTopic(shown.scope, column=field), {})[name] = new.get(field)
-        return unfit
+                if field in new:
+                    new_values.append(Assert(Attribute(Did(shown.scope, name), field), new[field]))
+        return unfit | {did_of(fact_of(key)).name for key, _ in barred.among(self._tx.catalogue, new_values)}
 
     # ---- replicas
 

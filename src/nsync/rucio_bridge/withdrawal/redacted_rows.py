@@ -3,29 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from hashlib import sha256
 from typing import Any
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter import open_orders
 from nsync.core.namespace import blanks, codec
 from nsync.core.namespace.keys import Attribute, Did, did_of
+from nsync.core.namespace.ops import Assert
 from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store import documents, schema
-from nsync.store.redaction import fingerprints, orders
+from nsync.store.redaction import barred, fingerprints, orders
 from nsync.store.sql.queries import chunks
 
 FIELDS_NAMED_MAX = 20
 
 
-def with_values(tx: RucioTransaction, dids: Collection[Did], values: set[bytes]) -> Iterator[Attribute]:
-    """Yields the fields of `dids` whose rows have a value with one of these fingerprints, or with a
-    stored one."""
-    values = values.union(*fingerprints.stored(tx.connection).values())
-    for did, row in _rows(tx, dids):
-        yield from _among(did, tx.fingerprints_in(did, row), values)
+def with_values(tx: RucioTransaction, dids: Collection[Did], values: set[bytes]) -> list[Attribute]:
+    """Returns the fields of `dids` whose rows have a barred value, or one with these fingerprints.
+    A document also counts without its private keys."""
+    found = set()
+    for rows in _rows(tx, dids):
+        for of_row in (DidEntry.stated, tx.private.public_values):
+            values_by_did = {did: of_row(row) for did, row in rows.items()}
+            found |= _barred(tx, values_by_did)
+            for did, in_row in values_by_did.items():
+                by_fingerprint = fingerprints.of_fields(did, in_row)
+                found.update(Attribute(did, by_fingerprint[its]) for its in by_fingerprint.keys() & values)
+    return sorted(found)
 
 
 def imported(tx: RucioTransaction, dids: Collection[Did], values: set[bytes]) -> Iterator[Attribute]:
@@ -34,38 +40,43 @@ def imported(tx: RucioTransaction, dids: Collection[Did], values: set[bytes]) ->
     names = list(map(names_of, dids))
     for part in look_up(tx.session, "scope, name, stated", schema.imported_part.name, ("scope", "name"), names, True):
         did = Did(external(part.scope), part.name)
-        for field, value in codec.load(part.stated):
-            if blanks.is_json(field) and fingerprints.of_digest(did, field, _digest(value)) in values:
+        for field, digest in codec.load(part.stated):
+            if blanks.is_json(field) and fingerprints.of_digest(did, field, digest) in values:
                 yield Attribute(did, field)
 
 
-def _digest(value: Any) -> Any:
-    return sha256(value.encode()).digest() if isinstance(value, str) else value
-
-
-def _rows(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[tuple[Did, DidEntry]]:
+def _rows(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[dict[Did, DidEntry]]:
     for some in chunks(sorted(dids)):
-        for did, row in tx.rows.read(some).items():
-            assert isinstance(row, DidEntry)
-            yield did_of(did), row
+        yield {did_of(did): row for did, row in tx.rows.read(some).items() if isinstance(row, DidEntry)}
 
 
-def _among(did: Did, in_row: Mapping[bytes, str], values: set[bytes]) -> set[Attribute]:
-    return {Attribute(did, field) for fingerprint, field in in_row.items() if fingerprint in values}
+def _barred(tx: RucioTransaction, values: Mapping[Did, Mapping[str, Any]]) -> set[Attribute]:
+    """Returns the fields with a barred value, apart from `{}`, which discloses nothing."""
+    statements = (
+        Assert(Attribute(did, field), value)
+        for did, its_values in values.items()
+        for field, value in its_values.items()
+        if value not in (None, blanks.BLANK)
+    )
+    return {key for key, _ in barred.among(tx.catalogue, statements) if isinstance(key, Attribute)}
 
 
 def require_corrected(tx: RucioTransaction, returning: Collection[Did]) -> None:
-    """Raises ConfigError if the undo of a withdrawal would publish a value again that is redacted,
-    or whose redaction waits for votes. A private value is not published."""
-    waiting = orders.values_in(tx.catalogue, open_orders.waiting(documents.known(tx.connection)))
-    values = {value.fingerprint for value in waiting}.union(*fingerprints.stored(tx.connection).values())
-    fields: list[str] = []
-    for did, row in _rows(tx, returning) if values else ():
-        public = fingerprints.of_fields(did, {**row.stated(), **tx.private.public_values(row)})
-        fields += map(str, _among(did, public, values))
-    if fields:
-        raise ConfigError(
-            f"the undo would publish redacted values again: {some_of(sorted(fields), FIELDS_NAMED_MAX)}. First change"
-            " or remove them in Rucio: a document with 'rucio opendata did update --meta', and a key with 'rucio did"
-            " metadata unset'. You can set a harmless value again after the undo"
-        )
+    """Raises ConfigError if a row that the undo of a withdrawal would publish has a barred value. A
+    private value is not published."""
+    known, fields = documents.known(tx.connection), set()
+    for rows in _rows(tx, returning) if any(document.order for document in known) else ():
+        fields |= _barred(tx, {did: {**row.stated(), **tx.private.public_values(row)} for did, row in rows.items()})
+    if not fields:
+        return
+    advice = (
+        "First change or remove them in Rucio: a document with 'rucio opendata did update --meta', and a key with"
+        " 'rucio did metadata unset'. After the undo you can set a harmless value again, and release it with 'nsync"
+        " bridge allow SCOPE:NAME'"
+    )
+    if (order := open_orders.cancellable(known, tx.me.organisation)) is not None:
+        waiting = {Attribute(value.at.did, value.field) for value in orders.values_in(tx.catalogue, [order])}
+        if fields & waiting:
+            advice += ". If the redaction that waits for votes is a mistake, run 'nsync did redact --cancel'"
+    named = some_of(sorted(map(str, fields)), FIELDS_NAMED_MAX)
+    raise ConfigError(f"the undo would publish redacted values again: {named}. {advice}")

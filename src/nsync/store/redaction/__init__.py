@@ -2,6 +2,7 @@
 
 old_values     which values may go
 orders         makes an order, and checks it before a vote
+barred         which values may not be stated again
 blanking       carries the orders out
 fingerprints   lets a member recognise a removed value
 stated_values  whether a value was stated, and by whom, also after its redaction

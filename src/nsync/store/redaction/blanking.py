@@ -6,7 +6,7 @@ Segments that arrive later are blanked before they are stored (`core.log.segment
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Connection, bindparam, update
@@ -17,7 +17,7 @@ from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import Segment, body_hash, decode_header, header_hash
 from nsync.core.namespace import blanks, codec, fields, large_values
 from nsync.core.namespace.keys import Attribute, Did, key_of
-from nsync.errors import DamagedSegment
+from nsync.errors import DamagedSegment, some_of
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.logs import damage, read
@@ -25,7 +25,7 @@ from nsync.store.logs.append import SEGMENT_COLUMNS, rows_of
 from nsync.store.logs.branches import Branches
 from nsync.store.records import index as record_index
 from nsync.store.redaction import fingerprints, orders, stated_values
-from nsync.store.redaction.fingerprints import ByDid, Fingerprints
+from nsync.store.redaction.fingerprints import Fingerprints
 from nsync.store.redaction.old_values import StatementAt
 from nsync.store.sql import named_values
 from nsync.store.update.deriver import Deriver
@@ -69,15 +69,14 @@ def reported(connection: Connection, branches: Branches) -> str:
     return redactions.digest.hex() if all(one.id in done for one in redactions.in_effect.values()) else ""
 
 
-def carry_out(catalogue: Catalogue, staying_in_rows: Callable[[ByDid], ByDid]) -> None:
-    """Removes the values that the charter names. Where one was still shown, because its correction
-    has not arrived, the DID comes to `catalogue.changes`. The fingerprints that `staying_in_rows`
-    chooses are stored."""
+def carry_out(catalogue: Catalogue) -> None:
+    """Removes the values that the charter names, and stores their fingerprints. Where one was still
+    shown, because its correction has not arrived, the DID comes to `catalogue.changes`."""
     connection, redactions = catalogue.connection, redactions_in(catalogue.charter).in_effect.values()
     before = progress(connection)
     if not redactions and not any(before):
         return
-    failed, in_rows = set(), fingerprints.stored(connection)
+    failed, still_shown = set(), set[str]()
     removed_values = _RemovedValues(catalogue)
     for redaction, row in orders.stored(catalogue, [one for one in redactions if one.id not in before.done]):
         try:
@@ -91,11 +90,13 @@ def carry_out(catalogue: Catalogue, staying_in_rows: Callable[[ByDid], ByDid]) -
             failed.add(redaction.id)
             continue
         if values := _values_in(catalogue, redaction, row):
-            for did, staying in staying_in_rows(_fingerprints_of(values)).items():
-                in_rows.setdefault(did, set()).update(staying)
             removed_values.add(values)
+            dids = {at.did for at in values}
+            shown = catalogue.entries(dids)
             _replace(catalogue, row.branch, segment, values)
-    fingerprints.store(connection, in_rows)
+            still_shown.update(str(did) for did, entry in catalogue.entries(dids).items() if entry != shown.get(did))
+    if still_shown:  # as after a restore
+        LOG.warning("redacted values become {} in %s; check their metadata", some_of(sorted(still_shown)))
     done = {redaction.id for redaction in redactions} - failed
     if done.difference(before.done):
         record_index.drop_deleted_words(connection)
@@ -117,13 +118,6 @@ def _values_in(catalogue: Catalogue, redaction: Redaction, row: Any) -> dict[Sta
     reader = catalogue.statements.reader
     named = {at: reader.op(at.position).values[at.key] for at in orders.statements_in(catalogue, redaction, row)}
     return {at: value for at, value in named.items() if value is not None and blanks.blank(at.key, value) != value}
-
-
-def _fingerprints_of(values: Mapping[StatementAt, Any]) -> ByDid:
-    by_did: ByDid = {}
-    for at, value in values.items():
-        by_did.setdefault(at.did, set()).add(fingerprints.of(at.key, value))
-    return by_did
 
 
 class _RemovedValues:

@@ -129,14 +129,6 @@ def removed(connection: Connection, dids: Collection[Did]) -> ByDid:
 
 
 def stored(connection: Connection) -> ByDid:
-    """Returns the stored fingerprints."""
+    """Returns the fingerprints that 0.8.0 has stored: those of the values that rows had kept."""
     value = named_values.read(connection, _NAME)
     return {} if value is None else {Did(scope, name): set(its) for scope, name, its in codec.load(value)}
-
-
-def store(connection: Connection, changed: ByDid) -> None:
-    """Replaces the stored fingerprints of some DIDs."""
-    before = stored(connection) if changed else {}
-    after = {did: its for did, its in {**before, **changed}.items() if its}
-    if after != before:
-        named_values.write(connection, _NAME, codec.pack([(*did.names, sorted(its)) for did, its in after.items()]))
