@@ -227,6 +227,70 @@ paths:
                 required: [content, next]
                 properties: {content: {type: array, items: {$ref: '#/components/schemas/did'}}, next: *next}
         default: {$ref: '#/components/responses/error'}
+  /nsync/public/sums:
+    get:
+      operationId: sum_up_public_records
+      summary: Gives the numbers of files and bytes in records, so that a client can count each file once.
+      security: []
+      parameters: &several
+        - *scope
+        - {name: name, in: query, required: true, schema: {type: array, minItems: 1, items: {type: string, minLength: 1}}, description: It may be repeated.}
+      responses:
+        '200':
+          description: The sums of as many records as took about a second.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [read, parts]
+                properties:
+                  read: &read {type: integer, description: 'How many of the names were read, from the first on. Ask for the others again.'}
+                  parts:
+                    type: array
+                    description: The datasets in these records, and the records that are files.
+                    items:
+                      type: object
+                      required: [scope, name, sums]
+                      properties:
+                        scope: {type: string}
+                        name: {type: string}
+                        sums:
+                          type: array
+                          items:
+                            type: object
+                            required: [files, bytes, instead]
+                            properties:
+                              files: {type: integer}
+                              bytes: {type: integer}
+                              instead:
+                                type: array
+                                description: Leave this sum out of a total that has one of these datasets.
+                                items: {type: object, required: [scope, name], properties: {scope: {type: string}, name: {type: string}}}
+        default: {$ref: '#/components/responses/error'}
+  /nsync/public/small_records:
+    get:
+      operationId: list_small_public_records
+      summary: Gives many records with their files. It leaves out all but complete PUBLIC datasets of up to 100 files.
+      security: []
+      parameters: *several
+      responses:
+        '200':
+          description: The records of up to 100 names, with up to 1000 files in all.
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [read, records]
+                properties:
+                  read: *read
+                  records:
+                    type: array
+                    description: Each has the keys of a record, but neither `copies` nor `holders`.
+                    items:
+                      allOf:
+                        - {$ref: '#/components/schemas/summary'}
+                        - {type: object, required: [files], properties: {files: {type: array, items: {$ref: '#/components/schemas/file'}}}}
+        default: {$ref: '#/components/responses/error'}
   /nsync/public/instances:
     get:
       operationId: list_public_instances

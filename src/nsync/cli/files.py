@@ -89,7 +89,7 @@ def files(
                 "--scheme file needs an account: only your own instance may give paths of local files", exit_codes.USAGE
             )
         listing = AddressListing(reader, schemes, filter_name, with_parts)
-        records = list(listing.selection.records(record for what in data for record in reader.records(what)))
+        records = list(listing.selection.records(reader._to_list(data)))
         for record in records:
             check_suspension(record, allow_suspended)
         if tree is not None:

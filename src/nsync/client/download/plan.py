@@ -61,7 +61,7 @@ class DownloadPlan:
         self._spool = TemporaryFile("w+", encoding="ascii")  # noqa: SIM115 - `close` closes it
         try:
             records = []
-            for record in selection.records(record for text in what for record in reader.records(text)):
+            for record in selection.records(reader._to_list(what)):
                 check_suspension(record, allow_suspended)
                 # All are found before the first is listed, so their large values are dropped.
                 records.append({**record, "document": None, "metadata": {}, "copies": []})

@@ -24,15 +24,15 @@ SUMMARY = {
     **dict.fromkeys(("state", "home", "title", "doi"), _TEXT),
     **dict.fromkeys(("record_id", "length", "bytes"), _COUNT),
 }
-RECORD = {
+_WITHOUT_COPIES = {
     **SUMMARY,
     "document": object,
     "metadata": dict,
-    "copies": [{"rse": str, "instance": _TEXT, "files": int, "tape": bool}],
     "incomplete": _TEXT,
     "within": [_DID],
     "suspended": [_DID],
 }
+RECORD = {**_WITHOUT_COPIES, "copies": [{"rse": str, "instance": _TEXT, "files": int, "tape": bool}]}
 FILE = {
     **_DID,
     "bytes": int,
@@ -56,6 +56,8 @@ ANSWERS: dict[str, Json] = {
     },
     "record": {**RECORD, "file?": FILE},
     "lookup": {"record?": {**RECORD, "files?": [FILE]}},
+    "small_records": {"read": int, "records": [{**_WITHOUT_COPIES, "files": [FILE]}]},
+    "sums": {"read": int, "parts": [{**_DID, "sums": [{"files": int, "bytes": int, "instead": [_DID]}]}]},
     "files": {"files": [FILE], "next": _TEXT},
     "content": {"content": [{**_DID, "did_type": str, "bytes": _COUNT}], "next": _TEXT},
 }

@@ -6,34 +6,33 @@ are read. Whether a file is shown costs more, and is asked only for about a page
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from operator import attrgetter
 from typing import Any
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.records.true_names import TrueNames, composed
-from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.visibility import Located
 from nsync.store.records.documents import DOCUMENTS_AT_ONCE, published_documents
 from nsync.store.sql.queries import chunks
+from nsync.web.public import links
 from nsync.web.public.files import PAGE_MAX, Cursor, page_of
 from nsync.web.public.view import PublicView
 
 FILES_MAX = 100_000
 """The size of the largest collection that may be searched. Its names take about a second."""
 
-_LINK = ("c.scope", "c.name", "c.child_scope", "c.child_name")
-
 
 def page(view: PublicView, located: Located, text: str, cursor: Cursor, limit: int) -> dict[str, Any]:
     """Returns the next files that have `text` in their names, in any letter case."""
     wanted = _compared(text)
-    links = [link for link, name in _names(view, located) if wanted in _compared(name) and cursor.precedes(link.child)]
-    links.sort(key=attrgetter("child"), reverse=cursor.is_backward)
+    matching = [link for link, name in _names(view, located) if wanted in _compared(name)]
+    following = [link for link in matching if cursor.precedes(link.child)]
+    following.sort(key=attrgetter("child"), reverse=cursor.is_backward)
     files: dict[Did, None] = {}
-    for some in chunks(links, PAGE_MAX):
-        shown = _shown(view, some)
+    for some in chunks(following, PAGE_MAX):
+        shown = links.shown_among(view, some)
         files.update((link.child, None) for link in some if link in shown)
         if len(files) > limit:
             break
@@ -49,21 +48,8 @@ def _names(view: PublicView, located: Located) -> Iterator[tuple[Attachment, str
     for datasets in chunks(view.datasets_in(located.did), DOCUMENTS_AT_ONCE):
         documents = dict(published_documents(view.catalogue, datasets))
         true_names = {dataset: TrueNames(documents.get(dataset)) for dataset in datasets}
-        keys = list(map(names_of, datasets))
-        for row in look_up(view.session, ", ".join(_LINK), "contents c", _LINK[:2], keys, many=True):
-            link = _link(row)
+        for link in links.all_in(view, datasets):
             name = true_names[link.parent].of(link.child.name)
             if name != link.child.name and located.did_type == fields.CONTAINER:
                 name = f"{link.parent.name}/{name}"
             yield link, name
-
-
-def _shown(view: PublicView, links: Sequence[Attachment]) -> set[Attachment]:
-    columns = f"{', '.join(_LINK)}, {view.visibility.shows_sql(*_LINK[2:])} AS is_shown"
-    keys = [(*names_of(link.parent), *names_of(link.child)) for link in links]
-    rows = look_up(view.session, columns, "contents c", _LINK, keys)
-    return view.visibility.shown_links([_link(row) for row in rows if row.is_shown])
-
-
-def _link(row: Sequence[Any]) -> Attachment:
-    return Attachment(Did(external(row[0]), row[1]), Did(external(row[2]), row[3]))

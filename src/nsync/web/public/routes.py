@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Callable
@@ -16,11 +16,12 @@ from typing import Any, Callable
 import flask
 from rucio.common.exception import InvalidObject, RucioException
 
+from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.web.guests import accounts
 from nsync.web.guests.rights import DidName
-from nsync.web.public import access, files, instances, lookup, pages, records
+from nsync.web.public import access, files, instances, lookup, pages, records, small_records, totals
 from nsync.web.public.hits import mark_incomplete
 from nsync.web.public.view import PublicView
 from nsync.web.query import views
@@ -42,6 +43,8 @@ def blueprint() -> flask.Blueprint:
         "records": partial(_records, Audience.READER),
         "record": partial(_record, Audience.READER),
         "lookup": partial(_looked_up, Audience.READER),
+        "small_records": partial(_of_several, small_records.listed),
+        "sums": partial(_of_several, totals.sums_of),
         "files": partial(_listed, files.page),
         "content": partial(_listed, files.content),
     }
@@ -104,7 +107,7 @@ def _instances() -> flask.Response:
 
 
 def _records(audience: Audience) -> flask.Response:
-    args = _arguments(*records.PARAMETERS)
+    args = _arguments(*records.PARAMETERS, repeated=records.FACET_PARAMETERS)
     with access.viewing(audience, is_search=True) as view:
         page = records.search(view, args)
         mark_incomplete(view, page["records"])
@@ -121,6 +124,13 @@ def _record(audience: Audience) -> flask.Response:
         return _json(record)
 
 
+def _of_several(answer: Callable[[PublicView, list[Did]], dict[str, Any]]) -> flask.Response:
+    scope, _ = _did(_arguments("scope", "name", repeated=("name",)))
+    dids = [Did(scope, name) for name in flask.request.args.getlist("name")[: records.PAGE]]
+    with access.viewing() as view:
+        return _json(answer(view, dids))
+
+
 def _listed(page: Callable[[PublicView, str, str, str, int], dict[str, Any]]) -> flask.Response:
     args = _arguments(*_PAGED)
     (scope, name), limit = _did(args), records.limit_in(args, files.PAGE_MAX)
@@ -128,13 +138,13 @@ def _listed(page: Callable[[PublicView, str, str, str, int], dict[str, Any]]) ->
         return _json(page(view, scope, name, args.get("after", ""), limit))
 
 
-def _arguments(*allowed: str) -> Mapping[str, str]:
+def _arguments(*allowed: str, repeated: Collection[str] = ()) -> Mapping[str, str]:
     """Returns the parameters. A mistyped or repeated one is refused, since it would be ignored."""
     args = flask.request.args
     for key in args:
         if key not in allowed:
             raise InvalidObject(f"there is no parameter {key[:30]!r}; there are {', '.join(allowed) or 'none'}")
-        if len(args.getlist(key)) > 1 and key not in records.FACET_PARAMETERS:
+        if len(args.getlist(key)) > 1 and key not in repeated:
             raise InvalidObject(f"the parameter {key} is given twice")
     return args
 
