@@ -26,13 +26,13 @@ async def open_namespace(folder, name, url, invitation=None):
 
 
 async def follow(namespace, records):
-    """Keeps `records` equal to the namespace. The first change lists all that it has."""
-    async for change in namespace.changes(wait=math.inf):
+    """Keeps `records` equal to what is public. The first change lists all of it."""
+    async for change in namespace.usable_changes(wait=math.inf, with_content=False):
         changed = await asyncio.to_thread(lambda change=change: list(change.dids("collection")))
         if change.read_all:
             records.clear()
         for did, entry in changed:
-            if entry is not None and entry.opendata == "PUBLIC":
+            if entry is not None and entry.opendata == "PUBLIC":  # not the datasets that only inherit that
                 records[str(did)] = {"doi": entry.doi, "origin": entry.origin}
             else:
                 records.pop(str(did), None)

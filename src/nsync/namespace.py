@@ -43,6 +43,7 @@ from nsync.library.database import LibraryDatabase
 from nsync.library.publishing import Publication
 from nsync.library.reading import DidDetails, FileReplica
 from nsync.library.statements import Said, attach, container, dataset, detach, file, grant
+from nsync.library.usable_changes import UsableStream
 from nsync.net import EgressProxy
 from nsync.records.doi import keys as doi_keys
 from nsync.signing import SigningKey, verify
@@ -56,6 +57,7 @@ from nsync.store.peers import peer_table, running_nodes
 from nsync.store.sql import transactions
 from nsync.store.sql.stand_alone import open_store
 from nsync.store.transaction import Transaction
+from nsync.store.usable import OwnStates, Usability
 
 if TYPE_CHECKING:  # these load aiohttp
     from nsync.federation.instance_files import InstanceFiles
@@ -81,6 +83,7 @@ class Namespace:
         self._database = LibraryDatabase(log, key, moment)
         self._files: Optional[InstanceFiles] = None
         self._proxy = EgressProxy()
+        self._states_in_rucio: Optional[OwnStates] = None
         self._opened = ExitStack()
 
     @classmethod
@@ -215,12 +218,14 @@ class Namespace:
         `live`, each call sees what its node has applied since. Raises ConfigError."""
         from nsync.instance import config
         from nsync.rucio_access.host.engine import get_engine
+        from nsync.rucio_access.tables.visibility import own_states
 
         settings, engine = config.read_public(), get_engine()
         with guards.public_errors(engine), ExitStack() as stack:
             moment = None if live else Transaction(stack.enter_context(transactions.reading(engine)), settings.charter)
             opened = cls(PeerLog(engine, settings.charter, verify), moment=moment)
             opened._database.rucio_instance = settings.me.name
+            opened._states_in_rucio = own_states
             opened.cursor()  # the first read takes the snapshot
             opened._opened = stack.pop_all()
         return opened
@@ -251,6 +256,7 @@ class Namespace:
             opened = Namespace(PeerLog(engine, moment.charter, verify), moment=moment)
             opened._database.rucio_instance = self._database.rucio_instance
             opened._database.reader_instance = self.instance
+            opened._states_in_rucio = self._states_in_rucio
             opened.cursor()  # the first read takes the snapshot
             opened._opened = stack.pop_all()
         return opened
@@ -329,8 +335,10 @@ class Namespace:
 
         Every segment is verified, and none is copied twice. Raises RejectedSegment.
         """
+        self._database.lag_watch.announced = other.log.heads()
         applied = self._apply()
         while lacking := self.log.unknown(other.log.heads()):
+            self._database.lag_watch.announced = lacking
             have = {author: self.log.locator(author) for author in {head.author for head in lacking}}
             frames = [segment.frame for segment in other.log.segments_after(have, PULL_BYTES)]
             receipt = self.log.receive(frames, "another store")
@@ -470,12 +478,28 @@ class Namespace:
         Use it with `for` or `async for`. It also waits that long for a database that fails, and
         then raises TransportError.
         """
+        self._check_wait(wait)
+        with self._database.guard(writes=False):
+            return ChangeStream(self._database, None if since is None else FeedCursor.read(since), wait)
+
+    def usable_changes(
+        self, since: Optional[str] = None, wait: float = 0, *, with_content: bool = True
+    ) -> ChangeStream:
+        """Does the same as `changes`, but a DID comes with its entry only if it is `usable`, and
+        otherwise with None. It comes again when that may have changed, also through an ancestor,
+        its content, or the end of catching up.
+
+        While a restored database has less than it had at `since`, it counts as failing.
+        """
+        self._check_wait(wait)
+        with self._database.guard(writes=False):
+            return UsableStream(self._database, since, wait, self._states_in_rucio, with_content)
+
+    def _check_wait(self, wait: float) -> None:
         if isinstance(wait, bool) or not isinstance(wait, (int, float)) or not wait >= 0:
             raise ValueError(f"wait={wait!r} is not a number of seconds; math.inf waits until the namespace is closed")
         if wait and self._database.moment is not None:
             raise ValueError("wait: a snapshot never changes; open it with Namespace.of_rucio(live=True)")
-        with self._database.guard(writes=False):
-            return ChangeStream(self._database, None if since is None else FeedCursor.read(since), wait)
 
     def cursor(self) -> str:
         """Returns the cursor after all changes so far."""
@@ -483,6 +507,18 @@ class Namespace:
             return str(feed.newest(tx.connection))
 
     # ---- read
+
+    def usable(self, dids: Iterable[Name], *, with_content: bool = True) -> set[Did]:
+        """Returns those of `dids` that may be copied or passed on now, as mirrors decide it.
+
+        Such a DID is PUBLIC, or inherits that by the will of its home and through nothing
+        SUSPENDED. What has arrived during catching up does not count yet. The same must hold for
+        each collection in it, and for each file of another home. To list a record without copying
+        it, give `with_content=False`.
+        """
+        asked = arguments.dids(dids)
+        with self._database.reading() as tx:
+            return Usability(tx, self._states_in_rucio).usable(asked, with_content)
 
     def __getitem__(self, did: Name) -> DidEntry:
         """Returns what the namespace shows of a DID. Raises KeyError if it shows nothing."""
@@ -684,8 +720,8 @@ class Namespace:
             return {author.hex(): seq for author, seq in backlog.applied_seqs(tx.catalogue.branches).items()}
 
     def is_catching_up(self) -> bool:
-        """Tells whether the node is working through a backlog. The namespace may then show data
-        that their home has taken back since."""
+        """Tells whether this database is working through a backlog. It may then show data that
+        their home has taken back since. `usable` allows for that."""
         with self._database.reading() as tx:
             return bool(backlog.load(tx.connection).lagging(tx.catalogue.branches))
 

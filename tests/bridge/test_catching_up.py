@@ -11,10 +11,11 @@ from sqlalchemy.exc import OperationalError
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
-from nsync.preservation.mirrors import rules
+from nsync.rucio_access.tables.visibility import own_states
 from nsync.rucio_bridge import applier
 from nsync.rucio_bridge.waiting import catching_up, waiting_states
-from nsync.store import backlog, feed
+from nsync.store import backlog, feed, lag_watch
+from nsync.store.usable import Usability
 from tests.support.bridge.backlogs import announce, lacking_frames, receive, states
 from tests.support.bridge.curating import columns_of, set_meta, settle_and_compare, signed
 from tests.support.bridge.foreign_links import (
@@ -200,14 +201,14 @@ def test_a_peer_that_announces_more_than_it_delivers_delays_states_for_a_stated_
     cms.work()
     began_ms = cms.now_ms
     while not states(cms):
-        assert not cms.bridge.can_rest(cms.now_ms + catching_up.STALLED_MS_MAX)
+        assert not cms.bridge.can_rest(cms.now_ms + lag_watch.STALLED_MS_MAX)
         cms.now_ms += 50_000 if trickles else 5000
         if trickles:
             atlas.add_files("atlas", [f"f{cms.now_ms}"])
             atlas.work()
             cms.fetch(atlas)
         cms.work()
-    stated_ms = catching_up.WAITED_MS_MAX if trickles else catching_up.STALLED_MS_MAX
+    stated_ms = lag_watch.WAITED_MS_MAX if trickles else lag_watch.STALLED_MS_MAX
     assert stated_ms - 5000 <= cms.now_ms - began_ms <= stated_ms * 1.2
     assert states(cms) == {"good": "P"}
 
@@ -228,7 +229,7 @@ def test_the_wait_is_not_given_up_for_a_local_cause(federation, cause):
         if (cause, point) in (("an error", "apply-state-moved"), ("no database", "work-locked")):
             raise ZeroDivisionError
 
-    for _ in range(2 * catching_up.WAITED_MS_MAX // 25_000):
+    for _ in range(2 * lag_watch.WAITED_MS_MAX // 25_000):
         cms.now_ms += 25_000
         if cause == "a full disk":
             cms.bridge.note_storing_failure()
@@ -324,7 +325,7 @@ def test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a
         assert codes(client, TOP) == {503}
     assert dids_in(read(cms, "files", GOOD)["files"]) == {Did(SCOPE, "good.f")}
     with cms.bridge.database.quick_read() as tx:
-        assert rules.settled(tx, [GOOD, MISTAKE]) == [GOOD]
+        assert Usability(tx, own_states).usable([GOOD, MISTAKE]) == {GOOD}
 
 
 def test_a_rule_does_not_copy_what_a_lagging_log_attaches_and_detaches(either):

@@ -46,11 +46,15 @@ class Finisher:
         for page in pages(sorted(dids)):
             rows, states = site.did_rows(page), opendata.states(site, page)
             barred = opendata.suspended_by_operator(site, [did for did in states if states[did] == opendata.SUSPENDED])
-            for did, details in site.details(page).items():
+            shown = site.details(page)
+            unpublished = [did for did in shown if shown[did].entry.opendata and states.get(did) != opendata.PUBLIC]
+            # Nothing is copied here, and each part gets a state of its own.
+            publishable = site.namespace.usable(unpublished, with_content=False) - barred
+            for did, details in shown.items():
                 entry, row = details.entry, rows.get(did)
                 if row is None or not site.is_followed(row) or row.did_type.name != entry.did_type or not entry.closed:
                     continue
-                must_publish = entry.opendata == "PUBLIC" and states.get(did) != opendata.PUBLIC and did not in barred
+                must_publish = did in publishable
                 if not row.is_open and not must_publish:
                     continue
                 if did not in self._results:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import partial
-from typing import Optional
+from typing import Any, Optional
 
 from more_itertools import chunked
 
@@ -18,18 +18,19 @@ from nsync.library import arguments, reading
 from nsync.library.database import POLL_S, LibraryDatabase, NamespaceClosed
 from nsync.store import feed
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.feed import FeedCursor, FeedRecord
+from nsync.store.feed import FeedRecord
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.transaction import Transaction
 
-_Found = Optional[tuple[FeedCursor, FeedRecord]]
+Found = Optional[tuple[Any, FeedRecord]]
+"""The next record of the feed, after its cursor."""
 
 
 class Change:
     """Names what one changeset, or another event, may have changed. Get it from
-    `Namespace.changes`."""
+    `Namespace.changes` or `Namespace.usable_changes`."""
 
-    def __init__(self, read: reading.Read, cursor: FeedCursor, record: FeedRecord) -> None:
+    def __init__(self, read: reading.Read, cursor: object, record: FeedRecord) -> None:
         self._read, self._record = read, record
         self.cursor = str(cursor)
         """A string. Store it after this change is handled, and give it as `since` to resume."""
@@ -46,11 +47,15 @@ class Change:
 
     def dids(self, did_type: str = "") -> Iterator[tuple[Did, Optional[DidEntry]]]:
         """Yields each DID whose entry, content, parents or replicas may differ, with the entry that
-        it has now. A DID that is not shown comes with None, whatever `did_type` is."""
+        it has now. A DID that is not shown comes with None, whatever `did_type` is. From
+        `usable_changes`, so does one that is not usable now."""
         types = arguments.did_types(did_type)
         parts = reading.names(self._read, None, "*", types) if self.read_all else self._parts(fields.FILE in types)
-        found = reading.entries(self._read, parts)
-        return ((did, entry) for did, entry in found if entry is None or entry.identity.type in types)
+        return (pair for part in parts if part for pair in self._read(partial(self._entries, part, types)).items())
+
+    def _entries(self, dids: Collection[Did], types: str, tx: Transaction) -> dict[Did, Optional[DidEntry]]:
+        shown: Any = tx.catalogue.entries(dids)
+        return {did: shown.get(did) for did in dids if did not in shown or shown[did].identity.type in types}
 
     def _parts(self, new_files_too: bool) -> Iterator[list[Did]]:
         """Yields each changed DID once, and reads no more than the next part needs."""
@@ -95,12 +100,12 @@ class ChangeStream:
     error, the next step goes on with the same change.
     """
 
-    def __init__(self, database: LibraryDatabase, cursor: Optional[FeedCursor], wait_s: float) -> None:
+    def __init__(self, database: LibraryDatabase, cursor: Any, wait_s: float) -> None:
         self._database, self._cursor, self._wait_s = database, cursor, wait_s
         self._end_s: Optional[float] = None
         """When the present wait ends."""
         self._has_ended = False
-        self._looking: Optional[tuple[float, asyncio.Future[_Found]]] = None
+        self._looking: Optional[tuple[float, asyncio.Future[Found]]] = None
 
     def __iter__(self) -> ChangeStream:
         return self
@@ -127,7 +132,7 @@ class ChangeStream:
             await asyncio.sleep(min(left_s, POLL_S))
         raise StopAsyncIteration
 
-    def _begun_look(self) -> tuple[float, asyncio.Future[_Found]]:
+    def _begun_look(self) -> tuple[float, asyncio.Future[Found]]:
         """Returns the look of a cancelled call, or a new one. So even time-outs that are shorter
         than a query let the reader advance."""
         loop = asyncio.get_running_loop()
@@ -150,12 +155,12 @@ class ChangeStream:
             self._end_s = time.monotonic() + self._wait_s
         return max(0.0, self._end_s - time.monotonic())
 
-    def _look(self, left_s: float) -> _Found:
+    def _look(self, left_s: float) -> Found:
         """Returns the next record, if there is one. It changes nothing, since the thread of a
         cancelled call may still run it."""
         try:
             with self._database.reading() as tx:
-                return feed.next_after(tx.connection, self._cursor)
+                return self._next(tx, self._cursor)
         except NamespaceClosed:  # by another thread, just now
             return None
         except TransportError as error:
@@ -164,12 +169,18 @@ class ChangeStream:
             self._database.tell_waiting(error)
             return None
 
-    def _after(self, found: _Found, left_s: float) -> Optional[Change]:
+    def _next(self, tx: Transaction, cursor: Any) -> Found:
+        return feed.next_after(tx.connection, cursor)
+
+    def _change(self, read: reading.Read, cursor: Any, record: FeedRecord) -> Change:
+        return Change(read, cursor, record)
+
+    def _after(self, found: Found, left_s: float) -> Optional[Change]:
         """Moves past what `_look` has found, and returns it."""
         if found is not None:
             cursor, record = found
             self._cursor, self._end_s, self._looking = cursor, None, None
-            return Change(partial(self._database.read, wait_s=self._wait_s), cursor, record)
+            return self._change(partial(self._database.read, wait_s=self._wait_s), cursor, record)
         if self._database.gossip_failure is not None and not self._is_over():  # nothing more can come
             raise self._database.gossip_failure
         if not left_s:

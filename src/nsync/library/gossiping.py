@@ -27,7 +27,8 @@ from nsync.library import duties, guards
 from nsync.library.database import LibraryDatabase
 from nsync.net import EgressProxy
 from nsync.signing import verify
-from nsync.store import documents, feed
+from nsync.store import backlog, documents, feed
+from nsync.store.logs import progress
 from nsync.store.peer_log import PeerLog
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.clone_check import CloneCheck
@@ -332,20 +333,25 @@ class _Session:
         """Applies all that waits, does the duties, and sends the peers what was published."""
         in_writer = partial(asyncio.get_running_loop().run_in_executor, self._writer)
         self._database.clock.note(self._gossip.clock_ahead_ms())
-        while await in_writer(self._apply_some):
+        while await in_writer(self._apply_some, self._heads_of_peers()):
             self._gossip.applied()
         own_heads = await in_writer(self._do_duties)
         if own_heads != self._own_heads:
             self._own_heads = own_heads
             self._gossip.wake()
 
-    def _apply_some(self) -> bool:
+    def _heads_of_peers(self) -> list[Head]:
+        return [*progress.believed_heads(self._gossip.records(), self._charter), *self._gossip.announced()]
+
+    def _apply_some(self, announced: Sequence[Head]) -> bool:
+        self._database.lag_watch.announced = announced
         if self._follows_documents:  # first, since they decide which statements are valid
             self._database.adopt_documents(self._me.organisation)
         with self._database.reading() as tx:
             if tx.charter.hash != self._charter.hash:
                 raise CharterChanged("another charter or manifest is in effect")
             has_work = any(branch.applied < branch.last for branch in tx.branches.by_id.values())
+            has_work = has_work or not backlog.load(tx.connection).is_empty  # the wait for a log must end
         return has_work and self._database.apply_some() > 0
 
     def _do_duties(self) -> list[Head]:

@@ -42,7 +42,7 @@ from nsync.rucio_bridge.waiting.catching_up import RELEASED_MAX
 from nsync.rucio_bridge.waiting.retry_schedule import RetrySchedule
 from nsync.rucio_bridge.waiting.retrying import Retrying
 from nsync.rucio_bridge.worker import HOLD_MS_MAX, IDLE, Turn, Worker, WorkReport, count_ops
-from nsync.store import documents, withheld
+from nsync.store import documents, feed, withheld
 from nsync.store.peer_log import PeerLog
 from nsync.store.sql import lock_waits, single_statements
 from nsync.store.sql.transactions import retried
@@ -205,7 +205,9 @@ class Bridge:
                 guarded = route_guard.guard(tx, [link for link in review.crossings if link in with_rows], now_ms)
             stale.mark_facts(tx, guarded)
             # A held state is a field that is still to be written, and is then guarded again.
-            tx.catalogue.changes.add(sorted(review.harmless)[:RELEASED_MAX])
+            if released := sorted(review.harmless)[:RELEASED_MAX]:
+                tx.catalogue.changes.add(released)
+                feed.add_facts(tx.connection, "no longer held", released)
             self._writer.write(tx, parked.Batch(WAITED_BATCH), now_ms)
 
         self.publisher.merge(write, now_ms, [])

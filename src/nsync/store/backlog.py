@@ -1,9 +1,8 @@
 """Stores what a node has still to apply before it shows new data to readers (R7.21).
 
 A log that is applied only in part may publish what its rest takes back. So while the log of an
-instance lags, nothing becomes public in the scopes in which that instance writes. The node
-maintains this record (`rucio_bridge.waiting.catching_up`); other writers and Rucio's servers read
-it.
+instance lags, nothing becomes public in the scopes in which that instance writes. Whoever applies
+changesets maintains this record (`store.lag_watch`); other writers and all readers read it.
 """
 
 from __future__ import annotations
@@ -14,8 +13,8 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Connection, delete
 
 from nsync.core.log.heads import Head
-from nsync.core.namespace import codec
-from nsync.core.namespace.keys import Did, did_of, fact_of
+from nsync.core.namespace import codec, fields
+from nsync.core.namespace.keys import Attribute, Did, did_of, fact_of
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.inheritance import AnyLink
@@ -70,6 +69,18 @@ class StoredBacklog(NamedTuple):
             granted = catalogue.rulings.granted_scopes(instance)
             blocked.update(scope for scope in asked if scope in granted or charter.is_home(instance, scope))
         return blocked
+
+    def free_scopes(self, catalogue: Catalogue) -> frozenset[str]:
+        """Returns the scopes with postponed states that no lagging log blocks any more."""
+        scopes = self.waiting_scopes
+        return scopes - self.blocked_scopes(catalogue, scopes) if scopes else scopes
+
+    def new_states(self, catalogue: Catalogue, dids: Collection[Did]) -> set[Did]:
+        """Returns those of `dids` whose open-data state a lagging log has stated since it lags."""
+        lagging = self.lagging(catalogue.branches)
+        stated = catalogue.slots([Attribute(did, fields.OPENDATA) for did in dids]) if lagging else {}
+        dots = ((key, slot.dot) for key, slots in stated.items() for slot in slots)
+        return {did_of(fact_of(key)) for key, dot in dots if _is_new(lagging, dot.author, dot.seq)}
 
     def grown(self, catalogue: Catalogue, collections: Collection[Did]) -> set[Did]:
         """Returns those of `collections` whose content a lagging log has changed."""

@@ -11,7 +11,7 @@ from nsync.client import Reader
 from nsync.client.reader.errors import MembersBehind
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.waiting import catching_up
+from nsync.store import lag_watch
 from nsync.store.sql import lock_waits
 from tests.support.bridge.curating import set_meta, set_open_data
 from tests.support.bridge.foreign_links import collection, container, make_public, suspend
@@ -99,7 +99,7 @@ def an_import(_, cms):
 def behind(_, cms):
     cms.bridge.note_announced([Head(AUTHOR["atlas"], 1 << 40, bytes(32))])
     yield
-    cms.now_ms += catching_up.STALLED_MS_MAX
+    cms.now_ms += lag_watch.STALLED_MS_MAX
 
 
 OBSTACLES = {

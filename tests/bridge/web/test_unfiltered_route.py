@@ -9,6 +9,7 @@ from nsync.core.namespace.keys import Did
 from nsync.instance import rucio_server
 from nsync.rucio_bridge.waiting import exposure
 from nsync.web import presence
+from tests.support.bridge.backlogs import library_beside
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, status
 from tests.support.bridge.foreign_links import (
     attach,
@@ -23,6 +24,7 @@ from tests.support.bridge.foreign_links import (
 )
 from tests.support.bridge.mirroring import run_nodes
 from tests.support.databases.instances import settle
+from tests.support.usable_index import UsableIndex
 from tests.support.web.guest_server import serving
 
 WORK, RECORD, TOP = Did("atlas", "work"), Did("atlas", "record"), Did("atlas", "top")
@@ -76,8 +78,11 @@ def test_a_foreign_record_is_never_public_with_private_files_until_a_server_has_
     assert listed(atlas, MIX) is None
     assert atlas.catalogue()[MIX].opendata == "PUBLIC"
 
+    index = UsableIndex(library_beside(atlas), with_content=False)
+    assert index.follow() == set()
     set_unfiltered(atlas, False)
     review(atlas)
+    assert index.follow() == {MIX.name, BOX.name}
     assert listed(atlas, MIX) == {secret}, "the row is PUBLIC again, and nsync in the server filters it"
     assert "held-record" not in codes(atlas)
 

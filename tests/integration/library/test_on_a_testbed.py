@@ -128,8 +128,18 @@ def test_a_doi_gives_a_plot(bed, lab, tmp_path):
     assert (tmp_path / "mass.png").read_bytes().startswith(b"\x89PNG")
 
 
-def test_the_daemon_is_killed_and_misses_nothing(bed, lab, tmp_path):
-    cms = bed.instances[1]
+KILLED_AFTER = """
+import os, pkgutil, runpy, sys
+module, name, sys.argv = pkgutil.resolve_name(sys.argv[1]), sys.argv[2], sys.argv[3:]
+original = getattr(module, name)
+setattr(module, name, lambda *given, **named: (original(*given, **named), os.kill(os.getpid(), 9)))
+runpy.run_path(sys.argv[0])
+"""
+"""Runs a program, and kills it when a function has returned for the first time."""
+
+
+def test_the_daemon_makes_each_rule_once_although_it_is_killed(bed, lab, tmp_path):
+    cms, environment = bed.instances[1], server_environment(bed.instances[1])
     daemon = (EXAMPLES / "rule_daemon.py", "lab.open:run*", lent_rse(cms), tmp_path / "cursor")
 
     def publish(*names):
@@ -139,19 +149,34 @@ def test_the_daemon_is_killed_and_misses_nothing(bed, lab, tmp_path):
     def rules():
         return sorted(re.findall(r"lab\.open:(\w+)", rucio(cms, "rule", "list", "--account", "root")))
 
-    publish("run1")
-    with process(*daemon, env=server_environment(cms)):
-        wait_until(lambda: rules() == ["run1"] and daemon[-1].exists(), "the first rule")
-        publish("run2", "run3")
-    publish("other", "run4")
+    def kill_after(module, function):
+        with process("-c", KILLED_AFTER, module, function, *daemon, env=environment) as killed:
+            assert killed.wait() == -9
+
+    publish("other", "run1")
+    wait_until(lambda: "run1" in rucio(cms, "opendata", "did", "list"), "the first record")
+    kill_after("rucio.core.rule", "add_rule")  # before the commit
+    assert rules() == []
+    kill_after("pathlib:Path", "write_text")  # after the commit, and before the cursor is in its place
+    assert rules() == ["run1"]
+    assert not daemon[-1].exists()
+    removal = "from rucio.core import rule; rule.delete_rule(next(rule.list_rules({'name': 'run1'}))['id'])"
+    subprocess.run([sys.executable, "-c", removal], env=environment, check=True)
+
+    run3, part = "lab.open:run3", "lab.open:part"
+    publish("part", "run2")
+    lab.publish(nsync.container(run3), nsync.attach(run3, part), nsync.opendata(run3, "PUBLIC"))
+    lab.publish(nsync.opendata(part, "SUSPENDED"), nsync.set_metadata("lab.open:run1", "title", "corrected"))
+    publish("run4")
     wait_until(lambda: "run4" in rucio(cms, "opendata", "did", "list"), "what comes while it is dead")
-    with process(*daemon, env=server_environment(cms)) as again:
-        run5 = "lab.open:run5"
-        lab.publish(nsync.container(run5), nsync.attach(run5, "lab.open:other"), nsync.opendata(run5, "PUBLIC"))
-        wait_until(lambda: "run5" in rules(), "the last rule")
+    rucio(cms, "rule", "add", "lab.open:run2", "--copies", "1", "--rses", lent_rse(cms))
+    with process(*daemon, env=environment) as again:
+        wait_until(daemon[-1].exists, "its first round")
+        assert rules() == ["run2", "run4"]
+        lab.publish(nsync.opendata(part, "PUBLIC", republish=True))
+        wait_until(lambda: rules() == ["run2", "run3", "run4"], "the container, once its part is public again")
         again.terminate()
         assert again.wait() == 0
-    assert rules() == [f"run{number}" for number in range(1, 6)]
 
 
 def test_any_thread_reads_the_snapshot_beside_rucio(bed, lab):

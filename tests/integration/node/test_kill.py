@@ -109,10 +109,10 @@ tests/bridge/importing, tests/integration/sidecar, tests/integration/preservatio
 SINGLY = """
 import runpy
 from nsync.rucio_bridge import applier
-from nsync.rucio_bridge.waiting import catching_up
+from nsync.store import lag_watch
 
 applier.Applier.apply_together = lambda *_: []
-catching_up._known_seqs = lambda *_: {}
+lag_watch._known_seqs = lambda *_: {}
 runpy.run_module("nsync", run_name="__main__")
 """
 SERVE_SINGLY = (sys.executable, "-c", SINGLY, "serve")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from nsync import Namespace
+from nsync.rucio_access.tables.visibility import own_states
 from nsync.rucio_bridge.applier import Applier
 
 
@@ -30,3 +32,10 @@ def apply_singly(at):
 def states(at):
     """Returns the letter of each open-data row by its name."""
     return dict(at.query("SELECT name, state FROM dids_opendata"))
+
+
+def library_beside(at):
+    """Returns what `Namespace.of_rucio(live=True)` would at this instance."""
+    namespace = Namespace(at.bridge.peer_log)
+    namespace._database.rucio_instance, namespace._states_in_rucio = at.name, own_states
+    return namespace

@@ -157,8 +157,7 @@ class Mirroring:
     def _wanted(self, mirror: Mirror, is_retry: bool) -> list[Did]:
         """Returns the datasets that are to get their rules now."""
         with self._database.quick_read() as tx:
-            dids = rules.wanted(tx.connection, mirror, random.Random() if is_retry else None)  # noqa: S311 - a sample
-            return rules.settled(tx, dids)
+            return rules.wanted(tx.connection, mirror, random.Random() if is_retry else None)  # noqa: S311 - a sample
 
     async def _read(self, call: Callable[..., T], *arguments: Any) -> T:
         """Runs a function that only reads in a thread, and adds its time to that of the round."""

@@ -35,7 +35,7 @@ from nsync.rucio_access.tables.rows import RSES
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.storage import own_storage
-from nsync.rucio_bridge.sums import NOT_PUBLIC, Sums, files_in
+from nsync.rucio_bridge.sums import NOT_PUBLIC, SUSPENDED, Sums, files_in
 from nsync.store.sql.queries import using_indexes
 from nsync.wording import counted
 
@@ -119,7 +119,7 @@ def hidden_files(sums: Sums, did: Did) -> Optional[MirrorProblem]:
     hidden_by_scope = Counter[str]()
     ranges = sums.of({did: fields.DATASET})[did]
     for placement, amount in sums.as_readers_see(files_in(ranges)):
-        if placement.visibility == NOT_PUBLIC:
+        if placement.visibility in (NOT_PUBLIC, SUSPENDED) and sums.tx.inheritance.crosses(did.scope, placement.scope):
             hidden_by_scope[placement.scope] += amount.files
     if not hidden_by_scope:
         return None

@@ -23,11 +23,12 @@ from nsync.preservation.mirrors import refusals, tables, targets
 from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES, WANTED, Mirror, MirroredDataset
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.metadata import CONTENTS
-from nsync.rucio_access.tables.scope_names import in_effect, swapped
-from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_access.tables.scope_names import swapped
+from nsync.rucio_access.tables.visibility import own_states
 from nsync.rucio_bridge.bridge import HOLD_MS_MAX
 from nsync.store import schema
 from nsync.store.sql.transactions import is_lock_timeout, retried
+from nsync.store.usable import Usability
 
 LOG = logging.getLogger(__name__)
 
@@ -72,21 +73,12 @@ def wanted(connection: Connection, mirror: Mirror, retry: Optional[random.Random
     return dids
 
 
-def settled(tx: RucioTransaction, dids: list[Did]) -> list[Did]:
-    """Leaves out the datasets that a log has filled or made public while this node is behind with
-    it, since the rest of that log may take that back (R7.21)."""
-    if not dids or not tx.backlog.lags:
-        return dids
-    with in_effect(tx.connection):
-        public = tx.visibility(Audience.READER).public_among(dids)
-    public -= tx.backlog.grown(tx.catalogue, public)
-    return [did for did in dids if did in public]
-
-
 def examined(database: RucioDatabase, mirror: Mirror, dids: Sequence[Did]) -> deque[PendingRule]:
     """Returns these datasets for `make_some`, each with the reason if it must not get its rule. It
-    only reads, since it is too slow to run under the write lock."""
+    leaves out those that only have to wait, as for a lagging log (R7.29). It only reads, since it
+    is too slow to run under the write lock."""
     with database.reading() as tx:
+        usable = Usability(tx, own_states).usable(dids)
         rows = []
         for did in dids:
             rows += tables.datasets(tx.connection, mirror.name, tables.is_row(did))
@@ -95,7 +87,9 @@ def examined(database: RucioDatabase, mirror: Mirror, dids: Sequence[Did]) -> de
         except ConfigError as error:  # the mirror has no usable RSE
             return deque(PendingRule(did, str(error)) for did in dids)
     reasons = {did: refusals.describe(problem) for did, problem in refused.items()}
-    return deque(PendingRule(row.did, reasons.get(row.did, "")) for row in rows)
+    return deque(
+        PendingRule(row.did, reasons.get(row.did, "")) for row in rows if row.did in usable or row.did in refused
+    )
 
 
 def make_some(database: RucioDatabase, mirror: Mirror, pending: deque[PendingRule]) -> int:

@@ -33,7 +33,7 @@ from nsync.core.namespace.fields import DATASET, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Attachment, Did, did_of
 from nsync.rucio_access.host import open_states
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
-from nsync.rucio_access.tables.scope_names import swapped_sql
+from nsync.rucio_access.tables.scope_names import in_effect, swapped_sql
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.inheritance import AnyLink, ContentLink, LinkJudge, children_by_parent, reached_from
@@ -340,6 +340,14 @@ class Visibility:
                 FROM below b {content}
                 WHERE b.did_type = 'C' AND {self.shows_sql("c.child_scope", "c.child_name")}
             )"""
+
+
+def own_states(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, Optional[str]]:
+    """Returns those of `dids` that are shared, each with its own state as mirrors take it. It is
+    for `store.usable`, and needs nothing but the catalogue's connection."""
+    with in_effect(catalogue.connection), Session(bind=catalogue.connection) as session:
+        shared = Visibility(session, Audience.PRESERVATION, set).state(catalogue, dids)
+    return {did: located.state for did, located in shared.items()}
 
 
 def _read_walk(rows: Iterable[Any]) -> tuple[list[Did], dict[Did, str], list[Attachment]]:

@@ -1,74 +1,31 @@
-"""Decides which logs lag, and writes the PUBLIC states that have waited for them (R7.21).
-
-    known ops ──noticed──► a lag with a fixed target ──applied, or out of patience──► states written
-
-A target does not move, so a steady writer does not prolong the wait. Patience runs out only for
-what others owe: ops, their dependencies, or a right clock. Time that is lost here does not count.
-"""
+"""Stores which logs lag, and writes the PUBLIC states that have waited for them (R7.21)."""
 
 from __future__ import annotations
 
-import logging
 import math
-from collections.abc import Iterable, Mapping, Sequence
-from typing import NamedTuple, Optional
 
-from nsync.core.log.heads import Head
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.materialise.collections import evaluate_attached
 from nsync.rucio_bridge.row_writer import RowWriter
 from nsync.rucio_bridge.waiting import outdated, waiting_rules, waiting_states
 from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.store import backlog
-from nsync.store.backlog import Lag, applied_seqs
-from nsync.store.logs.branches import Branches
+from nsync.store.lag_watch import LagWatch
 
-LOG = logging.getLogger(__name__)
-
-STALLED_MS_MAX = 60_000
-"""How long an idle node waits for a log of which nothing more arrives or can be applied."""
-WAITED_MS_MAX = 600_000
-"""How long it waits in all for one target, if the log arrives more slowly than it is applied."""
 RELEASED_MAX = 500
 """How many states one transaction writes, so that no suspension waits long behind them."""
 BATCH = "states that have waited"
 
 
-class _Position(NamedTuple):
-    """How far a log is here."""
-
-    applied: int = 0
-    stored: int = 0
-
-
-class _Patience(NamedTuple):
-    """How long the node has had nothing to do while one log lagged."""
-
-    position: _Position
-    stalled_ms: int = 0
-    """Since the log has been at that position."""
-    waited_ms: int = 0
-
-    @property
-    def left_ms(self) -> int:
-        return min(STALLED_MS_MAX - self.stalled_ms, WAITED_MS_MAX - self.waited_ms)
-
-
-class CatchingUp:
+class CatchingUp(LagWatch):
     """Maintains the backlog for one node. `begin` and `end` enclose the changesets of a
     transaction."""
 
     def __init__(self, writer: RowWriter) -> None:
+        super().__init__()
         self._writer = writer
-        self.announced: Sequence[Head] = ()
-        """The heads that peers have reported. The node sets them before each step."""
         self.can_release = False
         """Whether the last transaction has left states that need not wait any more."""
-        self._is_starting = True
-        self._patience: dict[bytes, _Patience] = {}
-        self._given_up: dict[bytes, _Position] = {}
-        """The logs for which nothing waits until they move again."""
-        self._idle_since_ms: Optional[int] = None
         self._due_ms = math.inf
         self._is_known = False
         """Whether `_due_ms` is that of the stored backlog."""
@@ -82,56 +39,26 @@ class CatchingUp:
 
     def is_behind(self, tx: RucioTransaction) -> bool:
         """Tells whether a log lags, also before a transaction has noted that."""
-        return bool(self._lags_now(tx.branches) or tx.backlog.lags)
-
-    def _lags_now(self, branches: Branches) -> dict[bytes, Lag]:
-        """Returns the logs that are known to go on, and for which the node still waits."""
-        positions, lags = _positions(branches), {}
-        for author, target in _known_seqs(positions, self.announced).items():
-            position = positions.get(author, _Position())
-            is_given_up = self._given_up.get(author) == position
-            if position.applied < target and not is_given_up and not branches.is_finished(author):
-                lags[author] = Lag(position.applied, target)
-        return lags
-
-    def note_local_failure(self) -> None:
-        """Notes that this node could not store or apply segments since its last transaction."""
-        self._idle_since_ms = None
+        return bool(self.lags_now(tx.branches) or tx.backlog.lags)
 
     def begin(self, tx: RucioTransaction, now_ms: int, is_failing: bool = False) -> None:
-        """Notes the logs that lag now. That is stored only if they still do at the end.
-        `is_failing`: a changeset has failed here, on which any stored one may depend."""
+        """Notes the logs that lag now. That is stored only if they still do at the end."""
         self._is_known = False  # until `committed`
-        stored, positions = tx.backlog, _positions(tx.branches)
-        lags = stored.lagging(tx.branches)
-        self._count_idle_time(tx, positions, now_ms, is_failing)
-        for author, lag in self._lags_now(tx.branches).items():
-            if author not in lags:
-                lags[author] = lag
-            elif self._is_starting:  # the peers have gone on while this node was off
-                lags[author] = lags[author]._replace(target=max(lag.target, lags[author].target))
-        for author in [author for author in lags if self._given_up.get(author) == positions.get(author, _Position())]:
-            del lags[author]
-        tx.backlog = stored._replace(lags=lags)
-        if self._is_starting or not stored.lags:
-            tx.backlog = tx.backlog._replace(began_ms=now_ms, began_ops=sum(applied_seqs(tx.branches).values()))
+        tx.backlog = self.lags_before(tx.backlog, tx.branches, now_ms, is_failing)
 
     def end(self, tx: RucioTransaction, now_ms: int, is_busy: bool) -> None:
         """Stores the logs that still lag. `is_busy`: more can be applied at once."""
-        lags, positions = tx.backlog.lagging(tx.branches), _positions(tx.branches)
-        tx.backlog = tx.backlog._replace(lags=lags)
+        tx.backlog = self.lags_after(tx.backlog, tx.branches, now_ms, is_busy)
         backlog.save(tx.connection, tx.backlog)
         outdated.end_replayed(tx)
-        self._patience = {author: self._patience_at(author, positions) for author in lags}
-        self._idle_since_ms = None if is_busy else now_ms
-        self._due_ms = now_ms + min((patience.left_ms for patience in self._patience.values()), default=math.inf)
-        self.can_release = bool(_free_scopes(tx))
+        self._due_ms = self.patient_until_ms
+        self.can_release = bool(tx.backlog.free_scopes(tx.catalogue))
 
     def release(self, tx: RucioTransaction, now_ms: int) -> None:
         """Writes some of the states that need not wait any more, in a transaction of its own."""
         self._is_known = False  # so that the next step looks whether more are left
         changes, finished = tx.catalogue.changes, set()
-        for scope in sorted(_free_scopes(tx)):
+        for scope in sorted(tx.backlog.free_scopes(tx.catalogue)):
             changes.add(waiting_states.release(tx.connection, scope, RELEASED_MAX - len(changes)))
             if len(changes) == RELEASED_MAX:
                 break
@@ -143,56 +70,5 @@ class CatchingUp:
 
     def committed(self) -> None:
         """Notes that the transaction has been committed."""
-        self._is_starting, self._is_known = False, True
-
-    def _count_idle_time(
-        self, tx: RucioTransaction, positions: Mapping[bytes, _Position], now_ms: int, is_failing: bool
-    ) -> None:
-        """Gives up on the logs for which the node has waited too long. The time in which it applies
-        other logs does not count."""
-        idle_ms = 0 if self._idle_since_ms is None else max(0, now_ms - self._idle_since_ms)
-        self._idle_since_ms = None
-        for author, before in self._patience.items():
-            position = positions.get(author, _Position())
-            if is_failing and position.applied < position.stored:
-                continue
-            waited = before._replace(stalled_ms=before.stalled_ms + idle_ms, waited_ms=before.waited_ms + idle_ms)
-            self._patience[author] = waited
-            patience = self._patience[author] = self._patience_at(author, positions)
-            if patience.left_ms <= 0:
-                self._given_up[author] = patience.position
-                LOG.warning(
-                    "the log of %s is incomplete here, and the rest does not arrive or cannot be applied; what it has"
-                    " made PUBLIC so far is shown now",
-                    tx.charter.name_of(author),
-                )
-
-    def _patience_at(self, author: bytes, positions: Mapping[bytes, _Position]) -> _Patience:
-        """Returns the patience with a log. Its stalled time begins again if the log has moved."""
-        position = positions.get(author, _Position())
-        patience = self._patience.get(author, _Patience(position))
-        return patience if patience.position == position else patience._replace(position=position, stalled_ms=0)
-
-
-def _free_scopes(tx: RucioTransaction) -> frozenset[str]:
-    """Returns the scopes with postponed states that no lagging log blocks any more."""
-    scopes = tx.backlog.waiting_scopes
-    return scopes - tx.backlog.blocked_scopes(tx.catalogue, scopes) if scopes else scopes
-
-
-def _positions(branches: Branches) -> dict[bytes, _Position]:
-    """Returns how far each log is here. A refused branch counts as far as it is applied."""
-    positions: dict[bytes, _Position] = {}
-    for branch in branches.by_id.values():
-        before = positions.get(branch.author, _Position())
-        stored = branch.applied if branch.refused else branch.last
-        positions[branch.author] = _Position(max(before.applied, branch.applied), max(before.stored, stored))
-    return positions
-
-
-def _known_seqs(positions: Mapping[bytes, _Position], announced: Iterable[Head]) -> dict[bytes, int]:
-    """Returns the last op of each log that is stored here, or that a peer has announced."""
-    last_seqs = {author: position.stored for author, position in positions.items()}
-    for head in announced:
-        last_seqs[head.author] = max(last_seqs.get(head.author, 0), head.seq)
-    return last_seqs
+        super().committed()
+        self._is_known = True

@@ -1,0 +1,32 @@
+"""Tests that the follower and the library agree on what is public (R7.29)."""
+
+from __future__ import annotations
+
+import nsync
+from tests.support.follower.site import files, public
+
+NAMES = ("old", "top", "inner", "draft", "mistake", "good")
+
+
+def test_the_follower_publishes_exactly_the_usable_records(site):
+    def published():
+        site.follow()
+        usable = site.sidecar.usable((f"atlas.open:{name}" for name in NAMES), with_content=False)
+        assert {did.name for did in usable} == {name for name in NAMES if site.state(name) == "PUBLIC"}
+        return {did.name for did in usable}
+
+    top = [nsync.container("atlas.open:top"), nsync.attach("atlas.open:top", "atlas.open:inner")]
+    site.publish(public("old"), files("draft"), public("inner"), top, nsync.opendata("atlas.open:top", "PUBLIC"))
+    site.publish(nsync.opendata("atlas.open:inner", "SUSPENDED"))
+    assert published() == {"old", "top"}
+
+    site.atlas.publish(public("mistake"), public("good"))
+    behind = {head.author: site.sidecar.log.locator(head.author) for head in site.atlas.log.heads()}
+    site.sidecar.log.receive([segment.frame for segment in site.atlas.log.segments_after(behind, 1 << 20)], "atlas")
+    site.atlas.publish(nsync.opendata("atlas.open:mistake", "SUSPENDED"))
+    site.sidecar._database.lag_watch.announced = site.atlas.log.heads()
+    assert site.sidecar._database.apply_some() == 1
+    assert published() == {"old", "top"}
+
+    site.sidecar.pull(site.atlas)
+    assert published() == {"old", "top", "good"}
