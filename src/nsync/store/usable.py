@@ -77,7 +77,7 @@ class Usability:
 
     def _own_states(self, dids: Collection[Did]) -> dict[Did, Optional[str]]:
         """Returns the states of those of `dids` that are shown, and are not about to change."""
-        entries: Any = self._catalogue.entries(dids)
+        entries: Any = self._catalogue.outlines(dids)
         if self._states_in_rucio is not None:  # the node keeps new states out of the rows itself
             states = dict(self._states_in_rucio(self._catalogue, entries))
         else:
@@ -127,7 +127,7 @@ def _sample_links(catalogue: Catalogue, parents: Collection[Did]) -> Iterator[An
 
 def of_type(catalogue: Catalogue, dids: Collection[Did], types: str) -> set[Did]:
     """Returns those of `dids` that are shown with one of these types."""
-    entries: Any = catalogue.entries(dids)
+    entries: Any = catalogue.outlines(dids)
     return {did for did, entry in entries.items() if entry.identity.type in types}
 
 

@@ -84,7 +84,7 @@ def test_neither_takes_what_a_lagging_log_has_published_or_attached(federation):
     assert answers(cms, index) == mirrors.ruled(cms) == ["attached", "good", "grows", "old"]
 
 
-def test_a_suspension_in_this_rucio_counts_at_once(either):
+def test_a_suspension_in_this_rucio_counts_at_once_and_its_end_offers_the_record_again(either):
     atlas, cms, _ = either
     record = make_public(atlas, dataset(atlas, "record"))
     settle([atlas, cms])
@@ -93,4 +93,8 @@ def test_a_suspension_in_this_rucio_counts_at_once(either):
         assert index.follow() == {"record", "record.f"}
         suspend(at, record)
         assert index.namespace.usable(index.dids) == set()
+        at.work()
+        assert index.follow() == set()
         make_public(at, record)
+        at.work()
+        assert index.follow() == {"record", "record.f"}

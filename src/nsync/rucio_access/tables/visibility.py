@@ -157,7 +157,7 @@ class Visibility:
             """
         rows = look_up(self._session, columns, "dids d", key, [names_of(did) for did in dids])
         shared = {Did(external(row.scope), row.name): row for row in rows if row.is_shared}
-        entries = catalogue.entries([did for did, row in shared.items() if row.row_state == "P"])
+        entries = catalogue.outlines([did for did, row in shared.items() if row.row_state == "P"])
         states = {}
         for did, row in shared.items():
             state = open_states.of_letter(row.row_state)

@@ -13,9 +13,9 @@ from typing import Any
 import zstandard
 from sqlalchemy import Connection
 
-from nsync.core.catalogue.entries import Entry
+from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import codec
-from nsync.core.namespace.keys import Did, Fact, key_of
+from nsync.core.namespace.keys import Did, Fact, did_of, key_of
 from nsync.core.namespace.sheets import Sheet, SheetParent
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.parents import parents_of
@@ -32,6 +32,8 @@ class DrainedNames:
         self._runs: list[tuple[str, bytes]] = []
         self.public: dict[Did, str] = {}
         """The types of the DIDs among the single facts whose rows are PUBLIC."""
+        self.with_states: set[Did] = set()
+        """Those whose rows are PUBLIC or SUSPENDED."""
         self.with_changed_files: set[Did] = set()
         """The datasets and archives of the files in runs of columns."""
         self.with_changed_replicas: set[Did] = set()
@@ -43,8 +45,11 @@ class DrainedNames:
             self._facts.append(_compressed(facts))
 
     def add_public(self, rows: Mapping[Fact, Entry]) -> None:
-        """Notes which of these rows are PUBLIC."""
+        """Notes which of these rows are PUBLIC, and which have any state."""
         self.public.update(opendata.public_among(rows))
+        self.with_states.update(
+            did_of(fact) for fact, row in rows.items() if isinstance(row, DidEntry) and row.opendata
+        )
 
     def add_retracted(self, dids: Collection[Did]) -> None:
         """Notes that these DIDs among the single facts leave the namespace."""
