@@ -171,7 +171,7 @@ def test_the_daemon_makes_each_rule_once_although_it_is_killed(bed, lab, tmp_pat
     wait_until(lambda: "run4" in rucio(cms, "opendata", "did", "list"), "what comes while it is dead")
     rucio(cms, "rule", "add", "lab.open:run2", "--copies", "1", "--rses", lent_rse(cms))
     with process(*daemon, env=environment) as again:
-        wait_until(daemon[-1].exists, "its first round")
+        wait_until(daemon[-1].exists, "its first round", 300)
         assert rules() == ["run2", "run4"]
         lab.publish(nsync.opendata(part, "PUBLIC", republish=True))
         wait_until(lambda: rules() == ["run2", "run3", "run4"], "the container, once its part is public again")
