@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, Optional, Union
 from nsync.core.charter.charter import Instance
 from nsync.core.charter.verbs import REMOVE
 from nsync.core.namespace import fields, runs
-from nsync.core.namespace.keys import Did, Rse, Wire, anchor_of, key_of, scope_of
+from nsync.core.namespace.keys import Attribute, Did, Rse, Wire, anchor_of, key_of, scope_of
 from nsync.core.namespace.ops import Assert, is_sheet, stored_op
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import Sheet, read_sheet
@@ -36,20 +36,25 @@ class _Run(NamedTuple):
 
 def only_differences(tx: Transaction, me: Instance, ops: Sequence[bytes]) -> list[bytes]:
     """Returns ops that have the same effect as `ops`, and leave more files packed."""
-    stated = (pair for op in ops if not is_sheet(op) for pair in packing.stated_in(op))
-    if any(isinstance(key, Rse) and value is None for key, value in stated):  # its replicas are told that they wait
-        return list(ops)
-    return list(_Comparison(tx, me).differences(ops))
+    # A replica is told that it waits if the call removes its RSE, or gives it a state.
+    with_states: set[Wire] = set()
+    for key, value in (pair for op in ops if not is_sheet(op) for pair in packing.stated_in(op)):
+        if isinstance(key, Rse) and value is None:
+            return list(ops)
+        if isinstance(key, Attribute) and key.fact_tag == fields.REPLICA:
+            with_states.add(key.fact)
+    return list(_Comparison(tx, me, with_states).differences(ops))
 
 
 class _Comparison:
     """Compares the ops of one call in their order. The catalogue shows none of them yet."""
 
-    def __init__(self, tx: Transaction, me: Instance) -> None:
+    def __init__(self, tx: Transaction, me: Instance, kept: set[Wire]) -> None:
         self._tx, self._me = tx, me
         self._branch = tx.branches.own_branch(me.author)
-        self._stated: set[Wire] = set()
-        """The keys of the earlier ops, apart from those about new files."""
+        self._kept = kept
+        """The keys whose statements are never left out. Those of each op join them, unless it is
+        about new files."""
         self._has_rival = cache(partial(_has_rival, tx, me))
 
     def differences(self, ops: Sequence[bytes]) -> Iterator[bytes]:
@@ -57,7 +62,7 @@ class _Comparison:
         for part in _with_runs_joined(ops):
             if isinstance(part, _Run):
                 yield from self._of_run(part)
-                self._stated.update(part.topic.keys(list(part.values)))
+                self._kept.update(part.topic.keys(list(part.values)))
             elif is_sheet(part):
                 yield from self._of_sheet(part)
             else:
@@ -67,9 +72,9 @@ class _Comparison:
     def _note(self, keys: Iterable[Wire]) -> None:
         """A large value replaces the value of another key, so it counts as being about its DID."""
         for key in keys:
-            self._stated.add(key)
+            self._kept.add(key)
             if key[0] == fields.ATTRIBUTE and key[1].startswith(fields.LARGE_PREFIX):
-                self._stated.add(key[2:])
+                self._kept.add(key[2:])
 
     def _of_run(self, run: _Run) -> Iterable[bytes]:
         topic = run.topic
@@ -121,7 +126,7 @@ class _Comparison:
 
     def _is_needless(self, key: Wire) -> bool:
         """Tells whether a statement that repeats what is shown can be left out."""
-        if self._stated and (key in self._stated or anchor_of(key) in self._stated):
+        if self._kept and (key in self._kept or anchor_of(key) in self._kept):
             return False
         return not self._has_rival(key[0], scope_of(key))
 
