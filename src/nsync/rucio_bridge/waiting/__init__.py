@@ -4,6 +4,7 @@ reasons, extent                why a fact waits, on its way in or out, for all r
 parked                         facts that do not fit this Rucio, each with its reason
 outdated                       the DIDs whose rows are known to be outdated for that reason
 retry_schedule, retrying       which parked batches are tried again, and the rounds that do it
+private_scopes                 the batches that these rounds leave alone
 lock_holders                   the processes whose locks keep parked rows from being written
 catching_up                    which logs lag
 waiting_states, waiting_rules  the PUBLIC states and the rules that are postponed meanwhile

@@ -21,7 +21,7 @@ from nsync.store import feed, schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
 from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode
 from nsync.store.sql import query_cache
-from nsync.store.sql.bound_rows import is_among
+from nsync.store.sql.bound_rows import BoundQuery, is_among
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.fact_rows import rows_about
 from nsync.store.sql.long_keys import key_column, key_columns, key_in, name_column, prefix_bytes
@@ -59,6 +59,23 @@ _PUBLIC_ROWS = """
     JOIN dids_opendata o ON o.scope = coalesce(m.local{collation}, w.scope{collation}) AND o.name = w.name{collation}
     WHERE w.batch = :batch AND w.had_row AND o.state = 'P'
     """
+_ONE_OF_EACH_BATCH = text(
+    """
+    WITH RECURSIVE b (key) AS (
+        SELECT (SELECT key FROM nsync_parked ORDER BY batch LIMIT 1)
+        UNION ALL
+        SELECT (SELECT key FROM nsync_parked WHERE batch > p.batch ORDER BY batch LIMIT 1)
+        FROM b JOIN nsync_parked p ON p.key = b.key
+    ) SELECT changeset, kind, author FROM b JOIN nsync_parked p ON p.key = b.key
+    """
+)
+"""Jumps from batch to batch in the index, so it costs the same however large they are."""
+_FIRST_KEY = "SELECT key FROM nsync_parked WHERE key >= s.low AND key < s.high AND kind <> '{}' ORDER BY key LIMIT 1"
+_FIRST_BETWEEN = BoundQuery(
+    ("low bytea", "high bytea"),
+    lambda sql: sql.select("s.low, t.*", "nsync_parked t", f"t.key = ({_FIRST_KEY.format(BatchKind.LEFTOVER.value)})"),
+    sets_planner=False,
+)
 
 
 class Batch(NamedTuple):
@@ -234,14 +251,18 @@ def waiting_alone(session: Session, wanted: Collection[Fact]) -> set[Fact]:
 
 def batches(session: Session) -> list[Batch]:
     """Returns all batches that are tried again, so not what the operator hides."""
-    return list(batch_sizes(session))
+    found = map(Batch.in_row, session.execute(_ONE_OF_EACH_BATCH))
+    return sorted((batch for batch in found if batch.kind is not BatchKind.HIDDEN), key=lambda batch: batch.name)
 
 
-def batch_sizes(session: Session) -> dict[Batch, int]:
-    """Returns the same batches, each with the number of its facts."""
-    group = (_PARKED.batch, *BATCH_COLUMNS)
-    query = select(*group, func.count().label("facts")).where(~_IN_HIDDEN_BATCH).group_by(*group)
-    return {Batch.in_row(row): row.facts for row in session.execute(query.order_by(_PARKED.batch))}
+def sizes_alone(session: Session) -> dict[str, int]:
+    """Returns the number of facts in each of these batches that does not wait as a whole."""
+    is_alone = (
+        _PARKED.is_cause.in_([True, False]),
+        _PARKED.kind.in_([BatchKind.PARTIAL.value, BatchKind.LEFTOVER.value]),
+    )
+    query = select(_PARKED.batch, func.count()).where(*is_alone).group_by(_PARKED.batch)  # as the index begins
+    return dict(session.execute(query).tuples().all())
 
 
 def causes(session: Session, batch: Batch, most: int) -> dict[Fact, Reason]:
@@ -296,12 +317,14 @@ def listing(session: Session, batch: Optional[str] = None, causes: Optional[bool
     return _listing(session, *conditions)
 
 
-def first_attachment(connection: Connection, parent: Did) -> Optional[ParkedFact]:
-    """Returns one of the parked attachments to `parent`; None if there is none."""
-    low = key_column(Attachment(parent, parent))[: prefix_bytes(parent)]
-    is_in = (_PARKED.key >= low) & (_PARKED.key < low + b"\xff") & ~_IS_LEFTOVER
-    row = connection.execute(select(schema.parked).where(is_in).order_by(_PARKED.key).limit(1)).first()
-    return None if row is None else _parked_fact(row)
+def first_attachments(connection: Connection, parents: Collection[Did]) -> dict[Did, ParkedFact]:
+    """Returns one of the parked attachments to each of `parents` that has any."""
+    if not parents or query_cache.is_known_empty(connection, schema.parked):
+        return {}
+    lows = {did: key_column(Attachment(did, did))[: prefix_bytes(did)] for did in parents}
+    rows = _FIRST_BETWEEN.named_rows(connection, [(low, low + b"\xff") for low in lows.values()])
+    by_low = {bytes(row.low): _parked_fact(row) for row in rows}
+    return {did: by_low[low] for did, low in lows.items() if low in by_low}
 
 
 def leftovers(session: Session) -> Iterator[ParkedFact]:
@@ -567,7 +590,7 @@ def _among(session: Session, keys: Sequence[bytes]) -> ColumnElement[bool]:
 
 def _parked_fact(row: Row[Any]) -> ParkedFact:
     code, kind = ReasonCode(row.code), BatchKind(row.kind)
-    return ParkedFact(_fact(row), row.batch, row.reason, row.is_cause, row.since_ms, code, kind, row.changeset)
+    return ParkedFact(_fact(row), row.batch, row.reason, bool(row.is_cause), row.since_ms, code, kind, row.changeset)
 
 
 def _fact(row: Row[Any]) -> Fact:

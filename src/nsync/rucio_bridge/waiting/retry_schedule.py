@@ -2,6 +2,7 @@
 
     it waits for                       it is tried
     a lock                             once the lock has gone
+    only a private scope               not at all while that stays (`private_scopes`)
     causes that `EntryChecks` finds    once one of them has changed
     anything else                      after a pause that grows with its size
 
@@ -10,6 +11,7 @@ A pause ends early if the batch is seen to have changed (`_State`).
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from nsync.core.catalogue.entries import DidEntry
@@ -59,16 +61,16 @@ class RetrySchedule:
     def __init__(self, is_locked: IsLocked) -> None:
         self._is_locked = is_locked
         self._tries: dict[Batch, _Try] = {}
-        self._sizes: dict[Batch, int] = {}
+        self._batches: set[Batch] = set()
 
-    def begin_round(self, sizes: dict[Batch, int]) -> None:
-        """Takes all batches that are parked now, each with the number of its facts."""
-        has_lost_one = any(batch.kind is not BatchKind.LEFTOVER for batch in self._sizes.keys() - sizes.keys())
-        self._sizes = sizes
+    def begin_round(self, batches: Collection[Batch], sizes_alone: Mapping[str, int]) -> None:
+        """Takes all batches that are parked now, and `parked.sizes_alone`."""
+        has_lost_one = any(batch.kind is not BatchKind.LEFTOVER for batch in self._batches.difference(batches))
+        self._batches = set(batches)
         for batch, last in list(self._tries.items()):
             # A batch that waits alone grows by a removal or a command.
-            has_grown = batch.kind is not BatchKind.WHOLE and sizes.get(batch, 0) > last.facts
-            if batch not in sizes:
+            has_grown = sizes_alone.get(batch.name, 0) > last.facts
+            if batch not in self._batches:
                 del self._tries[batch]
             elif has_grown or (has_lost_one and last.may_need_others):
                 self._tries[batch] = last._replace(pauses_until_ms=0)
@@ -103,7 +105,12 @@ class RetrySchedule:
 
 
 def _causes(tx: RucioTransaction, batch: Batch) -> dict[Fact, Reason]:
-    return parked.causes(tx.session, batch, LEFTOVERS_CHECKED if batch.kind is BatchKind.LEFTOVER else REASONS_MAX)
+    """Returns the causes that are checked. One fact stands for all with the very same reason: that
+    names none of them, but their scope or their account."""
+    if batch.kind is BatchKind.LEFTOVER:
+        return parked.causes(tx.session, batch, LEFTOVERS_CHECKED)
+    by_reason = {reason: fact for fact, reason in parked.causes(tx.session, batch, REASONS_MAX).items()}
+    return {fact: reason for reason, fact in by_reason.items()}
 
 
 def _state(tx: RucioTransaction, batch: Batch, causes: dict[Fact, Reason]) -> _State:

@@ -12,11 +12,12 @@ from nsync.rucio_bridge.changed_fields import without_their_record_id
 from nsync.rucio_bridge.keeping import containers
 from nsync.rucio_bridge.operations.commands import KEEPINGS, RECORD_IDS, Commands
 from nsync.rucio_bridge.publisher import Publisher
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.waiting import parked, private_scopes
 from nsync.rucio_bridge.waiting.parked import Batch
 from nsync.rucio_bridge.waiting.retry_schedule import RetrySchedule
 from nsync.rucio_bridge.worker import WorkReport, count_ops
 from nsync.store.sql import lock_waits
+from nsync.store.sql.queries import using_indexes
 from nsync.store.sql.transactions import StillLocked, retried
 from nsync.store.transaction import Applied
 
@@ -42,17 +43,26 @@ class Retrying:
     def begin_round(self) -> None:
         """Lists the batches, with the record ids that local DIDs had, and the containers that may
         keep nothing any more."""
-        with self._database.quick_read() as tx:
-            sizes = parked.batch_sizes(tx.session)
-            batches = list(sizes)
+        with self._database.quick_read() as tx, using_indexes(tx.connection):
+            batches = parked.batches(tx.session)
+            self._schedule.begin_round(batches, parked.sizes_alone(tx.session) if batches else {})
             self._locked = parked.locked_batches(tx.connection) if batches else set()
-            if without_their_record_id(tx.connection):
-                batches.append(Batch(RECORD_IDS))
+            others = [Batch(RECORD_IDS)] if without_their_record_id(tx.connection) else []
             if containers.keepings(tx.connection):
-                batches.append(Batch(KEEPINGS))
-        self._schedule.begin_round(sizes)
-        self._left = sorted(batches, key=lambda batch: (batch.name <= self._last_name, batch.name))
+                others.append(Batch(KEEPINGS))
+        if batches:
+            with suppress(StillLocked):
+                blocked = self._blocked_batches()
+                batches = [batch for batch in batches if batch.name not in blocked]
+        self._left = sorted(batches + others, key=lambda batch: (batch.name <= self._last_name, batch.name))
         self._in_vain_ms = 0.0
+
+    @lock_waits.hurried()
+    @retried
+    def _blocked_batches(self) -> set[str]:
+        """Reads Rucio's scopes and accounts, in a transaction that gives way to a migration."""
+        with self._database.writing_rucio() as tx:
+            return private_scopes.blocked_batches(tx) if self._database.is_known(tx) else set()
 
     @lock_waits.hurried()
     def go_on(self, now_ms: int, ms_max: float) -> WorkReport:
