@@ -10,12 +10,13 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.support.databases.instances import Instance, settle
+from tests.support.bridge.curating import compare, settle_and_compare
 from tests.support.databases.prepared import Prepared
 
-STATEMENTS_MAX = 150
-"""Limits the round trips of both sides together, from the outbox to the rows of the peer, without
-BEGIN, its search path, and COMMIT."""
+STATEMENTS_MAX = {"file": 128, "its checks": 76, "idle checks": 21, "dataset": 143}
+"""Limits the round trips of both sides together, without BEGIN, its search path, and COMMIT. A
+change counts from the outbox to the rows of the peer, with polling. Checks count until a round has
+found nothing."""
 
 
 @pytest.fixture(scope="module")
@@ -23,9 +24,8 @@ def small_sheets() -> None:
     """Leaves the sizes of sheets and runs as a node has them."""
 
 
-def statements_until_settled(sender: Instance, receiver: Instance) -> list[str]:
-    """Brings what `sender` has captured to `receiver`. Returns all that the driver has sent, also
-    beside SQLAlchemy."""
+def statements_of(work: Callable[[], object]) -> list[str]:
+    """Returns all that the driver sends during `work`, also beside SQLAlchemy."""
     sent: list[str] = []
 
     def noting(send: Callable[..., Any]) -> Callable[..., Any]:
@@ -37,25 +37,35 @@ def statements_until_settled(sender: Instance, receiver: Instance) -> list[str]:
             *((psycopg.ServerCursor, name) for name in ("execute", "fetchmany")),
         ):
             patch.setattr(kind, name, noting(getattr(kind, name)))
-        assert sender.work() == 1
-        assert not receiver.fetch(sender)
-        assert receiver.work() == 1
+        work()
     return [one for one in sent if "search_path" not in one]
 
 
 @pytest.mark.postgres
 def test_a_file_or_a_small_dataset_takes_few_statements(prepared_postgresql: Prepared, tmp_path: Path) -> None:
     with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
+
+        def exchange() -> None:
+            assert atlas.work() == 1
+            assert not cms.fetch(atlas)
+            assert cms.work() == 1
+
+        def check() -> None:
+            compare(atlas)
+            compare(cms)
+
         atlas.add_did("atlas", "open")
         for name in ("first", "second"):  # a connection asks some things only once
             atlas.publish_dataset("atlas", name)
-            settle([atlas, cms])
+            atlas.attach("atlas", "open", [("atlas", f"{name}.f0")])
+            settle_and_compare([atlas, cms])
         atlas.add_files("atlas", ["one"])
         atlas.attach("atlas", "open", [("atlas", "one")])
-        of_a_file = statements_until_settled(atlas, cms)
+        sent = {"file": statements_of(exchange), "its checks": statements_of(check)}
+        sent["idle checks"] = statements_of(check)
         atlas.publish_dataset("atlas", "small")
-        of_a_dataset = statements_until_settled(atlas, cms)
-        assert cms.children("atlas", "open") == {"one"}
+        sent["dataset"] = statements_of(exchange)
+        assert "one" in cms.children("atlas", "open")
         assert cms.rows() == atlas.rows()
-    for sent in (of_a_file, of_a_dataset):
-        assert len(sent) <= STATEMENTS_MAX, f"{len(sent)} statements:\n" + "\n".join(sent)
+    for name, most in STATEMENTS_MAX.items():
+        assert len(sent[name]) <= most, f"{name}: {len(sent[name])} statements:\n" + "\n".join(sent[name])

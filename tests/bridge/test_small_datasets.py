@@ -15,6 +15,7 @@ from nsync.core.namespace.ops import decode_op
 from nsync.node import follow_up
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drain import new_files
+from nsync.store.comparisons import COMPLETE
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.curating import compare
 from tests.support.bridge.parking import left_by_a_pilot
@@ -165,12 +166,21 @@ def test_no_statement_is_sent_for_each_dataset(scope: str, federation: list[Inst
     assert all(many < few + 12 for few, many in zip(counts[1], counts[2])), counts
 
 
-def test_a_home_compares_each_small_dataset_with_two_statements(federation: list[Instance]) -> None:
-    """These look for what it has lost. All else is asked once for many datasets."""
-    atlas, counts = federation[0], []
+def test_comparing_and_counting_send_no_statement_for_each_dataset(federation: list[Instance]) -> None:
+    """Both members have a hidden DID, so that they must look for what is parked."""
+    atlas, cms = pair = federation[:2]
+    for home, other in (pair, reversed(pair)):
+        home.add_files(home.name, ["hidden"])
+        settle(pair)
+        other.bridge.hide(Did(home.name, "hidden"), other.now_ms)
+    counts = []
     for prefix, count in (("first", 2), ("few", 4), ("many", 16)):
         make_public(atlas, UNSHARED, add_small_datasets(atlas, UNSHARED, count, prefix))
         atlas.work()
-        counts.append(statements_of(atlas, lambda: follow_up.read(atlas.bridge)))
+        at_home = statements_of(atlas, lambda: follow_up.read(atlas.bridge))
         assert compare(atlas)
-    assert counts[2] - counts[1] <= 2 * (16 - 4), counts
+        settle(pair)
+        counts.append((at_home, statements_of(cms, lambda: follow_up.read(cms.bridge))))
+        assert compare(cms)
+    assert all(many <= few for few, many in zip(counts[1], counts[2])), counts
+    assert cms.query("SELECT state, count(*) FROM nsync_comparison GROUP BY state") == [(COMPLETE, 22)]

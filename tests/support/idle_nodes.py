@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from sqlalchemy import Engine, NullPool, create_engine
 
-from nsync.node import comparing
 from nsync.rucio_bridge.capture import audit
+from nsync.store.due import queue_lengths
 from nsync.store.sql.transactions import reading
 from nsync.testbed.layout import RucioInstance
 from tests.support.databases.instances import Instance
@@ -34,7 +34,7 @@ def unfinished_work(*sites: Instance | RucioInstance) -> list[str]:
                 work.append(f"{site.name}: changes to publish or apply")
             if audits := audit.pending(connection):
                 work.append(f"{site.name}: audits: {audits}")
-            if any(due := comparing._due_rows(connection)):
+            if any(due := queue_lengths(connection)):
                 work.append(f"{site.name}: follow-ups are due: {due}")
             logs.append(sorted(connection.exec_driver_sql("SELECT author, applied FROM nsync_branch")))
     if any(log != logs[0] for log in logs):

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Optional
 
-from sqlalchemy import Connection, exists, func, select, text
+from sqlalchemy import Connection, exists, select
 
 from nsync.clocks import wall_ms
 from nsync.core.charter.charter import Charter
@@ -28,6 +28,7 @@ from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.comparer import COLLECTIONS_MAX
 from nsync.rucio_bridge.waiting import parked
 from nsync.store import backlog, comparisons, misread_options, schema
+from nsync.store.due import queue_lengths
 from nsync.store.logs import progress
 from nsync.store.parked_codes import BatchKind
 from nsync.store.redaction import blanking
@@ -61,10 +62,6 @@ REASON_CHARS_MAX = 300
 """How much of the reason of a parked batch a peer is told."""
 
 _ANY_PARKED = select(exists().where(schema.parked.c.kind.in_([BatchKind.WHOLE.value, BatchKind.PARTIAL.value])))
-_QUEUES = (schema.sums, schema.comparison, schema.dataset)
-_DUE_ROWS = select(
-    *(select(func.count()).select_from(table).where(text("due > 0")).scalar_subquery() for table in _QUEUES)
-)
 
 
 class Comparing:
@@ -151,7 +148,7 @@ class Comparing:
 
         def read() -> bool:
             with single_statements.connect(self._bridge.engine) as connection:
-                return comparisons.tally(connection) == self._tally and not any(_due_rows(connection))
+                return comparisons.tally(connection) == self._tally and not any(queue_lengths(connection))
 
         return await self._threads.run(read)
 
@@ -185,7 +182,7 @@ class Comparing:
 
     def _count_due(self) -> int:
         with self._bridge.engine.connect() as connection:
-            return sum(_due_rows(connection))
+            return sum(queue_lengths(connection))
 
     def _refresh_listings(self, dids: Sequence[Did]) -> None:
         try:
@@ -202,12 +199,7 @@ class Comparing:
         """Returns what peers are told, and the length of the longest queue."""
         with reading(self._bridge.engine) as connection:
             self._tally = comparisons.tally(connection)
-            return status_report_of(connection, self._bridge.charter, self._tally), max(_due_rows(connection))
-
-
-def _due_rows(connection: Connection) -> Sequence[int]:
-    """Returns how many sums, comparisons and counts are due."""
-    return tuple(connection.execute(_DUE_ROWS).one())
+            return status_report_of(connection, self._bridge.charter, self._tally), max(queue_lengths(connection))
 
 
 def status_report_of(

@@ -21,7 +21,8 @@ from nsync.rucio_bridge.comparer import Compared
 from nsync.rucio_bridge.completeness import RowDigester
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.sums import Renewed, Sums, save_renewed
-from nsync.store.sql import lock_waits, query_cache
+from nsync.store.due import queue_lengths
+from nsync.store.sql import lock_waits
 from nsync.store.sql.transactions import retried
 
 
@@ -53,17 +54,17 @@ class FollowUp(NamedTuple):
 def read(bridge: Bridge) -> Optional[FollowUp]:
     """Computes the comparisons, counts and sums that have waited longest. Returns None if nothing
     is due, or if the results need a signature that cannot be given now. It writes nothing."""
-    with bridge.database.reading() as tx:
-        query_cache.allow(tx.connection)
+    with bridge.database.reading(caches=True) as tx:
         if not bridge.database.is_known(tx):
             return None
+        due = queue_lengths(tx.connection)
         digester = RowDigester(tx)
         sums = Sums(tx, digester)
         # While the changes of users cannot be published, nobody knows whether a result is right.
         publishes_all = bridge.publisher.may_sign() and not bridge.publisher.misread
-        compared = comparer.read_due(sums, digester) if publishes_all else []
-        recount = counting.read_due(sums)
-        renewed = sums.renew_due()
+        compared = comparer.read_due(sums, digester) if publishes_all and due.comparisons else []
+        recount = counting.read_due(sums, has_marks=due.counts > 0)
+        renewed = sums.renew_due() if due.sums else sums.renewed()
         public = set() if recount is None else recount.dids
         holds = own_holds.changes(sums, {*public, *renewed.ranges, *renewed.unshared}, public)
         results = FollowUp(compared, recount, renewed, holds)

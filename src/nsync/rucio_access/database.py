@@ -37,7 +37,7 @@ from nsync.store.inheritance import AnyLink, Inheritance
 from nsync.store.peer_log import require_charter
 from nsync.store.redaction import fingerprints
 from nsync.store.redaction.fingerprints import ByDid
-from nsync.store.sql import lock_waits
+from nsync.store.sql import lock_waits, query_cache
 from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.long_keys import key_column, key_in
 from nsync.store.sql.own_connection import OwnConnection
@@ -334,15 +334,14 @@ class RucioDatabase:
             session.rollback()
 
     @contextmanager
-    def reading(self) -> Iterator[RucioTransaction]:
+    def reading(self, caches: bool = False) -> Iterator[RucioTransaction]:
         """Begins a transaction that sees one moment of the whole database and delays no writer.
-        Nothing that it writes stays."""
-        with (
-            reading(self.engine) as connection,
-            scope_names.in_effect(connection),
-            self._sessions(bind=connection) as session,
-        ):
-            yield self._transaction(session)
+        Nothing that it writes stays. With `caches` it asks no question twice (`query_cache`)."""
+        with reading(self.engine) as connection:
+            if caches:
+                query_cache.allow(connection)
+            with scope_names.in_effect(connection), self._sessions(bind=connection) as session:
+                yield self._transaction(session)
 
     def require_known(self, tx: Transaction, otherwise: str) -> None:
         """Raises ConfigError if Rucio's schema is unknown; its text begins with `otherwise`."""

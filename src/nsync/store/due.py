@@ -16,18 +16,22 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
-from sqlalchemy import ColumnElement, Connection, Table, func, null, select, update
+from sqlalchemy import ColumnElement, Connection, Table, func, null, select, text, update
 
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import checks, fields, holds
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
-from nsync.store.sql import named_values
+from nsync.store.sql import direct, named_values
 from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.long_keys import name_column
 from nsync.store.sql.queries import chunks
 
 _KEY = ("scope", "name")
+_QUEUES = (schema.sums, schema.comparison, schema.dataset)
+_LENGTHS = select(
+    *(select(func.count()).select_from(table).where(text("due > 0")).scalar_subquery() for table in _QUEUES)
+)
 
 
 class DueRow(NamedTuple):
@@ -106,6 +110,19 @@ class DueQueue:
         outdated = {row.did for row in results} - done
         self._postpone.run(connection, _keys(outdated), ms=now_ms)
         return done
+
+
+class QueueLengths(NamedTuple):
+    """How many rows are due."""
+
+    sums: int
+    comparisons: int
+    counts: int
+
+
+def queue_lengths(connection: Connection) -> QueueLengths:
+    """Asks the three queues with one statement."""
+    return QueueLengths(*direct.tuples(connection, _LENGTHS)[0])
 
 
 def _keys(dids: Iterable[Did]) -> list[tuple[str, str]]:

@@ -63,8 +63,9 @@ class Recount(NamedTuple):
         return {row.did for row in self.datasets}
 
 
-def read_due(sums: Sums) -> Optional[Recount]:
-    """Counts the datasets that have waited longest; None if none is due. It writes nothing."""
+def read_due(sums: Sums, has_marks: bool) -> Optional[Recount]:
+    """Counts the datasets that have waited longest; None if none is due. Without `has_marks` it
+    only looks for a change of the basis. It writes nothing."""
     tx = sums.tx
     began_s = time.monotonic()
     recount = Recount(datasets={}, containers={}, gone=[], dependent=set())
@@ -76,6 +77,8 @@ def read_due(sums: Sums) -> Optional[Recount]:
     if basis != stored_basis:
         # Storing the new basis makes datasets due, so what was counted now might be counted twice.
         return recount._replace(basis=basis)
+    if not has_marks:
+        return None
     for part in chunks(due.COUNTS.take(tx.connection, DATASETS_MAX), PART_DATASETS):
         _count_part(tx, counting, list(part), recount)
         if time.monotonic() - began_s > READ_S_MAX:

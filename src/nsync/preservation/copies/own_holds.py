@@ -17,7 +17,7 @@ from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.preservation.copies.definition import CopyDefinition
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge.sums import PRIVATE, Placement, Sums, files_in, rse_ids_of, shared_types
+from nsync.rucio_bridge.sums import PRIVATE, Placement, Sums, files_in, shared_types
 
 
 class HoldChange(NamedTuple):
@@ -34,12 +34,11 @@ def changes(sums: Sums, dids: Collection[Did], public: Collection[Did] = ()) -> 
     """Returns where the signed hold states of `dids` differ from Rucio's rows. `public` are the
     public ones among them. It writes nothing."""
     tx = sums.tx
-    shared_ids = tx.rows.shared_rse_ids()
-    if not dids or not shared_ids or tx.me.is_closed:
+    if not dids or tx.me.is_closed or not (shared_ids := tx.rows.shared_rse_ids()):
         return []
     definition = CopyDefinition(tx)
     placements = _placements(sums, dids, public)
-    earlier_rse_ids = rse_ids_of(tx.connection, dids)
+    earlier_rse_ids = sums.stored_rse_ids(dids)
 
     actual_by_id: dict[tuple[str, Did], str] = {}
     for did in dids:

@@ -22,6 +22,7 @@ from nsync.store.sql import named_values
 from nsync.store.sql.bound_rows import among_dids, is_among
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import chunks
+from nsync.store.sql.query_cache import has_rows
 
 DISK, TAPE, MIXED = "disk", "tape", "mixed"
 
@@ -248,7 +249,7 @@ def basis(connection: Connection) -> bytes:
 
 def has_any(connection: Connection) -> bool:
     """Tells whether there are any public data."""
-    return connection.execute(select(_ROW.due).limit(1)).first() is not None
+    return has_rows(connection, schema.dataset)
 
 
 # ---- sums by home, and the datasets whose files are not all known here

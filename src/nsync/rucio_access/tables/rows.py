@@ -110,7 +110,7 @@ _SOME_RSES = _ALL_RSES.suffix_with(BY_KEY)
 _RSES_BY_ID = _SOME_RSES.where(RSES.c.id.in_(bindparam("ids", expanding=True)))
 _OWN_RSE = _SOME_RSES.where(RSES.c.rse == bindparam("name"))
 _NAMED = select(_ATTRIBUTES.c.rse_id).where(_ATTRIBUTES.c.key == SHARED_NAME, _ATTRIBUTES.c.value == bindparam("name"))
-_FOREIGN_RSE = _ALL_RSES.where(or_(RSES.c.rse == bindparam("local"), RSES.c.id.in_(_NAMED)))
+_FOREIGN_RSE = _SOME_RSES.where(or_(RSES.c.rse == bindparam("local"), RSES.c.id.in_(_NAMED)))
 """Finds a foreign RSE under the name that nsync gives it, or under the operator's."""
 _LENT = select(schema.lent.c.rse_id).suffix_with(BY_KEY)
 

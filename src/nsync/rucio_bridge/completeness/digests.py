@@ -6,13 +6,14 @@ something else, than what is shared.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from functools import cache, cached_property
+from itertools import chain
 from typing import Any, NamedTuple, Optional, Union
 
 from sqlalchemy import Table
 
-from nsync.core.catalogue.entries import DidEntry
+from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.inventory import InventorySum, compared_values
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
@@ -50,6 +51,16 @@ class Member(NamedTuple):
     row: DidEntry
 
 
+class _Known(NamedTuple):
+    """What nsync's tables say of the members that are compared with the catalogue."""
+
+    members: Set[tuple[Optional[Fact], Did]]
+    """The link and the DID of each."""
+    entries: Mapping[Fact, Entry]
+    troubles: Troubles
+    twins: Set[Fact]
+
+
 class RowDigester:
     """Computes digests within one snapshot of the database. It writes nothing."""
 
@@ -66,16 +77,14 @@ class RowDigester:
 
     @cached_property
     def _has_twins(self) -> bool:
-        return parked.has_twins(self._tx.connection)
+        return schema.parked in self._tables_of_troubles and parked.has_twins(self._tx.connection)
 
-    def _suspects(self, members: Sequence[Member]) -> set[Did]:
-        """Returns the DIDs whose row or link is withheld, overruled, parked or not written."""
+    def _suspects(self, members: Iterable[Member]) -> set[Fact]:
+        """Returns the rows and links that are withheld, overruled, parked or not written."""
         if not self._tables_of_troubles:
             return set()
-        dids: dict[Fact, Did] = {fact: did for link, did, _ in members for fact in (link, did) if fact is not None}
-        return {
-            dids[fact] for table in self._tables_of_troubles for fact, _ in rows_about(self._tx.connection, table, dids)
-        }
+        facts = _facts_of(members)
+        return {fact for table in self._tables_of_troubles for fact, _ in rows_about(self._tx.connection, table, facts)}
 
     def usual_way(self, parent: Did) -> str:
         """Returns the way in which the content of a parent is most likely to be compared."""
@@ -92,31 +101,40 @@ class RowDigester:
         collection may contain their dataset, and its inventory does not have them (R5.9)."""
         return placement.visibility == PRIVATE and self.is_own(Did(placement.scope, ""))
 
-    def digest(self, way: str, parent: Did, parent_type: str, children: Sequence[ChildDid]) -> Digest:
-        """Sums up DIDs that were read with their entries."""
+    def digests(self, way: str, parent_type: str, ranges: Sequence[tuple[Did, Sequence[ChildDid]]]) -> list[Digest]:
+        """Sums up each range. It comes as its parent, and the DIDs that were read with entries."""
         link: type[Union[Attachment, Constituent]] = Constituent if parent_type == fields.FILE else Attachment
-        members = []
-        for child in children:
-            assert child.entry is not None
-            if way != AS_AUTHOR and self.is_own(parent) and self.stays_here(child.placement):
-                continue
-            members.append(Member(link(parent, child.did), child.did, child.entry))
-        return self.of_members(way, members)
+        groups = []
+        for parent, children in ranges:
+            members = []
+            for child in children:
+                assert child.entry is not None
+                if way != AS_AUTHOR and self.is_own(parent) and self.stays_here(child.placement):
+                    continue
+                members.append(Member(link(parent, child.did), child.did, child.entry))
+            groups.append(members)
+        return self.of_members(way, groups)
 
-    def of_members(self, way: str, members: Sequence[Member]) -> Digest:
-        """Sums up rows in one of the three ways."""
-        total, causes = InventorySum(), Causes()
+    def of_members(self, way: str, groups: Sequence[Sequence[Member]]) -> list[Digest]:
+        """Sums up each group of rows in one of the three ways. It reads for all groups at once."""
         to_compare: list[Member] = []
         others: list[Member] = []
-        for member in members:
+        for member in chain.from_iterable(groups):
             (to_compare if self._needs_the_catalogue(way, member) else others).append(member)
-        suspects = self._suspects(others)
-        to_compare += [member for member in others if member.did in suspects]
-        shared = self._as_shared(way, to_compare, causes) if to_compare else {}
-        for link, did, row in members:
-            identity, values = shared.get(did) or (row.identity, compared_values(row))
-            total.add(link, did, identity, values)
-        return Digest(total.inventory(), causes.counts())
+        if suspects := self._suspects(others):
+            to_compare += [member for member in others if member.did in suspects or member.link in suspects]
+        known = self._read_known(way, to_compare)
+
+        digests = []
+        for members in groups:
+            total, causes = InventorySum(), Causes()
+            for member in members:
+                link, did, row = member
+                shared = self._as_shared(way, member, known, causes) if (link, did) in known.members else None
+                identity, values = shared or (row.identity, compared_values(row))
+                total.add(link, did, identity, values)
+            digests.append(Digest(total.inventory(), causes.counts()))
+        return digests
 
     def _needs_the_catalogue(self, way: str, member: Member) -> bool:
         """Tells whether a row may have more than what is shared, or something else."""
@@ -129,29 +147,28 @@ class RowDigester:
             return bool(self._tx.private.public_values(member.row))
         return False
 
-    def _as_shared(self, way: str, members: Sequence[Member], causes: Causes) -> dict[Did, _SharedPart]:
-        """Returns the identity and the shared values of each row. Where they are not those of the
-        catalogue, it adds the reason to `causes`."""
-        facts: set[Fact] = {fact for member in members for fact in (member.did, member.link) if fact is not None}
-        entries = self._tx.catalogue.entries(facts)
-        troubles = Troubles(self._tx, facts)
-        private: set[Fact] = set()
-        if way == AS_AUTHOR and self._has_twins:
-            private = parked.twins_among(self._tx.connection, [did for _, did, _ in members])
-        shared = {}
-        for link, did, row in members:
-            if link is not None and link not in entries and not troubles.add_withheld(causes, link, did):
-                troubles.add(causes, link, f"{link} is in this Rucio, and not in the shared namespace")
+    def _read_known(self, way: str, members: Sequence[Member]) -> _Known:
+        facts, dids = _facts_of(members), [member.did for member in members]
+        twins = parked.twins_among(self._tx.connection, dids) if way == AS_AUTHOR and self._has_twins else set()
+        keys = {(member.link, member.did) for member in members}
+        return _Known(keys, self._tx.catalogue.entries(facts), Troubles(self._tx, facts), twins)
 
-            entry = entries.get(did)
-            if not isinstance(entry, DidEntry):
-                continue
-            shared[did] = self._shared_values(way, did, row, entry)
-            wrong_fields = _different_fields(shared[did], entry)
-            if (wrong_fields or troubles.is_paused(did)) and not troubles.add_withheld(causes, did):
-                troubles.add_fields(causes, did, wrong_fields, isinstance(row, NoJsonEntry))
-            if did in private:  # not even a digest of its values may leave (R7.27)
-                shared[did] = entry.identity, compared_values(entry)
+    def _as_shared(self, way: str, member: Member, known: _Known, causes: Causes) -> Optional[_SharedPart]:
+        """Returns the identity and the shared values of a row; None if it has no entry. Where they
+        are not those of the catalogue, it adds the reason to `causes`."""
+        (link, did, row), troubles = member, known.troubles
+        if link is not None and link not in known.entries and not troubles.add_withheld(causes, link, did):
+            troubles.add(causes, link, f"{link} is in this Rucio, and not in the shared namespace")
+
+        entry = known.entries.get(did)
+        if not isinstance(entry, DidEntry):
+            return None
+        shared = self._shared_values(way, did, row, entry)
+        wrong_fields = _different_fields(shared, entry)
+        if (wrong_fields or troubles.is_paused(did)) and not troubles.add_withheld(causes, did):
+            troubles.add_fields(causes, did, wrong_fields, isinstance(row, NoJsonEntry))
+        if did in known.twins:  # not even a digest of its values may leave (R7.27)
+            return entry.identity, compared_values(entry)
         return shared
 
     def _shared_values(self, way: str, did: Did, row: DidEntry, entry: DidEntry) -> _SharedPart:
@@ -170,6 +187,10 @@ class RowDigester:
             if not agree(field, in_row[field], in_catalogue.get(field)):
                 in_row[field] = public
         return row.identity, {field: value for field, value in in_row.items() if value is not None}
+
+
+def _facts_of(members: Iterable[Member]) -> set[Fact]:
+    return {fact for link, did, _ in members for fact in (link, did) if fact is not None}
 
 
 def _in_both(row: DidEntry, entry: DidEntry, in_row: dict[str, Any], in_catalogue: dict[str, Any]) -> _SharedPart:

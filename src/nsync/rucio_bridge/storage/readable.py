@@ -30,8 +30,8 @@ def absent_instances(tx: RucioTransaction) -> dict[str, str]:
 def open_rses(rows: Rows) -> dict[str, bool]:
     """Returns the ids of the RSEs that are open for reading here, each with whether others can read
     it too."""
-    shared, rses = rows.shared_rse_ids(), rows.session.execute(_OPEN_RSES)
-    return {id_: bool(is_foreign or (has_wan and id_ in shared)) for id_, is_foreign, has_wan in rses}
+    rses = rows.session.execute(_OPEN_RSES)
+    return {id_: bool(is_foreign or (has_wan and is_shared)) for id_, is_foreign, has_wan, is_shared in rses}
 
 
 def readable_rses(tx: RucioTransaction) -> dict[str, bool]:
@@ -59,7 +59,8 @@ _OPEN_RSES = text(
     f"""
     SELECT replace(CAST(s.id AS VARCHAR(36)), '-', ''),
         EXISTS (SELECT 1 FROM rse_attr_map a WHERE a.rse_id = s.id AND a.key = '{ORIGIN}'),
-        EXISTS (SELECT 1 FROM rse_protocols p WHERE p.rse_id = s.id AND {_WAN} IS NOT NULL)
+        EXISTS (SELECT 1 FROM rse_protocols p WHERE p.rse_id = s.id AND {_WAN} IS NOT NULL),
+        replace(CAST(s.id AS VARCHAR(36)), '-', '') IN (SELECT rse_id FROM nsync_lent)
     FROM rses s
     WHERE NOT s.deleted AND s.availability_read AND EXISTS (
         SELECT 1 FROM rse_protocols p WHERE p.rse_id = s.id AND coalesce({_WAN}, {_LAN}) IS NOT NULL

@@ -14,7 +14,7 @@ for_readers   does the same without late and hidden links
 from nsync.rucio_bridge.sums.content import SPANS, Span, links_sql
 from nsync.rucio_bridge.sums.for_readers import ReaderSums
 from nsync.rucio_bridge.sums.summing import Renewed, Sums, replica_grants, save_renewed, shared_types
-from nsync.rucio_bridge.sums.table import SummedRange, due_parents, parents_at, rse_ids_of
+from nsync.rucio_bridge.sums.table import SummedRange, due_parents, parents_at
 from nsync.rucio_bridge.sums.values import (
     AVAILABLE,
     NOT_PUBLIC,
@@ -53,7 +53,6 @@ __all__ = [
     "links_sql",
     "parents_at",
     "replica_grants",
-    "rse_ids_of",
     "save_renewed",
     "shared_types",
 ]

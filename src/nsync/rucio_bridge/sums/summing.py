@@ -7,10 +7,11 @@ import math
 import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from operator import attrgetter
 from typing import NamedTuple, Optional, Protocol
 
-from sqlalchemy import select
+from sqlalchemy import Connection, select
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
@@ -34,6 +35,7 @@ from nsync.rucio_bridge.sums.values import (
 )
 from nsync.store import schema
 from nsync.store.logs.grants import HomeGrants
+from nsync.store.sql import query_cache
 from nsync.store.sql.bound_rows import among_dids
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
@@ -59,8 +61,8 @@ class Digester(Protocol):
     def usual_way(self, parent: Did) -> str:
         """Returns the way in which the content of a parent is most likely to be compared."""
 
-    def digest(self, way: str, parent: Did, parent_type: str, children: Sequence[ChildDid]) -> Digest:
-        """Sums up DIDs that were read with their entries."""
+    def digests(self, way: str, parent_type: str, ranges: Sequence[tuple[Did, Sequence[ChildDid]]]) -> list[Digest]:
+        """Sums up each range. It comes as its parent, and the DIDs that were read with entries."""
 
 
 class Renewed(NamedTuple):
@@ -77,6 +79,15 @@ class _Reread(NamedTuple):
 
     ranges: Sequence[SummedRange]
     is_small_change: bool
+
+
+class _Undigested(NamedTuple):
+    """A range that was just read."""
+
+    parent: Did
+    children: Sequence[ChildDid]
+    digests: dict[str, Digest]
+    """The digests in its sums, which are still to be filled."""
 
 
 class Sums:
@@ -163,8 +174,19 @@ class Sums:
             self.of({did: types[did] for did in some})
             if time.monotonic() - began_s > READ_S_MAX:
                 break
+        return self.renewed()._replace(unshared=set(due) - types.keys())
+
+    def renewed(self) -> Renewed:
+        """Returns the ranges that were read so far."""
         read = {did: ranges for did, ranges in self._ranges.items() if not all(summed.is_saved for summed in ranges)}
-        return Renewed(read, set(due) - types.keys())
+        return Renewed(read, ())
+
+    def stored_rse_ids(self, parents: Collection[Did]) -> dict[Did, set[str]]:
+        """Returns the RSEs at which each parent had a replica when its sums were stored."""
+        ranges = self.as_stored(parents)
+        return {
+            did: {id_ for summed in ranges[did] for row in summed.versions for id_ in row.rse_ids} for did in parents
+        }
 
     # ---- reading ranges again
 
@@ -220,6 +242,7 @@ class Sums:
     ) -> list[_Reread]:
         """Reads the first LINKS_MAX DIDs of each range."""
         reader, read = ContentReader(self.tx, with_entries=self._digester is not None), []
+        by_way: dict[str, list[_Undigested]] = defaultdict(list)
         for old, children in zip(outdated, reader.first_in([old.span for old in outdated], parent_type, LINKS_MAX + 1)):
             span, is_whole = old.span, len(children) <= LINKS_MAX
             if not is_whole:  # one more was read, and the next range begins with it
@@ -227,8 +250,15 @@ class Sums:
             children = self._counted(span.parent, children)
             is_small_change = is_whole and span.parent in changed_alone and self._differs_little(old, children)
             pieces = _cut(span, children) if is_small_change else [(span, children)]
-            ranges = [self._summed(old._replace(span=span), parent_type, some, way) for span, some in pieces]
+            ranges = []
+            for piece, some in pieces:
+                digests: dict[str, Digest] = {}
+                ranges.append(self._summed(old._replace(span=piece), some, digests))
+                for its_way in self._ways(old, way):
+                    by_way[its_way].append(_Undigested(piece.parent, some, digests))
             read.append(_Reread(ranges, is_small_change))
+        for its_way, undigested in by_way.items():
+            self._fill_digests(its_way, parent_type, undigested)
         return read
 
     def _differs_little(self, old: SummedRange, children: Sequence[ChildDid]) -> bool:
@@ -239,16 +269,14 @@ class Sums:
         now = Counter({placement: amount.files for placement, amount in self._placements(children).items()})
         return sum((now - before).values()) <= PIECE_LINKS_MAX
 
-    def _summed(
-        self, old: SummedRange, parent_type: str, children: Sequence[ChildDid], way: Optional[str]
-    ) -> SummedRange:
+    def _summed(self, old: SummedRange, children: Sequence[ChildDid], digests: Mapping[str, Digest]) -> SummedRange:
         dids, placements = [child.did for child in children], self._placements(children)
         sums = RangeSums(
             links=len(children),
             bounds=(min(dids), max(dids)) if dids else None,
             placements=placements,
             inner={child.did: child.did_type for child in children if child.is_parent},
-            digests=self._digests(old, parent_type, children, way),
+            digests=digests,
             prefixes=self._prefixes_for(placements),
             publishers=self._publishers_for(old.span.parent, placements),
             has_hidden_links=any(child.hidden_in for child in children),
@@ -259,16 +287,19 @@ class Sums:
         """Returns the children of a range that are summed up."""
         return children
 
-    def _digests(
-        self, old: SummedRange, parent_type: str, children: Sequence[ChildDid], asked: Optional[str]
-    ) -> dict[str, Digest]:
+    def _ways(self, old: SummedRange, asked: Optional[str]) -> set[str]:
         """Returns each digest that is likely to be asked for, so that the rows are read once."""
         if self._digester is None:
-            return {}
-        parent = old.span.parent
-        usual = self._digester.usual_way(parent)
-        ways = {usual, asked or usual, *(old.sums.digests if old.sums else ())}
-        return {way: self._digester.digest(way, parent, parent_type, children) for way in ways}
+            return set()
+        usual = self._digester.usual_way(old.span.parent)
+        return {usual, asked or usual, *(old.sums.digests if old.sums else ())}
+
+    def _fill_digests(self, way: str, parent_type: str, ranges: Sequence[_Undigested]) -> None:
+        """Computes one digest of many ranges together, since that may take queries."""
+        assert self._digester is not None
+        digests = self._digester.digests(way, parent_type, [(new.parent, new.children) for new in ranges])
+        for new, digest in zip(ranges, digests):
+            new.digests[way] = digest
 
     def _placements(self, children: Sequence[ChildDid]) -> dict[Placement, FileSum]:
         """Groups the files among `children` by their placement, with the longest prefix of a grant
@@ -364,10 +395,15 @@ def save_renewed(tx: RucioTransaction, renewed: Renewed, now_ms: int) -> dict[Di
 
 def shared_types(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, str]:
     """Returns the types of those DIDs that the catalogue shows."""
+    read = partial(_read_types, tx.connection)
+    return dict(query_cache.once_each(tx.connection, frozenset({schema.did.name}), "types", dids, read, len))
+
+
+def _read_types(connection: Connection, dids: Collection[Did]) -> dict[Did, str]:
     query = select(schema.did.c.scope, schema.did.c.name, schema.did.c.type)
     types = {}
-    for is_named in among_dids(tx.connection, schema.did, dids):
-        for scope, name, did_type in tx.connection.execute(query.where(is_named)):
+    for is_named in among_dids(connection, schema.did, dids):
+        for scope, name, did_type in connection.execute(query.where(is_named)):
             if did_type is not None:
                 types[Did(scope, name)] = did_type
     return types

@@ -34,6 +34,8 @@ class RowVersion(NamedTuple):
     start: Names
     marks: int
     saved_ms: int
+    rse_ids: tuple[str, ...]
+    """The RSEs at which the range had a replica."""
 
 
 class SummedRange(NamedTuple):
@@ -102,9 +104,8 @@ class ChangedRanges:
         """Finds the ranges of the DIDs and links that were added, unless these are still too
         few."""
         if len(self._children) + len(self._links) >= unless_below:
-            connection = self._tx.session.connection()
-            self._keys.update(map(tuple, _WITH_CHILDREN.rows(connection, self._children)))
-            self._keys.update(map(tuple, _WITH_LINKS.rows(connection, self._links)))
+            rows = [*((None, None, *child) for child in self._children), *self._links]
+            self._keys.update(map(tuple, _CHANGED.rows(self._tx.session.connection(), rows)))
             self._children, self._links = set(), []
 
 
@@ -128,33 +129,28 @@ def _ranges_of(sql: KeyedSql, link: str, is_outer: bool = False) -> str:
     return sql.join_first("nsync_sum", "t", starts_before, "t.start_scope DESC, t.start_name DESC", 1, is_outer)
 
 
-def _with_children(sql: KeyedSql) -> str:
-    """Spells the query for the ranges with some DIDs, and with the files in them if they are
-    archives: these can be read through them."""
+def _changed(sql: KeyedSql) -> str:
+    """Spells the query for the ranges with some links. A row without a parent stands for all links
+    to its child, and to the files in that if it is an archive: these can be read through it."""
+    in_archive = sql.join("archive_contents", "a", "a.scope = n.scope AND a.name = n.name")
     contains = "c.child_scope = n.scope AND c.child_name = n.name"
     ranges = " UNION ".join(
         f"SELECT {_COLUMNS} FROM named n {sql.join(table, 'c', contains)} {_ranges_of(sql, 'c')}"
         for table in ("contents", "archive_contents")
     )
     return f"""
-        WITH named (scope, name) AS (
-            SELECT s.scope, s.name FROM {sql.rows}
-            UNION ALL
-            SELECT a.child_scope, a.child_name FROM {sql.rows} {sql.join("archive_contents", "a", same("a", *_PARENT))}
+        WITH children (scope, name) AS (SELECT s.child_scope, s.child_name FROM {sql.rows} WHERE s.scope IS NULL),
+        named (scope, name) AS (
+            SELECT scope, name FROM children UNION ALL SELECT a.child_scope, a.child_name FROM children n {in_archive}
         ) {ranges}
+        UNION SELECT s.scope, s.name, coalesce(t.start_scope, ''), coalesce(t.start_name, '')
+        FROM {sql.rows} {_ranges_of(sql, "s", is_outer=True)} WHERE s.scope IS NOT NULL
         """
 
 
 _COLUMNS = ", ".join(f"t.{name}" for name in _KEY)
 _INSERT = f"INSERT INTO nsync_sum ({', '.join(_KEY)}, due, is_changed, saved_ms, rse_ids, sums)"
-_WITH_CHILDREN = BoundQuery(_PARENT, _with_children)
-_WITH_LINKS = BoundQuery(
-    (*_PARENT, "child_scope", "child_name"),
-    lambda sql: (
-        "SELECT DISTINCT s.scope, s.name, coalesce(t.start_scope, ''), coalesce(t.start_name, '')"
-        f" FROM {sql.rows} {_ranges_of(sql, 's', is_outer=True)}"
-    ),
-)
+_CHANGED = BoundQuery((*_PARENT, "child_scope", "child_name"), _changed)
 _OF_PARENTS = BoundQuery(_PARENT, lambda sql: sql.select(_COLUMNS, "nsync_sum t", same("t", *_PARENT)))
 _NEW = f"{_INSERT} SELECT s.*, 1, TRUE, 0, '', NULL FROM {{rows}} WHERE TRUE ON CONFLICT ({', '.join(_KEY)}) DO"
 _ADD = BoundQuery(_KEY, lambda sql: f"{_NEW.format(rows=sql.rows)} NOTHING")
@@ -174,7 +170,7 @@ def load(
     # The rows come with the last range first, since a range ends where the next one starts.
     backwards: dict[Did, list[SummedRange]] = {did: [] for did in parents}
     rows = _LOAD.rows(connection, [names_of(did) for did in parents])
-    for scope, name, *start, marks, saved_ms, is_changed, encoded in rows:
+    for scope, name, *start, marks, saved_ms, rse_ids, is_changed, encoded in rows:
         parent = Did(external(scope), name)
         later_ranges = backwards[parent]
         end = later_ranges[-1].span.start if later_ranges else None
@@ -183,7 +179,7 @@ def load(
         is_due_by_audit = marks and not is_changed
         sums = None if encoded is None or (renews and is_due_by_audit) else values.decode(encoded)
         is_valid = not is_changed and (scope, name, *start) not in changed
-        versions = frozenset([RowVersion(span.start, marks, saved_ms)])
+        versions = frozenset([RowVersion(span.start, marks, saved_ms, tuple(rse_ids.split()))])
         later_ranges.append(SummedRange(span, sums, is_valid, versions, is_saved=True))
     # A parent without rows has one range of all names, which is still to be read.
     return {did: ranges[::-1] or [SummedRange(Span(did))] for did, ranges in backwards.items()}
@@ -205,26 +201,16 @@ def parents_at(connection: Connection, rse_ids: Collection[str]) -> set[Did]:
     return parents
 
 
-def rse_ids_of(connection: Connection, parents: Collection[Did]) -> dict[Did, set[str]]:
-    """Returns the RSEs at which each parent had a replica when it was summed."""
-    by_parent: dict[Did, set[str]] = {did: set() for did in parents}
-    for scope, name, *_, rse_ids in _RSE_IDS.rows(connection, [names_of(did) for did in parents]):
-        by_parent[Did(external(scope), name)].update(rse_ids.split())
-    return by_parent
-
-
 def _rows_of(sql: KeyedSql, columns: str) -> str:
     return f"SELECT {_COLUMNS}, {columns} FROM {sql.rows} {sql.join('nsync_sum', 't', same('t', *_PARENT))}"
 
 
+_VERSION = "t.due, t.saved_ms, t.rse_ids"
 _LOAD = BoundQuery(
     _PARENT,
-    lambda sql: (
-        f"{_rows_of(sql, 't.due, t.saved_ms, t.is_changed, t.sums')} ORDER BY t.start_scope DESC, t.start_name DESC"
-    ),
+    lambda sql: f"{_rows_of(sql, f'{_VERSION}, t.is_changed, t.sums')} ORDER BY t.start_scope DESC, t.start_name DESC",
 )
-_RSE_IDS = BoundQuery(_PARENT, lambda sql: _rows_of(sql, "t.rse_ids"))
-_VERSIONS = BoundQuery(_PARENT, lambda sql: _rows_of(sql, "t.due, t.saved_ms"))
+_VERSIONS = BoundQuery(_PARENT, lambda sql: _rows_of(sql, _VERSION))
 
 
 # ---- saving
@@ -249,15 +235,15 @@ def save(connection: Connection, parents: Mapping[Did, Sequence[SummedRange]], n
             if not summed.is_saved and summed.sums is not None:
                 old_keys.update((*names_of(did), *version.start) for version in summed.versions)
                 new_rows.append(_row(summed.span, summed.sums, _is_still_due(summed, stored), saved_ms))
-    _DELETE.run(connection, old_keys)
+    _DELETE.run(connection, old_keys - {row[: len(_KEY)] for row in new_rows})
     _SAVE.run(connection, new_rows)
     return saved
 
 
 def _stored_versions(connection: Connection, parents: Collection[Did]) -> dict[Did, set[RowVersion]]:
     versions: dict[Did, set[RowVersion]] = {did: set() for did in parents}
-    for scope, name, *start, marks, saved_ms in _VERSIONS.rows(connection, [names_of(did) for did in parents]):
-        versions[Did(external(scope), name)].add(RowVersion(tuple(start), marks, saved_ms))
+    for scope, name, *start, marks, saved_ms, rse_ids in _VERSIONS.rows(connection, [names_of(did) for did in parents]):
+        versions[Did(external(scope), name)].add(RowVersion(tuple(start), marks, saved_ms, tuple(rse_ids.split())))
     return versions
 
 
@@ -286,9 +272,13 @@ def _without_marks(versions: Iterable[RowVersion]) -> set[tuple[Names, int]]:
 
 _DELETE = BoundQuery(_KEY, lambda sql: sql.delete("nsync_sum", same("t", *_KEY)))
 _REMOVE = BoundQuery(_PARENT, lambda sql: sql.delete("nsync_sum", same("t", *_PARENT)))
+_SAVED = ("due bigint", "is_changed boolean", "saved_ms bigint", "rse_ids", "sums")
+_REPLACED = ", ".join(f"{name} = excluded.{name}" for name, *_ in map(str.split, _SAVED))
 _SAVE = BoundQuery(
-    (*_KEY, "due bigint", "is_changed boolean", "saved_ms bigint", "rse_ids", "sums"),
-    lambda sql: f"{_INSERT} SELECT s.* FROM {sql.rows}",
+    (*_KEY, *_SAVED),
+    lambda sql: (
+        f"{_INSERT} SELECT s.* FROM {sql.rows} WHERE TRUE ON CONFLICT ({', '.join(_KEY)}) DO UPDATE SET {_REPLACED}"
+    ),
 )
 
 

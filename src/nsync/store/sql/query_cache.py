@@ -33,7 +33,8 @@ write without the lock."""
 
 _OFTEN_EMPTY = (
     *(schema.audit, schema.comparison, schema.conflict, schema.decider, schema.keeping, schema.outdated, schema.parked),
-    *(schema.bad_copy, schema.replica_mark, schema.scope_name, schema.unwritten, schema.withdrawn, schema.withheld),
+    *(schema.bad_copy, schema.dataset, schema.replica_mark, schema.scope_name, schema.unwritten, schema.withdrawn),
+    schema.withheld,
 )
 _NAMES = frozenset(table.name for table in _OFTEN_EMPTY)
 _HAVE_ROWS = select(*(exists(select(literal_column("1")).select_from(table)) for table in _OFTEN_EMPTY)).suffix_with(
