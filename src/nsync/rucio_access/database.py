@@ -22,7 +22,7 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key, did_of
-from nsync.errors import ConfigError, some_of
+from nsync.errors import ConfigError
 from nsync.rucio_access.host import late, release, rows_release
 from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_access.tables import doubtful_values, private_values, scope_names
@@ -35,8 +35,6 @@ from nsync.store.backlog import StoredBacklog
 from nsync.store.backlog import load as load_backlog
 from nsync.store.inheritance import AnyLink, Inheritance
 from nsync.store.peer_log import require_charter
-from nsync.store.redaction import fingerprints
-from nsync.store.redaction.fingerprints import ByDid
 from nsync.store.sql import lock_waits, query_cache
 from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.long_keys import key_column, key_in
@@ -97,27 +95,6 @@ class RucioTransaction(Transaction):
     def inheritance(self) -> Inheritance:
         """Returns what decides which links pass an open-data state on."""
         return Inheritance(self, self.me)
-
-    def fingerprints_in(self, did: Did, row: Optional[Entry]) -> dict[bytes, str]:
-        """Returns the fingerprints of a row's JSON values, also of its document without the private
-        keys. Each comes with its field."""
-        if not isinstance(row, DidEntry):
-            return {}
-        return fingerprints.of_fields(did, row.stated()) | fingerprints.of_fields(did, self.private.public_values(row))
-
-    def staying_in_rows(self, redacted: ByDid) -> ByDid:
-        """Returns the values that Rucio's rows have, and the catalogue does not show. Those that it
-        still shows are overwritten."""
-        rows, shown = self.rows.read(redacted), self.catalogue.entries(redacted)
-        staying, overwritten = {}, []
-        for did, values in redacted.items():
-            in_row = values & self.fingerprints_in(did, rows.get(did)).keys()
-            staying[did] = in_row - self.fingerprints_in(did, shown.get(did)).keys()
-            if staying[did] != in_row and self.charter.is_home(self.me, did.scope):
-                overwritten.append(str(did))
-        if overwritten:  # as after a restore
-            LOG.warning("redacted values become {} in the rows of %s; check their metadata", some_of(overwritten))
-        return staying
 
     def visibility(self, audience: Audience) -> Visibility:
         """Returns what decides which DIDs an audience sees."""
