@@ -132,6 +132,8 @@ def print_report(did: Did, report: Optional[RedactionReport]) -> None:
         click.echo(f"a concurrent value of {field} STAYS in the logs; the home sets another value, and redacts again")
     for field in map(quoted, report.in_rows):
         click.echo(f"the row here still has an old value in {field}; change or remove it in Rucio")
+    for field in map(quoted, report.imported):
+        click.echo(f"the source of an import last had an old value in {field}; correct it there")
     if report.is_erased:
         click.echo(f"holders keep the values of an erased DID; the home runs: nsync did withdraw {quote(str(did))}")
     if report.other_fields:

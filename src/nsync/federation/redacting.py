@@ -292,6 +292,8 @@ class RedactionReport(NamedTuple):
     """The fields with a value that is not shown, and stays in the logs."""
     in_rows: Sequence[str]
     """The fields whose rows here still have a redacted value, or an old one of a covered field."""
+    imported: Sequence[str]
+    """The covered fields to which the source of an import has last given an old value."""
     is_erased: bool
     """Whether the DID has left without a withdrawal, so that holders keep its values."""
 
@@ -327,6 +329,7 @@ def report_of(tx: RucioTransaction, did: Did) -> Optional[RedactionReport]:
         other_fields=[key.field for key in found.others],
         concurrent=[key.field for key in concurrent],
         in_rows=sorted(key.field for key in redacted_rows.with_values(tx, [did], fingerprints)),
+        imported=sorted({key.field for key in redacted_rows.imported(tx, [did], fingerprints)}),
         is_erased=bool(_erased(tx, catalogue, [did])),
     )
 

@@ -94,6 +94,7 @@ def test_the_home_proposes_and_a_majority_approves_also_offline(members, tmp_pat
         "other_fields": [],
         "concurrent": [],
         "in_rows": [],
+        "imported": [],
         "is_erased": False,
     }
     assert "approval" in [problem["code"] for problem in answer(cms, "status", code=4)["problems"]]
