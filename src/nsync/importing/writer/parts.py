@@ -16,7 +16,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Optional
 
-from more_itertools import chunked
+from more_itertools import chunked, constrained_batches, peekable
 from rucio.db.sqla.constants import DIDAvailability, ReplicaState
 from sqlalchemy import Column, Integer, LargeBinary, String, TextClause, text
 from sqlalchemy.orm import Session
@@ -32,11 +32,15 @@ from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_no
 from nsync.rucio_access.tables.rows import RSE_ID
 from nsync.rucio_access.tables.staging import Stage, staged_table
 from nsync.store import schema
+from nsync.store.catalogue import sizes
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import using_indexes
 
 DIDS_MAX = 10_000
-"""How many DIDs are in memory at a time: their desired states and rows take some 30 MiB."""
+"""How many DIDs are in memory at a time: their desired states and rows take some 30 MiB. With
+large values they are fewer (`sizes.PART_BYTES`)."""
+FETCHED_ROWS = 100
+"""How many rows are fetched at once. Each can have megabytes."""
 
 _DESIRED = staged_table(
     "desired",
@@ -122,7 +126,7 @@ class PartStore:
         )
         self._cached = None
         self._stage.put(_DESIRED, [])
-        for chunk in chunked(rows, DIDS_MAX):
+        for chunk in constrained_batches(rows, sizes.PART_BYTES, DIDS_MAX, _staged_bytes, strict=False):
             bulk_insert(self._session.connection(), _DESIRED.name, _DESIRED.columns.keys(), chunk)
         self._stage.count(_DESIRED)
 
@@ -142,8 +146,9 @@ class PartStore:
         cases = (
             ImportCase(Did(external(scope), name), list(map(_unpacked, rows))) for (_, scope, name), rows in by_did
         )
-        for index, chunk in enumerate(chunked(cases, DIDS_MAX)):
-            if index == 0 and len(chunk) < DIDS_MAX:
+        parts = peekable(constrained_batches(cases, sizes.PART_BYTES, DIDS_MAX, _desired_bytes, strict=False))
+        for index, chunk in enumerate(map(list, parts)):
+            if index == 0 and not parts:
                 self._cached = chunk
             yield self.read(chunk)
 
@@ -233,7 +238,7 @@ class PartStore:
 def streamed(session: Session, query: TextClause, values: Mapping[str, Any]) -> Iterator[Sequence[Any]]:
     """Yields the rows of a query as they were when it began, while others are written."""
     with session.execute(query.execution_options(stream_results=True), values) as result:
-        for rows in result.partitions(DIDS_MAX):
+        for rows in result.partitions(FETCHED_ROWS):
             yield from rows
 
 
@@ -246,6 +251,15 @@ def _unpacked(row: Sequence[Any]) -> tuple[int, DesiredState]:
     *_, index, packed = row
     identity, values = codec.load(packed)
     return index, DesiredState(identity and Identity(*identity), dict(values))
+
+
+def _staged_bytes(row: Sequence[Any]) -> int:
+    *_, packed = row
+    return len(packed)
+
+
+def _desired_bytes(case: ImportCase) -> int:
+    return sum(len(value) for _, state in case.desired for value in state.values.values() if type(value) is str)
 
 
 def _turn(identity: Optional[Identity]) -> int:

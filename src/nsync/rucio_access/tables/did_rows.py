@@ -23,6 +23,7 @@ from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.metadata import DID_META, DIDS, NoJsonEntry, supports_json
 from nsync.rucio_access.tables.opendata import DOCUMENTS, DOIS, OPEN
 from nsync.rucio_access.tables.private_values import UnknownStateEntry
+from nsync.store.catalogue.sizes import SMALL_BYTES
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 
 AT_DID = ("d.scope", "d.name")
@@ -50,6 +51,11 @@ _PLAIN = 13
 _JSON_AT = _PLAIN + len(metadata.COLUMNS)
 _COLUMNS = ", ".join((_STATE, *(f"d.{name}" for name in (*metadata.FLAGS, *metadata.COLUMNS))))
 _JSON_COLUMNS = f", CAST(w.meta AS text) AS document, CAST({later_columns.keys_sql('d', 'm.meta')} AS text) AS keys"
+_IS_LARGE = f"coalesce(pg_column_size(w.meta), 0) + coalesce(pg_column_size(m.meta), 0) > {SMALL_BYTES}"
+_SMALL_JSON_COLUMNS = "".join(
+    f", CASE WHEN NOT {_IS_LARGE} THEN CAST({value} AS text) END AS {name}"
+    for name, value in (("document", "w.meta"), ("keys", later_columns.keys_sql("d", "m.meta")))
+)
 _OPEN_DATA = _left_join(OPEN.name, "o", "d") + _left_join(DOIS.name, "n", "o") + _RECORDS
 _JSON = _left_join(DOCUMENTS.name, "w", "o") + _left_join(DID_META.name, "m", "d")
 
@@ -74,6 +80,9 @@ class DidRows:
         self._session, self._shared_records = session, shared_records
         self._has_json = supports_json(session)
         self.columns = _COLUMNS + _JSON_COLUMNS if self._has_json else _COLUMNS
+        self.small_columns = _COLUMNS + _SMALL_JSON_COLUMNS if self._has_json else _COLUMNS
+        """The same, but without the document and the JSON keys where `is_large` holds."""
+        self.is_large = _IS_LARGE if self._has_json else "FALSE"
         self.joins = _OPEN_DATA + _JSON if self._has_json else _OPEN_DATA
         self.source = f"{DIDS.name} d{self.joins}"
 

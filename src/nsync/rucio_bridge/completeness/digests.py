@@ -26,6 +26,7 @@ from nsync.rucio_bridge.sums.content import ChildDid
 from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Placement
 from nsync.rucio_bridge.waiting import parked
 from nsync.store import schema
+from nsync.store.catalogue.sizes import in_parts
 from nsync.store.sql.fact_rows import rows_about
 from nsync.store.sql.query_cache import has_rows
 
@@ -102,21 +103,33 @@ class RowDigester:
         return placement.visibility == PRIVATE and self.is_own(Did(placement.scope, ""))
 
     def digests(self, way: str, parent_type: str, ranges: Sequence[tuple[Did, Sequence[ChildDid]]]) -> list[Digest]:
-        """Sums up each range. It comes as its parent, and the DIDs that were read with entries."""
+        """Sums up each range. It comes as its parent, and the DIDs that were read with entries.
+        The large ones are read here, in parts."""
         link: type[Union[Attachment, Constituent]] = Constituent if parent_type == fields.FILE else Attachment
-        groups = []
-        for parent, children in ranges:
-            members = []
+        groups, sums = [], [(InventorySum(), Causes()) for _ in ranges]
+        for (parent, children), of_range in zip(ranges, sums):
+            members, large = [], []
             for child in children:
-                assert child.entry is not None
                 if way != AS_AUTHOR and self.is_own(parent) and self.stays_here(child.placement):
                     continue
-                members.append(Member(link(parent, child.did), child.did, child.entry))
+                if child.entry is None:
+                    large.append(child.did)
+                else:
+                    members.append(Member(link(parent, child.did), child.did, child.entry))
             groups.append(members)
-        return self.of_members(way, groups)
+            for some in in_parts(large, self._tx.rows.sizes, self._tx.catalogue.tables.sizes) if large else ():
+                rows = self._tx.rows.read_dids(some).items()
+                self._add(way, [[Member(link(parent, did), did, row) for did, row in rows]], [of_range])
+        self._add(way, groups, sums)
+        return [Digest(total.inventory(), causes.counts()) for total, causes in sums]
 
     def of_members(self, way: str, groups: Sequence[Sequence[Member]]) -> list[Digest]:
         """Sums up each group of rows in one of the three ways. It reads for all groups at once."""
+        sums = [(InventorySum(), Causes()) for _ in groups]
+        self._add(way, groups, sums)
+        return [Digest(total.inventory(), causes.counts()) for total, causes in sums]
+
+    def _add(self, way: str, groups: Sequence[Sequence[Member]], sums: Sequence[tuple[InventorySum, Causes]]) -> None:
         to_compare: list[Member] = []
         others: list[Member] = []
         for member in chain.from_iterable(groups):
@@ -125,16 +138,12 @@ class RowDigester:
             to_compare += [member for member in others if member.did in suspects or member.link in suspects]
         known = self._read_known(way, to_compare)
 
-        digests = []
-        for members in groups:
-            total, causes = InventorySum(), Causes()
+        for members, (total, causes) in zip(groups, sums):
             for member in members:
                 link, did, row = member
                 shared = self._as_shared(way, member, known, causes) if (link, did) in known.members else None
                 identity, values = shared or (row.identity, compared_values(row))
                 total.add(link, did, identity, values)
-            digests.append(Digest(total.inventory(), causes.counts()))
-        return digests
 
     def _needs_the_catalogue(self, way: str, member: Member) -> bool:
         """Tells whether a row may have more than what is shared, or something else."""

@@ -77,7 +77,7 @@ class ChildDid(NamedTuple):
     placement: Placement
     """Without the prefix of a grant."""
     entry: Optional[DidEntry]
-    """None unless it was asked for."""
+    """None unless it was asked for. `first_in` also leaves out those with large values."""
     is_signed: bool
     """True if the rows alone show that its link to the parent came from a log."""
     hidden_in: tuple[Did, ...] = ()
@@ -105,7 +105,7 @@ class ContentReader:
         # one (`materialise.sheet_rows`), while Rucio reads the clock for each row. All other links
         # are looked up in the catalogue (`_with_hidden_links`).
         is_signed = "c.created_at = d.created_at"
-        columns = self._columns(is_other=f"NOT ({same('h', 'scope', 'name')})", is_signed=is_signed)
+        columns = self._columns(is_other=f"NOT ({same('h', 'scope', 'name')})", is_signed=is_signed, only_small=True)
         bound = [(number, *span.row()) for number, span in enumerate(spans)]
         rows = _first_children(table, columns, self._source, most).rows(self._tx.connection, bound)
         content: list[list[ChildDid]] = [[] for _ in spans]
@@ -211,7 +211,7 @@ class ContentReader:
         )
 
     def _children(self, rows: Sequence[Any]) -> Iterator[ChildDid]:
-        """Decodes rows that end with the eight columns which `_columns` adds to those of the DID,
+        """Decodes rows that end with the nine columns which `_columns` adds to those of the DID,
         and with the number of a span. Equal placements are decoded once."""
         with_entries: Iterable[tuple[Any, Did, Optional[DidEntry]]]
         if self._entries is None:
@@ -220,22 +220,28 @@ class ContentReader:
             with_entries = self._entries.entries(rows)
         placements: dict[tuple[Any, ...], Placement] = {}
         for row, did, entry in with_entries:
-            did_type, size, is_archive, visibility, replicas, archives, datasets, is_signed, _ = row[-9:]
+            is_left_out, did_type, size, is_archive, visibility, replicas, archives, datasets, is_signed, _ = row[-10:]
             raw_placement = (did.scope, visibility, replicas, archives, datasets)
             if raw_placement not in placements:
                 placements[raw_placement] = _placement(*raw_placement)
             is_parent = bool(is_archive) or did_type != fields.FILE
-            yield ChildDid(did, did_type, size or 0, is_parent, placements[raw_placement], entry, bool(is_signed))
+            whole = None if is_left_out else entry
+            yield ChildDid(did, did_type, size or 0, is_parent, placements[raw_placement], whole, bool(is_signed))
 
-    def _columns(self, is_other: str, is_signed: str) -> str:
+    def _columns(self, is_other: str, is_signed: str, only_small: bool = False) -> str:
         """Returns the columns about a DID `d`. `is_other` selects among its attachments `h`."""
         joined, array = "group_concat", "json_group_array(json_array(h.scope, h.name))"
         if self._sql.is_postgresql:
             joined, array = "string_agg", "CAST(json_agg(json_build_array(h.scope, h.name)) AS text)"
         replica = f"CAST(p.rse_id AS VARCHAR(36)) || ' ' || CAST(p.state AS VARCHAR(1)) || ' ' || {_HOLD}"
         archive_state = f"(SELECT y.state FROM dids_opendata y WHERE {same('y', 'scope', 'name', of='z')})"
+        of_did, is_left_out = "d.scope, d.name", "FALSE"
+        if self._entries is not None and only_small:
+            of_did, is_left_out = self._entries.small_columns, self._entries.is_large
+        elif self._entries is not None:
+            of_did = self._entries.columns
         return f"""
-            {"d.scope, d.name" if self._entries is None else self._entries.columns},
+            {of_did}, {is_left_out} AS is_left_out,
             CAST(d.did_type AS text) AS letter, d.bytes AS size,
             {has_row("archive_contents", "a", same("a", "scope", "name", of="d"))} AS holds,
             {self._visibility("d", "o.state")} AS visibility,

@@ -92,7 +92,7 @@ class Retrying:
         with self._database.writing_rucio() as tx:
             if not self._database.is_known(tx) or not self._schedule.is_due(tx, batch, now_ms):
                 return False
-            published = self._publisher.publish(tx, now_ms)
+            published, _ = self._publisher.publish_next(tx, now_ms)
         mine += published
         is_released = self._publisher.merge(lambda tx: self._commands.retry(tx, batch, now_ms), now_ms, mine)
         if not is_released and batch.name not in (KEEPINGS, RECORD_IDS):
