@@ -53,10 +53,10 @@ def watch_drains(monkeypatch):
     """Returns a list that gets each result which a drain must mark, with whether it has."""
     drain, publish, wanted, found = Drain.drain, Publisher.publish, set(), []
 
-    def watched_drain(self, named_by):
+    def watched_drain(self, named_by, *rest):
         box = schema.outbox.c
         named = facts_in(self.tx, self.tx.connection.execute(select(box.kind, box.a, box.b, box.c, box.d)).all())
-        if (drained := drain(self, named_by)) is None:
+        if (drained := drain(self, named_by, *rest)) is None:
             return None
         ops = list(drained.ops)
         if ops or named_by is not NamedBy.FULL_AUDIT:

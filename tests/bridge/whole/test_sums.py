@@ -344,7 +344,7 @@ def test_a_small_event_reads_only_the_rows_near_it(pair, monkeypatch):
         assert sum(read.values()) < size / 2, (name, read.most_common(2))
 
     with counting(cms) as read:
-        assert len(listed(cms, [large], 100)) == size
+        assert len(listed(cms, [large], 100, file_pages.Cursor.read(""))) == size
     assert sum(read.values()) < 4 * size, "a list of all files is linear"
 
     storage.update(atlas, "SE", availability_read=False)
