@@ -23,6 +23,7 @@ from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.peers import running_nodes
 from nsync.store.sql import time_budget
 from nsync.store.sql.queries import chunks
+from nsync.wording import printable
 
 SEARCH_S_MAX = 20.0
 """How long the search for other files with the same bytes may take. No index has checksums."""
@@ -40,6 +41,16 @@ def deleted_content(tx: RucioTransaction, root: Did) -> list[Did]:
     states = tx.rows.read_states(content)
     files = {did for did in content if did not in states or states[did].closed is None}
     return sorted(did for did in files - kept if tx.charter.is_home(tx.me, did.scope))
+
+
+def lost_dois(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
+    """Names the DOIs that will lead to no page. Call it before the withdrawal."""
+    for did, entry in sorted(tx.catalogue.outlines(dids).items()):
+        if isinstance(entry, DidEntry) and entry.opendata and entry.doi:
+            yield (
+                f"the DOI {printable(entry.doi)} of {did} loses its page. If the record is wrong but not secret,"
+                " retract it instead, which keeps its citation: see docs/user/citing.md#a-retracted-record"
+            )
 
 
 def about_archives(tx: RucioTransaction, left: set[Did], links: Collection[Constituent]) -> Iterator[str]:
