@@ -84,7 +84,7 @@ def test_a_voter_on_the_last_release_follows_a_cancellation_and_a_key(postgres_s
         for words, offered in (([str(did)], 1), (["--cancel"], 0), ([str(did), "--key", "contact"], 1)):
             atlas.says("did", "redact", *words, "--yes")
             wait_for(lambda: len(old.json("approve")) == offered, *sites)  # noqa: B023
-        old.says("approve", "atlas", "--yes")
+        old.says("approve", "atlas", "--yes", "--stall-older")  # belle2 has never answered
         wait_for(lambda: not any("person-of" in repr(everything(site)) for site in sites), *sites)
         assert "on monday" in old.says("log", str(did))
 
