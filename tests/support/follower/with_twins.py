@@ -244,7 +244,7 @@ class TwinSite:
         if self.site.state(OWN) == state:
             return False
         self.site.set_state(OWN, state)
-        return self._import(nsync.opendata(OWN, state))
+        return self._import(nsync.opendata(OWN, state, republish=state == "PUBLIC"))
 
     def _show(self):
         return self._hide("PUBLIC")
