@@ -57,7 +57,7 @@ from nsync.store.peers import peer_table, running_nodes
 from nsync.store.sql import transactions
 from nsync.store.sql.stand_alone import open_store
 from nsync.store.transaction import Transaction
-from nsync.store.usable import OwnStates, Usability
+from nsync.store.usable import RucioRows, Usability
 
 if TYPE_CHECKING:  # these load aiohttp
     from nsync.federation.instance_files import InstanceFiles
@@ -83,7 +83,7 @@ class Namespace:
         self._database = LibraryDatabase(log, key, moment)
         self._files: Optional[InstanceFiles] = None
         self._proxy = EgressProxy()
-        self._states_in_rucio: Optional[OwnStates] = None
+        self._rucio_rows: Optional[RucioRows] = None
         self._opened = ExitStack()
 
     @classmethod
@@ -218,14 +218,14 @@ class Namespace:
         `live`, each call sees what its node has applied since. Raises ConfigError."""
         from nsync.instance import config
         from nsync.rucio_access.host.engine import get_engine
-        from nsync.rucio_access.tables.visibility import own_states
+        from nsync.rucio_access.tables.visibility import RUCIO_ROWS
 
         settings, engine = config.read_public(), get_engine()
         with guards.public_errors(engine), ExitStack() as stack:
             moment = None if live else Transaction(stack.enter_context(transactions.reading(engine)), settings.charter)
             opened = cls(PeerLog(engine, settings.charter, verify), moment=moment)
             opened._database.rucio_instance = settings.me.name
-            opened._states_in_rucio = own_states
+            opened._rucio_rows = RUCIO_ROWS
             opened.cursor()  # the first read takes the snapshot
             opened._opened = stack.pop_all()
         return opened
@@ -256,7 +256,7 @@ class Namespace:
             opened = Namespace(PeerLog(engine, moment.charter, verify), moment=moment)
             opened._database.rucio_instance = self._database.rucio_instance
             opened._database.reader_instance = self.instance
-            opened._states_in_rucio = self._states_in_rucio
+            opened._rucio_rows = self._rucio_rows
             opened.cursor()  # the first read takes the snapshot
             opened._opened = stack.pop_all()
         return opened
@@ -493,7 +493,7 @@ class Namespace:
         """
         self._check_wait(wait)
         with self._database.guard(writes=False):
-            return UsableStream(self._database, since, wait, self._states_in_rucio, with_content)
+            return UsableStream(self._database, since, wait, self._rucio_rows, with_content)
 
     def _check_wait(self, wait: float) -> None:
         if isinstance(wait, bool) or not isinstance(wait, (int, float)) or not wait >= 0:
@@ -513,12 +513,12 @@ class Namespace:
 
         Such a DID is PUBLIC, or inherits that by the will of its home and through nothing
         SUSPENDED. What has arrived during catching up does not count yet. The same must hold for
-        each collection in it, and for each file of another home. To list a record without copying
-        it, give `with_content=False`.
+        each collection in it, and for each file of another home, and no file in it may be
+        SUSPENDED. To list a record without copying it, give `with_content=False`.
         """
         asked = arguments.dids(dids)
         with self._database.reading() as tx:
-            return Usability(tx, self._states_in_rucio).usable(asked, with_content)
+            return Usability(tx, self._rucio_rows).usable(asked, with_content)
 
     def __getitem__(self, did: Name) -> DidEntry:
         """Returns what the namespace shows of a DID. Raises KeyError if it shows nothing."""

@@ -11,7 +11,7 @@ from sqlalchemy.exc import OperationalError
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
-from nsync.rucio_access.tables.visibility import own_states
+from nsync.rucio_access.tables.visibility import RUCIO_ROWS
 from nsync.rucio_bridge import applier
 from nsync.rucio_bridge.waiting import catching_up, waiting_states
 from nsync.store import backlog, feed, lag_watch
@@ -325,7 +325,7 @@ def test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a
         assert codes(client, TOP) == {503}
     assert dids_in(read(cms, "files", GOOD)["files"]) == {Did(SCOPE, "good.f")}
     with cms.bridge.database.quick_read() as tx:
-        assert Usability(tx, own_states).usable([GOOD, MISTAKE]) == {GOOD}
+        assert Usability(tx, RUCIO_ROWS).usable([GOOD, MISTAKE]) == {GOOD}
 
 
 def test_a_rule_does_not_copy_what_a_lagging_log_attaches_and_detaches(either):

@@ -22,7 +22,7 @@ from more_itertools import chunked
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import codec, fields
-from nsync.core.namespace.keys import Attachment, Attribute, Did, did_of, fact_of
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, did_of, fact_of
 from nsync.errors import TransportError
 from nsync.library import reading
 from nsync.library.changes import Change, ChangeStream, Found
@@ -84,11 +84,11 @@ class UsableStream(ChangeStream):
         database: LibraryDatabase,
         since: Optional[str],
         wait_s: float,
-        states_in_rucio: Optional[usable.OwnStates],
+        rucio: Optional[usable.RucioRows],
         with_content: bool,
     ) -> None:
         super().__init__(database, UsableCursor() if since is None else UsableCursor.read(since), wait_s)
-        self._states_in_rucio, self._with_content = states_in_rucio, with_content
+        self._rucio, self._with_content = rucio, with_content
 
     def _next(self, tx: Transaction, cursor: UsableCursor) -> Found:
         applied = {author[:_LOG_ID_BYTES]: seq for author, seq in backlog.applied_seqs(tx.branches).items()}
@@ -118,7 +118,7 @@ class UsableStream(ChangeStream):
         return UsableCursor(position, back_to, waits, basis, tuple(applied.items()), is_at_end, offered), record
 
     def _change(self, read: reading.Read, cursor: UsableCursor, record: FeedRecord) -> Change:
-        return UsableChange(read, cursor, record, self._states_in_rucio, self._with_content)
+        return UsableChange(read, cursor, record, self._rucio, self._with_content)
 
 
 def _basis(tx: Transaction) -> bytes:
@@ -147,16 +147,16 @@ class UsableChange(Change):
         read: reading.Read,
         cursor: UsableCursor,
         record: FeedRecord,
-        states_in_rucio: Optional[usable.OwnStates],
+        rucio: Optional[usable.RucioRows],
         with_content: bool,
     ) -> None:
         super().__init__(read, cursor, record)
-        self._states_in_rucio, self._with_content = states_in_rucio, with_content
+        self._rucio, self._with_content = rucio, with_content
         self._offered = dict(cursor.offered)
 
     def _entries(self, dids: Collection[Did], types: str, tx: Transaction) -> dict[Did, Optional[DidEntry]]:
         entries = super()._entries(dids, types, tx)
-        allowed = usable.Usability(tx, self._states_in_rucio).usable(entries, self._with_content)
+        allowed = usable.Usability(tx, self._rucio).usable(entries, self._with_content)
         return {did: entry if did in allowed else None for did, entry in entries.items()}
 
     def _parts(self, files_too: bool) -> Iterator[list[Did]]:
@@ -172,6 +172,7 @@ class UsableChange(Change):
         # A new file or a replica passes nothing on, and a link only to its child.
         for facts in chunked(self._record.listed_facts(), reading.PAGE_DIDS):
             roots = {fact.child for fact in facts if isinstance(fact, Attachment)}
+            roots |= {fact.archive for fact in facts if isinstance(fact, Constituent)}
             roots |= self._read(partial(self._with_new_states, [fact for fact in facts if isinstance(fact, Did)]))
             for content in self._below(roots, files_too or self._with_content):
                 yield content
@@ -204,16 +205,8 @@ class UsableChange(Change):
                 yield {link.child for link in stated}
 
     def _above(self, dids: Collection[Did]) -> set[Did]:
-        """Returns the collections that contain `dids` at any depth, if content matters."""
-
-        def ancestors(tx: Transaction) -> set[Did]:
-            found, level = set[Did](), set(dids)
-            while level:
-                level = {link.parent for link in usable.attachments_above(tx.catalogue, level)} - found
-                found |= level
-            return found
-
-        return self._read(ancestors) if dids and self._with_content else set()
+        """Returns what contains `dids` at any depth, if content matters."""
+        return self._read(lambda tx: usable.holders_of(tx.catalogue, dids)) if dids and self._with_content else set()
 
 
 def _of_type(dids: Collection[Did], types: str, tx: Transaction) -> set[Did]:

@@ -5,28 +5,31 @@
     settled   States and links do not count while the log that has just stated them lags (R7.21).
     content   A rule copies all that is in a collection. So each collection in it, and each file of
               another home, must be public too, and no lagging log may have changed the content.
+              No file in it may be SUSPENDED, also not in an archive. Such files are few, so they
+              are followed upwards, and no dataset is read for them.
 
-It reads the catalogue, so it needs no Rucio. Beside one, the caller passes the states of its rows.
+It reads the catalogue, so it needs no Rucio. Beside one, the caller passes a way to read its rows.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cached_property
-from typing import Any, Optional
+from typing import Any, NamedTuple, Optional
 
 from more_itertools import chunked
 from sqlalchemy import select
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Did, did_of
+from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
 from nsync.store import backlog, schema
 from nsync.store.backlog import StoredBacklog
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.index import OTHER_END
-from nsync.store.inheritance import Inheritance, children_by_parent, reached_from
+from nsync.store.inheritance import ContentLink, Inheritance, children_by_parent, reached_from
+from nsync.store.records.index import is_behind
 from nsync.store.sql.bound_rows import is_among
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.queries import using_indexes
@@ -35,17 +38,23 @@ from nsync.store.transaction import Transaction
 PART_DIDS = 1000
 """How many DIDs are judged at once."""
 
-OwnStates = Callable[[Catalogue, Collection[Did]], Mapping[Did, Optional[str]]]
-"""Returns those of some DIDs that are present here, each with its own state."""
+
+class RucioRows(NamedTuple):
+    """Reads what the rows of a Rucio say beyond the catalogue."""
+
+    own_states: Callable[[Catalogue, Collection[Did]], Mapping[Did, Optional[str]]]
+    """Returns those of some DIDs that are present here, each with its own state."""
+    links_to_taken_back: Callable[[Catalogue], set[Attachment]]
+    """Returns the attachments of the files that are suspended here, and of withdrawn DIDs."""
 
 
 class Usability:
     """Answers within one transaction."""
 
-    def __init__(self, tx: Transaction, states_in_rucio: Optional[OwnStates] = None) -> None:
+    def __init__(self, tx: Transaction, rucio: Optional[RucioRows] = None) -> None:
         self._catalogue = tx.catalogue
         self._inheritance = Inheritance(tx, me=None)
-        self._states_in_rucio = states_in_rucio
+        self._rucio = rucio
 
     def usable(self, dids: Collection[Did], with_content: bool = True) -> set[Did]:
         """Returns those of `dids` that may be used. Without `with_content`, it does not ask what is
@@ -53,8 +62,26 @@ class Usability:
         usable = set()
         for some in chunked(dids, PART_DIDS):
             public = self._public(some)
-            usable |= self._with_public_content(public) if with_content else public
+            usable |= self._with_public_content(public) if with_content and public else public
         return usable
+
+    @cached_property
+    def taken_back_in(self) -> dict[Did, Did]:
+        """The DIDs that hold a suspended file at any depth, or here still list a withdrawn DID.
+        Each comes with one of these."""
+        files = _files_in_state(self._catalogue, fields.SUSPENDED)
+        if self._backlog.lagging(self._catalogue.branches):  # the end of a suspension does not count yet
+            files |= self._backlog.new_states(self._catalogue, _files_in_state(self._catalogue, fields.PUBLIC))
+        links = _links_above(self._catalogue, files)
+        if self._rucio is not None:
+            links |= self._rucio.links_to_taken_back(self._catalogue)
+        holders: dict[Did, Did] = {}
+        while links:
+            level = {did_of(link): holders.get(link.child, link.child) for link in sorted(links, reverse=True)}
+            level = {parent: did for parent, did in level.items() if parent not in holders}
+            holders.update(level)
+            links = _links_above(self._catalogue, level)
+        return holders
 
     @cached_property
     def _backlog(self) -> StoredBacklog:
@@ -67,7 +94,7 @@ class Usability:
         while level:
             states = self._own_states(level)
             records.update(did for did, state in states.items() if state == fields.PUBLIC)
-            above = attachments_above(self._catalogue, [did for did, state in states.items() if state is None])
+            above = _attachments_above(self._catalogue, [did for did, state in states.items() if state is None])
             passing = self._inheritance.passing(above)
             passing -= self._backlog.new_links(self._catalogue, passing)
             links |= passing
@@ -78,8 +105,8 @@ class Usability:
     def _own_states(self, dids: Collection[Did]) -> dict[Did, Optional[str]]:
         """Returns the states of those of `dids` that are shown, and are not about to change."""
         entries: Any = self._catalogue.outlines(dids)
-        if self._states_in_rucio is not None:  # the node keeps new states out of the rows itself
-            states = dict(self._states_in_rucio(self._catalogue, entries))
+        if self._rucio is not None:  # the node keeps new states out of the rows itself
+            states = dict(self._rucio.own_states(self._catalogue, entries))
         else:
             unsettled = self._backlog.new_states(self._catalogue, entries)
             states = {did: entry.opendata for did, entry in entries.items() if did not in unsettled}
@@ -97,7 +124,7 @@ class Usability:
         parents: dict[Did, set[Did]] = {}
         for link in links:
             parents.setdefault(link.child, set()).add(link.parent)
-        return public - reached_from(flawed, parents)
+        return public - reached_from(flawed, parents) - self.taken_back_in.keys()
 
     def _with_hidden_files(self, datasets: Collection[Did]) -> set[Did]:
         """Returns the datasets that list a file which another home has not made public."""
@@ -112,6 +139,21 @@ class Usability:
             public = self.usable({link.child for link in crossing}, with_content=False)
             flawed.update(link.parent for link in crossing if link.child not in public)
         return flawed
+
+
+def _files_in_state(catalogue: Catalogue, state: str) -> set[Did]:
+    """Returns the files that have this state themselves. The search index knows them."""
+    named, record = schema.did.c, schema.record.c
+    if is_behind(catalogue.connection):  # then any file can have it that is not packed
+        query = select(named.scope, named.name).where(named.type == fields.FILE, named.branch.is_(None))
+    else:
+        did_type = select(named.type).where(named.scope == record.scope, named.name == record.name).scalar_subquery()
+        query = select(record.scope, record.name).where(record.state == state, did_type == fields.FILE)
+    files = set[Did]()
+    for rows in chunked(catalogue.connection.execute(query).all(), PART_DIDS):
+        entries: Any = catalogue.outlines([Did(*row) for row in rows])
+        files.update(did for did, entry in entries.items() if entry.opendata == state)
+    return files
 
 
 def _sample_links(catalogue: Catalogue, parents: Collection[Did]) -> Iterator[Any]:
@@ -131,10 +173,28 @@ def of_type(catalogue: Catalogue, dids: Collection[Did], types: str) -> set[Did]
     return {did for did, entry in entries.items() if entry.identity.type in types}
 
 
-def attachments_above(catalogue: Catalogue, children: Collection[Did]) -> set[Attachment]:
+def _attachments_above(catalogue: Catalogue, children: Collection[Did]) -> set[Attachment]:
     """Returns the shown attachments of `children` to their parents."""
-    stated = [key for about in catalogue.about(children).values() for key in about.slots if isinstance(key, Attachment)]
-    return set(stated).intersection(catalogue.entries(stated))
+    return {link for link in _links_above(catalogue, children) if isinstance(link, Attachment)}
+
+
+def holders_of(catalogue: Catalogue, dids: Collection[Did]) -> set[Did]:
+    """Returns the collections and archives that contain `dids` at any depth."""
+    found, level = set[Did](), set(dids)
+    while level:
+        level = {did_of(link) for link in _links_above(catalogue, level)} - found
+        found |= level
+    return found
+
+
+def _links_above(catalogue: Catalogue, children: Collection[Did]) -> set[ContentLink]:
+    """Returns the shown links of `children` to their parents and archives."""
+    links = set[ContentLink]()
+    for some in chunked(children, PART_DIDS):
+        keys = (key for about in catalogue.about(some).values() for key in about.slots)
+        stated = {key for key in keys if isinstance(key, (Attachment, Constituent))}
+        links |= stated.intersection(catalogue.entries(stated))
+    return links
 
 
 def attachments_in(catalogue: Catalogue, parents: Collection[Did]) -> Iterator[set[Attachment]]:

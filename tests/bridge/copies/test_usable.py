@@ -49,14 +49,21 @@ def test_mirrors_make_rules_for_exactly_the_usable_datasets(federation):
     settle_and_compare(federation)
     for home in ("atlas", "cms"):
         mirrors.add(belle2, name=home, organisation=home)
-    assert answers(belle2, index) == mirrors.ruled(belle2) == ["inherits", "lists-inherits", "own", "with-ended"]
+    assert answers(belle2, index) == mirrors.ruled(belle2) == ["inherits", "lists-inherits", "own"]
+    refusals = dict(belle2.query("SELECT name, why FROM nsync_mirrored"))
+    assert refusals["with-ended"] == (
+        "it holds atlas:ended.f, which is suspended or withdrawn; ask its home to publish it again, or to detach it"
+    )
+    assert refusals["lists-ended"].startswith("it lists 1 file of atlas that their home has not made public; ask")
 
     make_public(atlas, embargo)
+    make_public(atlas, ended)
     settle_and_compare(federation)
-    assert {"below", "lists-below"} < set(answers(belle2, index))
+    assert {"below", "lists-below", "with-ended"} < set(answers(belle2, index))
+    mirrors.run_node(belle2)
     for home in ("atlas", "cms"):
         mirrors.add(belle2, name=home, organisation=home)
-    assert answers(belle2, index) == mirrors.ruled(belle2)
+    assert sorted([*answers(belle2, index), ended.name]) == mirrors.ruled(belle2)  # a PUBLIC file gets a rule too
 
 
 def test_neither_takes_what_a_lagging_log_has_published_or_attached(federation):
@@ -98,3 +105,29 @@ def test_a_suspension_in_this_rucio_counts_at_once_and_its_end_offers_the_record
         make_public(at, record)
         at.work()
         assert index.follow() == {"record", "record.f"}
+
+
+def test_a_file_that_this_rucio_has_suspended_or_withdrawn_stops_the_datasets_that_list_it_here(either):
+    atlas, cms, _ = either
+    record, file = make_public(atlas, dataset(atlas, "record")), Did("atlas", "record.f")
+    make_public(atlas, file)
+    settle([atlas, cms])
+    index = UsableIndex(library_beside(cms), "dataset")
+    assert index.follow() == {"record"}
+    suspend(cms, file)
+    assert index.namespace.usable([record]) == set()
+    cms.work()
+    assert index.follow() == set()
+    make_public(cms, file)
+    cms.work()
+    assert index.follow() == {"record"}
+
+    index = UsableIndex(library_beside(atlas), "dataset")
+    assert index.follow() == {"record"}
+    suspend(atlas, file)
+    atlas.work()
+    withdraw(atlas, file)
+    assert index.follow() == set(), "the row that attaches it stays at its home"
+    atlas.detach("atlas", "record", [file.names])
+    atlas.work()
+    assert index.namespace.usable([record]) == {record}

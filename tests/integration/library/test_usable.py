@@ -16,6 +16,8 @@ from nsync.store import lag_watch
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.statements import Statements
 from nsync.store.peer_log import PeerLog
+from nsync.store.records import index as records_index
+from nsync.store.sql import named_values
 from nsync.testbed.layout import free_ports
 from tests.support.fixed_keys import CHARTER, KEYS
 from tests.support.usable_index import UsableIndex
@@ -72,7 +74,7 @@ def lacking(namespace, other):
         (TOP, set(), set()),
         (MIDDLE, set(), {"top"}),
         (RUN, set(), {"top", "middle"}),
-        (FILE, ALL - {"f"}, ALL - {"f"}),  # as for mirrors, a file of the same home does not stop its dataset
+        (FILE, set(), ALL - {"f"}),
     ],
 )
 def test_a_suspension_counts_at_any_depth_and_its_end_offers_all_again(atlas, suspended, whole, public):
@@ -87,6 +89,48 @@ def test_a_suspension_counts_at_any_depth_and_its_end_offers_all_again(atlas, su
     atlas.publish(opendata(suspended, "PUBLIC", republish=True))
     assert index.follow() == usable(atlas) == ALL
     assert atlas.usable(["atlas:unknown"]) == set()
+
+
+ENDS = {
+    "republished": lambda did, _: opendata(did, "PUBLIC", republish=True),
+    "detached": lambda _, link: nsync.Retract(link.key),
+    "removed": lambda did, _: nsync.remove(did),
+}
+
+
+@pytest.mark.parametrize("end", ENDS)
+@pytest.mark.parametrize("link", [attach(RUN, "atlas:g3"), attach(FILE, "atlas:g3", archive=True)], ids=["in", "zip"])
+def test_a_suspended_file_stops_all_that_holds_it_until_that_ends(atlas, link, end):
+    sheet = [(file(f"atlas:g{n}", 1), link if n == 3 else attach(RUN, f"atlas:g{n}")) for n in range(20)]
+    atlas.publish(TREE, sheet, opendata(TOP, "PUBLIC"), public("atlas:other"))
+    index = UsableIndex(atlas, "collection")
+    assert index.follow() == {"top", "middle", "run", "other"}
+    atlas.publish(opendata("atlas:g3", "SUSPENDED"))
+    assert index.follow() == {"other"}
+    atlas.publish(ENDS[end]("atlas:g3", link))
+    assert index.follow() == {"top", "middle", "run", "other"}
+
+
+def test_the_end_of_a_files_suspension_does_not_count_while_its_log_lags(store_url, atlas):
+    atlas.publish(TREE, opendata(TOP, "PUBLIC"), opendata(FILE, "SUSPENDED"))
+    with Namespace.open(store_url, CHARTER) as here:
+        here.pull(atlas)
+        index = UsableIndex(here)
+        assert index.follow() == set()
+        atlas.publish(opendata(FILE, "PUBLIC", republish=True))
+        atlas.publish(dataset("atlas:draft"))
+        pull_one(here, atlas)
+        assert index.follow() == set()
+        here.pull(atlas)
+        assert index.follow() == ALL
+
+
+def test_a_suspended_file_is_found_while_the_search_index_is_behind(atlas):
+    atlas.publish(TREE, opendata(TOP, "PUBLIC"), opendata(FILE, "SUSPENDED"))
+    with atlas.log.engine.begin() as connection:
+        records_index.clear(connection)
+        named_values.write(connection, "unindexed", b"")
+    assert usable(atlas) == set()
 
 
 @pytest.mark.parametrize(("kind", "part"), [(container, RUN), (dataset, FILE)])
@@ -185,6 +229,7 @@ def test_who_follows_the_changes_has_exactly_what_is_usable(atlas, cms, seed):
             did, child = f"{name}:{level}", f"{rng.choice(sorted(homes))}:{level + 1}"
             acts = [[attach(did, child), close(did)]] * 3 + [[close(did), state(did, "PUBLIC")]] * 2
             acts += [[detach(did, child), close(did)], [close(did), state(did, "SUSPENDED")]]
+            acts += [opendata(f"{name}:3", "SUSPENDED"), opendata(f"{name}:3", "PUBLIC", republish=True)]
             homes[name].publish(rng.choice(acts), strict=False)
             if rng.random() < 0.4:
                 continue

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nsync import Namespace
-from nsync.rucio_access.tables.visibility import own_states
+from nsync.rucio_access.tables.visibility import RUCIO_ROWS
 from nsync.rucio_bridge.applier import Applier
 
 
@@ -37,5 +37,5 @@ def states(at):
 def library_beside(at):
     """Returns what `Namespace.of_rucio(live=True)` would at this instance."""
     namespace = Namespace(at.bridge.peer_log)
-    namespace._database.rucio_instance, namespace._states_in_rucio = at.name, own_states
+    namespace._database.rucio_instance, namespace._rucio_rows = at.name, RUCIO_ROWS
     return namespace

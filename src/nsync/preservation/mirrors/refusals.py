@@ -3,7 +3,7 @@
 | code | the rule would |
 |---|---|
 | `overlap` | copy files onto themselves, and its end would let the reaper delete the originals |
-| `not-public` | copy files that their home has not made public (R5.9) |
+| `not-public` | copy files that their home has not made public (R5.9), or has taken back (R7.29) |
 | `denied` | pass by the permissions of the site, which Rucio's core does not check |
 | those of `routes` | be stuck, since no transfer reaches its RSE |
 
@@ -34,9 +34,11 @@ from nsync.rucio_access.tables.lookup import internal
 from nsync.rucio_access.tables.rows import RSES
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_access.tables.scope_names import swapped
+from nsync.rucio_access.tables.visibility import RUCIO_ROWS
 from nsync.rucio_bridge.storage import own_storage
 from nsync.rucio_bridge.sums import NOT_PUBLIC, SUSPENDED, Sums, files_in
 from nsync.store.sql.queries import using_indexes
+from nsync.store.usable import Usability
 from nsync.wording import counted
 
 OVERLAP = "overlap"
@@ -55,11 +57,12 @@ def of_datasets(tx: RucioTransaction, mirror: Mirror, rows: Iterable[MirroredDat
     """Returns the datasets that are refused, each with its first problem. Raises ConfigError if the
     mirror has no RSE."""
     storage = _Storage(tx, targets.rses(tx, mirror.rse_expression))
-    sums = Sums(tx)
+    sums, usability = Sums(tx), Usability(tx, RUCIO_ROWS)
     refused = {}
     with using_indexes(tx.connection):
         for row in rows:
-            problem = hidden_files(sums, row.did) or storage.problem(row) or _denial(tx, mirror, row)
+            not_public = hidden_files(sums, row.did) or _taken_back(usability, row.did)
+            problem = not_public or storage.problem(row) or _denial(tx, mirror, row)
             if problem is not None:
                 refused[row.did] = problem
     return refused
@@ -128,6 +131,17 @@ def hidden_files(sums: Sums, did: Did) -> Optional[MirrorProblem]:
         "not-public",
         f"it lists {files} of {some_of(sorted(hidden_by_scope))} that their home has not made public",
         "ask their home to publish them, or the home of the dataset to detach them",
+    )
+
+
+def _taken_back(usability: Usability, did: Did) -> Optional[MirrorProblem]:
+    """Refuses a dataset that holds a suspended or withdrawn file, whoever its home is."""
+    if (file := usability.taken_back_in.get(did)) is None:
+        return None
+    return MirrorProblem(
+        "not-public",
+        f"it holds {file}, which is suspended or withdrawn",
+        "ask its home to publish it again, or to detach it",
     )
 
 

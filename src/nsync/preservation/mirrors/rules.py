@@ -24,7 +24,7 @@ from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES, WANTED, Mi
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.metadata import CONTENTS
 from nsync.rucio_access.tables.scope_names import swapped
-from nsync.rucio_access.tables.visibility import own_states
+from nsync.rucio_access.tables.visibility import RUCIO_ROWS
 from nsync.rucio_bridge.bridge import HOLD_MS_MAX
 from nsync.store import schema
 from nsync.store.sql.transactions import is_lock_timeout, retried
@@ -78,7 +78,7 @@ def examined(database: RucioDatabase, mirror: Mirror, dids: Sequence[Did]) -> de
     leaves out those that only have to wait, as for a lagging log (R7.29). It only reads, since it
     is too slow to run under the write lock."""
     with database.reading() as tx:
-        usable = Usability(tx, own_states).usable(dids)
+        usable = Usability(tx, RUCIO_ROWS).usable(dids)
         rows = []
         for did in dids:
             rows += tables.datasets(tx.connection, mirror.name, tables.is_row(did))

@@ -29,17 +29,19 @@ from sqlalchemy import ColumnElement, Connection, String, bindparam, case, exist
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace.fields import DATASET, PUBLIC, SUSPENDED
+from nsync.core.namespace.fields import DATASET, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Attachment, Did, did_of
 from nsync.rucio_access.host import open_states
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_access.tables.scope_names import in_effect, swapped_sql
 from nsync.store import schema
+from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.inheritance import AnyLink, ContentLink, LinkJudge, children_by_parent, reached_from
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.bound_rows import KeyedSql, has_row, same
 from nsync.store.sql.queries import chunks, using_indexes
+from nsync.store.usable import RucioRows
 
 
 class Audience(Enum):
@@ -342,12 +344,30 @@ class Visibility:
             )"""
 
 
-def own_states(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, Optional[str]]:
-    """Returns those of `dids` that are shared, each with its own state as mirrors take it. It is
-    for `store.usable`, and needs nothing but the catalogue's connection."""
+def _own_states(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, Optional[str]]:
+    """Returns those of `dids` that are shared, each with its own state as mirrors take it."""
     with in_effect(catalogue.connection), Session(bind=catalogue.connection) as session:
         shared = Visibility(session, Audience.PRESERVATION, set).state(catalogue, dids)
     return {did: located.state for did, located in shared.items()}
+
+
+def _links_to_taken_back(catalogue: Catalogue) -> set[Attachment]:
+    """Returns the rows that attach a file with a suspended row, or a withdrawn DID. The latter stay
+    at its home (ADR 38)."""
+    suspended = text(f"SELECT scope, name FROM dids_opendata WHERE {open_states.is_suspended_sql('state')}")
+    columns, child = "c.scope, c.name, c.child_scope, c.child_name", ("c.child_scope", "c.child_name")
+    with in_effect(catalogue.connection), Session(bind=catalogue.connection) as session:
+        withdrawn = set(withdrawals.in_effect(catalogue))
+        children = {*map(tuple, session.execute(suspended)), *map(names_of, withdrawn)}
+        links = {
+            Attachment(Did(external(row.scope), row.name), Did(external(row.child_scope), row.child_name)): row.type
+            for row in look_up(session, f"{columns}, CAST(c.child_type AS TEXT) AS type", "contents c", child, children)
+        }
+    return {link for link, child_type in links.items() if child_type == FILE or link.child in withdrawn}
+
+
+RUCIO_ROWS = RucioRows(_own_states, _links_to_taken_back)
+"""What `store.usable` asks of Rucio. It needs nothing but the catalogue's connection."""
 
 
 def _read_walk(rows: Iterable[Any]) -> tuple[list[Did], dict[Did, str], list[Attachment]]:
