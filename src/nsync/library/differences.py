@@ -36,7 +36,7 @@ class _Run(NamedTuple):
 
 def only_differences(tx: Transaction, me: Instance, ops: Sequence[bytes]) -> list[bytes]:
     """Returns ops that have the same effect as `ops`, and leave more files packed."""
-    # A replica is told that it waits if the call removes its RSE, or gives it a state.
+    # A replica is told that it does not show if the call has removed its RSE, or given it a state.
     with_states: set[Wire] = set()
     for key, value in (pair for op in ops if not is_sheet(op) for pair in packing.stated_in(op)):
         if isinstance(key, Rse) and value is None:

@@ -14,7 +14,7 @@ from more_itertools import consume
 from nsync.core.catalogue.dids import META_BYTES_MAX, META_FIELDS_MAX, META_RULE
 from nsync.core.log.segment import CHANGESET_SEGMENTS_MAX, OPS_BYTES_MAX, OPS_MAX, split_into_changesets
 from nsync.core.namespace import fields, large_values
-from nsync.core.namespace.keys import Attribute, Key
+from nsync.core.namespace.keys import Attribute, Did, Key
 from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, OpContent, Retract, count_ops
 from nsync.library import packing
 from nsync.library.effects import Reason, WithoutEffect
@@ -28,7 +28,7 @@ _P = TypeVar("_P", bound=Packed)
 def packed(said: Iterable[Said], instance: str) -> list[Packed]:
     """Returns what `packing.packed` yields. Raises ValueError if that is more than a changeset
     holds, and NoEffect if a DID gets more metadata than it can show."""
-    items = _with_values_that_fit(packing.flattened(said, instance))
+    items = _with_values_that_fit(_with_joined_counted(packing.flattened(said, instance)))
     return in_one_changeset(packing.packed(items, instance))
 
 
@@ -59,6 +59,24 @@ def _too_large(amount: str) -> ValueError:
     )
 
 
+def _with_joined_counted(items: Iterable[_Item]) -> Iterator[_Item]:
+    """Yields `items`, and counts those that packing joins or skips without yielding an op: removals
+    of DIDs, and a collection that a loop states with each file."""
+    count_max = CHANGESET_SEGMENTS_MAX * OPS_MAX
+    recipes = collections = name_chars = 0
+    for item in items:
+        if isinstance(item, Recipe):
+            recipes += 1
+            name_chars += sum(len(named.name) for named in item.arguments if isinstance(named, Did))
+        elif isinstance(item, Assert) and isinstance(item.key, Did) and not packing.is_file(item.value):
+            collections += 1
+        if recipes > count_max or collections > count_max:
+            raise _too_large(f"{count_max + 1:,} files and other statements")
+        if name_chars > CHANGESET_SEGMENTS_MAX * OPS_BYTES_MAX:
+            raise _too_large(f"{name_chars >> 20} MiB")
+        yield item
+
+
 def _with_values_that_fit(items: Iterable[_Item]) -> Iterator[_Item]:
     """Yields `items`, and adds up their JSON values, which wait in memory until they are packed."""
     sizes: dict[Key, dict[str, int]] = {}  # of the JSON keys that each DID has got so far
@@ -72,8 +90,9 @@ def _with_values_that_fit(items: Iterable[_Item]) -> Iterator[_Item]:
             if isinstance(item, Retract):
                 sizes.get(did, {}).pop(field, None)
             elif field.startswith(fields.JSON_PREFIX) and isinstance(item.value, str):
-                total_bytes += len(item.value)
-                _add(sizes, did, field, len(item.value))
+                size = len(item.value.encode(errors="replace"))
+                total_bytes += size
+                _add(sizes, did, field, size)
             elif (large := large_values.named_by(field, item.value)) is not None:  # it follows its parts
                 total_bytes += parts_bytes
                 if large.field.startswith(fields.JSON_PREFIX):

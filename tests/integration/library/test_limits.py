@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from nsync import NoEffect, attach, dataset, delete_metadata, file, opendata, remove, set_metadata
+from nsync import NoEffect, attach, dataset, delete_metadata, file, opendata, remove, replica_state, set_metadata
 from nsync.core.log import segment
 from nsync.library import limits
 from nsync.store.transaction import Transaction
@@ -25,6 +25,13 @@ STREAMS = {
     "documents": (lambda n: opendata(f"{D}{n}", meta={"a": "x" * 300_000}), ValueError, "too large.* 1 MiB"),
     "values": (lambda n: set_metadata(f"{D}{n}", "a", "x" * 50_000), ValueError, "too large.* 1 MiB"),
     "names": (lambda n: dataset(f"{D}{n:01000}"), ValueError, r"too large.* \d MiB"),
+    "removals": (lambda n: remove(f"{D}{n}"), ValueError, "too large.* 4,097 files and other statements"),
+    "long removals": (lambda n: remove(f"{D}{n:01000}"), ValueError, "too large.* 1 MiB"),
+    "one removal": (lambda _: remove(D, recursive=True), ValueError, "too large.* other statements"),
+    "one dataset": (lambda _: dataset(D), ValueError, "too large.* other statements"),
+    "one file": (lambda n: set_metadata(D, "events", n), ValueError, "too large.* other statements"),
+    "one state": (lambda _: replica_state(D, "DISK", "BAD"), ValueError, "too large.* other statements"),
+    "bytes of other scripts": (lambda n: set_metadata(D, f"k{n}", "€" * 10_000), NoEffect, "35 keys with 1050070"),
     "keys": (lambda n: set_metadata(D, f"k{n}", 1), NoEffect, f"k1000 of {D}: .* 1001 keys"),
     "bytes of a DID": (lambda n: set_metadata(D, f"k{n}", "x" * 600_000), NoEffect, "2 keys with 1200004 bytes"),
 }
@@ -34,7 +41,7 @@ STREAMS = {
 def test_a_stream_is_refused_before_its_end_with_the_limit_that_it_exceeds(atlas, one_segment, monkeypatch, case):
     make, error, cause = STREAMS[case]
     monkeypatch.setattr(Transaction, "publish", None)
-    numbers = iter(range(10_000))
+    numbers = iter(range(12_000))
     with pytest.raises(error, match=cause):
         atlas.publish(map(make, numbers), strict=False)
     assert list(numbers)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import shutil
 
 import pytest
 
@@ -317,3 +318,18 @@ def test_workers_can_make_statements_and_get_the_charter(atlas):
     assert charter == CHARTER
     assert charter.home("atlas.o").name == "atlas"
     assert content(atlas) == FILES[1:]
+
+
+def test_a_restored_program_brings_back_a_file_once_it_has_its_lost_branch(tmp_path):
+    def opened(name):
+        return Namespace.open(f"sqlite:///{tmp_path}/{name}", CHARTER, KEYS["atlas"])
+
+    with opened("lost") as lost:
+        lost.publish(release())
+    shutil.copyfile(tmp_path / "lost", tmp_path / "backup")
+    with opened("lost") as lost, opened("backup") as restored:
+        lost.publish(nsync.remove(F))
+        restored.publish(release())
+        restored.pull(lost)
+        restored.publish(release(), close(D))
+        assert F in content(restored)

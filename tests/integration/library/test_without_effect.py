@@ -152,3 +152,54 @@ def test_many_records_that_are_closed_and_published_are_applied_once(atlas):
     atlas.publish((dataset(name), close(name), opendata(name, "PUBLIC")) for name in names)
     assert {(atlas[name].closed, atlas[name].opendata) for name in names} == {(True, "PUBLIC")}
     assert 1 <= len(savepoints) <= 2
+
+
+def test_many_records_that_are_reopened_and_published_again_are_applied_once(atlas):
+    names, savepoints = [f"{D}{number}" for number in range(20)], []
+    atlas.publish(file(F, 1), ((dataset(name), opendata(name, "PUBLIC")) for name in names))
+    event.listen(atlas.log.engine, "savepoint", lambda *_: savepoints.append(1))
+    atlas.publish((nsync.reopen(name), attach(name, F), opendata(name, "PUBLIC")) for name in names)
+    assert 1 <= len(savepoints) <= 2
+    assert [content(atlas, name) for name in names] == [[F]] * 20
+
+
+BAD, NO_DISK = nsync.replica_state(NEW, "DISK", "BAD"), nsync.remove_rse("DISK")
+
+
+@pytest.mark.parametrize("count", [1, 9], ids=["single statements", "a sheet"])
+def test_a_replica_can_get_its_state_in_the_call_that_states_it(atlas, count):
+    atlas.publish(release())
+    files = [(file(name, 1), replica(name, "DISK")) for name in [NEW, *(f"{NEW}{n}" for n in range(1, count))]]
+    for _ in range(2):
+        atlas.publish(files, BAD)
+        assert [found.state for found in atlas.replicas(NEW)] == ["BAD"]
+    with pytest.raises(nsync.NoEffect, match=r"Without effect: .* stays BAD; publish replica_state\(.*'AVAILABLE'\)"):
+        atlas.publish(replica(NEW, "DISK", "other"))
+    with pytest.raises(nsync.NoEffect, match="stays BAD"):
+        atlas.publish(BAD, replica(NEW, "DISK"))
+
+
+def test_an_rse_can_be_removed_after_what_is_said_of_it_but_not_before(atlas):
+    atlas.publish(release(), file(NEW, 1))
+    with pytest.raises(nsync.NoEffect, match="shows no RSE DISK"):
+        atlas.publish(NO_DISK, replica(NEW, "DISK"))
+    atlas.publish(nsync.rse("DISK", "https://example.org/new"), replica(NEW, "DISK"), BAD, NO_DISK)
+    assert not atlas.rses()
+
+
+def test_what_a_grantee_says_of_a_missing_did_does_not_pass_as_waiting_for_the_home(atlas, cms):
+    with pytest.raises(nsync.NoEffect, match=f"shows no {NEW}"):
+        cms.publish(dataset(D), opendata(NEW, "PUBLIC"))
+    assert D not in cms
+
+
+def test_a_grantee_adds_to_open_data_by_reopening_them(atlas, cms):
+    atlas.publish(release(1))
+    cms.pull(atlas)
+    with pytest.raises(nsync.NoEffect, match="until the home publishes close"):
+        cms.publish(file(NEW, 1), attach(D, NEW), close(D))
+    with pytest.warns(NoEffectWarning, match=f"{NEW} in {D}: it waits for the home"):
+        cms.publish(nsync.reopen(D), file(NEW, 1), attach(D, NEW), close(D))
+    atlas.pull(cms)
+    atlas.publish(dataset(E))
+    assert content(atlas) == [F, NEW]

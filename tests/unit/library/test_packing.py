@@ -42,3 +42,8 @@ def test_an_endless_stream_about_one_file_yields_ops(monkeypatch):
     monkeypatch.setattr(packing, "STRETCH_STATEMENTS_MAX", 100)
     link = attach(D, NAMES[0])
     assert next(packing.packed(repeat(link), "atlas")) == packing.encode(link)
+
+
+def test_a_state_is_left_out_if_its_replica_is_removed_after_it():
+    removals = [remove_replica(name, "OLD") for name in NAMES]
+    assert ops([replica_state(name, "OLD", "BAD") for name in NAMES], removals) == ops(removals)
