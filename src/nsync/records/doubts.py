@@ -103,6 +103,8 @@ class Publication:
     """The JSON metadata of the collection, which can state an embargo as its document can."""
     is_private: bool = False
     """Whether the data stay at this instance."""
+    quotes_values: bool = True
+    """False if the refusal is stored or logged, where no redaction reaches it (R5.10)."""
 
 
 def doubts(publication: Publication, today: str, before: Optional[Publication] = None) -> list[Doubt]:
@@ -114,8 +116,8 @@ def doubts(publication: Publication, today: str, before: Optional[Publication] =
         *filter(None, map(doubt_about, publication.files)),
         *_of_excludes(publication.unused_excludes),
         *_of_draft(publication.of_draft),
-        *_of_restrictions(publication.document, "the document", today),
-        *_of_restrictions(publication.metadata, "a key of 'rucio did metadata'", today),
+        *_of_restrictions(publication.document, "the document", today, publication.quotes_values),
+        *_of_restrictions(publication.metadata, "a key of 'rucio did metadata'", today, publication.quotes_values),
         *map(_of_lifetime, publication.lifetimes),
         *_of_amount(publication.document, publication.amount),
     ]
@@ -193,14 +195,14 @@ def _of_draft(kinds: Collection[Kind]) -> Iterator[Doubt]:
             yield Doubt(kind, "draft", f"the draft was uploaded with {what}; {remedy}")
 
 
-def _of_restrictions(description: Any, where: str, today: str) -> Iterator[Doubt]:
+def _of_restrictions(description: Any, where: str, today: str, quotes_values: bool) -> Iterator[Doubt]:
     for key, value in restrictions(description, today):
         stated = f"{key} = {value[:VALUE_CHARS_MAX]!r}"
         yield Doubt(
             Kind.RESTRICTED,
             stated,
-            f"{where} states an embargo or restricted access ({stated}); wait until the data are open, and correct"
-            " it if they are",
+            f"{where} states an embargo or restricted access ({stated if quotes_values else key}); wait until the data"
+            " are open, and correct it if they are",
         )
 
 

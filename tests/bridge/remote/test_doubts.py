@@ -3,7 +3,10 @@
 
 from __future__ import annotations
 
+from nsync.core.namespace.keys import Did
+from tests.support.bridge.curating import set_meta
 from tests.support.bridge.remote import RemoteSite
+from tests.support.databases.instances import everything
 
 BY_SCOPE = ("--select", "scope")
 
@@ -59,3 +62,12 @@ def test_no_container_publishes_a_draft_that_was_refused(site: RemoteSite) -> No
     site.run(*BY_SCOPE)
     assert site.results(*BY_SCOPE, "--publish", code=4) == {"secret": "refused", "inner": "failed", "outer": "failed"}
     assert site.at_peer() == set()
+
+
+def test_a_stored_refusal_names_the_key_of_an_embargo_and_not_its_value(site: RemoteSite) -> None:
+    site.dataset("d", 1, None)
+    site.add_rule("d")
+    set_meta(site.source, Did(site.scope, "d"), {"embargo": "ask zq7person"})
+    assert site.results(*BY_SCOPE, "--publish", code=4) == {"d": "refused"}
+    stored = repr(everything(site.home))
+    assert ("(embargo)" in stored, "zq7person" in stored) == (True, False)

@@ -273,7 +273,7 @@ def test_a_doubtful_record_is_refused_and_can_still_be_taken_back(sites):
     assert not {"record-171", "eos--open--doubt--b"} & atlas.names("atlas.open")
 
     did = Did("atlas.open", "record-170")
-    assert "2099-01-01" in imported(atlas, {**clean, **embargo}, code=4)
+    assert "(embargo_date)" in imported(atlas, {**clean, **embargo}, code=4)
     assert (state_of(atlas, did), record_of(atlas, did)["meta"]) == ("PUBLIC", clean)
     imported(atlas, {**clean, **embargo}, "--suspend")
     imported(atlas, {**clean, **embargo}, "--republish", code=4)

@@ -96,7 +96,9 @@ class PublishingChecks:
             if review.is_correction and row is not None:
                 before = Publication(document_of(row), review.files_before, metadata=metadata_of(row))
             ending = [*review.lifetimes, *item.lifetimes]
-            publication = Publication(review.document, review.files, lifetimes=ending, metadata=item.metadata)
+            publication = Publication(
+                review.document, review.files, lifetimes=ending, metadata=item.metadata, quotes_values=False
+            )
             if found := doubts(publication, today(), before):
                 sentences = causes(found)
                 if any(doubt.kind in (Kind.SECRET, Kind.HIDDEN) for doubt in found):
