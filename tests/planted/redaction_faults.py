@@ -73,6 +73,11 @@ REDACTION_FAULTS = [
         f"{HISTORY}[vote waits]",
     ),
     Fault(
+        "a document is barred only as a whole",
+        method(barred, "_document_in", lambda *_: None),
+        f"{HISTORY}[old source]",
+    ),
+    Fault(
         "a member is done although a further value is in the logs",
         wrapped(coverage, "of", _nothing_remains),
         f"{HISTORY}[absent grantee]",

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Any, NamedTuple
 
 from nsync.core.namespace import fields
@@ -66,6 +66,16 @@ class Value(NamedTuple):
         """Returns a parsed value in the one form in which it is compared."""
         return cls(did, field, json.dumps(value, sort_keys=True))
 
+    def pieces(self) -> set[Value]:
+        """Returns each key of a document, with its value, as if it were a field of its own."""
+        document = json.loads(self.text) if self.field == fields.OPENDATA_META else {}
+        return {Value.of(self.did, f"{self.field}.{key}", value) for key, value in document.items()}
+
+
+def pieces_of(statements: Iterable[Said]) -> set[Value]:
+    """Returns the pieces of all documents among `statements`."""
+    return {piece for said in statements for piece in said.value.pieces()}
+
 
 class Said(NamedTuple):
     """One statement of a value."""
@@ -84,12 +94,17 @@ class Logs:
         self.said: set[Said] = set()
         self.in_effect: set[Said] = set()
         self.shown: set[Said] = set()
-        for key, slot, _ in history.statements():
+        self.of_home: set[Said] = set()
+        self.last: dict[tuple[Did, str], Said] = {}
+        for key, slot, _ in sorted(history.statements(), key=lambda statement: statement[1].order):
             is_json = isinstance(key, Attribute) and key.field.startswith((fields.JSON_PREFIX, fields.OPENDATA_META))
             if is_json and not slot.retract:
                 said = Said(Value.of(key.fact, key.field, json.loads(slot.value)), slot.segment, slot.dot.seq)
                 current = catalogue._current(key) if key.fact in self.dids else []
                 self.said.add(said)
+                self.last[key.fact, key.field] = said
+                author = history.charter.by_author(slot.dot.author)
+                self.of_home.update([said] if history.charter.is_home(author, key.fact.scope) else [])
                 self.in_effect.update([said] if slot in current else [])
                 self.shown.update([said] if slot in current[-1:] else [])
 
@@ -97,6 +112,12 @@ class Logs:
         """Returns what an order for these DIDs and fields removes; without fields, for all."""
         old = {said for said in self.said - self.in_effect if said.value.did in dids}
         return {said for said in old if not only_fields or said.value.field in only_fields}
+
+    def taken_out(self, named: set[Said]) -> set[Value]:
+        """Returns the pieces of the `named` documents that a correction has taken out. A document
+        with one of them is barred."""
+        last = {said for said in self.last.values() if said not in named or said.value.did not in self.dids}
+        return pieces_of(named) - pieces_of(self.of_home - named) - pieces_of(last)
 
     def values_shown(self, removed: set[Said]) -> set[Value]:
         """Returns what every member shows."""

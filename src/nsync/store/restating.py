@@ -4,19 +4,31 @@
     new key         └── 3' ── 4' ── 5'            the same ops, with the right time
 
 Each new changeset has the ops of a void one, and has seen the same of other logs. So it means the
-same: a removal still spares a concurrent addition, and a concurrent suspension still wins.
+same: a removal still spares a concurrent addition, and a concurrent suspension still wins. It only
+lacks the values that an order of redaction bars (R5.10).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.charter import amendments
 from nsync.core.charter.charter import AuthorId, Charter, Instance, Place, author_id
 from nsync.core.log.branches import LogPosition, passes, path_to
 from nsync.core.log.segment import Header
-from nsync.core.namespace.ops import REVOKE_KIND, Revoke, encode_revoke, is_sheet, stored_op
+from nsync.core.namespace.ops import (
+    ACKNOWLEDGE,
+    REVOKE_KIND,
+    Assert,
+    Retract,
+    Revoke,
+    decode_op,
+    encode_op,
+    encode_revoke,
+    is_sheet,
+    stored_op,
+)
 from nsync.crdt.clock import STAMP_MAX
 from nsync.errors import ConfigError
 from nsync.signing import SigningKey
@@ -24,6 +36,7 @@ from nsync.store import withdrawn
 from nsync.store.logs import deps, grants, read, stamps
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.stamps import StampAhead
+from nsync.store.redaction import barred
 from nsync.store.transaction import Applied, Transaction
 
 
@@ -93,11 +106,14 @@ def restate(tx: Transaction, way: WayBack, charter: Charter, key: SigningKey, no
     catalogue.tables.save_copy()
     tx.adopt(charter)
     void = _void_changesets(tx.branches, old_ends)
+    # This is asked once they are void, since a grantee's value is not barred while it is shown.
+    stated = (said for changeset in void for op in _ops(tx, changeset) for said in _asserts_in(op))
+    barred_values = {barred.whole_value(*said) for said in barred.among(tx.catalogue, stated)}
     # A revocation names its grant by segment and seq, and both differ once the grant is stated
     # again.
     moved: dict[Revoke, Revoke] = {}
     for changeset in void:
-        ops = (_with_moved_grant(op, moved) for op in _ops(tx, changeset))
+        ops = (_with_moved_grant(_without(op, barred_values), moved) for op in _ops(tx, changeset))
         applied = tx.publish_seeing(_seen_by(tx, changeset), ops, author_id(key.public), key.sign, now_ms)
         moved.update(_moved_grants(tx, changeset, applied))
     catalogue.changes.clear()
@@ -158,6 +174,20 @@ def _void_changesets(branches: Branches, ends: Sequence[LogPosition]) -> list[_C
 def _ops(tx: Transaction, changeset: _Changeset) -> Iterator[bytes]:
     for branch, header in changeset:
         yield from read.signed_ops(tx.connection, tx.charter, branch, header)
+
+
+def _asserts_in(op: bytes) -> list[Assert]:
+    """Returns the values that an op states. A sheet has no document and no JSON key."""
+    return [] if is_sheet(op) else [said for said in decode_op(op) if isinstance(said, Assert)]
+
+
+def _without(op: bytes, values: Collection[tuple[object, object]]) -> bytes:
+    """Returns an op without some whole values. It stays an op, so that grants keep their place."""
+    left_out = {said for said in _asserts_in(op) if barred.whole_value(*said) in values} if values else ()
+    if not left_out:
+        return op
+    others = [said for said in decode_op(op) if isinstance(said, (Assert, Retract)) and said not in left_out]
+    return encode_op(others) if others else ACKNOWLEDGE
 
 
 def _seen_by(tx: Transaction, changeset: _Changeset) -> list[LogPosition]:

@@ -12,6 +12,10 @@ pytestmark = pytest.mark.postgres
 
 HISTORIES = {
     "import": "set atlas i document, redact i, vote, run_import, run_import corrected, run_import reverted",
+    "old source": "run_import corrected, redact i, run_import retitled, vote, allow i, retitle atlas i",
+    "old key": "correct atlas d, redact d, vote, retitle atlas d, revert_and_retitle cms d, revert_and_retitle atlas d",
+    "corrected undo": "withdraw_or_undo d, redact d document, vote, correct atlas d, withdraw_or_undo d, "
+    "retitle atlas d, revert_and_retitle atlas d",
     "equal file": "leave belle2, unset atlas f0 contact, redact f0, vote, come_back informed",
     "vote waits": "move f0, redact f0, move f0, vote",
     "absent grantee": "leave cms, retitle cms d, withdraw_or_undo d, redact d, vote, come_back",

@@ -23,8 +23,10 @@ from tests.support.bridge.curating import (
     settle_and_compare,
     signed,
     verdict,
+    withheld_at,
 )
 from tests.support.bridge.foreign_links import audit
+from tests.support.bridge.redacting import with_order
 from tests.support.bridge.restoring import NEXT_KEY, adopt
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import EXPRESSION, settle
@@ -172,3 +174,22 @@ def test_an_undo_lifts_only_the_suspension_of_its_withdrawal(pair, heir, suspend
     settle([heir, cms])
     assert states(cms) == {"d": "P"}
     assert len(cms.addresses(*FILE.names)) == 1
+
+
+@pytest.mark.long
+def test_an_heir_withholds_what_was_redacted_after_it_had_joined(pair, heir):
+    atlas, cms = pair
+    atlas.publish_dataset(*D.names)
+    for document in ({"title": "Muons", "phone": "old"}, {"title": "Muons"}):
+        set_open_data(atlas, D, meta=document)
+        settle(pair)
+    join(heir, atlas, cms, retires=True)
+    settle([heir, cms])
+    adopt([heir, cms], with_order(heir, D))
+
+    set_open_data(heir, D, meta={"title": "Dimuons", "phone": "old"})
+    settle([heir, cms])
+    assert (record_of(cms, D)["meta"], [row.code for row in withheld_at(heir)]) == ({}, ["redacted"])
+    set_open_data(heir, D, meta={"title": "Dimuons"})
+    settle([heir, cms])
+    assert (record_of(cms, D)["meta"], withheld_at(heir)) == ({"title": "Dimuons"}, [])

@@ -9,7 +9,7 @@ signed, and says what must hold for each member that is not away:
 
 1. Its logs have exactly the marks that no approved order has chosen, and no other table has more.
 2. Its Rucio shows what it would without a redaction. Only a writer's row may keep a barred value.
-3. It signs no value that it knows to be barred, and never `{}`.
+3. It signs no value that it knows to be barred, no document with such a key, and never `{}`.
 4. The home does not call it done while a covered field has a value there that is not shown.
 """
 
@@ -37,7 +37,7 @@ from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge import operations
 from nsync.store import documents
 from nsync.store.peers import peer_table
-from tests.reference.redaction import BLANK, Logs, Said, Value, marks_in
+from tests.reference.redaction import BLANK, Logs, Said, Value, marks_in, pieces_of
 from tests.reference.world import History
 from tests.support.bridge import curating, taking_back
 from tests.support.bridge.importing import EOS, ImportSite
@@ -56,7 +56,9 @@ ACTS = [
     (2, [f"unset {who} {value}" for who in ("atlas", "atlas", "cms") for value in _VALUES if "document" not in value]),
     (4, [f"revert {who} {value}" for who in ("atlas", "atlas", "cms") for value in _VALUES]),
     (2, ["retitle atlas d", "retitle cms d", "retitle cms i"]),
-    (2, ["run_import", "run_import corrected", "run_import reverted"]),
+    (3, ["correct atlas d", "correct atlas i", "correct cms d"]),
+    (3, ["revert_and_retitle atlas d", "revert_and_retitle cms d", "revert_and_retitle cms i"]),
+    (2, ["run_import", "run_import corrected", "run_import reverted", "run_import retitled"]),
     (3, ["move f0"]),
     (3, ["withdraw_or_undo d", "withdraw_or_undo d", "withdraw_or_undo i"]),
     (2, ["toggle_private"]),
@@ -171,6 +173,15 @@ class Play:
         if document := _row(self.members[who], DIDS[did]).get(DOCUMENT):
             self._write(who, DIDS[did], DOCUMENT, {**document, "title": self._mark()})
 
+    def correct(self, who, did) -> None:
+        """Changes only the key of a document that has the address."""
+        if document := _row(self.members[who], DIDS[did]).get(DOCUMENT):
+            self._write(who, DIDS[did], DOCUMENT, {**document, PRIVATE: self._mark()})
+
+    def revert_and_retitle(self, who, did) -> None:
+        """Sets the first document again, with another title."""
+        self._write(who, DIDS[did], DOCUMENT, {**self.earlier[DIDS[did], DOCUMENT][0], "title": self._mark()})
+
     def _write(self, who, did, field, value) -> None:
         member = self.members[who]
         if who != "atlas" and did not in member.catalogue():
@@ -189,6 +200,9 @@ class Play:
             self.sources.append((self._mark(), {"title": self._mark(), PRIVATE: self._mark()}))
         elif source == "reverted":
             self.sources.append(self.sources[0])
+        elif source == "retitled":  # the first source, with another title
+            contact, document = self.sources[0]
+            self.sources.append((contact, {**document, "title": self._mark()}))
         contact, document = self.sources[-1]
         self.earlier[DIDS["i"], FIELDS["contact"]].append(contact)
         self.earlier[DIDS["i"], DOCUMENT].append(document)
@@ -209,7 +223,7 @@ class Play:
         try:
             taking_back.withdraw(self.atlas, DIDS[did], undo=True)
         except ConfigError as error:
-            assert self._ordered() & self._values_at(self.atlas), f"no order is in the way, but {error}"
+            assert self._barred(self.atlas, self._values_at(self.atlas)), f"no order is in the way, but {error}"
 
     def toggle_private(self) -> None:
         self.is_private = not self.is_private
@@ -260,7 +274,7 @@ class Play:
             operations.release(tx, DIDS[did])
         allowed = {value for value in self._values_at(self.atlas) if value.did == DIDS[did]}
         for order in self.orders if DIDS[did] in self.logs.dids else ():
-            order.barred_at["atlas"] -= allowed
+            order.barred_at["atlas"] -= allowed.union(*(value.pieces() for value in allowed))
 
     def _known(self):
         with self.atlas.engine.connect() as connection:
@@ -274,9 +288,12 @@ class Play:
         for member in self.present:
             for order in (order for order in self.orders if member.name not in order.barred_at):
                 stored = _segments_at(member)
-                values = {said.value for said in order.chosen if said.segment in stored}
-                staying = {said.value for said in self.logs.said - order.chosen - self.removed}
-                order.barred_at[member.name] = values - staying
+                had = {said for said in order.chosen if said.segment in stored}
+                staying = self.logs.said - order.chosen - self.removed
+                values = {said.value for said in had} - {said.value for said in staying}
+                # A later withdrawal lets the keys of the last document return.
+                pieces = pieces_of(had) - pieces_of(staying) - pieces_of(self.logs.last.values())
+                order.barred_at[member.name] = values | pieces
             adopt([member], known.text())
 
     # ---- what must hold
@@ -296,12 +313,15 @@ class Play:
         for value, segment, _ in self.logs.said - before.said:
             author = CHARTER.name_of(self.segments[segment].header.author)
             assert value.text != BLANK, f"{author} has signed {value}"
-            assert not any(value in order.barred_at.get(author, ()) for order in self.standing), (
+            stated = {value, *value.pieces()}
+            assert all(stated.isdisjoint(order.barred_at.get(author, ())) for order in self.standing), (
                 f"{author} has signed the barred {value}"
             )
             for order in self.orders:  # it is in the logs again, and the grantee's rows get it
                 for name in order.barred_at if author == "atlas" else order.barred_at.keys() & {author}:
                     order.barred_at[name].discard(value)
+                for barred in order.barred_at.values():
+                    barred -= value.pieces()
 
     def _check(self) -> None:
         removed = self.removed
@@ -326,17 +346,20 @@ class Play:
             assert in_rows == shown, f"the rows of belle2 differ in {in_rows ^ shown}"
             return
         in_rows = {value for value in in_rows if value.did in self.logs.dids}
-        barred = {value[:2] for value in (in_rows - shown) & self._ordered()}
+        barred = {value[:2] for value in self._barred(member, in_rows - shown)}
         different = {value for value in in_rows ^ shown if value[:2] not in barred}
         assert not different, f"the rows of {member.name} differ in {different}"
         if member is self.atlas:
             replaced = {value for value in shown if value[:2] in barred}
             assert not replaced, f"{replaced} is still shown"
 
-    def _ordered(self) -> set[Value]:
-        """Returns the values that the standing orders may bar."""
-        values = {said.value for order in self.standing for said in order.chosen}
-        return values | {said.value._replace(text=BLANK) for said in self.removed}
+    def _barred(self, member, values: set[Value]) -> set[Value]:
+        """Returns those `values` that the standing orders may bar. A grantee can have withheld a
+        document before it had the correction."""
+        named = {said for order in self.standing for said in order.chosen}
+        wholes = {said.value for said in named} | {said.value._replace(text=BLANK) for said in self.removed}
+        pieces = self.logs.taken_out(named) if member is self.atlas else pieces_of(named)
+        return {value for value in values if value in wholes or value.pieces() & pieces}
 
     def _values_at(self, member) -> set[Value]:
         """Returns the values in a member's Rucio; at the home, without the private ones."""

@@ -44,7 +44,7 @@ def withhold(tx: RucioTransaction, statements: Sequence[Statement], shown: Mappi
 
 
 def _as_withheld(key: Key) -> Withheld:
-    return withheld_for(key, REDACTED, "its home has signed the redaction of this value")
+    return withheld_for(key, REDACTED, barred.REASON)
 
 
 def release(tx: RucioTransaction, did: Did) -> list[Withheld]:

@@ -28,6 +28,7 @@ from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.operations.commands import Commands
 from nsync.rucio_bridge.waiting import parked
 from nsync.store import withheld
+from nsync.store.redaction import barred
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
 
@@ -89,7 +90,7 @@ def merge_twin(database: RucioDatabase, commands: Commands, confirmed: MergePlan
             raise ConfigError(f"nothing is merged, since {twin.did} has changed meanwhile; run the command again")
         before_grant.release(tx, _made_before_grant(tx, [twin.did, *confirmed.content]))
         if claim := StatementMaker(tx, ()).claim(twin.did, twin.row):
-            publisher.publish_ops(tx, list(ops_of(claim)), now_ms)
+            publisher.publish_ops(tx, list(ops_of(barred.without(tx.catalogue, claim))), now_ms)
         else:
             is_its_row = (DIDS.c.scope == InternalScope(swapped(twin.did.scope))) & (DIDS.c.name == twin.did.name)
             owner = ensure_account(tx.session, twin.shared.origin)

@@ -26,6 +26,7 @@ from nsync.rucio_bridge.drain.sharing import links_among, named_dids
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.waiting import parked
 from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartPlan
+from nsync.store.redaction import barred
 from nsync.store.sql.transactions import retried
 
 
@@ -90,6 +91,7 @@ def _ops_from_logs(tx: RucioTransaction, dids: Collection[Did], links: Collectio
     statements = [*(Assert(link, True) for link in links), *accepting.closes(tx, list(links))]
     for did, about in tx.catalogue.about(dids).items():
         statements += _as_it_was(tx, did, about)
+    statements = barred.without(tx.catalogue, statements)
     needed_first = accepting.needed_first(tx, {statement.key: statement for statement in statements})
     return [*ops_of(needed_first), *ops_of(statements)]
 

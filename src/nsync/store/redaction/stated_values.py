@@ -72,6 +72,10 @@ class StatedValues:
             return False
         return len({(self._removed(slot) or self._in_log[slot.dot]).whole for slot in (one, other)}) == 1
 
+    def keys_of(self, slot: Slot) -> Collection[bytes]:
+        """Returns the fingerprints of the keys that a document of `slots` had, as far as known."""
+        return (self._removed(slot) or self._in_log[slot.dot]).of_keys or ()
+
     def is_redacted(self, slot: Slot) -> bool:
         """Tells whether one of `slots` has lost its value."""
         if slot.value != blanks.BLANK:

@@ -119,12 +119,13 @@ def _list_without(tx: RucioTransaction, refused: set[Did]) -> flask.Response:
 
 
 def _hide_keys(tx: RucioTransaction, response: flask.Response) -> flask.Response:
-    """Takes the private and doubtful keys out of the document in `response`, and returns that
-    (R7.2, R7.28)."""
-    hidden = HiddenValues(tx.session)
-    answer = json.loads(response.get_data()) if hidden.private.patterns and response.status_code == 200 else {}
-    document = answer.get("meta")
-    if isinstance(document, dict) and (keys := hidden.in_document(answer["scope"], answer["name"], document)):
+    """Takes the private, doubtful and barred keys out of the document in `response`, and returns
+    that (R7.2, R7.28, R5.10)."""
+    answer = json.loads(response.get_data()) if response.status_code == 200 else {}
+    if not isinstance(document := answer.get("meta"), dict) or not document:
+        return response
+    hidden, names = HiddenValues(tx.session), (answer["scope"], answer["name"])
+    if keys := hidden.in_document(*names, document) | hidden.barred_in(*names, document):
         answer["meta"] = {key: value for key, value in document.items() if key not in keys}
         response.set_data(json.dumps(answer))
     return response

@@ -46,8 +46,8 @@ def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator
     def found() -> Iterator[dict[str, Any]]:
         with rights.session.execute(query.execution_options(yield_per=1000)) as result:
             for rows in result.partitions():
-                doubtful = hidden.with_doubtful(scope, [row.name for row in rows], keys)
-                shown = (row for row in rows if row.name not in doubtful)
+                left_out = hidden.with_hidden(scope, [row.name for row in rows], keys)
+                shown = (row for row in rows if row.name not in left_out)
                 lines = [{**row._mapping, "scope": scope, "did_type": row.did_type.name} for row in shown]
                 if is_long:
                     rights.totals.correct(lines)
@@ -58,12 +58,12 @@ def search(rights: Rights, scope: str, arguments: Mapping[str, str]) -> Iterator
 
 
 def page_for_guest(rights: Rights, search: DidSearch, names: Mapping[str, str]) -> list[Line]:
-    """Returns a `page` without the DIDs that have a doubtful value in a filtered key (R7.28)."""
+    """Returns a `page` without the DIDs that have a doubtful or barred value in a filtered key."""
     hidden, keys, lines, rest = HiddenValues(rights.session), filtered_keys(search.filters), list[Line](), search
     while found := page(rights.session, rest, names, rights):
         for scope, of_scope in map_reduce(found, itemgetter("scope")).items():
-            doubtful = hidden.with_doubtful(names.get(scope, scope), [line["name"] for line in of_scope], keys)
-            lines += [line for line in of_scope if line["name"] not in doubtful]
+            left_out = hidden.with_hidden(names.get(scope, scope), [line["name"] for line in of_scope], keys)
+            lines += [line for line in of_scope if line["name"] not in left_out]
         if len(found) < rest.limit or len(lines) >= search.limit:
             break
         rest = search._replace(after=DidName(found[-1]["scope"], found[-1]["name"]), limit=DIDS_MAX)
