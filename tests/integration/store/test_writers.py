@@ -64,7 +64,7 @@ def names_withdrawn(connection: Connection) -> dict[str, int]:
 WITHDRAWN = frozenset({schema.withdrawn.name})
 QUESTIONS = {
     "once": lambda at: query_cache.once(at, WITHDRAWN, "all", lambda: names_withdrawn(at)),
-    "once_each": lambda at: query_cache.once_each(at, WITHDRAWN, "some", ["d1"], lambda _: names_withdrawn(at)),
+    "once_each": lambda at: query_cache.once_each(at, WITHDRAWN, "some", ["d1"], lambda _: names_withdrawn(at), int),
     "is_known_empty": lambda at: query_cache.is_known_empty(at, schema.withdrawn),
 }
 
@@ -118,7 +118,7 @@ def test_each_key_is_read_once_in_bounded_memory(writer: Connection) -> None:
     asked: list[int] = []
 
     def even(keys: range) -> None:
-        found = query_cache.once_each(writer, None, "even", keys, lambda some: asked.extend(some) or halves(some))
+        found = query_cache.once_each(writer, None, "even", keys, lambda some: asked.extend(some) or halves(some), int)
         assert found == halves(keys)
 
     def halves(keys: Iterable[int]) -> dict[int, int]:
@@ -130,6 +130,10 @@ def test_each_key_is_read_once_in_bounded_memory(writer: Connection) -> None:
     even(range(5, 5 + query_cache.ANSWERS_MAX))
     even(range(1))
     assert asked[-1] == 0
+    large = range(4 * query_cache.ANSWER_BYTES_MAX, 4 * query_cache.ANSWER_BYTES_MAX + 1)  # its answer is its size
+    even(large)
+    even(large)
+    assert asked[-2:] == [*large, *large]
 
 
 @pytest.mark.parametrize("count", [0, queries.FEW_ROWS, queries.FEW_ROWS + 1])

@@ -6,5 +6,6 @@ barred         which values may not be stated again
 blanking       carries the orders out
 fingerprints   lets a member recognise a removed value
 stated_values  whether a value was stated, and by whom, also after its redaction
+coverage       which fields the orders cover, and what they have left there
 peers          who has carried them out, and whom an order would stall
 """
