@@ -22,6 +22,7 @@ class PlainNamespace:
         self.attached, self.claimed = {}, {}  # when it was said
         self.closing = {}  # when, and whether it was a close
         self.states, self.metadata, self.paths = {}, {}, {}
+        self.last_states = {}  # also of the removed DIDs
         self.has_rse = False
 
     # ---- what is shown
@@ -62,14 +63,20 @@ class PlainNamespace:
 
     def say(self, statements):
         """What a rule overrules at the end of the call is forgotten. What waits stays. A DID
-        that is still there stays SUSPENDED, unless the call republishes it."""
+        that is still there stays SUSPENDED, and a removed one does not become PUBLIC, unless the
+        call republishes it."""
         suspended = {did for did, state in self.states.items() if state == "SUSPENDED"}
+        removed = {did for did, state in self.last_states.items() if state == "SUSPENDED"} - self.states.keys()
         first_moment = next(_MOMENTS)
         for function, *arguments in statements:
             getattr(self, function)(*arguments)
         for did in suspended & (self.dids | self.states.keys()):
             if ("republish", did) not in statements:
-                self.states[did] = "SUSPENDED"
+                self.states[did] = self.last_states[did] = "SUSPENDED"
+        for did in removed:
+            if self.states.get(did) == "PUBLIC" and ("republish", did) not in statements:
+                del self.states[did]
+                self.last_states[did] = "SUSPENDED"
         links, owner = self.links(), self.doi_owner()
         for link, moment in list(self.attached.items()):
             if moment > first_moment and link not in links and set(link) <= self.dids and not self.is_late(link):
@@ -112,7 +119,7 @@ class PlainNamespace:
     def opendata(self, did, state):
         if not self.closing.get(did, (0, False))[1]:
             self.close(did)
-        self.states[did] = state
+        self.states[did] = self.last_states[did] = state
 
     def republish(self, did):
         self.opendata(did, "PUBLIC")

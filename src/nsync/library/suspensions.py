@@ -1,7 +1,8 @@
 """Keeps a suspension until a program lifts it with `republish=True`.
 
 By the merge rules, a publication that has seen a suspension replaces it (R6.5). So a job that runs
-again would lift it, by its PUBLIC or by removing the DID and stating it anew.
+again would lift it, by its PUBLIC or by removing the DID and stating it anew. It would also publish
+a DID again that was suspended, and then removed.
 """
 
 from __future__ import annotations
@@ -35,7 +36,8 @@ def without_lifting(
 
 
 def _lifted(tx: Transaction, ops: Sequence[bytes]) -> list[Did]:
-    """Returns the SUSPENDED DIDs that `ops` leave in the namespace with another state, or none."""
+    """Returns the SUSPENDED DIDs that `ops` leave in the namespace with another state, or none.
+    One that was removed while it was SUSPENDED still counts as that."""
     states: dict[Did, Any] = {}
     removed: set[Key] = set()
     for op in ops:
@@ -54,4 +56,12 @@ def _lifted(tx: Transaction, ops: Sequence[bytes]) -> list[Did]:
     if not keys:
         return []
     reader, slots = SlotReader(tx.catalogue.rulings), tx.catalogue.slots(list(keys.values()))
-    return [did for did, key in keys.items() if opendata.state(reader, did, slots.get(key, ()))[0] == fields.SUSPENDED]
+    lifted = []
+    for did, key in keys.items():
+        state = opendata.state(reader, did, slots.get(key, ()))[0]
+        if state is None and states[did] is not None and slots.get(key):  # it has had one
+            last = tx.catalogue.statements.last_assert(key)
+            state = None if last is None else last.value
+        if state == fields.SUSPENDED:
+            lifted.append(did)
+    return lifted

@@ -113,6 +113,8 @@ class UsableStream(ChangeStream):
         elif waits != _NOTHING_WAITS:
             back_to = start
         position, record = found
+        if start == _READ_ALL:
+            record = record._replace(name="there is no cursor yet, or the charter or a grant has changed")
         offered = cursor.applied if cursor.is_at_end and cursor.back_to is None else cursor.offered
         is_at_end = position == feed.newest(tx.connection)
         return UsableCursor(position, back_to, waits, basis, tuple(applied.items()), is_at_end, offered), record

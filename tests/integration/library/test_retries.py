@@ -250,6 +250,31 @@ def test_a_job_that_runs_again_lifts_no_suspension(atlas, cms, job):
     assert (cms[D].opendata, content(cms), E in cms) == ("SUSPENDED", FILES[:3], True)
 
 
+def test_a_job_that_runs_again_does_not_publish_what_was_suspended_and_removed(atlas):
+    atlas.publish(release(3))
+    atlas.publish(opendata(D, "SUSPENDED"))
+    atlas.publish(remove(D, recursive=True))
+    with pytest.raises(NoEffect, match="republish=True"):
+        atlas.publish(release(3))
+    assert D not in atlas
+    atlas.publish(release(3), opendata(D, "PUBLIC", republish=True))
+    assert atlas[D].opendata == "PUBLIC"
+
+
+@pytest.mark.parametrize("padding", ["", "x" * 50_000], ids=["small", "large"])
+@pytest.mark.parametrize("strict", [False, True])
+def test_a_record_under_an_embargo_is_not_published(atlas, strict, padding):
+    embargoed = opendata(D, meta={"embargo_until": "2999-01-01", "abstract": padding})
+    for said in (embargoed, nsync.set_metadata(D, "access_right", "restricted")):
+        with pytest.raises(ValueError, match="embargo or restricted access"):
+            atlas.publish(release(3), said, strict=strict)
+    assert atlas.log.heads() == []
+    atlas.publish(release(3), opendata(D, meta={"embargo_until": "2001-01-01"}))
+    with pytest.raises(ValueError, match="embargo_until = '2999-01-01'"):
+        atlas.publish(embargoed, strict=strict)
+    atlas.publish(embargoed, opendata(D, "SUSPENDED"))  # taking back is never refused
+
+
 def test_a_grantee_lifts_a_suspension_only_by_saying_so(atlas, cms):
     atlas.publish(release(3), opendata(D, "SUSPENDED"), dataset(E), opendata(E, "SUSPENDED"))
     cms.pull(atlas)
