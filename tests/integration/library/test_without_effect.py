@@ -175,8 +175,8 @@ def test_a_replica_can_get_its_state_in_the_call_that_states_it(atlas, count):
         assert [found.state for found in atlas.replicas(NEW)] == ["BAD"]
     with pytest.raises(nsync.NoEffect, match=r"Without effect: .* stays BAD; publish replica_state\(.*'AVAILABLE'\)"):
         atlas.publish(replica(NEW, "DISK", "other"))
-    with pytest.raises(nsync.NoEffect, match="stays BAD"):
-        atlas.publish(BAD, replica(NEW, "DISK"))
+    atlas.publish(BAD, replica(NEW, "DISK", "other"))
+    assert [(found.path, found.state) for found in atlas.replicas(NEW)] == [("other", "BAD")]
 
 
 def test_an_rse_can_be_removed_after_what_is_said_of_it_but_not_before(atlas):
