@@ -353,6 +353,7 @@ def _node(settings: Settings) -> Node:
     node = Node(settings)
     if process.is_own():  # the garbage of another program would never be freed
         _freeze_modules()
+        process.share_free_memory()
     return node
 
 
