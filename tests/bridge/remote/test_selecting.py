@@ -13,6 +13,7 @@ from werkzeug.wrappers import Request, Response
 
 from nsync.core.namespace.keys import Did
 from nsync.importing.remote import calls, reading
+from nsync.importing.writer.importer import Importer
 from nsync.instance import config
 from tests.support import cli
 from tests.support.bridge.curating import set_open_data
@@ -324,3 +325,21 @@ def test_an_unknown_state_is_never_public_hides_a_record_and_is_reported(site: R
     site.run()
     assert site.readable() == {"old", "old.f0", "other", "other.f0"}
     assert site.column(site.peer, "dids_opendata_doi", "doi") == {"old": "10.5072/ATLAS.EMBARGO"}
+
+
+def test_large_documents_of_one_batch_are_written_in_parts(site, monkeypatch):
+    monkeypatch.setattr("nsync.store.catalogue.sizes.PART_BYTES", 5000)
+    for name in "abc":
+        site.dataset(name, 1)
+        set_open_data(site.source, Did(site.scope, name), meta={"notes": name * 2000})
+    written, write = [], Importer.write
+
+    def noting(self, items, **options):
+        written.append([item.did.name for item in items])
+        return write(self, items, **options)
+
+    monkeypatch.setattr(Importer, "write", noting)
+
+    assert site.results() == dict.fromkeys("abc", "created")
+    assert written == [["a", "b"], ["c"]]
+    assert site.column(site.home, "dids_opendata_meta", "meta") == {name: {"notes": name * 2000} for name in "abc"}

@@ -22,6 +22,8 @@ SUFFIXES = (".json", ".jsonl")
 """The endings of the files that are read in a folder."""
 WRONG_RECORDS_MAX = 1000
 """After how many wrong records in a row a file is given up: it has something else."""
+RECORDS_MAX = 250_000
+"""How many records a file may have, right or wrong. They are all in memory."""
 _ACCEPTED = "records in the JSON of the CERN Open Data portal"
 
 
@@ -56,6 +58,8 @@ def records_in(path: Path, pages: Optional[Pages] = None) -> list[Any]:
                         f"from record number {len(records) - WRONG_RECORDS_MAX + 1} on, more than {WRONG_RECORDS_MAX}"
                         " in a row are no objects with the key 'recid'; remove them"
                     )
+                if len(records) == RECORDS_MAX:
+                    raise UnreadableFile(f"it has more than {RECORDS_MAX:,} records; divide it into several files")
                 records.append(record)
             if _is_answer(value):
                 pages.note(path, value, records[first:])

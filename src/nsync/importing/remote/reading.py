@@ -1,4 +1,4 @@
-"""Reads selected DIDs whole, several at a time. Their files wait in a temporary file.
+"""Reads selected DIDs whole, several at a time. Their files and JSON wait in a temporary file.
 
 Small datasets share their requests, and a large one is read in several. First come the names of
 the files, then their replicas, and then the proof: a dataset whose row or count is another one by
@@ -16,6 +16,8 @@ from concurrent.futures import Executor, wait
 from itertools import groupby
 from typing import Any, NamedTuple, Optional, TypeVar, Union
 
+from more_itertools import constrained_batches
+
 from nsync.core.namespace.fields import CONTAINER, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.importing.remote.calls import DIDS_MAX, IN_UNKNOWN_STATE, RucioCalls, SourceRow
@@ -25,9 +27,11 @@ from nsync.importing.remote.lifetimes import lifetimes_of
 from nsync.importing.remote.plan import FAILURES_MAX, PlannedDid
 from nsync.importing.remote.storage import SourceStorage
 from nsync.importing.writer.items import ImportedDid, ImportedFile, ImportedReplica, OpenDataValues
+from nsync.store.catalogue import sizes
 
 BATCH_FILES, BATCH_DIDS = 1000, 50
-"""Say from how many files or DIDs on a batch is full. It is written in one transaction."""
+"""Say from how many files or DIDs on a batch is full. It is written in one transaction, unless
+it has large documents."""
 OPEN_FILES = 200
 """How many files a dataset is taken to have whose row does not tell."""
 
@@ -112,9 +116,36 @@ class ReadDid(NamedTuple):
     state: Optional[str]
     waits: str = ""
     """Why it stays as it is for now."""
+    json: _Span = (0, 0)
+    """Where the JSON metadata and the document of the item are. It lacks them until `loaded`."""
 
 
 Reading = Union[ReadDid, Exception]
+
+
+def loaded(
+    batch: Sequence[PlannedDid], readings: Sequence[Reading], spool: Spool
+) -> Iterator[list[tuple[PlannedDid, Reading]]]:
+    """Yields the readings of a batch with whole items, in parts that may be in memory together."""
+
+    def json_bytes(pair: tuple[PlannedDid, Reading]) -> int:
+        _, length = pair[1].json if isinstance(pair[1], ReadDid) else (0, 0)
+        return length
+
+    for part in constrained_batches(zip(batch, readings), sizes.PART_BYTES, get_len=json_bytes, strict=False):
+        yield [(planned, _with_json(read, spool)) for planned, read in part]
+
+
+def _with_json(read: Reading, spool: Spool) -> Reading:
+    if isinstance(read, Exception) or read.item is None:
+        return read
+    keys, document = spool.get(read.json)
+    item = read.item._replace(metadata={**keys, **read.item.metadata})
+    if item.opendata is not None:
+        item = item._replace(opendata=item.opendata._replace(document=document))
+    if item.did_type == FILE:
+        item = item._replace(files=[file._replace(metadata=item.metadata) for file in item.files])
+    return read._replace(item=item)
 
 
 def batches(due: Iterable[PlannedDid]) -> Iterator[list[PlannedDid]]:
@@ -185,12 +216,12 @@ class SourceReader:
         due = [planned for planned in with_files if not _why_it_waits(planned)]
         try:
             files = dict(zip((planned.did for planned in due), self._files(due, spool)))
-            values = self._in_parallel(self._values, batch)
+            values = self._in_parallel(lambda planned: self._values(planned, spool), batch)
         finally:  # a change also explains an error
             self._require_unchanged(with_files)
         read = [
-            self._item(planned, files.get(planned.did, SpooledFiles(spool)), metadata, entry)
-            for planned, (metadata, entry) in zip(batch, values)
+            self._item(planned, files.get(planned.did, SpooledFiles(spool)), entry)._replace(json=json)
+            for planned, (entry, json) in zip(batch, values)
         ]
         for_checks = self._in_parallel(self._for_checks, read)
         self._failures = 0
@@ -322,13 +353,15 @@ class SourceReader:
 
     # ---- the DID itself
 
-    def _values(self, planned: PlannedDid) -> tuple[Mapping[str, Any], Optional[OpenDataValues]]:
+    def _values(self, planned: PlannedDid, spool: Spool) -> tuple[Optional[OpenDataValues], _Span]:
+        """Returns the open-data entry without its document, and where the JSON is spooled."""
         keys = {} if self._choice.metadata == COLUMNS else self._calls.json_keys(planned.did)
-        return {**keys, **planned.row.columns}, self._calls.entry(planned.did) if planned.may_have_state else None
+        entry = self._calls.entry(planned.did) if planned.may_have_state else None
+        if entry is None or entry.document is None:
+            return entry, spool.put([keys, None])
+        return entry._replace(document=None), spool.put([keys, entry.document])
 
-    def _item(
-        self, planned: PlannedDid, files: SpooledFiles, metadata: Mapping[str, Any], entry: Optional[OpenDataValues]
-    ) -> ReadDid:
+    def _item(self, planned: PlannedDid, files: SpooledFiles, entry: Optional[OpenDataValues]) -> ReadDid:
         """Makes the item for the writer, by the table in `plan`. The state in `entry` decides,
         since it is newer than the planned one."""
         state = None if entry is None else entry.state
@@ -345,11 +378,8 @@ class SourceReader:
                 return ReadDid(planned, None, files, state)
             entry = None  # nothing of a draft's record is taken
         children = [self._scopes.did(child) for child in planned.children]
-        content: Iterable[ImportedFile] = files
-        if planned.row.did_type == FILE:
-            content = [file._replace(metadata=metadata) for file in files]
         item = ImportedDid(
-            self._scopes.did(planned.did), planned.row.did_type, content, children, is_open, metadata, entry
+            self._scopes.did(planned.did), planned.row.did_type, files, children, is_open, planned.row.columns, entry
         )
         return ReadDid(planned, item, files, state)
 

@@ -28,7 +28,7 @@ from nsync.importing.remote.choice import COLLECTIONS, OPEN_DATA, LocalScopes, S
 from nsync.importing.remote.connection import SourceError
 from nsync.importing.remote.corrections import Corrections
 from nsync.importing.remote.plan import MISCOUNTED, ListedStates, PlannedDid, Planner, has_states, listed_open_data
-from nsync.importing.remote.reading import ReadDid, Reading, SourceReader, Spool, batches
+from nsync.importing.remote.reading import ReadDid, Reading, SourceReader, Spool, batches, loaded
 from nsync.importing.remote.report import FAILED, SKIPPED, WAITING, RoundReport
 from nsync.importing.remote.storage import SourceStorage
 from nsync.importing.remote.suspensions import Suspensions
@@ -323,7 +323,8 @@ class ImportRound:
 
         def write_first() -> None:
             batch, spool, reading = ahead[0]
-            self._write(batch, reading.result(), allowed)
+            for part in loaded(batch, reading.result(), spool):
+                self._write(part, allowed)
             ahead.popleft()
             spool.close()
 
@@ -353,10 +354,10 @@ class ImportRound:
             yield batch
         yield from batches(planned for planned in due if planned.row.did_type == CONTAINER)
 
-    def _write(self, batch: Sequence[PlannedDid], readings: Sequence[Reading], allowed: dict[Did, Amount]) -> None:
+    def _write(self, batch: Sequence[tuple[PlannedDid, Reading]], allowed: dict[Did, Amount]) -> None:
         """Writes the DIDs of a batch that are ready, in one transaction, and stores their rows."""
         self._report.done += len(batch)
-        ready = self._ready(batch, readings, allowed)
+        ready = self._ready(batch, allowed)
         # A row is stored before its DID is written, so that a later round knows of the DID and its
         # state even if this process ends in between.
         rows = [(self._row(read.planned), read.state) for read in ready]
@@ -378,12 +379,10 @@ class ImportRound:
                 self._leave(read.planned, FAILED, f"it is not known whether a part of it is SUSPENDED: {error}")
         return known, suspended
 
-    def _ready(
-        self, batch: Sequence[PlannedDid], readings: Sequence[Reading], allowed: dict[Did, Amount]
-    ) -> list[ReadDid]:
+    def _ready(self, batch: Sequence[tuple[PlannedDid, Reading]], allowed: dict[Did, Amount]) -> list[ReadDid]:
         """Returns the DIDs that can be written now. The others are reported or postponed."""
         ready: list[ReadDid] = []
-        for planned, read in zip(batch, readings):
+        for planned, read in batch:
             if isinstance(read, Exception):
                 self._leave(planned, FAILED if isinstance(read, SourceError) else REFUSED, str(read))
             elif read.item is None:

@@ -112,3 +112,11 @@ def test_a_file_is_given_up_after_many_wrong_records_before_its_rest_is_parsed(t
     text = f"[{json.dumps(ONE)}, {'0, ' * 1001} this is not read"
     with pytest.raises(UnreadableFile, match="from record number 2 on, more than 1000 in a row"):
         records_in(saved(tmp_path, text.encode()))
+
+
+def test_a_file_with_too_many_records_is_refused_before_its_rest_is_parsed(tmp_path, monkeypatch):
+    monkeypatch.setattr("nsync.importing.records.reading.RECORDS_MAX", 3)
+    wrong = '{"recid": "?"}\n'
+    assert len(records_in(saved(tmp_path, (3 * wrong).encode()))) == 3
+    with pytest.raises(UnreadableFile, match="more than 3 records"):
+        records_in(saved(tmp_path, f"{4 * wrong} this is not read".encode()))
