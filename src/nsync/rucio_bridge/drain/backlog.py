@@ -8,7 +8,8 @@ next drain takes whole groups of related transactions:
 2. the groups with a suspension;
 3. the oldest of the others, until it has DRAIN_BYTES.
 
-If the groups with a suspension have more than that, the suspensions go ahead alone.
+If the groups with a suspension have more than that, the suspensions go ahead alone. The drain of
+a withdrawal takes its group in place of these, however large it is.
 
 A transaction is known by PostgreSQL's `xmin` of its rows in the outbox. On SQLite, Rucio has
 neither documents nor JSON metadata.
@@ -75,8 +76,9 @@ class BacklogPart(NamedTuple):
     suspensions: Collection[Did] = ()
 
 
-def next_part(tx: RucioTransaction) -> Optional[BacklogPart]:
-    """Returns None if the whole outbox can be drained at once."""
+def next_part(tx: RucioTransaction, withdrawn: Collection[Did] = ()) -> Optional[BacklogPart]:
+    """Returns None if the whole outbox can be drained at once. `withdrawn` has the DIDs that this
+    transaction withdraws, and has named in the outbox."""
     if tx.connection.dialect.name != "postgresql" or len(outbox_ids(tx.session)) <= FEW_DIDS:
         return None
     with using_indexes(tx.connection):
@@ -88,11 +90,11 @@ def next_part(tx: RucioTransaction) -> Optional[BacklogPart]:
     large_by_group: dict[int, set[Did]] = defaultdict(set)
     for xid, did in large:
         large_by_group[group_of.get(xid, xid)].add(did)
-    suspensions = set(missed_suspensions.find(tx))
-    naming = tx.connection.execute(_NAMING, {"names": [did.name for did in suspensions]})
-    urgent = {group_of.get(xid, xid) for xid, scope, name in naming if Did(external(scope), name) in suspensions}
-    if _fill_a_drain(tx, {did for group in urgent for did in large_by_group.get(group, ())}):
-        return BacklogPart(suspensions=suspensions)
+    taken_back = set(withdrawn or missed_suspensions.find(tx))
+    naming = tx.connection.execute(_NAMING, {"names": [did.name for did in taken_back]})
+    urgent = {group_of.get(xid, xid) for xid, scope, name in naming if Did(external(scope), name) in taken_back}
+    if not withdrawn and _fill_a_drain(tx, {did for group in urgent for did in large_by_group.get(group, ())}):
+        return BacklogPart(suspensions=taken_back)
 
     waiting = _beyond_a_drain(tx, large_by_group, urgent)
     if not waiting:

@@ -20,6 +20,7 @@ from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
+from nsync.rucio_bridge.drain import backlog
 from nsync.rucio_bridge.drain.sharing import is_public
 from nsync.rucio_bridge.publisher import Publisher
 from nsync.rucio_bridge.waiting import parked
@@ -127,13 +128,16 @@ def withdraw(
                 _hide_inherited(tx, root, roots)
             if withdrawals.was_shared(tx.catalogue, root):  # else its name must not get into the logs
                 statements += _new_statements(tx, root, reason, publisher.links_max)
-        publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max, statements=statements))
+        publish(tx, roots, statements)
         if not all(stated.is_finished for stated in withdrawals.of(tx.catalogue, roots).values()):
             publisher.finish_withdrawals(tx, now_ms)
 
     def take_content(dids: Collection[Did], tx: RucioTransaction) -> None:
-        statements = _list_content(tx, dids, content, now_ms, reason)
-        publisher.publish(tx, now_ms, plan=PartPlan(publisher.links_max, statements=statements))
+        publish(tx, dids, _list_content(tx, dids, content, now_ms, reason))
+
+    def publish(tx: RucioTransaction, dids: Collection[Did], statements: Sequence[Statement]) -> None:
+        plan = PartPlan(publisher.links_max, statements=statements)
+        publisher.publish(tx, now_ms, plan=plan, part=backlog.next_part(tx, withdrawn=dids))
 
     hold_back(database, roots, content, now_ms)
     _run(database, publisher, roots[0], now_ms, begin, tell)
@@ -328,7 +332,9 @@ def _run(
 
     def next_part() -> int:
         with database.writing_known_rucio("the node does the remaining parts later") as tx:
-            publisher.continue_withdrawal(tx, now_ms, publisher.publish(tx, now_ms))
+            mine, has_backlog = publisher.publish_next(tx, now_ms)
+            if not has_backlog:  # a part would take all of it along
+                publisher.continue_withdrawal(tx, now_ms, mine)
             return sum(withdrawal_parts.remaining(tx.connection).values())
 
     parts = retry_conflicts(first_part)
