@@ -51,7 +51,8 @@ class Change:
         `usable_changes`, so does one that is not usable now."""
         types = arguments.did_types(did_type)
         parts = reading.names(self._read, None, "*", types) if self.read_all else self._parts(fields.FILE in types)
-        return (pair for part in parts if part for pair in self._read(partial(self._entries, part, types)).items())
+        found = (self._read(partial(self._entries, part, types)) for part in reading.by_size(self._read, parts))
+        return (pair for entries in found for pair in entries.items())
 
     def _entries(self, dids: Collection[Did], types: str, tx: Transaction) -> dict[Did, Optional[DidEntry]]:
         shown: Any = tx.catalogue.entries(dids)

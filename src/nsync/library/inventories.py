@@ -24,6 +24,7 @@ from nsync.library import reading
 from nsync.library.changes import changed_dids
 from nsync.store import feed, schema
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.catalogue.sizes import in_parts
 from nsync.store.feed import DidShare, FeedCursor, FeedRecord
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.queries import chunks
@@ -81,9 +82,9 @@ def _with_all_above(catalogue: Catalogue, dids: FactSet) -> set[Did]:
     """Returns at least the PUBLIC collections among `dids`, and those that contain one of them."""
     reached: set[Did] = set()
     for level in dids.parts():
-        entries = catalogue.tables.entries(level)  # a packed file is no collection
-        new = [did for did in level if is_compared(entries.get(did))]
-        reached.update(new)
+        for some in in_parts(level, catalogue.tables.sizes):
+            entries = catalogue.tables.entries(some)  # a packed file is no collection
+            reached.update(did for did in some if is_compared(entries.get(did)))
         while level:
             level = list(reading.parents(catalogue, level) - reached)
             reached.update(level)
@@ -91,7 +92,7 @@ def _with_all_above(catalogue: Catalogue, dids: FactSet) -> set[Did]:
 
 
 def _summed_up(catalogue: Catalogue, me: Instance, dids: Collection[Did]) -> Iterator[Assert]:
-    for some in chunks(sorted(dids)):
+    for some in catalogue.batches(sorted(dids), reading.PAGE_DIDS):
         for did, entry in catalogue.entries(some).items():
             assert isinstance(did, Did) and isinstance(entry, DidEntry)
             if (

@@ -18,6 +18,7 @@ from nsync.records import addresses
 from nsync.records.pfn import address
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.catalogue.sizes import in_parts
 from nsync.store.sql import long_keys
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.name_patterns import matches_later, parameters
@@ -62,9 +63,16 @@ class DidDetails(NamedTuple):
 
 def entries(read: Read, parts: Iterable[Collection[Did]]) -> Iterator[tuple[Did, Optional[DidEntry]]]:
     """Yields each DID with its entry, or with None if it is not shown."""
-    for part in filter(None, parts):
+    for part in by_size(read, parts):
         found = read(partial(_entries_of, part))
         yield from ((did, found.get(did)) for did in part)
+
+
+def by_size(read: Read, parts: Iterable[Collection[Did]]) -> Iterator[Collection[Did]]:
+    """Splits the parts whose entries are too large to be in memory together, and leaves out empty
+    ones."""
+    for part in filter(None, parts):
+        yield from in_parts(part, lambda dids: read(lambda tx: tx.catalogue.tables.sizes(dids)))
 
 
 def _entries_of(dids: Collection[Did], tx: Transaction) -> Any:

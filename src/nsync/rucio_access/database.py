@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import cached_property
 from typing import NamedTuple, Optional, TypeVar
 
@@ -239,8 +239,8 @@ class RucioDatabase:
     def quick_read(self) -> Iterator[RucioTransaction]:
         """Begins a short transaction that only reads, without a lock and without the scope map.
         It ends with COMMIT, because after a ROLLBACK psycopg drops all prepared statements."""
-        with self._in_one_moment() as session:
-            yield self._transaction(session)
+        with self._in_one_moment() as session, self._transaction(session) as tx:
+            yield tx
 
     @contextmanager
     def writing(self) -> Iterator[RucioTransaction]:
@@ -249,7 +249,8 @@ class RucioDatabase:
         with self._sessions.begin() as session:
             begin_writing(session.connection())
             require_charter(session.connection(), self.charter)
-            yield self._transaction(session)
+            with self._transaction(session) as tx:
+                yield tx
 
     @contextmanager
     def writing_rucio(self, changes_charter: bool = False, snapshot: bool = True) -> Iterator[RucioTransaction]:
@@ -267,8 +268,7 @@ class RucioDatabase:
             begin_writing(session.connection(), snapshot)  # the session's transaction, which it then commits
             if not changes_charter:
                 require_charter(session.connection(), self.charter)
-            with scope_names.in_effect(session.connection()):
-                tx = self._transaction(session)
+            with scope_names.in_effect(session.connection()), self._transaction(session) as tx:
                 tx.has_snapshot = snapshot or self.engine.dialect.name == "sqlite"
                 yield tx
 
@@ -288,9 +288,9 @@ class RucioDatabase:
         late.load()
         with self._in_one_moment() as session:
             session.connection().exec_driver_sql(f"{_BEGIN_UNLOCKED}; {_WAIT_FOR_IMPORTS}; {lock_waits.limit()}")
-            tx = self._transaction(session)
-            self.require_known(tx, "nothing was imported")
-            yield tx
+            with self._transaction(session) as tx:
+                self.require_known(tx, "nothing was imported")
+                yield tx
 
     @contextmanager
     def previewing(self, otherwise: str) -> Iterator[RucioTransaction]:
@@ -304,8 +304,7 @@ class RucioDatabase:
             else:
                 begin_writing(connection)
             require_charter(connection, self.charter)
-            with scope_names.in_effect(connection):
-                tx = self._transaction(session)
+            with scope_names.in_effect(connection), self._transaction(session) as tx:
                 self.require_known(tx, otherwise)
                 yield tx
             session.rollback()
@@ -317,8 +316,9 @@ class RucioDatabase:
         with reading(self.engine) as connection:
             if caches:
                 query_cache.allow(connection)
-            with scope_names.in_effect(connection), self._sessions(bind=connection) as session:
-                yield self._transaction(session)
+            session = self._sessions(bind=connection)
+            with scope_names.in_effect(connection), session, self._transaction(session) as tx:
+                yield tx
 
     def require_known(self, tx: Transaction, otherwise: str) -> None:
         """Raises ConfigError if Rucio's schema is unknown; its text begins with `otherwise`."""
@@ -338,5 +338,5 @@ class RucioDatabase:
         with self.writers.connect() as connection, self._sessions(bind=connection) as session, session.begin():
             yield session
 
-    def _transaction(self, session: Session) -> RucioTransaction:
-        return RucioTransaction(session, self.charter, self.me)
+    def _transaction(self, session: Session) -> closing[RucioTransaction]:
+        return closing(RucioTransaction(session, self.charter, self.me))

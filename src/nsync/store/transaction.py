@@ -102,8 +102,15 @@ class Transaction:
     def forget(self) -> None:
         """Forgets all that was read. Call it after the rollback of a savepoint, or when somebody
         else has written through this connection."""
+        self.close()
         self.branches.forget()
         self._catalogue = None
+
+    def close(self) -> None:
+        """Frees the cached ops, which can have megabytes. The rest has reference cycles, and stays
+        until Python looks for garbage, which depends on the number of objects alone."""
+        if self._catalogue is not None:
+            self._catalogue.forget_ops()
 
     # ---- what peers ask
 

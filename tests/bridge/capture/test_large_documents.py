@@ -7,13 +7,18 @@ import pytest
 from sqlalchemy import text
 
 from nsync.core.log import segment
+from nsync.core.namespace.keys import Did
 from nsync.rucio_access.tables import rows as rows_module
 from nsync.rucio_access.tables.did_rows import DidRows
-from nsync.rucio_bridge.completeness import inspection
 from nsync.rucio_bridge.drain import backlog
+from nsync.rucio_bridge.withdrawal.withdrawing import withdraw
 from nsync.store.catalogue import sizes
 from nsync.store.catalogue.entries import CatalogueTables
-from tests.support.bridge.backlogs import states
+from nsync.store.logs.op_reader import OpReader
+from nsync.store.records import index
+from nsync.store.records.documents import published_documents
+from nsync.store.sql import named_values
+from tests.support.bridge.backlogs import library_beside, states
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.databases.instances import settle
 
@@ -88,12 +93,31 @@ def test_a_suspension_goes_ahead_of_a_transaction_with_many_documents(pair, monk
     assert changesets(atlas) == [["old"], NAMES]
 
 
+def test_what_is_taken_back_during_a_backlog_reaches_a_peer_before_the_rest(pair, monkeypatch):
+    atlas, cms = pair
+    atlas.edit(*publishing("old"), *publishing("secret"))
+    settle([atlas, cms])
+    monkeypatch.setattr(backlog, "DRAIN_BYTES", DOCUMENT_BYTES * 3 // 2)
+    monkeypatch.setattr(backlog, "FEW_DIDS", 0)
+    for name in "abcd":
+        atlas.edit(*publishing(name))
+    atlas.bridge.work(atlas.now_ms)
+
+    atlas.edit(suspending("old"))
+    atlas.bridge.work(atlas.now_ms)
+    withdraw(atlas.bridge.database, atlas.bridge.publisher, [Did(SCOPE, "secret")], {}, atlas.now_ms, print, "")
+    cms.pull(atlas.bridge.peer_log.heads(), atlas)
+    cms.work()
+
+    assert states(cms) == {"old": "S", "a": "P", "b": "P", "c": "P"}
+    assert changesets(atlas) == [["d"]]
+
+
 def test_neither_side_holds_all_documents_of_one_transaction(pair, monkeypatch):
     atlas, cms = pair
     monkeypatch.setattr(sizes, "PART_BYTES", 2 * DOCUMENT_BYTES)
     monkeypatch.setattr(sizes, "FEW_DIDS", 1)
     monkeypatch.setattr(segment, "OPS_BYTES_MAX", 2 * DOCUMENT_BYTES)
-    monkeypatch.setattr(inspection, "PART_ROOTS", 2)
     held, read_entries, read_rows = [], CatalogueTables._read, DidRows.entries
 
     def entries(self, facts):
@@ -106,6 +130,13 @@ def test_neither_side_holds_all_documents_of_one_transaction(pair, monkeypatch):
         held.append(sum(sizes.value_bytes(entry) for _, _, entry in found))
         return iter(found)
 
+    caches, cache_op = set(), OpReader._cache
+
+    def cache(self, position, op):
+        caches.add(self)
+        cache_op(self, position, op)
+
+    monkeypatch.setattr(OpReader, "_cache", cache)
     monkeypatch.setattr(CatalogueTables, "_read", entries)
     monkeypatch.setattr(DidRows, "entries", rows)
     monkeypatch.setattr(rows_module, "FEW_ROWS", 0)
@@ -118,4 +149,16 @@ def test_neither_side_holds_all_documents_of_one_transaction(pair, monkeypatch):
 
     assert states(cms) == dict.fromkeys(NAMES, "S")
     assert cms.query("SELECT count(*) FROM dids_opendata_meta WHERE meta ->> 'a' = '1'") == [(len(NAMES),)]
+    assert caches
+    assert not any(reader._ops for reader in caches), "an ended transaction holds documents"
+    with cms.bridge.database.writing() as tx:
+        index.clear(tx.connection)
+        named_values.write(tx.connection, "unindexed", b"")
+        index.catch_up(tx.catalogue)
+    assert dict(cms.query("SELECT name, state FROM nsync_record")) == dict.fromkeys(NAMES, "SUSPENDED")
+    dids, library = [Did(SCOPE, name) for name in NAMES], library_beside(cms)
+    with cms.bridge.database.reading() as tx:
+        assert [did for did, _ in published_documents(tx.catalogue, dids)] == dids
+    assert [did for did, _ in library.dids(SCOPE)] == dids
+    assert {did for change in library.changes() for did, _ in change.dids()} >= set(dids)
     assert DOCUMENT_BYTES < max(held) < 5 * DOCUMENT_BYTES

@@ -46,11 +46,7 @@ def named_in_documents(subject: Subject) -> Iterator[Fault]:
     links = [link for link in tx.rows.links_above(files) if link.child in files]
     children = children_by_parent([*links, *_former_links(tx, taken_back)])
     own = sorted(did for did in children if tx.charter.is_home(tx.me, did.scope))
-    entries = tx.catalogue.entries(own)
-    for record in own:
-        entry = entries.get(record)
-        if not isinstance(entry, DidEntry) or entry.opendata != fields.PUBLIC:
-            continue
+    for record, entry in _public_records(tx, own):
         names = TrueNames(entry.document)
         named = {file for file in children[record] if file.name in names.stored}
         listed = {file for file in children[record] if names.lists(file.name)}
@@ -66,6 +62,15 @@ def named_in_documents(subject: Subject) -> Iterator[Fault]:
             f"the public document of {record} still has the name or address of the suspended or withdrawn"
             f" {some_of(sorted(map(str, named | listed)))}. {advice}"
         )
+
+
+def _public_records(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[tuple[Did, DidEntry]]:
+    for some in tx.catalogue.batches(dids, FILES_MAX):
+        entries = tx.catalogue.entries(some)
+        for did in some:
+            entry = entries.get(did)
+            if isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC:
+                yield did, entry
 
 
 def _former_links(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[Attachment]:

@@ -21,7 +21,7 @@ from nsync.store.sql.bound_rows import among_dids
 from nsync.store.sql.queries import chunks
 
 DOCUMENTS_AT_ONCE = 50
-"""How many documents are in memory at a time."""
+"""How many documents are in memory at a time; fewer if they are large."""
 
 _ROW = schema.record.c
 
@@ -34,9 +34,9 @@ class RelatedRecord(NamedTuple):
     doi: Optional[str]
 
 
-def published_documents(catalogue: Catalogue, dids: Sequence[Did]) -> Iterator[tuple[Did, dict[str, Any]]]:
+def published_documents(catalogue: Catalogue, dids: Collection[Did]) -> Iterator[tuple[Did, dict[str, Any]]]:
     """Yields the documents of those DIDs that have one and are no drafts, in their order."""
-    for some in chunks(dids, DOCUMENTS_AT_ONCE):
+    for some in catalogue.batches(dids, DOCUMENTS_AT_ONCE):
         entries = catalogue.entries(some)
         for did in some:
             entry = entries.get(did)

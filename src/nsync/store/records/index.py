@@ -7,7 +7,7 @@ from typing import Optional
 
 from sqlalchemy import Connection, delete, func, or_, select, text
 
-from nsync.core.catalogue.entries import DidEntry, Entry, entry_from_wire
+from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attachment, Did, Fact
 from nsync.records.facets import FACETS
@@ -21,7 +21,7 @@ from nsync.store.sql.bound_rows import BoundQuery, KeyedSql, among_dids, same
 from nsync.store.sql.queries import chunks
 
 PART_RECORDS = 100
-"""How many records are in memory at once. The document of each can have megabytes."""
+"""How many records are in memory at once; fewer if their documents are large."""
 CHILDREN_MAX = 1000
 """By how many of the names in it a container is found. They are read again with each change."""
 
@@ -101,10 +101,11 @@ def catch_up(catalogue: Catalogue) -> None:
     if must_be_filled(connection):
         clear(connection)
         containers = []
-        for part in _candidates(connection):
-            update(catalogue, part, {})
-            containers += [did for did, entry in part.items() if _is_container(entry)]
-        for some in chunks(containers, PART_RECORDS):  # only now has the index the states of their children
+        for some in _candidates(catalogue):
+            entries = catalogue.tables.entries(some)
+            update(catalogue, entries, {})
+            containers += [did for did in some if _is_container(entries[did])]
+        for some in catalogue.batches(containers, PART_RECORDS):  # only now has the index the states of their children
             update(catalogue, catalogue.entries(some), {})
 
 
@@ -209,13 +210,13 @@ def _add(catalogue: Catalogue, records: Mapping[Did, DidEntry]) -> None:
             connection.execute(_ADD_WORDS, rows)
 
 
-def _candidates(connection: Connection) -> Iterator[dict[Fact, Optional[Entry]]]:
-    """Yields the entries of DIDs in whose bytes the database finds the name of a state."""
+def _candidates(catalogue: Catalogue) -> Iterator[Collection[Did]]:
+    """Yields batches of the DIDs in whose entries the database finds the name of a state."""
+    connection = catalogue.connection
     find = func.instr if connection.dialect.name == "sqlite" else func.pg_catalog.position
     is_open = or_(*(find(_ENTRY.entry, codec.pack(state)) > 0 for state in (fields.PUBLIC, fields.SUSPENDED)))
-    query = select(schema.entry).where(_ENTRY.kind == fields.DID, is_open).order_by(_ENTRY.key).limit(PART_RECORDS)
+    query = select(_ENTRY.key, _ENTRY.whole).where(_ENTRY.kind == fields.DID, is_open).order_by(_ENTRY.key)
     after = b""
-    while rows := connection.execute(query.where(_ENTRY.key > after)).all():
+    while rows := connection.execute(query.where(_ENTRY.key > after).limit(PART_RECORDS)).all():
         after = rows[-1].key
-        dids = (Did(*long_keys.key_in(row)[1:]) for row in rows)
-        yield {did: entry_from_wire(did, codec.load(row.entry)) for did, row in zip(dids, rows)}
+        yield from catalogue.batches([Did(*long_keys.key_in(row)[1:]) for row in rows], PART_RECORDS)

@@ -7,7 +7,6 @@ older statements that it affects. Then the entries of these keys are derived.
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Callable, Optional
@@ -36,9 +35,6 @@ from nsync.store.update.indexer import Indexer, who_decides
 PART_STATEMENTS = 1 << 15
 """After how many statements of a changeset the catalogue is updated, within the same transaction.
 So only these are in memory at once; fewer if they have more than `sizes.PART_BYTES`."""
-COLLECTED_SEGMENTS_MIN = 16
-"""From how many segments on a changeset begins with a search for cyclic garbage, such as the caches
-of ended transactions. Python times that by the number of objects, whatever their size is."""
 
 
 class Updater:
@@ -54,8 +50,6 @@ class Updater:
         """Applies `changeset`, whose segments have these `deps`. Returns how many of its statements
         are void. Without `derives`, the catalogue stays as it is until a rebuild."""
         deriver = self.deriver if derives else None
-        if len(changeset.segments) >= COLLECTED_SEGMENTS_MIN:
-            gc.collect()
         void_count = part_bytes = 0
         valid_before, indexer = counted_logs(self.branches), Indexer(self.catalogue, deriver)
         for (branch, header), positions in zip(changeset.segments, deps):

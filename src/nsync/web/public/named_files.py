@@ -45,7 +45,7 @@ def _compared(name: str) -> str:
 
 def _names(view: PublicView, located: Located) -> Iterator[tuple[Attachment, str]]:
     """Yields each link to a file with the name that `files.true_names` gives it, shown or not."""
-    for datasets in chunks(view.datasets_in(located.did), DOCUMENTS_AT_ONCE):
+    for datasets in view.catalogue.batches(view.datasets_in(located.did), DOCUMENTS_AT_ONCE):
         documents = dict(published_documents(view.catalogue, datasets))
         true_names = {dataset: TrueNames(documents.get(dataset)) for dataset in datasets}
         for link in links.all_in(view, datasets):
