@@ -35,6 +35,7 @@ from nsync.core.namespace.keys import Attribute, Did, Key, Wire, did_of
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.store import documents
 from nsync.store.catalogue.catalogue import Catalogue
+from nsync.store.catalogue.sizes import in_parts
 from nsync.store.redaction import blanking, fingerprints
 from nsync.store.redaction.stated_values import StatedValues
 from nsync.store.sql.queries import chunks
@@ -60,8 +61,9 @@ def among(catalogue: Catalogue, statements: Iterable[Statement]) -> list[Assert]
         with_json = [said for said in with_json if _did(said.key) in removed or blanks.is_blank(said.key, said.value)]
     barred = []
     for some in chunks(with_json):
-        bar = _Bar(catalogue, orders, {_did(said.key) for said in some}, removed)
-        barred += [said for said in some if bar.has(said, parts)]
+        for dids in map(set, in_parts(sorted({_did(said.key) for said in some}), catalogue.tables.sizes)):
+            bar = _Bar(catalogue, orders, dids, removed)
+            barred += [said for said in some if _did(said.key) in dids and bar.has(said, parts)]
     return barred
 
 
