@@ -7,6 +7,8 @@
               another home, must be public too, and no lagging log may have changed the content.
               No file in it may be SUSPENDED, also not in an archive. Such files are few, so they
               are followed upwards, and no dataset is read for them.
+    rows      A rule copies by Rucio's rows. So beside one, those of each collection in it must be
+              what the catalogue says.
 
 It reads the catalogue, so it needs no Rucio. Beside one, the caller passes a way to read its rows.
 """
@@ -46,6 +48,8 @@ class RucioRows(NamedTuple):
     """Returns those of some DIDs that are present here, each with its own state."""
     links_to_taken_back: Callable[[Catalogue], set[Attachment]]
     """Returns the attachments of the files that are suspended here, and of withdrawn DIDs."""
+    differing: Callable[[Catalogue, Collection[Did]], set[Did]]
+    """Returns those of some collections whose rows are not what the catalogue says."""
 
 
 class Usability:
@@ -121,6 +125,9 @@ class Usability:
         flawed = parts - self.usable(parts, with_content=False)
         flawed |= self._backlog.grown(self._catalogue, public | parts)
         flawed |= self._with_hidden_files(of_type(self._catalogue, (public | parts) - flawed, fields.DATASET))
+        if self._rucio is not None:
+            collections = of_type(self._catalogue, (public | parts) - flawed, fields.DATASET + fields.CONTAINER)
+            flawed |= self._rucio.differing(self._catalogue, collections)
         parents: dict[Did, set[Did]] = {}
         for link in links:
             parents.setdefault(link.child, set()).add(link.parent)

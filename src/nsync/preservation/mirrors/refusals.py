@@ -41,6 +41,11 @@ from nsync.store.sql.queries import using_indexes
 from nsync.store.usable import Usability
 from nsync.wording import counted
 
+EXTRA_CONTENT = MirrorProblem(
+    "not-public",
+    "this Rucio attaches files to it that are not shared in it",
+    "detach what was attached here, or resolve what 'nsync conflict list' shows",
+)
 OVERLAP = "overlap"
 
 _REPLICAS = text(

@@ -22,6 +22,7 @@ from nsync.failpoints import failpoint
 from nsync.preservation.mirrors import refusals, tables, targets
 from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES, WANTED, Mirror, MirroredDataset
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.differing_rows import with_extra_content
 from nsync.rucio_access.tables.metadata import CONTENTS
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import RUCIO_ROWS
@@ -86,6 +87,8 @@ def examined(database: RucioDatabase, mirror: Mirror, dids: Sequence[Did]) -> de
             refused = refusals.of_datasets(tx, mirror, rows)
         except ConfigError as error:  # the mirror has no usable RSE
             return deque(PendingRule(did, str(error)) for did in dids)
+        extra = with_extra_content(tx.catalogue, set(dids) - usable - refused.keys())
+    refused.update(dict.fromkeys(extra, refusals.EXTRA_CONTENT))
     reasons = {did: refusals.describe(problem) for did, problem in refused.items()}
     return deque(
         PendingRule(row.did, reasons.get(row.did, "")) for row in rows if row.did in usable or row.did in refused

@@ -32,6 +32,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.fields import DATASET, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Attachment, Did, did_of
 from nsync.rucio_access.host import open_states
+from nsync.rucio_access.tables.differing_rows import differing
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_access.tables.scope_names import in_effect, swapped_sql
 from nsync.store import schema
@@ -366,7 +367,7 @@ def _links_to_taken_back(catalogue: Catalogue) -> set[Attachment]:
     return {link for link, child_type in links.items() if child_type == FILE or link.child in withdrawn}
 
 
-RUCIO_ROWS = RucioRows(_own_states, _links_to_taken_back)
+RUCIO_ROWS = RucioRows(_own_states, _links_to_taken_back, differing)
 """What `store.usable` asks of Rucio. It needs nothing but the catalogue's connection."""
 
 

@@ -15,7 +15,7 @@ from sqlalchemy import Connection
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import codec
-from nsync.core.namespace.keys import Did, Fact, did_of, key_of
+from nsync.core.namespace.keys import Attachment, Did, Fact, did_of, key_of
 from nsync.core.namespace.sheets import Sheet, SheetParent
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.parents import parents_of
@@ -34,6 +34,8 @@ class DrainedNames:
         """The types of the DIDs among the single facts whose rows are PUBLIC."""
         self.with_states: set[Did] = set()
         """Those whose rows are PUBLIC or SUSPENDED."""
+        self.with_local_links: set[Did] = set()
+        """The collections that have got or lost an attachment which only this Rucio has."""
         self.with_changed_files: set[Did] = set()
         """The datasets and archives of the files in runs of columns."""
         self.with_changed_replicas: set[Did] = set()
@@ -50,6 +52,10 @@ class DrainedNames:
         self.with_states.update(
             did_of(fact) for fact, row in rows.items() if isinstance(row, DidEntry) and row.opendata
         )
+
+    def add_unstated(self, facts: Collection[Fact]) -> None:
+        """Notes that the catalogue neither shows these single facts nor gets them now."""
+        self.with_local_links.update(fact.parent for fact in facts if isinstance(fact, Attachment))
 
     def add_retracted(self, dids: Collection[Did]) -> None:
         """Notes that these DIDs among the single facts leave the namespace."""

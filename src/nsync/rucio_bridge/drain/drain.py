@@ -195,6 +195,7 @@ class Drain:
             earlier = self.sharing.before_grant.listed(private).values()
             self._withheld.replace(private, [*earlier, *(as_forbidden(self.tx, did, PUBLISH) for did in forbidden)])
             self._names.add_facts(private)
+            self._names.add_unstated(private)
             self._names.add_public(self.tx.rows.read(forbidden))
 
     @collector_paused()
@@ -226,6 +227,7 @@ class Drain:
         missed = [*self._missed_by_others(unshared, unshared_rows), *self._of_twins(private_rows)]
         self._withheld.replace(facts, [*decision.withheld, *barred, *not_yet_public, *missed])
         stated_facts = {keys.fact_of(statement.key) for statement in statements}
+        self._names.add_unstated(set(facts) - shown.keys() - stated_facts)
         self._restated.add(fact for fact in stated_facts if not isinstance(fact, Replica))
         retracted = [statement.key for statement in statements if isinstance(statement, Retract)]
         for key in unshared.retracted.intersection(retracted).difference(self._plan.hidden_links, unshared_rows):

@@ -21,7 +21,7 @@ from nsync.core.namespace.keys import Attachment, Did, Fact, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.changed_fields import has_same_row
 from nsync.rucio_bridge.waiting import parked
-from nsync.store import schema
+from nsync.store import feed, schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.parked_codes import BatchKind
 from nsync.store.sql import query_cache
@@ -59,11 +59,22 @@ def is_listed(connection: Connection, changeset: str) -> bool:
 def follow_parked(tx: RucioTransaction, changesets: Iterable[str], can_read_rows: bool = True) -> None:
     """Lists anew what the parked facts of these changesets leave outdated."""
     for changeset in sorted(changesets):
+        before = _collections_of(tx.connection, changeset)
         tx.connection.execute(delete(schema.outdated).where(_ROW.cause == changeset))
         for kind in (BatchKind.WHOLE, BatchKind.PARTIAL):
             batch = parked.Batch(changeset, kind)
             for had_row in parked.in_batch(tx.session, batch.name):
                 add_parked(tx, batch, had_row, can_read_rows)
+        # No fact need be released for that, as when the operator accepts to lack one (R7.29).
+        if ended := before - among(tx.connection, before):
+            feed.add_facts(tx.connection, "no longer outdated", ended)
+
+
+def _collections_of(connection: Connection, changeset: str) -> set[Did]:
+    named = schema.did.c
+    did_type = select(named.type).where(named.scope == _ROW.scope, named.name == _ROW.name).scalar_subquery()
+    query = select(_ROW.scope, _ROW.name).where(_ROW.cause == changeset, did_type != fields.FILE)
+    return {Did(*row) for row in connection.execute(query)}
 
 
 def add_parked(
