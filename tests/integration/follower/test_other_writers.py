@@ -133,7 +133,8 @@ def test_the_rows_of_release_0_5_are_taken_over(site):
         row.value = json.dumps({key: stored[key] for key in stored.keys() - {"choice", "has_marks", "sleep_s"}})
         rse.add_rse_attribute(site.rse_id("DISK"), "oidc_support", True, session=session)
     for name in ("early", "late"):
-        assert site.follow(nsync.opendata(f"atlas.open:{name}", "PUBLIC")) == {"atlas.open:ours": "suspended-here"}
+        republished = nsync.opendata(f"atlas.open:{name}", "PUBLIC", republish=True)
+        assert site.follow(republished) == {"atlas.open:ours": "suspended-here"}
         assert site.state(name) == "PUBLIC"
     assert distances(site) == {}
 
