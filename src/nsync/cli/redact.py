@@ -59,14 +59,14 @@ def redact(
     withdrawn or erased DID, all values are old. Names, columns, checksums and reasons stay in the
     logs, and your own rows are not changed.
 
-    The command lists the fields and the room that they need in the charter, and asks. More than
+    The command lists the old values and the room that they need in the charter, and asks. More than
     half of the members must then agree with 'nsync approve'. 'nsync did status' shows who has
     removed the values.
 
     Your organisation has one order at a time: a new one replaces the one that waits for votes.
     Late votes can still complete an order that is replaced or cancelled.
 
-    Exit codes: 0 done, 1 failed, 4 a concurrent value stays in the logs.
+    Exit codes: 0 done, 1 failed, 4 a concurrent value stays, or a redacted one is shown.
     """
     dialogue = AskingOnStderr(terminal.yes)
     if cancel:
@@ -94,7 +94,7 @@ def redact(
             click.echo(f"your node notifies the members, and they run: nsync approve {plan.order.home}")
         for field in plan.fields[:1]:
             click.echo(f"to see who has removed the values, run: nsync did status {quote(field.did)}")
-    if plan.concurrent:
+    if plan.concurrent or plan.repeated:
         raise SystemExit(exit_codes.ATTENTION)
 
 
@@ -124,13 +124,19 @@ def print_report(did: Did, report: Optional[RedactionReport]) -> None:
         click.echo(f"the redaction of {counted(report.redacted, 'old value')} is approved:")
         for name, (state, why) in sorted(report.instances.items()):
             click.echo(f"  {name}  {state}: {why}" if why else f"  {name}  {state}")
-    if report.remaining:
-        command = library.redacting.command_for([Attribute(did, field) for field in report.remaining])
-        names = ", ".join(map(quoted, report.remaining))
+        click.echo("this does not cover values that other members have only in their rows; their 'nsync status' does")
+    for field in map(quoted, report.repeated):
+        click.echo(f"the SHOWN value of {field} repeats a redacted one; the home corrects it, and redacts again")
+    for field in map(quoted, report.withheld):
+        click.echo(f"the row here has a withheld value in {field}, a redacted field; give it a harmless value in Rucio")
+    # Until those are corrected, the further old value may be the correction.
+    if remaining := [field for field in report.remaining if field not in (*report.repeated, *report.withheld)]:
+        command = library.redacting.command_for([Attribute(did, field) for field in remaining])
+        names = ", ".join(map(quoted, remaining))
         click.echo(f"a further old value of {names} STAYS in the logs; the home runs: {printable(command)}")
     for field in map(quoted, report.concurrent):
         click.echo(f"a concurrent value of {field} STAYS in the logs; the home sets another value, and redacts again")
-    for field in map(quoted, report.in_rows):
+    for field in (quoted(field) for field in report.in_rows if field not in report.withheld):
         click.echo(f"the row here still has an old value in {field}; change or remove it in Rucio")
     for field in map(quoted, report.imported):
         click.echo(f"the source of an import last had an old value in {field}; correct it there")

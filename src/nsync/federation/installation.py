@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from shlex import quote
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, Engine
 
 from nsync.clocks import wall_ms
-from nsync.core.namespace.keys import Did, Scope
+from nsync.core.catalogue.readings import shown
+from nsync.core.namespace.keys import Did, Scope, did_of
 from nsync.errors import ConfigError, some_of
 from nsync.instance import config, misread, names
 from nsync.instance.config import Settings
@@ -29,7 +30,7 @@ from nsync.store import charter_upgrade, migrations
 from nsync.store.migrations import rights
 from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import retried, writing
-from nsync.store.withheld import CONFIRMED, WITHDRAWN, Withheld
+from nsync.store.withheld import CONFIRMED, REDACTED, WITHDRAWN, Withheld
 from nsync.wording import counted, printable
 
 _FOR_A_DBA = """\
@@ -97,16 +98,38 @@ def request_audit() -> None:
         audit.request(connection, "asked for by an operator")
 
 
-@retried
-def allow(what: str) -> tuple[bool, list[Withheld]]:
+class _NotAgreedError(Exception):
+    """Undoes a release of redacted values that the operator has not seen."""
+
+    def __init__(self, values: Mapping[Withheld, object]) -> None:
+        self.values = values
+
+
+def allow(what: str, dialogue: Dialogue) -> tuple[bool, list[Withheld]]:
     """Releases the changes that a grantee withholds of SCOPE or SCOPE:NAME, or else lets it pass
-    `[nsync] publish_max`. Returns whether anything was held back, and the released changes. Raises
-    ConfigError."""
+    `[nsync] publish_max`. Returns whether anything was held back, and the released changes. It
+    shows redacted values first, and asks. Raises ConfigError."""
+    agreed: Mapping[Withheld, object] = {}
+    while True:  # no transaction waits for the answer, so the values may change meanwhile
+        try:
+            return _allow(what, agreed)
+        except _NotAgreedError as error:
+            agreed = error.values
+        dialogue.note("Their home has signed the redaction of these values, or of a part of them:")
+        for row, value in agreed.items():
+            dialogue.note("  " + printable(f"{row.field} of {row.fact}: {value}"))
+        dialogue.confirm("Publish ALL of them again, to every member and reader?")
+
+
+@retried
+def _allow(what: str, agreed: Mapping[Withheld, object]) -> tuple[bool, list[Withheld]]:
     settings = config.read_public()
     scope, colon, name = what.partition(":")
     database = RucioDatabase(get_engine(), settings.charter, settings.me)
     with database.writing_known_rucio("nothing is allowed", snapshot=False) as tx:
         if released := operations.release(tx, Did(scope, name) if colon else Scope(scope)):
+            if (values := _redacted_values(tx, released)) and values != agreed:
+                raise _NotAgreedError(values)
             return True, released
         if colon:
             missing = names.no_did(tx.connection, tx.charter, Did(scope, name))
@@ -118,6 +141,14 @@ def allow(what: str) -> tuple[bool, list[Withheld]]:
         if colon and not was_paused:
             _require_nothing_withheld(tx, Did(scope, name))  # the error undoes the permission
         return was_paused, []
+
+
+def _redacted_values(tx: RucioTransaction, rows: Collection[Withheld]) -> dict[Withheld, object]:
+    """Returns the value in Rucio for each of `rows` that lists a redacted one."""
+    redacted = {row: did_of(row.fact) for row in rows if row.code == REDACTED}
+    entries = tx.rows.read_dids(list(set(redacted.values())))
+    values = {(did, shown(field)): value for did, entry in entries.items() for field, value in entry.stated().items()}
+    return {row: values.get((did, row.field)) for row, did in redacted.items()}
 
 
 def _require_nothing_withheld(tx: RucioTransaction, did: Did) -> None:

@@ -4,6 +4,7 @@ for `nsync did redact` and `nsync did status` (R5.10)."""
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from itertools import islice
 from shlex import join
 from typing import NamedTuple, Optional
 
@@ -12,7 +13,9 @@ from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.open_orders import Room
 from nsync.core.charter.redactions import Order
+from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import blanks, fields
+from nsync.core.namespace.canonical_json import read_as_stored, written
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did
 from nsync.errors import ConfigError, some_of
 from nsync.federation import redaction_votes, stored
@@ -26,14 +29,15 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge.drift import UNHEARD, UNPUBLISHED, WITHHELD, Comparison
 from nsync.rucio_bridge.withdrawal import redacted_rows
-from nsync.store import documents
+from nsync.store import documents, withheld
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.redaction import coverage, old_values, orders, peers
+from nsync.store.redaction import coverage, fingerprints, old_values, orders, peers, returned_values
 from nsync.store.redaction.old_values import OldValue
 from nsync.store.redaction.peers import DONE, NOT_YET, RedactionState
+from nsync.store.redaction.stated_values import valid_slots, with_large_values
 from nsync.store.sql.queries import chunks
-from nsync.wording import choices, quoted
+from nsync.wording import choices, printable, quoted
 
 _OUT_OF_REACH = (
     "A redaction does not reach the values that are shown now, nor names, columns, checksums and reasons. It does not"
@@ -43,6 +47,8 @@ _LATE_VOTES = (
     "Signatures stay valid, so late votes can still complete that order. All members then carry it out, and 'nsync"
     " status' tells you. Ask the members not to approve it"
 )
+VALUES_SHOWN_MAX, VALUE_CHARS_MAX = 20, 300
+"""How many old values the home sees before it signs, and how much of each."""
 
 
 class RedactionPlan(NamedTuple):
@@ -51,6 +57,8 @@ class RedactionPlan(NamedTuple):
     fields: Sequence[OldField]
     concurrent: Sequence[str]
     """The fields with a value that is not shown, and that no statement has replaced."""
+    repeated: Sequence[str]
+    """The fields whose shown value repeats what an earlier order has taken out."""
     in_rows: Sequence[str]
     """The fields whose rows here have one of the old values."""
     imported: Sequence[str]
@@ -85,11 +93,31 @@ def redact(
         dialogue.note(_OUT_OF_REACH)
         if plan.order is None:
             return plan, []
+        dialogue.note(f"The old values (at most {VALUES_SHOWN_MAX}), each without what is still shown:")
+        for line in islice(_differences(catalogue, orders.values_in(catalogue, [plan.order])), VALUES_SHOWN_MAX):
+            dialogue.note(f"  {printable(line)}")
         version = open_orders.version_with(known, plan.order)
         redaction_votes.review(tx.connection, known, version, tx.me.name, dialogue)
     check_competing(known, [version], settings.me.organisation, signing, dialogue)
     plan = plan._replace(room=open_orders.room_for(known, version))
     return plan, [] if dry_run else stored.states(_sign(known, version, signing, dialogue), [version])
+
+
+def _differences(catalogue: Catalogue, values: Sequence[OldValue]) -> Iterator[str]:
+    """Yields for each old value what its redaction takes away, so that the operator can tell a
+    harmless one."""
+    for value in filter(lambda value: value.field, values):
+        did, key = value.at.did, Attribute(value.at.did, value.field)
+        shown = returned_values.shown(catalogue, [did]).get(did, {}).get(key.field)
+        for slot in with_large_values(catalogue, key):
+            if LogPosition(slot.dot.branch, slot.dot.seq) != value.at.position or slot.retract:
+                continue
+            text = "" if slot.value == shown else slot.value
+            if key.field == fields.OPENDATA_META and shown and (own := fingerprints.of_keys(did, slot.value)):
+                kept, document = fingerprints.of_keys(did, shown), read_as_stored(slot.value)
+                text = ", ".join(f"{name}: {written(document[name])}" for name in own if own[name] != kept.get(name))
+            cut = "..." if len(text) > VALUE_CHARS_MAX else ""
+            yield f"{key}: {text[:VALUE_CHARS_MAX] or 'NOTHING, since all of it is still shown'}{cut}"
 
 
 def cancel(dry_run: bool, signing: Signing, dialogue: Dialogue) -> Sequence[str]:
@@ -154,14 +182,17 @@ def plan_of(
         order = open_orders.next_order(known, home, redactions)
         dropped = _dropped(catalogue, known, home, values)
 
-    concerned, fingerprints = {value.at.did for value in values}, {value.fingerprint for value in values}
-    unchanged = [] if with_content else [str(did) for did in named if did not in concerned]
+    concerned = {value.at.did for value in values}
+    gone = {value.fingerprint for value in values} - returned_values.shown_fingerprints(catalogue, concerned)
+    unchanged = [f"{did} itself" if with_content else str(did) for did in named if did not in concerned]
+    old_fields = {Attribute(value.at.did, value.field) for value in values if value.field}
     concurrent = [key for key in old_values.concurrent(catalogue, dids) if not chosen or key.field in chosen]
     return RedactionPlan(
         fields=redaction_votes.old_fields(values),
         concurrent=sorted(map(str, concurrent)),
-        in_rows=sorted(map(str, redacted_rows.with_values(tx, dids, fingerprints))),
-        imported=sorted(set(map(str, redacted_rows.imported(tx, concerned, fingerprints)))),
+        repeated=list(map(str, returned_values.among(catalogue, known, old_fields))),
+        in_rows=sorted(map(str, redacted_rows.with_values(tx, dids, gone))),
+        imported=sorted(set(map(str, redacted_rows.imported(tx, concerned, gone)))),
         erased=[str(did) for did in _erased(tx, catalogue, named)],
         unchanged=[*unchanged, *sorted(chosen - {value.field for value in values})],
         other_fields=_fields_of(set(old) - set(values)),
@@ -201,7 +232,14 @@ def _erased(tx: RucioTransaction, catalogue: Catalogue, dids: Sequence[Did]) -> 
     """Returns those of `dids` that have left without a withdrawal."""
     gone = set(dids) - tx.catalogue.entries(dids).keys()
     withdrawn = withdrawals.covering(catalogue, gone)
-    return [did for did in dids if did in gone and did not in withdrawn]
+    return [did for did in dids if did in gone and did not in withdrawn and not _was_withdrawn(catalogue, did)]
+
+
+def _was_withdrawn(catalogue: Catalogue, did: Did) -> bool:
+    """Tells whether a DID was withdrawn, and has not been shared since, even after an undo."""
+    claims = [slot.order for slot in valid_slots(catalogue, did) if not slot.retract]
+    marks = valid_slots(catalogue, Attribute(did, fields.WITHDRAWN))
+    return any(not mark.retract and all(claim < mark.order for claim in claims) for mark in marks)
 
 
 def _require_own(tx: RucioTransaction, did: Did) -> None:
@@ -256,6 +294,11 @@ def _warnings(plan: RedactionPlan) -> Iterator[str]:
             f"a concurrent value STAYS in the logs, of {_some_of(plan.concurrent)}."
             " First give the field another value in this Rucio, and then run this again"
         )
+    if plan.repeated:
+        yield (
+            f"the SHOWN value of {_some_of(plan.repeated)} repeats what an earlier order has taken out, and stays."
+            " The old value may be your correction. Correct the shown one first"
+        )
     if plan.in_rows:
         yield f"your own rows keep their values, and still have an old one in {_some_of(plan.in_rows)}"
     if plan.unchanged and plan.order is not None:
@@ -290,6 +333,10 @@ class RedactionReport(NamedTuple):
     """The fields with old values that no order covers."""
     concurrent: Sequence[str]
     """The fields with a value that is not shown, and stays in the logs."""
+    repeated: Sequence[str]
+    """The fields whose shown value repeats what an order has taken out."""
+    withheld: Sequence[str]
+    """The covered fields whose rows here have a value that is not published."""
     in_rows: Sequence[str]
     """The fields whose rows here still have a redacted value, or an old one of a covered field."""
     imported: Sequence[str]
@@ -316,11 +363,18 @@ def report_of(tx: RucioTransaction, did: Did) -> Optional[RedactionReport]:
 
     concurrent = sorted(old_values.concurrent(catalogue, [did]))
     states = peers.states(catalogue, tx.me.name) if found.approved else {}
-    if found.waiting or found.remaining or found.covered.intersection(concurrent):
-        unfinished = RedactionState(NOT_YET, "it has carried out what is approved, but a further value is in the logs")
+    repeated = returned_values.among(catalogue, known, found.covered)
+    if repeated or found.waiting or found.remaining or found.covered.intersection(concurrent):
+        left = "the shown value repeats a redacted one" if repeated else "a further value is in the logs"
+        unfinished = RedactionState(NOT_YET, f"it has carried out what is approved, but {left}")
         states = {name: unfinished if state.state == DONE else state for name, state in states.items()}
+    listed = withheld.of(tx.connection, [did])
+    doubtful = coverage.withheld_in(found.covered, (row for row in listed if row.code == withheld.DOUBTFUL))
+    if doubtful and states.get(tx.me.name) == RedactionState(DONE):
+        states[tx.me.name] = RedactionState(NOT_YET, "its row has a doubtful value in a redacted field")
     old = old_values.by_field(old_values.of(catalogue, [did]), found.covered)
-    fingerprints = {value.fingerprint for values in old.values() for value in values}
+    gone = {value.fingerprint for values in old.values() for value in values}
+    gone -= returned_values.shown_fingerprints(catalogue, [did])
     return RedactionReport(
         redacted=found.approved,
         waiting=found.waiting,
@@ -328,8 +382,10 @@ def report_of(tx: RucioTransaction, did: Did) -> Optional[RedactionReport]:
         remaining=[key.field for key in found.remaining],
         other_fields=[key.field for key in found.others],
         concurrent=[key.field for key in concurrent],
-        in_rows=sorted(key.field for key in redacted_rows.with_values(tx, [did], fingerprints)),
-        imported=sorted({key.field for key in redacted_rows.imported(tx, [did], fingerprints)}),
+        repeated=[key.field for key in repeated],
+        withheld=[key.field for key in coverage.withheld_in(found.covered, listed)],
+        in_rows=sorted(key.field for key in redacted_rows.with_values(tx, [did], gone)),
+        imported=sorted({key.field for key in redacted_rows.imported(tx, [did], gone)}),
         is_erased=bool(_erased(tx, catalogue, [did])),
     )
 

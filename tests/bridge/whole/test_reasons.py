@@ -219,7 +219,7 @@ def test_allowing_a_did_with_a_withheld_value_is_refused_and_lifts_no_limit(pair
         patch.object(installation, "get_engine", lambda: atlas.engine),
         pytest.raises(ConfigError, match="give it a value that can be shared"),
     ):
-        installation.allow(str(RECORD))
+        installation.allow(str(RECORD), installation.Dialogue())
     assert not atlas.query("SELECT 1 FROM nsync_kept WHERE name LIKE 'allowed%'")
 
 

@@ -27,7 +27,7 @@ WITHOUT_A_COMMAND = {
     *("unshared-metadata", "absent-scope", "pooler", "open-redirect", "peer-stalled", "unknown-state"),
     "unguarded-server",
     "overlapping-rse",
-    *("redaction", "late-redaction"),
+    *("redaction", "late-redaction", "redacted-row"),
     *("server-down", "storage-down", "not-probed"),
 }
 WITH_PIP = {"mixed-releases"}

@@ -78,6 +78,9 @@ def test_the_home_proposes_and_a_majority_approves_also_offline(members, tmp_pat
     asked = nsync(atlas, "did", "redact", str(RUN1), f"{RUN1}.f0").stderr
     assert "add --yes" in asked
     assert f"nothing is removed of {RUN1}.f0" in asked
+    assert f'json.contact of {RUN1}: "person-of-run1"' in asked
+    with_content = nsync(atlas, "did", "redact", str(RUN1), f"{RUN2}.f0", "--with-content", "--dry-run")
+    assert f"nothing is removed of {RUN2}.f0 itself" in with_content.stderr
     assert members.known(atlas).digest == first
 
     # The second order replaces the first, and a repetition signs the same one.
@@ -93,6 +96,8 @@ def test_the_home_proposes_and_a_majority_approves_also_offline(members, tmp_pat
         "remaining": [],
         "other_fields": [],
         "concurrent": [],
+        "repeated": [],
+        "withheld": [],
         "in_rows": [],
         "imported": [],
         "is_erased": False,

@@ -137,7 +137,11 @@ class Play:
         self.play([f"set atlas {value}" for value in _VALUES if self._is_concurrent(*value.split())])
         self.play(["redact all", "vote"])
         for did in {said.value.did for said in self.removed}:
-            assert self.done(did) == self.members.keys(), f"{did} is never done"
+            assert self.done(did) == self.members.keys() or self._shows_removed(did), f"{did} is never done"
+
+    def _shows_removed(self, did) -> bool:
+        shown = [said.value for said in self.logs.shown if said.value.did == did]
+        return bool(marks_in(shown) & marks_in([said.value for said in self.removed]))
 
     def _is_concurrent(self, did, name) -> bool:
         return any(said.value[:2] == (DIDS[did], FIELDS[name]) for said in self.logs.in_effect - self.logs.shown)

@@ -51,7 +51,10 @@ RULES = {
     "large-document": "are too large for a document, so it omits their list of files",
     "no-true-names": "have too many renamed files for their document, so these have no true names",
     "new-folder": "got files outside their base folder, so their true names begin further up",
-    "suspended": "stay SUSPENDED; --republish makes them PUBLIC again",
+    "suspended": (
+        "stay SUSPENDED; --republish lifts a suspension that an import has made, and 'rucio opendata did update"
+        " --state public' any other"
+    ),
 }
 """What each rule does."""
 OF_FILES = ("renamed", "short-checksum", "no-checksum", "on-demand", "corrected", "unusable-name", "respelt")

@@ -19,8 +19,11 @@ from typing import Any, Optional
 from more_itertools import chunked
 
 from nsync.core.catalogue.entries import DidEntry, ReplicaEntry
+from nsync.core.namespace import blanks
 from nsync.core.namespace.fields import CONTAINER, FILE, OPENDATA, OPENDATA_META, PUBLIC, SUSPENDED
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.ops import Assert
+from nsync.errors import some_of
 from nsync.importing.writer.desired_state import AT, Values
 from nsync.importing.writer.items import ImportedDid
 from nsync.importing.writer.parts import AT_ROW, DIDS_MAX, ImportCase, PartStore, remembered
@@ -32,9 +35,11 @@ from nsync.rucio_access.tables import lifetimes
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store.inheritance import reached_from
 from nsync.store.records.rows import document_of, metadata_of
+from nsync.store.redaction import barred
 
 DOUBT = "doubt"
 """The code of the refusal."""
+_CORRECT_THE_SOURCE = "correct the source. If the value is harmless, set it in Rucio, and see 'nsync did withheld'"
 
 _ADDED_HERE = """(
     SELECT c.scope, c.name, c.child_scope, c.child_name
@@ -59,6 +64,8 @@ class _Review:
     files: list[File] = field(default_factory=list)
     files_before: list[File] = field(default_factory=list)
     lifetimes: list[Lifetime] = field(default_factory=list)
+    redacted: list[str] = field(default_factory=list)
+    """The fields to which the item would give a value that an order bars (R5.10)."""
 
 
 class PublishingChecks:
@@ -86,6 +93,16 @@ class PublishingChecks:
                 by_item[index].append((case, state.values))
         for index in by_item.keys() & self._reviews.keys():
             self._look_at(self._reviews[index], by_item[index])
+        written = [
+            (self._reviews[index], statement)
+            for index in by_item.keys() & self._reviews.keys()
+            for case, desired in by_item[index]
+            for statement in _new_json_values(case, desired)
+        ]
+        found = set(barred.among(self._tx.catalogue, (statement for _, statement in written))) if written else ()
+        for review, statement in written:
+            if statement in found:
+                review.redacted.append(str(statement.key))
 
     def refuse(self) -> None:
         """Refuses each doubtful item, with all its causes."""
@@ -99,8 +116,10 @@ class PublishingChecks:
             publication = Publication(
                 review.document, review.files, lifetimes=ending, metadata=item.metadata, quotes_values=False
             )
-            if found := doubts(publication, today(), before):
+            if (found := doubts(publication, today(), before)) or review.redacted:
                 sentences = causes(found)
+                if review.redacted:
+                    sentences.append(f"{some_of(review.redacted)}: {barred.REASON}; {_CORRECT_THE_SOURCE}")
                 if any(doubt.kind in (Kind.SECRET, Kind.HIDDEN) for doubt in found):
                     sentences.append("take such files out of it")
                 if review.is_correction:
@@ -172,6 +191,15 @@ def _review(item: ImportedDid, report: ItemReport, own: ImportCase, is_in_public
     document = stored if is_edited else item.opendata and item.opendata.document  # a curator's document stays
     published = document if PUBLIC in (state, asked) else None
     return _Review(item, report, own.row, is_correction, published, TrueNames(document), TrueNames(stored))
+
+
+def _new_json_values(case: ImportCase, desired: Values) -> Iterator[Assert]:
+    """Yields the documents and JSON values that an item would write. A user's value stays."""
+    for key, value in desired.items():
+        if blanks.is_json(key) and value not in (None, blanks.BLANK, case.values.get(key)):
+            in_row = remembered(key, case.values.get(key))
+            if in_row is None or any(part.values.get(key) == in_row for part in case.parts.values()):
+                yield Assert(Attribute(case.did, key), value)
 
 
 def _file(names: TrueNames, did: Did, values: Values) -> File:

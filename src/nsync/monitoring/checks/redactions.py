@@ -7,11 +7,12 @@ from itertools import islice
 
 from nsync.core.charter import open_orders
 from nsync.core.charter.charter import redactions_in
+from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.federation.redacting import command_for
 from nsync.federation.redaction_votes import catalogue_of
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
-from nsync.store import documents
+from nsync.store import documents, withheld
 from nsync.store.catalogue import withdrawals
 from nsync.store.redaction import blanking, coverage, orders
 from nsync.wording import counted, printable
@@ -53,6 +54,25 @@ def remaining_values(subject: Subject) -> Iterator[Fault]:
         if open_orders.cancellable(known, home) is not None:
             text += ". First wait for the votes on your last redaction, since a new one replaces it"
         yield Fault(printable(text), printable(command_for(remaining[:FIELDS_ADVISED_MAX])), things=len(remaining))
+
+
+def withheld_values(subject: Subject) -> Iterator[Fault]:
+    """Finds the rows with a doubtful value in a field that an order covers."""
+    if subject.has_left or withheld.DOUBTFUL not in withheld.codes(subject.connection):
+        return
+    known = documents.known(subject.connection)
+    if not any(document.order for document in known):
+        return
+    listed = withheld.listing(subject.connection, [withheld.DOUBTFUL])
+    rows = list(islice(listed, None if subject.reads_config else STATEMENTS_READ_MAX))
+    dids = {row.fact for row in rows if isinstance(row.fact, Did)}
+    covered = coverage.of(catalogue_of(subject.connection, known), known, dids).covered
+    if found := coverage.withheld_in(covered, rows):
+        text = (
+            "this Rucio withholds a value in a redacted field, which may repeat the redacted one:"
+            f" {some_of(list(map(str, found)), NAMED_MAX)}. Give it a harmless value in Rucio, and do not release it"
+        )
+        yield Fault(printable(text), things=len(found))
 
 
 def completed_late(subject: Subject) -> Iterator[Fault]:

@@ -18,7 +18,7 @@ from nsync.rucio_bridge.drain.differences import stated_values
 from nsync.rucio_bridge.drain.statements import Decision
 from nsync.rucio_bridge.drain.withholding import withheld_for
 from nsync.store import withheld
-from nsync.store.redaction import barred
+from nsync.store.redaction import barred, fingerprints
 from nsync.store.withheld import CONFIRMED, REDACTED, Withheld
 
 
@@ -28,12 +28,12 @@ def withhold(tx: RucioTransaction, statements: Sequence[Statement], shown: Mappi
     The home retracts a published value that one of them has replaced, since a user may have meant
     to take that back.
     """
-    listing = {key: _as_withheld(key) for key, _ in barred.among(tx.catalogue, statements)}
+    listing = {key: _as_withheld(key, value) for key, value in barred.among(tx.catalogue, statements)}
     if not listing:
         return Decision(list(statements), [])
     listed = withheld.of(tx.connection, {row.fact for row in listing.values()})
-    released = {(row.fact, row.field) for row in listed if row.code == CONFIRMED}
-    listing = {key: row for key, row in sorted(listing.items()) if (row.fact, row.field) not in released}
+    released = {(row.fact, row.field, row.digest) for row in listed if row.code == CONFIRMED}
+    listing = {key: row for key, row in sorted(listing.items()) if (row.fact, row.field, row.digest) not in released}
 
     passing = [statement for statement in statements if statement.key not in listing]
     for key in listing:
@@ -43,8 +43,9 @@ def withhold(tx: RucioTransaction, statements: Sequence[Statement], shown: Mappi
     return Decision(passing, list(listing.values()))
 
 
-def _as_withheld(key: Key) -> Withheld:
-    return withheld_for(key, REDACTED, barred.REASON)
+def _as_withheld(key: Key, value: object) -> Withheld:
+    """The row has the fingerprint of the value, so that its release lets no other one pass."""
+    return withheld_for(key, REDACTED, barred.REASON)._replace(digest=fingerprints.of(key, value))
 
 
 def release(tx: RucioTransaction, did: Did) -> list[Withheld]:

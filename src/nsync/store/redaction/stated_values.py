@@ -70,7 +70,11 @@ class StatedValues:
             return not one.retract and bool(one.value == other.value)
         if self._is_unseen(one, needs_keys=False) or self._is_unseen(other, needs_keys=False):
             return False
-        return len({(self._removed(slot) or self._in_log[slot.dot]).whole for slot in (one, other)}) == 1
+        return self.whole_of(one) == self.whole_of(other)
+
+    def whole_of(self, slot: Slot) -> bytes:
+        """Returns the fingerprint of the value that one of `slots` had, as far as known."""
+        return (self._removed(slot) or self._in_log[slot.dot]).whole
 
     def keys_of(self, slot: Slot) -> Collection[bytes]:
         """Returns the fingerprints of the keys that a document of `slots` had, as far as known."""
