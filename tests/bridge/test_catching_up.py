@@ -11,13 +11,14 @@ from sqlalchemy.exc import OperationalError
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
 from nsync.failpoints import watched
+from nsync.node.comparing import status_report_of
 from nsync.rucio_access.tables.visibility import RUCIO_ROWS
 from nsync.rucio_bridge import applier
 from nsync.rucio_bridge.waiting import catching_up, waiting_states
 from nsync.store import backlog, feed, lag_watch
 from nsync.store.usable import Usability
 from tests.support.bridge.backlogs import announce, lacking_frames, receive, states
-from tests.support.bridge.curating import columns_of, set_meta, settle_and_compare, signed
+from tests.support.bridge.curating import columns_of, set_meta, set_open_data, settle_and_compare, signed, verdict
 from tests.support.bridge.foreign_links import (
     WRITE,
     attach,
@@ -281,6 +282,69 @@ def test_states_wait_across_a_restart_and_are_written_in_parts(federation, monke
     cms.work()
     assert list(states(cms).values()) == ["P"] * 6
     assert stored_backlog(cms).is_empty
+
+
+def catch_up(at, home):
+    """Lets all states wait, and then applies the last changeset."""
+    announce(at, home)
+    *pieces, last = lacking_frames(at, home)
+    receive(at, pieces)
+    at.work()
+    assert states(at) == {}
+    receive(at, [last])
+    at.work()
+
+
+VETOES = {
+    "sqlite": (
+        "CREATE TRIGGER veto BEFORE INSERT ON dids_opendata WHEN NEW.name = 'd2' BEGIN SELECT RAISE(FAIL, 'veto'); END",
+        "DROP TRIGGER veto",
+    ),
+    "postgresql": (
+        "ALTER TABLE dids_opendata ADD CONSTRAINT veto CHECK (name <> 'd2')",
+        "ALTER TABLE dids_opendata DROP CONSTRAINT veto",
+    ),
+}
+
+
+def test_a_waiting_state_that_the_database_refuses_holds_back_no_other(either):
+    atlas, cms, _ = either
+    veto, end_of_veto = VETOES[cms.engine.dialect.name]
+    cms.edit(veto)
+    publish(atlas, *(Did(SCOPE, f"d{number}") for number in range(6)))
+    catch_up(cms, atlas)
+    assert states(cms) == dict.fromkeys(["d0", "d1", "d3", "d4", "d5"], "P")
+    assert stored_backlog(cms).is_empty
+    with cms.engine.connect() as connection:
+        (batch, reason), _ = status_report_of(connection, cms.bridge.charter).parked_of("atlas")
+    assert batch == f"atlas state of {SCOPE}:d2"
+    assert "veto" in reason
+    cms.edit(end_of_veto)
+    assert cms.bridge.retry_parked(cms.now_ms).released == 1
+    assert common_rows(atlas, cms)
+
+
+def test_a_record_id_beyond_the_column_costs_only_that_number(either):
+    atlas, cms, _ = either
+    if atlas.engine.dialect.name == "postgresql":  # SQLite stores any number
+        atlas.edit("ALTER TABLE dids_opendata_record ALTER record_id TYPE bigint")
+    atlas.publish_dataset(*MISTAKE.names)
+    set_open_data(atlas, MISTAKE, record_id=1)
+    atlas.edit("UPDATE dids_opendata_record SET record_id = 20270105001")
+    atlas.work()
+    publish(atlas, GOOD)
+    catch_up(cms, atlas)
+    assert cms.bridge.retry_parked(cms.now_ms).released == 0
+    assert states(cms) == {"mistake": "P", "good": "P"}
+    assert cms.query("SELECT record_id FROM dids_opendata_record") == []
+    assert cms.parked() == {}
+    settle_and_compare(either)
+    assert "20270105001 of atlas.private:mistake is beyond" in verdict(cms, MISTAKE).text
+    assert (verdict(cms, MISTAKE).cause, verdict(cms, MISTAKE).who) == ("record-id-too-large", "atlas")
+    set_open_data(atlas, MISTAKE, record_id=2**31 - 1)
+    settle_and_compare(either)
+    assert verdict(cms, MISTAKE).cause == ""
+    assert cms.query("SELECT record_id FROM dids_opendata_record") == [(2**31 - 1,)]
 
 
 def test_a_grantee_does_not_take_a_waiting_state_for_a_change_of_its_users(either):

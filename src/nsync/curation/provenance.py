@@ -184,7 +184,7 @@ IN_EFFECT, STORED, UNKNOWN = "in effect", "only stored", "unknown"
 
 NEWEST_OPS_MAX = 1000
 """How many ops at the end of a log are searched for changes of the content of a DID."""
-_CANNOT_STORE = (comparisons.TAKEN, comparisons.NO_JSON)
+_CANNOT_STORE = (comparisons.TAKEN, comparisons.TOO_LARGE, comparisons.NO_JSON)
 """The causes for which a peer lacks values although nothing is parked there."""
 
 

@@ -123,8 +123,9 @@ def problems(database: LibraryDatabase, tx: Transaction) -> list[str]:
     for peer in peer_table.load(tx.connection):
         if peer.refusal:
             found.append(peer.refusal)
-        parked = None if peer.compared is None else peer.compared.parked_of(instance)[0]
-        if parked is not None:
+        if peer.compared is not None and (parked := peer.compared.parked_of(instance)[0]) is not None:
             batch, reason = parked
-            found.append(f"changeset {batch} is parked at {peer.name}: {reason or 'ask its operator why'}")
+            more = dict(peer.compared.parked_counts).get(instance, 1) - 1
+            others = f", and so {'is' if more == 1 else 'are'} {more} more" if more > 0 else ""
+            found.append(f"changeset {batch} is parked at {peer.name}{others}: {reason or 'ask its operator why'}")
     return found

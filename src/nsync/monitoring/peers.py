@@ -53,9 +53,8 @@ class PeerReport(NamedTuple):
         heads = None if record.heads is None else list(map(_head_json, record.heads))
         compared = status_report and {
             **{
-                name: value
-                for name, value in status_report._asdict().items()
-                if name not in ("parked_codes", "parked_authors", "withdrawn", "reached", "unwritten", "redacted")
+                name: getattr(status_report, name)
+                for name in ("applied", "pending", "uncompared", "incomplete", "examples", "parked")
             },
             "applied": status_report.applied.hex(),
             "examples": [{"did": did, "cause": cause} for did, cause in status_report.examples],

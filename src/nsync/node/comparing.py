@@ -224,6 +224,7 @@ def status_report_of(
         parked=tuple((cause.changeset, cause.reason_for_peers[:REASON_CHARS_MAX]) for cause in causes.values()),
         parked_codes=tuple((cause.changeset, cause.code_for_peers.value) for cause in causes.values()),
         parked_authors=tuple(causes),
+        parked_counts=tuple(parked.batch_counts(connection).items()) if causes else (),
         reached=tuple((author.hex(), applied.get(author, 0)) for author in authors),
         unwritten=bool(connection.scalar(_ANY_PARKED) or backlog.load(connection).waiting_scopes),
         redacted=blanking.reported(connection, log.branches),

@@ -5,7 +5,7 @@ instance has stated is written. Private keys are never written in an own DID (R7
 value is never overwritten (R7.28).
 
 The catalogue goes on while a row waits. So the changed fields of a parked DID are stored in
-`nsync_unwritten`, and so is a record id that a local DID has. Each has a hash of its old value. By
+`nsync_unwritten`, and so is a record id that does not fit. Each has a hash of its old value. By
 that a drain tells an outdated value from one that users have set since (`without_outdated`).
 """
 
@@ -372,7 +372,7 @@ def fields_of(
 
 
 def without_their_record_id(connection: Connection) -> list[Did]:
-    """Returns the DIDs that are here without their record id, because a local DID has it."""
+    """Returns the DIDs that are here without their record id, because it is taken or too large."""
     is_taken = (_UNWRITTEN.field == fields.RECORD) & _UNWRITTEN.reason.is_not(None)
     rows = connection.execute(select(_UNWRITTEN.key, _UNWRITTEN.whole).where(is_taken))
     return [Did(*key_in(row)[1:]) for row in rows]

@@ -22,20 +22,12 @@ from nsync.store.sql.long_keys import name_column
 
 COMPLETE, INCOMPLETE, NOT_COMPARED = "complete", "incomplete", "not compared"
 
-CAUSES = (WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED, TAKEN, NO_JSON, DIFFERS, SHORT, UNREADABLE, HIDDEN) = (
-    "withheld",
-    "conflict",
-    "lost",
-    "parked",
-    "removed",
-    "edited",
-    "record-id-taken",
-    "no-json",
-    "differs",
-    "short",
-    "unreadable",
-    "hidden",
-)
+WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED = "withheld", "conflict", "lost", "parked", "removed", "edited"
+TAKEN, TOO_LARGE, NO_JSON = "record-id-taken", "record-id-too-large", "no-json"
+DIFFERS, SHORT, UNREADABLE, HIDDEN = "differs", "short", "unreadable", "hidden"
+CAUSES = (
+    WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED, TAKEN, TOO_LARGE, NO_JSON, DIFFERS, SHORT, UNREADABLE, HIDDEN,
+)  # fmt: skip
 """Why a collection can be incomplete. Of several causes, the first one is named."""
 
 WITHOUT_BYTES = (LOST, UNREADABLE)

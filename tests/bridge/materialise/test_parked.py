@@ -12,10 +12,13 @@ from nsync.core.namespace.keys import Did, Rse
 from nsync.instance.state import PeerSummary
 from nsync.monitoring.checks.waiting import parked_at_peers
 from nsync.node.comparing import status_report_of
+from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge.materialise.materialise import Materialise
 from nsync.rucio_bridge.waiting import parked
 from nsync.store.parked_codes import Reason, ReasonCode
+from nsync.store.peers import peer_table
 from nsync.transport.protocol.headers import decode_status_report, encode_status_report
+from tests.support.bridge.backlogs import library_beside
 from tests.support.bridge.storage import restart
 from tests.support.databases.instances import Instance, settle
 
@@ -239,3 +242,20 @@ def test_the_author_learns_by_the_code_who_must_act(cms, code, told, who):
     (fault,) = parked_at_peers(SimpleNamespace(summary=SimpleNamespace(runs=True, peers=peers)))
     assert fault.text.startswith(f"cms has parked atlas 1-2: {told}.")
     assert fault.who == who
+
+
+def test_a_program_learns_how_many_of_its_changesets_are_parked(federation):
+    atlas, cms, _ = federation
+    reason = Reason(ReasonCode.BAD_VALUE, "why")
+    with cms.sessions() as session:
+        for number, author in enumerate(["belle2", "atlas", "atlas", "atlas"]):
+            reasons = {Did(author, f"{name}{number}"): reason for name in "ab"}
+            parked.park_each(session, parked.Batch(f"{author} {number}-{number}", author=author), reasons, number)
+        sent = encode_status_report(
+            status_report_of(session.connection(), cms.bridge.charter).for_caller(atlas.bridge.me)
+        )
+    report, table = decode_status_report(sent), peer_table.PeerTable(atlas.engine)
+    table.save([PeerRecord("cms", compared=report)])
+    assert library_beside(atlas).problems() == ["changeset atlas 3-3 is parked at cms, and so are 2 more: why"]
+    table.save([PeerRecord("cms", compared=report._replace(parked_counts=()))])  # as 0.8.0 reports it
+    assert library_beside(atlas).problems() == ["changeset atlas 3-3 is parked at cms: why"]

@@ -140,12 +140,16 @@ class PeerStatusReport(NamedTuple):
     """The digest of the redactions in its charter, in hex, if it has carried all of them out."""
     parked_authors: tuple[str, ...] = ()
     """The instance of each item of `parked`, in the same order. Nodes of 0.8.0 send none."""
+    parked_counts: tuple[tuple[str, int], ...] = ()
+    """The instances, each with the number of its parked batches. A caller is told only its own.
+    Nodes of 0.8.0 send none."""
 
     def for_caller(self, caller: Instance) -> PeerStatusReport:
         """Returns the report as one peer gets it, so that it does not grow with the federation.
         The caller's own batch comes first, so that a full report has it."""
         authors = {key.author.hex() for key in caller.keys}
         report = self._replace(reached=tuple((author, seq) for author, seq in self.reached if author in authors))
+        report = report._replace(parked_counts=tuple(item for item in self.parked_counts if item[0] == caller.name))
         if caller.name not in self.parked_authors:
             return report
         batches = sorted(zip(self.parked, self.parked_authors), key=lambda batch: batch[1] != caller.name)

@@ -35,6 +35,8 @@ EVENTS_MAX = 1 << 50
 """How many events a file may have, for the same reason."""
 NUMBER_MAX = (1 << 63) - 1
 """The greatest number that a BIGINT column can store."""
+INTEGER_MAX = (1 << 31) - 1
+"""The same for an INTEGER column, such as that of Rucio's record ids. Logs allow greater ones."""
 
 ADLER32_BYTES = 4
 MD5_BYTES = 16

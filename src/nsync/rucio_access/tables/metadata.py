@@ -43,8 +43,6 @@ OF_FILES = ("events", "guid")
 """The columns that an attachment copies from its file. The events of a collection follow from
 its content."""
 
-_INTEGER_MAX = (1 << 31) - 1
-
 Meta = tuple[tuple[str, Any], ...]
 
 
@@ -161,8 +159,8 @@ def metadata_problem(entry: DidEntry) -> Optional[str]:
         kind = DIDS.c[field].type if field in fields.METADATA else None
         if isinstance(kind, String) and isinstance(value, str) and len(value) > (kind.length or len(value)):
             return f"{field} {value[:60]!r} has {len(value)} characters; this Rucio's column holds {kind.length}"
-        if type(kind) is Integer and not -_INTEGER_MAX - 1 <= value <= _INTEGER_MAX:
-            return f"{field} {value} is beyond this Rucio's column, which holds {_INTEGER_MAX}"
+        if type(kind) is Integer and not -fields.INTEGER_MAX - 1 <= value <= fields.INTEGER_MAX:
+            return f"{field} {value} is beyond this Rucio's column, which holds {fields.INTEGER_MAX}"
     return None
 
 

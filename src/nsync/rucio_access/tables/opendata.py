@@ -94,6 +94,11 @@ UNIQUE_COLUMNS = tuple(column for column in _UNIQUE if release.has_table(column.
 """Those that this Rucio has."""
 
 
+def has_too_large_record_id(entry: Optional[Entry]) -> bool:
+    """Tells whether the record id of an entry is beyond Rucio's column."""
+    return isinstance(entry, DidEntry) and (entry.record or 0) > fields.INTEGER_MAX
+
+
 def changed(
     desired: Mapping[Fact, Optional[Entry]], gone: Collection[Fact], actual: Mapping[Fact, Entry]
 ) -> list[Fact]:

@@ -65,6 +65,9 @@ ADVICE = {
     codes.TAKEN: CauseAdvice(
         HERE, "a local DID has its record id",
         "give the local DID another record id; the node then writes this one within 30 s"),
+    codes.TOO_LARGE: CauseAdvice(
+        HOME, "a record id is too large for Rucio",
+        "{home} gives the record a smaller id"),
     codes.NO_JSON: CauseAdvice(
         HERE, "the database cannot store its JSON",
         "Rucio stores JSON metadata and open-data documents only on PostgreSQL"),

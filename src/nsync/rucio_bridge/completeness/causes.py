@@ -14,6 +14,7 @@ from nsync.core.namespace.keys import Did, Fact, Replica, Rse
 from nsync.core.namespace.storage import DOWN
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import is_json
+from nsync.rucio_access.tables.opendata import has_too_large_record_id
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge import changed_fields
 from nsync.rucio_bridge.completeness import losses
@@ -239,7 +240,8 @@ class Troubles:
         unwritten = self._unwritten.get(did, {})
         unexplained = list(wrong)
         if reason := unwritten.get(fields.RECORD):
-            causes.add(codes.TAKEN, reason)
+            is_too_large = has_too_large_record_id(self._tx.catalogue.entries([did]).get(did))
+            causes.add(codes.TOO_LARGE if is_too_large else codes.TAKEN, reason)
             unexplained = [field for field in unexplained if field != fields.RECORD]
         if reason := unwritten.get(fields.OPENDATA):
             causes.add(codes.PARKED, f"{did} waits: {reason}", "nothing; this ends when the node has caught up")

@@ -463,9 +463,9 @@ class Attempt:
             self.parking.refuse(self.checks.taken_names(shown, fields.DOI))
             waiting_states.postpone(self.tx, shown, rows)
             self.made_public.update(waiting_states.becoming_public_among(shown, rows))
-            # A record id that a local DID has delays only that id, and parks nothing (R7.6).
-            for did, reason in self.checks.taken_names(shown, fields.RECORD).items():
-                self.changed.note_record_id(did, reason.text)
+            # A record id that does not fit delays only that id, and parks nothing (R7.6).
+            for did, reason in self.checks.unfit_record_ids(shown, rows).items():
+                self.changed.note_record_id(did, reason)
                 shown[did] = shown[did]._replace(record=None)
             if not self.parking.reasons:
                 opendata.write(self.session, shown, rows)

@@ -20,14 +20,14 @@ from sqlalchemy import bindparam, select
 from nsync.core.catalogue.entries import DidEntry, Entry, RseEntry
 from nsync.core.charter.charter import Charter, organisation_of
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Rse, ends_of, scopes_in
+from nsync.core.namespace.keys import Did, Fact, Rse, did_of, ends_of, scopes_in
 from nsync.foreign_storage import is_path_below, protocol_problem
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 from nsync.rucio_access.tables import accounts, istape, metadata
 from nsync.rucio_access.tables.accounts import account_of
-from nsync.rucio_access.tables.opendata import UNIQUE_COLUMNS, dids_with
+from nsync.rucio_access.tables.opendata import UNIQUE_COLUMNS, dids_with, has_too_large_record_id
 from nsync.rucio_access.tables.rows import SCOPES, matches
 from nsync.rucio_access.tables.rse_changes import harmless_entry
 from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, rse_name
@@ -234,6 +234,21 @@ class EntryChecks:
                         f"{what} {value} is {claimant} in the shared namespace, and belongs to {bearer} here; "
                         f"give {bearer} another {what}",
                     )
+        return reasons
+
+    def unfit_record_ids(self, desired: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> dict[Fact, str]:
+        """Returns the DIDs whose record ids are taken here or too large, each with the reason."""
+        reasons = {did: reason.text for did, reason in self.taken_names(desired, fields.RECORD).items()}
+        for did, entry in desired.items():
+            if not isinstance(entry, DidEntry) or not has_too_large_record_id(entry):
+                continue
+            is_in_row = entry.record == getattr(actual.get(did), fields.RECORD, None)  # SQLite stores any number
+            if release.keeps_record_ids() and not is_in_row:
+                home = self.charter.home(did_of(did).scope)
+                reasons[did] = (
+                    f"record id {entry.record} of {did} is beyond Rucio's column, which holds {fields.INTEGER_MAX};"
+                    f" {home.name if home else 'its home'} must change it"
+                )
         return reasons
 
     def _rse_reason(self, fact: Rse, entry: RseEntry) -> Optional[Reason]:

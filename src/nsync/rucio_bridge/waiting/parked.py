@@ -121,6 +121,12 @@ def batch_of_rse(rse: Rse) -> Batch:
     return Batch(_shortened(f"{rse.instance} RSE {rse.rse}"), BatchKind.PARTIAL, rse.instance)
 
 
+def batch_of_state(did: Did, origin: str) -> Batch:
+    """Returns the batch in which the open data of one DID are parked, after they have waited for a
+    log (R7.21). Its name begins like that of `batch_of_rse`."""
+    return Batch(_shortened(f"{origin} state of {did}"), author=origin)
+
+
 def _shortened(name: str) -> str:
     """Ends a long name with its hash. The result is longer than any name that is left as it is."""
     if len(name) < LONG_NAME_CHARS:
@@ -377,6 +383,12 @@ def newest_cause(connection: Connection, instance: Optional[str] = None) -> Opti
         query = query.where(_PARKED.author == instance)
     row = connection.execute(query).first()
     return None if row is None else _parked_fact(row)
+
+
+def batch_counts(connection: Connection) -> dict[str, int]:
+    """Returns for each instance how many of its batches have a fact that does not fit."""
+    query = select(_PARKED.author, func.count(_PARKED.batch.distinct())).where(DOES_NOT_FIT).group_by(_PARKED.author)
+    return dict(connection.execute(query).tuples().all())
 
 
 class LeftoverRows(NamedTuple):

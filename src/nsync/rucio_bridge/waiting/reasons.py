@@ -403,7 +403,7 @@ class Waits:
         yield from sorted(waits.values(), key=lambda wait: wait.cause is Cause.BEHIND_PARKED)
 
     def _postponed(self, extent: Optional[Extent]) -> Iterator[Wait]:
-        """Yields the PUBLIC states that wait for a log (R7.21), and record ids that are taken."""
+        """Yields the PUBLIC states that wait for a log (R7.21), and record ids that do not fit."""
         if extent is None:
             if count := waiting_states.count(self._connection):
                 reason = f"{counted(count, 'record')} postponed until this node has caught up with its peers"
@@ -419,7 +419,7 @@ class Waits:
             if of_state := reasons.get(fields.OPENDATA):
                 yield self._for_node(Cause.POSTPONED, of_state, did)
             if (of_record := reasons.get(fields.RECORD)) and did not in extent.above:
-                yield Wait(Cause.POSTPONED, of_record, "give the local DID another record id", "nsync diff", did)
+                yield Wait(Cause.POSTPONED, of_record, "the node writes the record id once it fits", "nsync diff", did)
 
     # ---- the node
 
