@@ -130,4 +130,4 @@ def test_a_file_that_this_rucio_has_suspended_or_withdrawn_stops_the_datasets_th
     assert index.follow() == set(), "the row that attaches it stays at its home"
     atlas.detach("atlas", "record", [file.names])
     atlas.work()
-    assert index.namespace.usable([record]) == {record}
+    assert index.follow() == {"record"}

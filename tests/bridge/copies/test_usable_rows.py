@@ -121,3 +121,16 @@ def test_a_dataset_is_offered_again_when_the_operator_accepts_to_lack_a_file(fed
         parked.accept(tx.session, batch)
     cms.bridge.retry_parked(cms.now_ms)
     assert index.follow() == {"good"}
+
+
+def test_a_home_gets_its_record_again_when_it_detaches_a_withdrawn_part(federation):
+    atlas, cms, _ = federation
+    with_a_suspended_part(atlas, cms)
+    index = UsableIndex(library_beside(atlas), "collection")
+    withdraw(atlas, SECRET)
+    atlas.work()
+    assert copied_by_a_rule(atlas, TOP) == {"good.f", "secret.f"}
+    assert index.follow() == {"good"}
+    atlas.detach(*MIDDLE.names, [SECRET.names])
+    atlas.work()
+    assert index.follow() == {"top", "middle", "good"}
