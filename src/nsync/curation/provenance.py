@@ -21,9 +21,9 @@ from nsync.core.charter.charter import Instance, Organisation, Place
 from nsync.core.charter.permissions import EFFECTIVE
 from nsync.core.log.branches import LogPosition, passes, path_to
 from nsync.core.log.heads import Head
-from nsync.core.namespace import fields, large_values
+from nsync.core.namespace import blanks, fields, large_values
 from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_of, key_of
-from nsync.crdt import Slot
+from nsync.crdt import Dot, Slot
 from nsync.crdt.clock import Stamp
 from nsync.peer_record import PeerRecord
 from nsync.rucio_access.database import RucioTransaction
@@ -36,6 +36,7 @@ from nsync.store.catalogue.withdrawals import is_reason
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.progress import believed_heads
 from nsync.store.redaction import orders
+from nsync.store.redaction.stated_values import with_large_values
 from nsync.store.transaction import changeset_name
 
 _ABOUT, _SEGMENT = schema.about.c, schema.segment.c
@@ -55,6 +56,8 @@ class StatementReport(NamedTuple):
     standing: str
     """Tells whether it is effective, waits, void or superseded."""
     why: str
+    value: Optional[str]
+    """The whole document or JSON value, as text; None for other statements, and once redacted."""
     words: str
     """The statement and its effect for people, in two lines."""
 
@@ -110,19 +113,29 @@ def statement_reports(state: Catalogue, history: DidHistory) -> list[StatementRe
     """Returns the statements of these ops, and their effect, in the order of the ops."""
     by_position: dict[LogPosition, list[StatementReport]] = {position: [] for position in history.positions}
     for key in history.keys:
+        texts = _whole_values(state, key)
         for (statement, _), line in zip(state.history(key), state.explain(key).lines):  # both have the same order
             if statement.position in by_position:
+                value = texts.get(statement.slot.dot)
                 if _is_redacted(state, statement.position, key):
-                    line = line._replace(said=REDACTED)
+                    line, value = line._replace(said=REDACTED), None
                 words = _in_words(key, statement.slot, line)
                 report = StatementReport(
-                    line.author, line.seq, line.time, key, line.said, line.outcome, line.standing, words
+                    line.author, line.seq, line.time, key, line.said, line.outcome, line.standing, value, words
                 )
                 by_position[statement.position].append(report)
     reports = []
     for of_op in by_position.values():
         reports += sorted(of_op, key=lambda report: str(report.about))
     return reports
+
+
+def _whole_values(state: Catalogue, key: Key) -> dict[Dot, str]:
+    """Returns the text of each statement about a document or a JSON key, also of large ones."""
+    if not isinstance(key, Attribute) or not blanks.is_json(key.field):
+        return {}
+    slots = [*(statement.slot for statement, _ in state.statements.history(key)), *with_large_values(state, key)]
+    return {slot.dot: slot.value for slot in slots if not slot.retract}
 
 
 def _is_redacted(state: Catalogue, position: LogPosition, key: Key) -> bool:

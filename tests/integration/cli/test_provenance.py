@@ -209,4 +209,4 @@ def test_a_withdrawal_is_in_words_for_people_and_unchanged_for_programs(sites: l
         assert f" atlas:d1: {words}\n" in text
     log = said(atlas, "log", "atlas:d1")["statements"]
     assert [row["said"] for row in log if row["about"] == "withdrawn of atlas:d1"] == ["('a slip', True)", "withdrawn"]
-    assert list(log[0]) == ["author", "seq", "time", "about", "said", "standing", "why"]
+    assert list(log[0]) == ["author", "seq", "time", "about", "said", "standing", "why", "value"]

@@ -269,7 +269,7 @@ def test_a_doubtful_record_is_refused_and_can_still_be_taken_back(sites):
         ((code, text),) = (problem.values() for problem in refused["problems"])
         assert (code, created["result"]) == ("doubt", "created")
         assert "sub/.env" in text
-        assert "2099-01-01" in text
+        assert "(embargo_date)" in text
     assert not {"record-171", "eos--open--doubt--b"} & atlas.names("atlas.open")
 
     did = Did("atlas.open", "record-170")

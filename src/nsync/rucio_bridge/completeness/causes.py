@@ -7,6 +7,8 @@ from functools import cached_property
 from shlex import quote
 from typing import NamedTuple, Optional
 
+from more_itertools import map_reduce
+
 from nsync.core.catalogue.entries import Conflict, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace import fields
@@ -207,6 +209,13 @@ class Troubles:
         return by_fact
 
     @cached_property
+    def _doubtful(self) -> Mapping[Fact, Sequence[withheld.Withheld]]:
+        if withheld.DOUBTFUL not in withheld.codes(self._tx.connection):
+            return {}
+        rows = (row for row in withheld.of(self._tx.connection, self._facts) if row.code == withheld.DOUBTFUL)
+        return map_reduce(rows, lambda row: row.fact)
+
+    @cached_property
     def _has_paused(self) -> bool:
         return withheld.TOO_MANY in withheld.codes(self._tx.connection)
 
@@ -249,6 +258,10 @@ class Troubles:
         if lacks_json and any(map(is_json, unexplained)):
             causes.add(codes.NO_JSON, f"this Rucio cannot store the JSON of {did}")
             unexplained = [field for field in unexplained if not is_json(field)]
+        for row in self._doubtful.get(did, ()) if unexplained else ():
+            if row.field in unexplained:  # no repair overwrites it
+                causes.add(codes.EDITED, str(row), "give it the shared value in Rucio, or see 'nsync did withheld'")
+                unexplained.remove(row.field)
         if unexplained:
             examples = ", ".join(map(shown, unexplained[:5]))
             self.add(causes, did, f"{did} has another {examples} here than in the shared namespace")
