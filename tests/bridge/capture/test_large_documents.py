@@ -10,6 +10,7 @@ from nsync.core.log import segment
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.tables import rows as rows_module
 from nsync.rucio_access.tables.did_rows import DidRows
+from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.drain import backlog
 from nsync.rucio_bridge.withdrawal.withdrawing import withdraw
 from nsync.store.catalogue import sizes
@@ -111,6 +112,24 @@ def test_what_is_taken_back_during_a_backlog_reaches_a_peer_before_the_rest(pair
 
     assert states(cms) == {"old": "S", "a": "P", "b": "P", "c": "P"}
     assert changesets(atlas) == [["d"]]
+
+
+def test_the_audit_after_a_publication_goes_in_parts_and_misses_nothing(pair, monkeypatch):
+    atlas, _ = pair
+    atlas.edit(*(statement for name in NAMES for statement in publishing(name)))
+    settle([atlas])
+    monkeypatch.setattr(sizes, "PART_BYTES", 4 * DOCUMENT_BYTES)
+    monkeypatch.setattr(audit, "MEASURED_AT_ONCE", 2)
+    with atlas.bridge.database.writing() as tx:
+        audit.request_for_dids(tx.connection, [Did(SCOPE, name) for name in NAMES])
+
+    parts = []
+    while atlas.query("SELECT 1 FROM nsync_audit"):
+        with atlas.bridge.database.writing() as tx:
+            if audit.fill_outbox(tx, atlas.now_ms, audit.ROWS_MAX, ()):
+                parts.append(sorted(tx.connection.execute(text("DELETE FROM nsync_outbox RETURNING b")).scalars()))
+
+    assert parts == [NAMES[:4], NAMES[4:8], NAMES[8:]]
 
 
 def test_neither_side_holds_all_documents_of_one_transaction(pair, monkeypatch):

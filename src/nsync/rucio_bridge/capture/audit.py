@@ -48,6 +48,7 @@ from nsync.rucio_bridge.capture.audit_parts import AuditPart, Unit
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, OutboxRow, outbox_row, rse_ids
 from nsync.rucio_bridge.withdrawal import withdrawal_parts
 from nsync.store import backlog, schema
+from nsync.store.catalogue import sizes
 from nsync.store.sql import named_values, query_cache, running_transactions
 from nsync.store.sql.bulk_insert import bulk_insert
 from nsync.store.sql.queries import chunks
@@ -109,6 +110,8 @@ ROOTS_MAX = 1000
 """How many DIDs one mark may name."""
 GATHERED_MAX = 100
 """How many such marks become one."""
+MEASURED_AT_ONCE = 64
+"""For how many DIDs of a mark one query reads the size of their documents."""
 
 _AUDITED = "audited"
 """The name of the stored value that says when the last full audit ended (ms)."""
@@ -326,12 +329,18 @@ def fill_outbox(tx: RucioTransaction, now_ms: int, rows_max: int, once_shared: C
         return False
 
     if roots is not None:
-        if mark.scope is None:  # the drain itself reads all that is in them, so there is only one part
+        later: list[list[str]] = []
+        if mark.scope is None:  # the drain itself reads all that is in them
+            roots, later = _first_by_bytes(tx, roots)
             rows: list[OutboxRow] = [(CLOSURE, scope, name, None, None) for scope, name in roots]
         else:
             rows = _without_content(tx, {Did(mark.scope, name) for _, name in roots})
         bulk_insert(connection, schema.outbox.name, ("kind", *"abcd"), rows)
-        connection.execute(delete(schema.audit).where(schema.audit.c.id == mark.id))
+        is_this_mark = schema.audit.c.id == mark.id
+        if later:
+            connection.execute(update(schema.audit).where(is_this_mark).values(roots=json.dumps(later)))
+        else:
+            connection.execute(delete(schema.audit).where(is_this_mark))
         return True
     reads_absent = mark.kind != AuditKind.PERIODIC
     part = AuditPart(tx.catalogue, tx.me.name, cache(tx.may_write_in), mark, once_shared, reads_absent)
@@ -341,6 +350,17 @@ def fill_outbox(tx: RucioTransaction, now_ms: int, rows_max: int, once_shared: C
     else:
         _save_progress(connection, mark, _Progress(*stopped_at))
     return True
+
+
+def _first_by_bytes(tx: RucioTransaction, roots: list[list[str]]) -> tuple[list[list[str]], list[list[str]]]:
+    """Splits off the roots whose documents make one part, so that no suspension waits for all."""
+    total = 0
+    for end in range(MEASURED_AT_ONCE, len(roots), MEASURED_AT_ONCE):
+        dids = {Did(swapped(scope), name) for scope, name in roots[end - MEASURED_AT_ONCE : end]}
+        total += sum(tx.rows.sizes(dids).values())
+        if total >= sizes.PART_BYTES:
+            return roots[:end], roots[end:]
+    return roots, []
 
 
 def _without_content(tx: RucioTransaction, dids: set[Did]) -> list[OutboxRow]:
