@@ -21,20 +21,6 @@ _TYPES = {
     "ALL": fields.FILE + fields.DATASET + fields.CONTAINER,
 }
 
-_CHARS_MAX = {
-    "campaign": 50,
-    "datatype": 50,
-    "phys_group": 25,
-    "prod_step": 50,
-    "project": 50,
-    "provenance": 2,
-    "stream_name": 70,
-    "version": 50,
-}
-"""The widths of Rucio's columns of text. Unlike those of names, no policy package changes them."""
-_INTEGERS = ("lumiblocknr", "panda_id", "run_number", "task_id", fields.RECORD)
-"""The fields that Rucio keeps in 32 bits."""
-
 
 def did(given: Name, argument: str = "did") -> Did:
     """Returns the DID. Raises ValueError or TypeError."""
@@ -90,18 +76,6 @@ def number(given: Any, argument: str) -> int:
     if isinstance(given, bool) or not hasattr(given, "__index__"):
         raise TypeError(f"{argument}={fields.show(given)} is not a whole number")
     return operator.index(given)
-
-
-def require_storable(field: str, value: Any, argument: str) -> None:
-    """Raises ValueError for a value that a log can carry, but that no Rucio has room for."""
-    if isinstance(value, str) and field in _CHARS_MAX and len(value) > _CHARS_MAX[field]:
-        problem = f"has {len(value)} characters, and Rucio's column holds {_CHARS_MAX[field]}"
-    elif isinstance(value, int) and field in _INTEGERS and not -fields.INTEGER_MAX - 1 <= value <= fields.INTEGER_MAX:
-        problem = f"is beyond Rucio's column, which holds {fields.INTEGER_MAX}"
-    else:
-        return
-    instead = "put it into meta" if field == fields.RECORD else f"use the key '{fields.JSON_PREFIX}{field}'"
-    raise ValueError(f"{argument}: {fields.show(value)} {problem}; change it, or {instead}")
 
 
 def checksum(given: Optional[str], argument: str, size: int) -> Optional[bytes]:
