@@ -28,8 +28,7 @@ from nsync.rucio_bridge import worker
 from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.drain import new_files
-from nsync.rucio_bridge.waiting import catching_up
-from nsync.store import migrations
+from nsync.store import lag_watch, migrations
 from tests.support.bridge.crash_jobs import receive_and_work, transactions_done, work
 from tests.support.bridge.restoring import amended
 from tests.support.databases.instances import cycle
@@ -171,7 +170,7 @@ def _with_hold_ms_max(ms_max: float, instance: KillableInstance, job: Job, *argu
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(worker, "HOLD_MS_MAX", ms_max)
         patch.setattr(Applier, "apply_together", lambda *_: [])
-        patch.setattr(catching_up, "_known_seqs", lambda *_: {})
+        patch.setattr(lag_watch, "_known_seqs", lambda *_: {})
         return job(instance, *arguments)
 
 
