@@ -14,7 +14,7 @@ from nsync.core.namespace.keys import Did
 from nsync.web.public import files, totals
 from tests.bridge.whole.conftest import pair, prepared_pair  # noqa: F401 - fixtures
 from tests.support import cli
-from tests.support.bridge.curating import set_open_data, settle_and_compare
+from tests.support.bridge.curating import set_open_data
 from tests.support.databases.instances import settle
 from tests.support.web.guest_server import listening, serving
 
@@ -77,7 +77,6 @@ def test_a_partial_total_is_an_error(members):
 def test_small_records_are_listed_by_pages_and_a_gap_is_still_an_error(members, monkeypatch):
     routes, get = [], Requester.get
     monkeypatch.setattr(Requester, "get", lambda *asked: routes.append(asked[2]) or get(*asked))
-    settle_and_compare(members)
     with serving(members[1]), listening() as url, Reader(url) as reader:
         for what in (f"{SCOPE}:*.one", reader.search(name="*.one")):
             assert [file["name"] for file in reader.files(what)] == ["f0", "f1", "f2", "f3"]

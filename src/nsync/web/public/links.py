@@ -12,6 +12,14 @@ from nsync.web.public.view import PublicView
 _LINK = ("c.scope", "c.name", "c.child_scope", "c.child_name")
 
 
+def counts(view: PublicView, datasets: Collection[Did], most: int) -> dict[Did, int]:
+    """Returns how many links each dataset has, but counts no further than `most`."""
+    first = f"SELECT 1 FROM contents c WHERE c.scope = d.scope AND c.name = d.name LIMIT {most}"
+    columns = f"d.scope, d.name, (SELECT count(*) FROM ({first}) some_links)"
+    rows = look_up(view.session, columns, "dids d", ("d.scope", "d.name"), list(map(names_of, datasets)))
+    return {Did(external(scope), name): count for scope, name, count in rows}
+
+
 def all_in(view: PublicView, datasets: Collection[Did]) -> Iterator[Attachment]:
     """Yields all links of these datasets, also the private ones."""
     keys = list(map(names_of, datasets))

@@ -17,6 +17,7 @@ from nsync.records.file_lists import shortfall
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.tables.visibility import Located
 from nsync.rucio_bridge import completeness
+from nsync.store import comparisons
 from nsync.web.public import links, records, storage
 from nsync.web.public.files import PAGE_MAX
 from nsync.web.public.view import PublicView
@@ -55,23 +56,21 @@ def _small_datasets(view: PublicView, dids: Sequence[Did]) -> tuple[dict[Did, Lo
     number."""
     located = view.visibility.above_each(dids)
     datasets = view.gate.current({did for did, at in located.items() if at.is_record and at.did_type == fields.DATASET})
-    stored = view.sums.as_stored(datasets)
+    counts = links.counts(view, datasets, FILES_MAX + 1)
     small: dict[Did, Located] = {}
     files = 0
     for number, did in enumerate(dids):
-        ranges = [summed.sums if summed.is_valid else None for summed in stored.get(did, ())]
-        if did not in datasets or None in ranges:  # it may be huge, and is not summed up yet
-            continue
-        if (count := sum(sums.links for sums in ranges if sums)) <= FILES_MAX:
-            if (files := files + count) > PAGE_MAX:
+        if did in counts and counts[did] <= FILES_MAX:
+            files += counts[did]
+            if files > PAGE_MAX:
                 return small, number
             small[did] = located[did]
     return small, len(dids)
 
 
 def _whole_content(view: PublicView, datasets: dict[Did, Located]) -> dict[Did, list[Did]]:
-    """Returns the files of each dataset that hides none, has lost none, and has as many as its home
-    has stated."""
+    """Returns the files of each dataset that hides none, has lost none, and lacks none that its
+    home has stated."""
     all_links = sorted(links.all_in(view, datasets))
     hiding = {link.parent for link in set(all_links) - links.shown_among(view, all_links)}
     content: dict[Did, list[Did]] = defaultdict(list)
@@ -84,6 +83,7 @@ def _whole_content(view: PublicView, datasets: dict[Did, Located]) -> dict[Did, 
     whole = {}
     for did in datasets:
         stated = inventories.get(did)
-        if stated and stated.files == len(content[did]) and not stated.lacks and did not in hiding and did not in lost:
+        lacks_some = stated is not None and (stated.files > len(content[did]) or stated.lacks == comparisons.LOST)
+        if not lacks_some and did not in hiding and did not in lost:
             whole[did] = content[did]
     return whole
