@@ -148,7 +148,8 @@ def test_few_statements_write_one_public_dataset_and_as_few_write_several(
             counts.append(len(sent) - sum(counts))
         # A run can send a stray statement. One for each dataset would be in both runs.
         for_one, for_several = min(counts[0::2]), min(counts[1::2])
-        assert for_several <= for_one <= 37, Counter(sent)
+        assert for_one <= 37, Counter(sent)
+        assert for_several <= for_one + 1, Counter(sent)  # it asks once for the sizes of many entries
         assert not [one for one in sent if "TEMPORARY" in one]
 
 
