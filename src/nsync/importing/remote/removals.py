@@ -25,7 +25,7 @@ from more_itertools import chunked
 from sqlalchemy import select
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace import codec
+from nsync.core.namespace import blanks, codec
 from nsync.core.namespace.keys import Did
 from nsync.importing.remote.calls import DIDS_MAX, RucioCalls, SourceRow
 from nsync.importing.remote.choice import LocalScopes, UnfitData
@@ -33,6 +33,7 @@ from nsync.importing.remote.reading import ReadDid
 from nsync.importing.remote.tables import Amount, SourceRecord, total
 from nsync.importing.writer.desired_state import AT
 from nsync.importing.writer.items import ImportedFile
+from nsync.importing.writer.parts import remembered
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.tables.lookup import external, internal
 from nsync.store import schema
@@ -159,5 +160,9 @@ def _file(did: Did, entry: DidEntry, stated: bytes) -> ImportedFile:
     identity = entry.identity
     adler32 = identity.adler32.hex() if identity.adler32 else None
     md5 = identity.md5.hex() if identity.md5 else None
-    metadata = metadata_of(entry._replace(meta=tuple(codec.load(stated))))
+    written, in_row = dict(codec.load(stated)), dict(entry.meta)
+    # Of a JSON value only the hash is stored, so the row gives it, unless it was changed here.
+    values = {key: value for key, value in written.items() if not blanks.is_json(key)}
+    values.update((key, value) for key, value in in_row.items() if remembered(key, value) == written.get(key))
+    metadata = metadata_of(entry._replace(meta=tuple(values.items())))
     return ImportedFile(did.scope, did.name, identity.size or 0, adler32, md5, (), metadata)
