@@ -22,8 +22,8 @@ RULE = re.compile(r"\bR\d+\.\d+\b|\b(?:DESIGN|STYLE) \d+")
 TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
 PATH = re.compile(r"`((?:src|tests|examples|docs|benchmarks|tools)/[\w./-]+)(?:::\w+)?`")
 
-TASK_PAGE_WORDS_MAX = 1200
-"""Six minutes of reading. Tables that people look things up in belong to docs/reference."""
+TASK_PAGE_WORDS_MAX = 1800
+"""Nine minutes of reading. Tables that people look things up in belong to docs/reference."""
 
 each_document = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
 

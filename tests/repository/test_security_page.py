@@ -6,7 +6,7 @@ import re
 
 from tests.support.documentation import ROOT
 
-PAGES = (ROOT / "docs/reference/threats.md", ROOT / "docs/operator/security.md")
+PAGES = (ROOT / "docs/reference/threats.md", ROOT / "docs/operator/keys.md")
 
 
 def test_each_cannot_names_a_test_that_exists() -> None:

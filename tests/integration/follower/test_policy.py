@@ -53,7 +53,7 @@ def test_a_vo_with_the_rules_of_cms_receives_after_the_change_of_the_manual(post
             "rse atlas:DISK",
         ]
 
-        changes = re.search("```python\n(.*?)```", (ROOT / "docs/operator/large_sites.md").read_text(), re.S)[1]
+        changes = re.search("```python\n(.*?)```", (ROOT / "docs/reference/follower.md").read_text(), re.S)[1]
         (package / "schema.py").write_text(RULES_OF_CMS.format(changes=changes))
         with site.running():
             site.ask("serve", site.port)

@@ -74,9 +74,9 @@ def documented() -> list[str]:
     """Returns the commands by which the README and the manual install nsync beside a server."""
     pages = [ROOT / "README.md", *sorted((ROOT / "docs" / "operator").glob("*.md")), ROOT / "docs/developer/testbed.md"]
     found = [one for page in pages for one in re.findall(r"`(pip install '?\.[^`]*)`", page.read_text())]
-    reference = (ROOT / "docs" / "reference" / "codes.md").read_text()
-    (form,) = re.findall("pip install .*", (ROOT / "docs" / "operator" / "installing.md").read_text())
-    extras = re.findall(r"^\|[^|]+\| `(\.\[.*?\])` \|", reference, re.M)
+    installing = (ROOT / "docs" / "operator" / "installing.md").read_text()
+    (form,) = re.findall("pip install .*", installing)
+    extras = re.findall(r"^\|[^|]+\| `(\.\[.*?\])` \|", installing, re.M)
     assert {".[rucio]", ".[testbed]"} <= set(extras)
     return list(dict.fromkeys([*found, *(form.replace(".[rucio]", one) for one in extras)]))
 
