@@ -160,7 +160,7 @@ def _verify(atlas: Any, reader: Mapping[str, str], many: int) -> Iterator[Row]:
 
 
 def run_nsync(atlas: Any, *arguments: str) -> Ran:
-    from nsync.exit_codes import ATTENTION
+    from nsync.common.exit_codes import ATTENTION
     from nsync.testbed.instance import server_environment
 
     command, began = [sys.executable, "-m", __name__, "nsync", *arguments], time.perf_counter()

@@ -27,7 +27,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
-from nsync.clocks import in_thread, wall_ms
+from nsync.common.clocks import in_thread, wall_ms
 from nsync.errors import CharterChanged, ConfigError, NsyncError
 from nsync.rucio_access.host import process
 from nsync.signing import KEY_CHECK_S
@@ -35,8 +35,8 @@ from nsync.signing import KEY_CHECK_S
 if TYPE_CHECKING:
     from sqlalchemy import Engine
 
+    from nsync.common.net import EgressProxy
     from nsync.instance.config import ReadersPort, Settings
-    from nsync.net import EgressProxy
     from nsync.node.node import Node
     from nsync.rucio_bridge.capture import PollingSettings
     from nsync.rucio_bridge.storage.settings import StorageSettings
@@ -56,7 +56,7 @@ __all__ = [
 ]
 
 _MODULE_OF = {
-    "EgressProxy": "nsync.net",
+    "EgressProxy": "nsync.common.net",
     "PollingSettings": "nsync.rucio_bridge.capture",
     "ReadersPort": "nsync.instance.config",
     "Settings": "nsync.instance.config",

@@ -13,7 +13,7 @@ from typing import Any, Optional
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import RseEntry
-from nsync.foreign_storage import SiteStorage, is_path_below, protocol_problem
+from nsync.rucio_access.foreign_storage import SiteStorage, is_path_below, protocol_problem
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 from nsync.rucio_access.listing_cache import forget_listing

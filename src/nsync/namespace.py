@@ -23,7 +23,9 @@ from typing import TYPE_CHECKING, Any, Optional, TypeVar, Union, overload
 from sqlalchemy import URL, Engine
 from sqlalchemy.exc import DBAPIError, SQLAlchemyError
 
-from nsync.clocks import in_thread, wall_ms
+from nsync.common.clocks import in_thread, wall_ms
+from nsync.common.files import with_home
+from nsync.common.net import EgressProxy
 from nsync.core.catalogue.entries import Conflict, DidEntry, RseEntry
 from nsync.core.catalogue.explain import Explanation
 from nsync.core.catalogue.opendata import unique_name
@@ -34,7 +36,6 @@ from nsync.core.namespace.keys import Attribute, Did, Key, Rse
 from nsync.core.namespace.large_values import large_field
 from nsync.core.namespace.ops import Grant
 from nsync.errors import ConfigError, NoEffectWarning, RejectedSegment, TransportError
-from nsync.files import with_home
 from nsync.library import arguments, clock_guard, duties, guards, limits, reading
 from nsync.library.arguments import Name
 from nsync.library.changes import ChangeStream
@@ -44,7 +45,6 @@ from nsync.library.publishing import Publication
 from nsync.library.reading import DidDetails, FileReplica
 from nsync.library.statements import Said, attach, container, dataset, detach, file, grant
 from nsync.library.usable_changes import UsableStream
-from nsync.net import EgressProxy
 from nsync.records.doi import keys as doi_keys
 from nsync.signing import SigningKey, verify
 from nsync.store import backlog, feed, migrations, restating, schema

@@ -14,8 +14,8 @@ from typing import Union
 from nacl import signing
 from nacl.exceptions import BadSignatureError
 
+from nsync.common.files import UnreadableText, read_text, write_key
 from nsync.errors import ConfigError
-from nsync.files import UnreadableText, read_text, write_key
 
 PUBLIC_BYTES = 32
 SIGNATURE_BYTES = 64

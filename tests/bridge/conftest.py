@@ -10,8 +10,8 @@ import pytest
 from sqlalchemy import make_url
 
 from nsync.core.namespace import runs
-from nsync.rucio_bridge import worker
-from nsync.rucio_bridge.drain import new_files
+from nsync.rucio_bridge.node import worker
+from nsync.rucio_bridge.outgoing import new_files
 from nsync.rucio_bridge.sums import summing
 from tests.support.databases.filled import GROWN, grow
 from tests.support.databases.instances import Instance, settle

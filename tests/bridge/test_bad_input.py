@@ -26,7 +26,7 @@ from nsync.core.namespace import codec, keys
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity, Protocol, Replica, Rse, Scope, to_wire
 from nsync.core.namespace.ops import Assert, Retract, Statement, encode_op
 from nsync.crdt.clock import AHEAD_MS_MAX, STAMP_MAX, Stamp
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.status import parked
 from nsync.signing import SigningKey
 from nsync.store import peer_log
 from nsync.store.logs.progress import status

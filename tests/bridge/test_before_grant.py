@@ -10,9 +10,9 @@ from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Scope
 from nsync.core.namespace.ops import Assert, Retract
 from nsync.rucio_bridge import operations
-from nsync.rucio_bridge.drain.before_grant import BeforeGrant
-from nsync.rucio_bridge.drift import new_grants
-from nsync.rucio_bridge.dry_run import dry_run
+from nsync.rucio_bridge.diagnosis.drift import new_grants
+from nsync.rucio_bridge.node.dry_run import dry_run
+from nsync.rucio_bridge.outgoing.before_grant import BeforeGrant
 from nsync.store.sql import lock_waits
 from tests.support import released
 from tests.support.bridge import foreign_links

@@ -12,7 +12,7 @@ import pytest
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.worker import Turn
+from nsync.rucio_bridge.node.worker import Turn
 from tests.support.bridge.backlogs import announce, apply_singly, lacking_frames, receive, states
 from tests.support.bridge.curating import set_meta
 from tests.support.bridge.foreign_links import collection, container, files, make_public, suspend

@@ -8,13 +8,13 @@ import pytest
 from sqlalchemy import event
 from sqlalchemy.exc import OperationalError
 
+from nsync.common.failpoints import watched
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
-from nsync.failpoints import watched
 from nsync.node.comparing import status_report_of
 from nsync.rucio_access.tables.visibility import RUCIO_ROWS
-from nsync.rucio_bridge import applier
-from nsync.rucio_bridge.waiting import catching_up, waiting_states
+from nsync.rucio_bridge.incoming import applier, catching_up
+from nsync.rucio_bridge.status import waiting_states
 from nsync.store import backlog, feed, lag_watch
 from nsync.store.usable import Usability
 from tests.support.bridge.backlogs import announce, lacking_frames, receive, states

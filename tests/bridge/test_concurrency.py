@@ -16,7 +16,7 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Identity, Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract
-from nsync.rucio_bridge.materialise.attempt import Attempt
+from nsync.rucio_bridge.incoming.attempt import Attempt
 from nsync.store.catalogue.rules_version import RULES_VERSION
 from nsync.store.sql import named_values
 from tests.support.bridge.storage import restart
@@ -496,7 +496,7 @@ def test_what_a_grantee_closed_stays_closed_at_the_grantee_while_the_home_is_sil
     federation: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # the home answers after it has applied everything, even on a slow machine
-    monkeypatch.setattr("nsync.rucio_bridge.worker.HOLD_MS_MAX", math.inf)
+    monkeypatch.setattr("nsync.rucio_bridge.node.worker.HOLD_MS_MAX", math.inf)
     _, cms, belle2 = federation
     cms.publish_dataset(SHARED, "d1")
     settle([cms, belle2])

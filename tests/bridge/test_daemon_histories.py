@@ -8,7 +8,7 @@ import pytest
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.completeness.causes import Causes
-from nsync.rucio_bridge.keeping.keeper import Keeper
+from nsync.rucio_bridge.incoming.keeping.keeper import Keeper
 from tests.support.databases.instances import Instance
 from tests.support.databases.prepared import Prepared
 from tests.support.plugins.repetitions import seeds

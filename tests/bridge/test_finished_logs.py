@@ -16,10 +16,10 @@ from nsync.crdt.clock import Stamp
 from nsync.instance.config import PublicSettings
 from nsync.instance.state import read_report
 from nsync.node.comparing import status_report_of
-from nsync.peer_record import PeerRecord
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from nsync.store.peers import freshness
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from tests.conformance.make import sealed
 from tests.support.bridge.restoring import adopt, amended

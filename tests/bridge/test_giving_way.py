@@ -14,11 +14,11 @@ from rucio.db.sqla.constants import DIDType
 from sqlalchemy import Engine, event, text
 
 from nsync.cli.main import user_text
+from nsync.common.failpoints import watched
 from nsync.core.namespace.keys import Did
-from nsync.failpoints import watched
 from nsync.importing.writer.items import OpenDataValues
 from nsync.rucio_access.host.schema_version import unknown_schema
-from nsync.rucio_bridge.materialise import row_locks
+from nsync.rucio_bridge.incoming import row_locks
 from nsync.store.sql import lock_waits, transactions
 from nsync.store.sql.transactions import StillLocked, retry_conflicts, writing
 from tests.support.bridge.curating import set_meta

@@ -6,7 +6,7 @@ from rucio.db.sqla.constants import DIDType
 
 from nsync.core.namespace.keys import Attachment, Did, Replica, Rse
 from nsync.core.namespace.ops import Assert, Grant, encode_grant
-from nsync.rucio_bridge.drift.compare import DRIFT
+from nsync.rucio_bridge.diagnosis.drift.compare import DRIFT
 from tests.support.bridge.curating import causes, columns_of, delete_meta, keys_of, set_meta
 from tests.support.bridge.drift import diff
 from tests.support.bridge.kept_copies import kept, mirror

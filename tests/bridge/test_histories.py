@@ -16,7 +16,7 @@ import pytest
 
 from nsync.core.namespace import runs
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.drain import new_files
+from nsync.rucio_bridge.outgoing import new_files
 from nsync.store.sql import fact_set
 from nsync.store.update import affected, deriver
 from tests.support.databases.prepared import Prepared

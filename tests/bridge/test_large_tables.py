@@ -14,9 +14,9 @@ from rucio.core.did import attach_dids
 from sqlalchemy import event
 
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.drain import new_files
-from nsync.rucio_bridge.drift import packed_rows, unexpected_rows
-from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.diagnosis.drift import packed_rows, unexpected_rows
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
+from nsync.rucio_bridge.outgoing import new_files
 from nsync.store.sql.transactions import writing
 from tests.support.databases.bulk_rows import load_files
 from tests.support.databases.instances import ROOT, Instance, cycle, settle

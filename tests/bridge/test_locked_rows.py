@@ -9,8 +9,8 @@ from rucio.core import did as core_did
 from sqlalchemy import text
 
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.materialise import row_locks
-from nsync.rucio_bridge.worker import IDLE
+from nsync.rucio_bridge.incoming import row_locks
+from nsync.rucio_bridge.node.worker import IDLE
 from nsync.store.sql import lock_waits
 from tests.support.bridge.curating import key, set_meta, set_open_data, settle_and_compare
 from tests.support.bridge.foreign_links import WRITE, audit, files, grant, suspend

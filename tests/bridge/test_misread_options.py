@@ -5,7 +5,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed
 from tests.support.bridge.taking_back import withdraw

@@ -7,14 +7,13 @@ import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import text
 
-from nsync import failpoints
+from nsync.common import failpoints
 from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Attribute, Did, Replica
 from nsync.core.namespace.ops import Assert, Retract, decode_op
-from nsync.rucio_bridge import dry_run as dry_runs
-from nsync.rucio_bridge import stale
-from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.dry_run import dry_run
+from nsync.rucio_bridge.capture import audit, stale
+from nsync.rucio_bridge.node import dry_run as dry_runs
+from nsync.rucio_bridge.node.dry_run import dry_run
 from nsync.store.sql import giving_way, transactions
 from tests.reference.bridge import below, names, records
 from tests.support.bridge.curating import authors, causes, keep_private, release_pattern, set_meta, set_open_data

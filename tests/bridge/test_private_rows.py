@@ -9,16 +9,16 @@ import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import text
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.instance.checks import Subject
 from nsync.monitoring.checks import anonymous_read
 from nsync.monitoring.checks.table import CHECKS
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
-from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.dry_run import dry_run
-from nsync.rucio_bridge.grants import upkeep
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
+from nsync.rucio_bridge.node.dry_run import dry_run
+from nsync.rucio_bridge.outgoing.grants import upkeep
 from nsync.rucio_bridge.withdrawal import deletion_plan
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.curating import settle_and_compare, status

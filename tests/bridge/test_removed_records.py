@@ -11,7 +11,7 @@ import pytest
 from nsync.core.namespace.keys import Attachment, Did, Identity
 from nsync.core.namespace.ops import Assert, Retract
 from nsync.curation import conflicts, decisions
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from tests.support import cli, released
 from tests.support.advice.printed import Printed

@@ -15,8 +15,8 @@ from sqlalchemy import text
 from nsync.errors import ConfigError
 from nsync.rucio_access.tables import returned
 from nsync.rucio_bridge.capture import audit, triggers
-from nsync.rucio_bridge.drift.compare import LEFTOVER
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.diagnosis.drift.compare import LEFTOVER
+from nsync.rucio_bridge.status import parked
 from nsync.store import migrations
 from nsync.store.logs.progress import branched_logs
 from nsync.store.sql.transactions import writing

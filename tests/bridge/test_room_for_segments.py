@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from nsync.core.namespace.ops import ACKNOWLEDGE
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction

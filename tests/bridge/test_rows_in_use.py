@@ -17,11 +17,11 @@ from sqlalchemy import event, text
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm.exc import StaleDataError
 
+from nsync.common.failpoints import watched
 from nsync.core.namespace.keys import Did
-from nsync.failpoints import watched
-from nsync.rucio_bridge.materialise import materialise
-from nsync.rucio_bridge.materialise.local_changes import LocalChanges
-from nsync.rucio_bridge.worker import Turn
+from nsync.rucio_bridge.incoming import materialise
+from nsync.rucio_bridge.incoming.local_changes import LocalChanges
+from nsync.rucio_bridge.node.worker import Turn
 from nsync.store.sql import lock_waits
 from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.transactions import retry_conflicts
@@ -420,7 +420,7 @@ def test_a_user_changes_what_waits_for_a_lock_and_both_changes_arrive(members, m
 @with_triggers
 def test_a_conflict_does_not_undo_the_changesets_before_it(members, monkeypatch):
     atlas, cms, _ = members
-    monkeypatch.setattr("nsync.rucio_bridge.worker.HOLD_MS_MAX", 60_000)
+    monkeypatch.setattr("nsync.rucio_bridge.node.worker.HOLD_MS_MAX", 60_000)
     for file in FILES[:2]:
         set_meta(atlas, file, {"project": "theirs"})
         send(atlas, cms)

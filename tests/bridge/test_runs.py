@@ -1,5 +1,5 @@
 """Tests that the same change of many packed files is published and written as a run, with the same
-result as fact by fact (rucio_bridge.runs)."""
+result as fact by fact (rucio_bridge.outgoing.runs)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from nsync.core.namespace import runs
 from nsync.core.namespace.keys import Attribute, Did, Replica, Rse
 from nsync.core.namespace.ops import Assert, encode_op
-from nsync.rucio_bridge.runs import outbox
+from nsync.rucio_bridge.outgoing.runs import outbox
 from nsync.store.update import deriver, run_check, updater
 from tests.support.bridge.curating import causes, keep_private, settle_and_compare, signed, withheld_at
 from tests.support.bridge.drift import diff

@@ -1,5 +1,5 @@
 """Tests that new files are published in sheets and written from them, with the same rows as fact by
-fact (rucio_bridge.drain.new_files, rucio_bridge.materialise.sheet_rows)."""
+fact (rucio_bridge.outgoing.new_files, rucio_bridge.incoming.sheet_rows)."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from nsync.core.namespace.sheets import encode_sheet, make_sheet
 from nsync.rucio_access.host.naming_rules import accepts_names, name_problem
 from nsync.rucio_access.tables.metadata import checksum, shared_values
 from nsync.rucio_bridge.capture import triggers
-from nsync.rucio_bridge.drain import new_files
-from nsync.rucio_bridge.drain.sharing import Sharing
-from nsync.rucio_bridge.materialise import sheet_rows
-from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.incoming import sheet_rows
+from nsync.rucio_bridge.incoming.materialise import Materialise
+from nsync.rucio_bridge.outgoing import new_files
+from nsync.rucio_bridge.outgoing.sharing import Sharing
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.parking import left_by_a_pilot
 from tests.support.databases.instances import ROOT, Instance, cycle, settle

@@ -15,7 +15,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import event
 
 import nsync
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.charter import author_id
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import Did

@@ -1,5 +1,5 @@
 """Tests that many small datasets travel in sheets, with the same rows as fact by fact, and without
-an SQL statement for each (rucio_bridge.drain.new_files, store.update.sheet_check)."""
+an SQL statement for each (rucio_bridge.outgoing.new_files, store.update.sheet_check)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import decode_op
 from nsync.node import follow_up
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.drain import new_files
+from nsync.rucio_bridge.outgoing import new_files
 from nsync.store.comparisons import COMPLETE
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.curating import compare

@@ -12,8 +12,8 @@ from nsync.curation import withdrawn_data
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge import operations
-from nsync.rucio_bridge.drain.new_files import FILES_MIN
-from nsync.rucio_bridge.drift import Comparison
+from nsync.rucio_bridge.diagnosis.drift import Comparison
+from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
 from tests.support import released
 from tests.support.bridge import foreign_links
 from tests.support.bridge.curating import keys_of, set_meta, signed, status, verdict, withheld_at

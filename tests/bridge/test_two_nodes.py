@@ -19,8 +19,8 @@ from rucio.db.sqla.constants import AccountType
 from sqlalchemy import text
 from sqlalchemy.exc import DBAPIError
 
-from nsync.failpoints import watched
-from nsync.rucio_bridge.dry_run import dry_run
+from nsync.common.failpoints import watched
+from nsync.rucio_bridge.node.dry_run import dry_run
 from nsync.store.sql import transactions
 from nsync.store.sql.transactions import begin_writing
 from tests.support.databases.instances import Instance, common_rows

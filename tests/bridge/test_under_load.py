@@ -22,8 +22,8 @@ from rucio.db.sqla.constants import DIDType
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm.exc import StaleDataError
 
-from nsync.rucio_bridge.materialise import row_locks
-from nsync.rucio_bridge.worker import Turn
+from nsync.rucio_bridge.incoming import row_locks
+from nsync.rucio_bridge.node.worker import Turn
 from nsync.testbed.programs.rounds import ROUNDS
 from tests.support.bridge.drift import diff
 from tests.support.databases.bulk_rows import load_datasets

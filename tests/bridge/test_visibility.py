@@ -14,7 +14,7 @@ from nsync.core.namespace.keys import PUBLIC, SUSPENDED, Attachment, Constituent
 from nsync.errors import ConfigError
 from nsync.preservation.copies import selection
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.grants import upkeep
+from nsync.rucio_bridge.outgoing.grants import upkeep
 from nsync.store.catalogue.withdrawals import was_shared
 from nsync.store.records import index
 from tests.support.bridge.taking_back import withdraw

@@ -7,19 +7,19 @@ from collections.abc import Sequence
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.log.heads import Head
 from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant, encode_revoke
 from nsync.federation import wrong_stamp
-from nsync.peer_record import PeerRecord
-from nsync.rucio_bridge.drain.new_files import FILES_MIN
+from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
 from nsync.signing import verify
 from nsync.store import restating
 from nsync.store.catalogue import withdrawals
 from nsync.store.logs import append, progress, stamps
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.bridge.curating import set_meta
 from tests.support.bridge.restoring import NEXT_KEY, Machines, adopt, amended, machines

@@ -9,7 +9,7 @@ import pytest
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import outbox_watch
 from nsync.rucio_bridge.capture.outbox_watch import LOOK_S, WHOLE_PAUSE_S_MAX, WatchConnection
-from nsync.rucio_bridge.withdrawal import withdrawal_parts
+from nsync.rucio_bridge.status import withdrawal_parts
 from nsync.store.sql import direct
 from nsync.store.sql.queries import using_indexes
 from nsync.store.sql.transactions import reading

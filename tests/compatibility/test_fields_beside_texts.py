@@ -13,9 +13,9 @@ from sqlalchemy import create_engine
 from nsync import Namespace, NoEffectWarning, SigningKey, attach, trial_charter
 from nsync.cli.query import _fail_if_unanswered
 from nsync.core.log.heads import PeerStatusReport
-from nsync.peer_record import PeerRecord
 from nsync.store import schema
 from nsync.store.parked_codes import ReasonCode, code_from_peer
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.protocol.headers import decode_status_report, encode_status_report
 from nsync.web.query import other_instances

@@ -18,7 +18,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 
 import nsync
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.drain.new_files import FILES_MIN
+from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
 from tests.support.bridge.curating import delete_meta, set_meta
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.released import RELEASE_0_8, ROOT, mixed, wait_for

@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 import click
 import pytest
 
-from nsync import daemon, exit_codes
+from nsync import daemon
+from nsync.common import exit_codes
 from tests.compatibility import curating, declared, make, observed, rest, upgrade_steps
 from tests.support import json_page
 from tests.support.released import RELEASES

@@ -19,8 +19,8 @@ import yaml
 from prometheus_client import REGISTRY
 
 import nsync
-from nsync import metrics
 from nsync.cli.main import cli
+from nsync.common import metrics
 from nsync.errors import ConfigError
 from nsync.federation.instance_files import files_of
 from nsync.follower import daemon, state

@@ -20,27 +20,27 @@ from nsync.core.charter.permissions import EFFECTIVE, WAITING, Ruling, Rulings
 from nsync.core.namespace import keys
 from nsync.core.namespace.keys import Attribute
 from nsync.crdt import Slot
-from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture.outbox_watch import Watch
-from nsync.rucio_bridge.changed_fields import ChangedFields
-from nsync.rucio_bridge.drain import accepting, new_files, sheet_files
-from nsync.rucio_bridge.drain.sharing import Sharing
-from nsync.rucio_bridge.drain.statements import StatementMaker
-from nsync.rucio_bridge.drift import compare, packed_rows
-from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.drift.repair import Repair
-from nsync.rucio_bridge.drift.unexpected_rows import UnexpectedRows, group_of
-from nsync.rucio_bridge.materialise import inserts, removals
-from nsync.rucio_bridge.materialise.attempt import Attempt
-from nsync.rucio_bridge.materialise.checks import EntryChecks
-from nsync.rucio_bridge.materialise.collections import CollectionWriter
-from nsync.rucio_bridge.materialise.materialise import Materialise
-from nsync.rucio_bridge.materialise.parking import Parking
-from nsync.rucio_bridge.materialise.sheet_rows import SheetRows
-from nsync.rucio_bridge.publisher import Publisher
-from nsync.rucio_bridge.row_writer import RowWriter
-from nsync.rucio_bridge.waiting import parked
-from nsync.rucio_bridge.waiting.reasons import Waits
+from nsync.rucio_bridge.diagnosis.drift import compare, packed_rows
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
+from nsync.rucio_bridge.diagnosis.drift.repair import Repair
+from nsync.rucio_bridge.diagnosis.drift.unexpected_rows import UnexpectedRows, group_of
+from nsync.rucio_bridge.diagnosis.reasons import Waits
+from nsync.rucio_bridge.incoming import inserts, removals
+from nsync.rucio_bridge.incoming.applier import Applier
+from nsync.rucio_bridge.incoming.attempt import Attempt
+from nsync.rucio_bridge.incoming.checks import EntryChecks
+from nsync.rucio_bridge.incoming.collections import CollectionWriter
+from nsync.rucio_bridge.incoming.materialise import Materialise
+from nsync.rucio_bridge.incoming.parking import Parking
+from nsync.rucio_bridge.incoming.row_writer import RowWriter
+from nsync.rucio_bridge.incoming.sheet_rows import SheetRows
+from nsync.rucio_bridge.outgoing import accepting, new_files, sheet_files
+from nsync.rucio_bridge.outgoing.publisher import Publisher
+from nsync.rucio_bridge.outgoing.sharing import Sharing
+from nsync.rucio_bridge.outgoing.statements import StatementMaker
+from nsync.rucio_bridge.status import parked
+from nsync.rucio_bridge.status.changed_fields import ChangedFields
 from nsync.store.catalogue.statements import Statements
 from nsync.store.logs.branches import Branches
 from nsync.store.transaction import Transaction

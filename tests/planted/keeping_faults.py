@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from nsync.rucio_access import failures
-from nsync.rucio_bridge.drain.sharing import Sharing
-from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.keeping import containers
-from nsync.rucio_bridge.keeping.keeper import Keeper
-from nsync.rucio_bridge.materialise import removals
-from nsync.rucio_bridge.materialise.parking import Parking
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
+from nsync.rucio_bridge.incoming import removals
+from nsync.rucio_bridge.incoming.keeping import containers
+from nsync.rucio_bridge.incoming.keeping.keeper import Keeper
+from nsync.rucio_bridge.incoming.parking import Parking
+from nsync.rucio_bridge.outgoing.sharing import Sharing
 from tests.planted.faults import Fault, function, method
 
 KEPT, LOGS, BACK = (f"bridge.keeping.test_{name}::" for name in ("kept_copies", "logs_go_on", "taking_back"))

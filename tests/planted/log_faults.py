@@ -15,8 +15,8 @@ from nsync.core.log import admission, branches, segment
 from nsync.core.log.heads import Head, Receipt
 from nsync.core.namespace import codec
 from nsync.crdt.clock import Stamp
-from nsync.rucio_bridge.materialise.inserts import Inserts
-from nsync.rucio_bridge.materialise.removals import Removal
+from nsync.rucio_bridge.incoming.inserts import Inserts
+from nsync.rucio_bridge.incoming.removals import Removal
 from nsync.store.catalogue.did_names import DidNames
 from nsync.store.catalogue.packed_files import PackedFiles
 from nsync.store.catalogue.statements import Statements

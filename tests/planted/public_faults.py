@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nsync.rucio_bridge.waiting import waiting_states
+from nsync.rucio_bridge.status import waiting_states
 from nsync.store.backlog import StoredBacklog
 from nsync.store.catalogue import net_changes
 from nsync.store.inheritance import Inheritance

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from nsync.curation import provenance
-from nsync.rucio_bridge.drain import accepting, granted_removals, sharing
-from nsync.rucio_bridge.drain.before_grant import BeforeGrant
-from nsync.rucio_bridge.drain.sharing import Sharing
-from nsync.rucio_bridge.drift import new_grants
-from nsync.rucio_bridge.waiting.reasons import Waits
+from nsync.rucio_bridge.diagnosis.drift import new_grants
+from nsync.rucio_bridge.diagnosis.reasons import Waits
+from nsync.rucio_bridge.outgoing import accepting, granted_removals, sharing
+from nsync.rucio_bridge.outgoing.before_grant import BeforeGrant
+from nsync.rucio_bridge.outgoing.sharing import Sharing
 from tests.planted.faults import Fault, function, method, wrapped
 
 _SEARCH = "bridge.test_short_histories::test_all_short_histories_end_as_the_model_says"

@@ -6,8 +6,8 @@ from nsync.core.namespace import storage
 from nsync.rucio_access.tables import rse_rows
 from nsync.rucio_access.tables.paths import PathRule
 from nsync.rucio_bridge.capture import audit, shared_rses
-from nsync.rucio_bridge.materialise import inserts
-from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.incoming import inserts
+from nsync.rucio_bridge.outgoing.publisher import Publisher
 from nsync.rucio_bridge.storage import dataset_replicas, foreign_rses, limits, offers, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from tests.planted.faults import Fault, function, method, wrapped

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nsync.rucio_bridge import twins
-from nsync.rucio_bridge.drain.sharing import Sharing
+from nsync.rucio_bridge.outgoing.sharing import Sharing
+from nsync.rucio_bridge.status import twins
 from tests.planted.faults import Fault, function, method
 
 _TESTS = "bridge.test_twins::"

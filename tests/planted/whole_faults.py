@@ -8,11 +8,11 @@ import json
 from nsync.core.catalogue import inventory, large_fields
 from nsync.core.namespace import canonical_json
 from nsync.monitoring import headline
-from nsync.rucio_bridge import stale
+from nsync.rucio_bridge.capture import stale
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
-from nsync.rucio_bridge.changed_fields import ChangedFields
 from nsync.rucio_bridge.completeness.inspection import _Inspection
-from nsync.rucio_bridge.drain import statements, withholding
+from nsync.rucio_bridge.outgoing import statements, withholding
+from nsync.rucio_bridge.status.changed_fields import ChangedFields
 from nsync.rucio_bridge.sums.table import ChangedRanges
 from tests.planted.faults import Fault, function, method, whole_entry, wrapped
 

@@ -29,7 +29,7 @@ def test_no_index_assigns() -> None:
     [
         (r'option\(\s*"--json"', "cli/options.py"),
         (r'option\(\s*"--yes"', "cli/options.py"),
-        (r"(?m)^(EXIT_\w+|ATTENTION) = \d", "exit_codes.py"),
+        (r"(?m)^(EXIT_\w+|ATTENTION) = \d", "common/exit_codes.py"),
     ],
 )
 def test_what_all_commands_share_is_declared_once(pattern: str, home: str) -> None:
@@ -62,7 +62,7 @@ def test_only_one_module_marks_sums_comparisons_and_counts() -> None:
         if _MARKING.search(path.read_text(encoding="utf-8"))
     }
     assert found == {
-        "rucio_bridge/stale.py",
+        "rucio_bridge/capture/stale.py",
         # These own the tables of comparisons and counts.
         "store/due.py",
         "store/comparisons.py",

@@ -12,10 +12,10 @@ NOT_BESIDE_RUCIO = ("library", "namespace.py")
 REPEATED_BY_THE_CALLER = {
     "importing/writer/importer.py": {"_try"},
     "preservation/verify/repair.py": {"_decide"},
-    "rucio_bridge/grants/upkeep.py": {"step"},
+    "rucio_bridge/outgoing/grants/upkeep.py": {"step"},
     "rucio_bridge/withdrawal/withdrawing.py": {"first_part", "next_part"},
-    "rucio_bridge/publisher.py": {"merge"},
-    "rucio_bridge/worker.py": {"_report_failures"},  # after the next try of the changeset
+    "rucio_bridge/outgoing/publisher.py": {"merge"},
+    "rucio_bridge/node/worker.py": {"_report_failures"},  # after the next try of the changeset
 }
 REPEATED_AS_A_JOB = "node"
 """A job of the node runs again after any error."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from nsync.common.net import read_proxy
 from nsync.errors import ConfigError
-from nsync.net import read_proxy
 from nsync.testbed.layout import free_ports
 from tests.sites import servers
 from tests.sites.site import configure, wait_for

@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 import fsspec
 import pytest
 
-from nsync import net
 from nsync.client import FilesMissing, download_files
 from nsync.client.filesystem import NsyncFileSystem
+from nsync.common import net
 from nsync.core.namespace.keys import Did, Rse
 from nsync.preservation.verify.local_copies import FileCopy
 from nsync.preservation.verify.probe import DAMAGED, MISSING, RIGHT, UNREADABLE, Prober

@@ -25,7 +25,7 @@ from urllib.request import ProxyHandler, build_opener
 
 from nsync.core.log.heads import Receipt
 from nsync.core.log.segment import decode_frame
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from nsync.store.sql import named_values
 from nsync.testbed import fork_server

@@ -1,6 +1,6 @@
 """Signs statements that the library would leave out, as another implementation could."""
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.charter import author_id
 from nsync.core.namespace.ops import encode_op
 from nsync.store.sql.transactions import writing

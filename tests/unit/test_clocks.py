@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 
-from nsync.clocks import wait_for_event
+from nsync.common.clocks import wait_for_event
 
 
 def test_it_tells_whether_the_event_came() -> None:

@@ -11,7 +11,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from nsync import ConfigError, SigningKey, files
+from nsync import ConfigError, SigningKey
+from nsync.common import files
 from nsync.federation.instance_files import add_options
 from nsync.transport.http import tls
 

@@ -6,9 +6,9 @@ from itertools import repeat
 
 import pytest
 
-from nsync import net
+from nsync.common import net
+from nsync.common.net import HttpPolicy
 from nsync.monitoring.checks.anonymous_read import ask_server
-from nsync.net import HttpPolicy
 from tests.support.web.made_up_members import Said, members, refusal  # noqa: F401 - a fixture
 
 URL = "https://a.invalid/x"

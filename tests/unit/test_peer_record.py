@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from nsync.core.log.heads import PeerStatusReport
-from nsync.peer_record import PeerRecord
+from nsync.store.peers.peer_record import PeerRecord
 
 REPORT = PeerStatusReport(bytes(16), 0, 0, 0, ())
 

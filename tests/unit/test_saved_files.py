@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from nsync import files
+from nsync.common import files
 from nsync.errors import ConfigError
 from nsync.importing.remote.login import SourceLogin, completed, secret_in
 from nsync.records.saved_json import UnreadableFile, values_in

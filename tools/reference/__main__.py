@@ -24,13 +24,13 @@ def sections() -> dict[str, tuple[str, str]]:
         "commands": ("the help texts in src/nsync/cli", commands.reference()),
         "Python API": ("the docstrings", python_api.reference()),
         "REST routes": ("docs/developer/openapi.yaml", rest.reference()),
-        "exit codes": ("src/nsync/exit_codes.py or the help texts", tables.exit_code_table()),
+        "exit codes": ("src/nsync/common/exit_codes.py or the help texts", tables.exit_code_table()),
         "options": ("src/nsync/instance/option_table.py", tables.option_table()),
         "problems": (checks, tables.code_table(notes=False)),
         "notes": (checks, tables.code_table(notes=True)),
         "readiness": (checks, tables.readiness_table()),
-        "metrics": ("src/nsync/metrics.py or database_metrics.py", tables.metric_table()),
-        "limits": ("src/nsync/metrics.py", tables.limit_table()),
+        "metrics": ("src/nsync/common/metrics.py or database_metrics.py", tables.metric_table()),
+        "limits": ("src/nsync/common/metrics.py", tables.limit_table()),
     }
 
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from prometheus_client import Metric
 from prometheus_client.metrics import MetricWrapperBase
 
-from nsync import exit_codes, metrics
+from nsync.common import exit_codes, metrics
 from nsync.instance.option_table import OPTIONS, ConfigOption
 from nsync.monitoring.checks.table import CHECKS, Cost
 from nsync.rucio_access.host import database_metrics

@@ -9,19 +9,19 @@ from typing import TYPE_CHECKING
 
 import click
 
-from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import as_json, fail, stream_json, warn
+from nsync.common import exit_codes
+from nsync.common.wording import counted
 from nsync.errors import some_of
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.waiting.parked import Batch
+from nsync.rucio_bridge.status.parked import Batch
 from nsync.store.parked_codes import ERROR_ADVICE, BatchKind
-from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.curation.conflicts import OpenConflict, Unresolved
-    from nsync.rucio_bridge.waiting.reasons import Wait
+    from nsync.rucio_bridge.diagnosis.reasons import Wait
 
 LISTED_MAX = 3
 """Limits the facts that 'list' prints for each reason. --all prints all."""

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Optional
 
 import click
 
-from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import AskingOnStderr, Terminal, as_json, stream_json
+from nsync.common import exit_codes
 from nsync.core.catalogue.entries import time_of
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.crdt.clock import Stamp
@@ -21,7 +21,7 @@ from nsync.curation.did_list import HERE, DidFilter
 from nsync.store.comparisons import INCOMPLETE
 
 if TYPE_CHECKING:
-    from nsync.rucio_bridge.keeping import KeptFile
+    from nsync.rucio_bridge.incoming.keeping import KeptFile
 
 
 @click.command(short_help="Take a foreign DID out of this Rucio.", epilog=examples("nsync did hide atlas.open:run1"))

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any, Optional
 
 import click
 
-from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import as_json, warn
+from nsync.common import exit_codes
+from nsync.common.wording import counted
 from nsync.core.catalogue.readings import shown
-from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.curation.drift import Differences
-    from nsync.rucio_bridge.drift import Difference, RepairResult
+    from nsync.rucio_bridge.diagnosis.drift import Difference, RepairResult
 
 LISTED_MAX = 1000
 """Limits the differences that are listed without --all. All are counted."""

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Callable
 
 import click
 
-from nsync import exit_codes
 from nsync.cli import library
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
+from nsync.common import exit_codes
 
 if TYPE_CHECKING:
     from nsync.monitoring.doctor import CheckResult

@@ -17,7 +17,6 @@ from typing import Optional
 import click
 from rich.progress import BarColumn, DownloadColumn, Task, TimeRemainingColumn, TransferSpeedColumn
 
-from nsync import exit_codes
 from nsync.cli import param_types, progress
 from nsync.cli.options import examples, from_option, json_option, suspended_option
 from nsync.cli.output import fail, warn
@@ -27,7 +26,8 @@ from nsync.client.download.download import PARALLEL, PARALLEL_MAX
 from nsync.client.reader import Reader
 from nsync.client.reader.name_filter import name_filter
 from nsync.client.storage import retries
-from nsync.wording import counted, printable, size
+from nsync.common import exit_codes
+from nsync.common.wording import counted, printable, size
 
 _COUNTED = {
     results.DONE: "fetched",

@@ -9,7 +9,6 @@ from typing import Optional
 
 import click
 
-from nsync import exit_codes
 from nsync.cli import param_types
 from nsync.cli.options import examples, from_option, json_option, suspended_option
 from nsync.cli.output import as_json, fail, stream_json, warn
@@ -19,11 +18,12 @@ from nsync.client.reader.name_filter import is_chosen, name_filter
 from nsync.client.reader.reader import datasets_in, index_files_in
 from nsync.client.reader.selection import Selection, require_whole
 from nsync.client.reader.shapes import Json
+from nsync.common import exit_codes
+from nsync.common.wording import printable
 from nsync.errors import some_of
 from nsync.records import root_files
 from nsync.records.pfn import address, scheme_of
 from nsync.records.true_names import paths_of
-from nsync.wording import printable
 
 SCHEMES = {
     "https": ("https",),

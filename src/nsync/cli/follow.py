@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Optional
 
 import click
 
-from nsync import exit_codes
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
+from nsync.common import exit_codes
 from nsync.errors import ConfigError
 from nsync.rucio_access.host import release
 

@@ -10,11 +10,11 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import Terminal, add_row, as_json
-from nsync.clocks import wall_ms
+from nsync.common import exit_codes
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.ops import VERBS
 

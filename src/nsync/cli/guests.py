@@ -6,10 +6,10 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import Terminal, add_row, as_json, fail
+from nsync.common import exit_codes
 
 
 @click.group(epilog=examples("nsync guest list", "nsync guest ban alice@cms"))

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Optional
 
 import click
 
-from nsync import exit_codes
 from nsync.cli import library, param_types, preview
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import REFUSALS_MAX, AskingOnStderr, more_refusals, stream_json
-from nsync.wording import counted, printable, size
+from nsync.common import exit_codes
+from nsync.common.wording import counted, printable, size
 
 if TYPE_CHECKING:
     from nsync.importing.records.record_import import RecordImport, RecordOutcome

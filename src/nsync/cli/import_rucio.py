@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, Optional
 import click
 from click.core import ParameterSource
 
-from nsync import exit_codes
 from nsync.cli import library, param_types, preview
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import REFUSALS_MAX, Terminal, as_json, more_refusals
-from nsync.wording import counted, printable
+from nsync.common import exit_codes
+from nsync.common.wording import counted, printable
 
 if TYPE_CHECKING:
     from nsync.importing.remote.remotes import RemoteImport, RemoteOptions

@@ -6,14 +6,14 @@ import sys
 
 import click
 
-from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.import_records import records
 from nsync.cli.import_rucio import rucio
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import Terminal, as_json
-from nsync.clocks import wall_ms
-from nsync.wording import printable
+from nsync.common import exit_codes
+from nsync.common.clocks import wall_ms
+from nsync.common.wording import printable
 
 # ---- `nsync import source`: lists, approves and forgets the other Rucios that are imported.
 

@@ -7,11 +7,11 @@ from typing import Optional
 
 import click
 
-from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples
 from nsync.cli.output import FILE, Terminal
 from nsync.cli.signing import print_states, signs
+from nsync.common import exit_codes
 from nsync.core.charter.charter import Place
 from nsync.federation.signing import Signing, is_public_key
 

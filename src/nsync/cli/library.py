@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from nsync.preservation.mirrors import manage as mirrors
     from nsync.preservation.releasing import commands as releasing
     from nsync.preservation.verify import verification as verifying
-    from nsync.rucio_bridge.waiting import reasons
+    from nsync.rucio_bridge.diagnosis import reasons
     from nsync.web.guests import manage as guests
 else:
 

@@ -20,12 +20,12 @@ from typing import Callable, NamedTuple, Optional
 import click
 
 import nsync
-from nsync import exit_codes
 from nsync.cli.options import examples
+from nsync.common import exit_codes
+from nsync.common.wording import hint, meant
 from nsync.errors import CharterChanged, NsyncError
 from nsync.rucio_access.host import process, release
 from nsync.rucio_access.host.server_file import use_server_file, why_unreadable
-from nsync.wording import hint, meant
 
 CONNECT_S_MAX = 10
 """Limits how long a command waits for a PostgreSQL server that does not answer, unless the URL

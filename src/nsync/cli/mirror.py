@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Optional
 
 import click
 
-from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, parts_option, yes_option
 from nsync.cli.output import AskingOnStderr, as_json, warn
 from nsync.cli.selection import SelectingCommand
+from nsync.common import exit_codes
+from nsync.common.wording import counted, size
 from nsync.errors import some_of
-from nsync.wording import counted, size
 
 if TYPE_CHECKING:
     from nsync.preservation.mirrors.manage import MirrorReport

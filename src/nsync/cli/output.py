@@ -15,7 +15,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from nsync import exit_codes
+from nsync.common import exit_codes
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
 

@@ -11,16 +11,16 @@ from rich.box import SIMPLE
 from rich.console import Console
 from rich.table import Table
 
-from nsync import exit_codes
 from nsync.cli import library, param_types, texts
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import add_row, as_json, fail
 from nsync.cli.texts import ago, clock_offset
-from nsync.clocks import wall_ms
+from nsync.common import exit_codes
+from nsync.common.clocks import wall_ms
+from nsync.common.wording import age, size
 from nsync.errors import NotAuthorised
-from nsync.peer_record import PeerRecord
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX
-from nsync.wording import age, size
 
 if TYPE_CHECKING:
     from nsync.monitoring.peers import PeerReport

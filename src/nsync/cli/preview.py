@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Any
 import click
 from rich.progress import SpinnerColumn, TextColumn, TimeElapsedColumn
 
-from nsync import exit_codes
 from nsync.cli import library, progress
 from nsync.cli.output import stream_lists, warn
-from nsync.wording import counted, printable, size
+from nsync.common import exit_codes
+from nsync.common.wording import counted, printable, size
 
 if TYPE_CHECKING:
     from nsync.importing.writer.previews import ImportPreview
     from nsync.instance.config import Settings
-    from nsync.rucio_bridge.dry_run import DryRun
-    from nsync.rucio_bridge.preview import KeySummary, Preview, RecordSummary, RseSummary, ScopeSummary
+    from nsync.rucio_bridge.node.dry_run import DryRun
+    from nsync.rucio_bridge.outgoing.preview import KeySummary, Preview, RecordSummary, RseSummary, ScopeSummary
 
 LINES_MAX, KEY_LINES_MAX = 20, 100
 """How many entries of a list the text has, so that it fits a few screens."""

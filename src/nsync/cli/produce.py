@@ -17,9 +17,9 @@ from typing import Any, Callable, Optional
 
 import click
 
-from nsync import exit_codes
 from nsync.cli import param_types
 from nsync.cli.options import examples, json_option
+from nsync.common import exit_codes
 from nsync.errors import ConfigError, NsyncError
 from nsync.producer import profiles
 from nsync.producer.release import BULK, NO_BYTES, UPLOAD, ReleaseOrder, Site, prepare, takes_flat_names

@@ -18,10 +18,10 @@ from typing import Any, NamedTuple, Optional
 import click
 
 from nsync.client.reader import did_of, why_unreadable
+from nsync.common.wording import printable, size
 from nsync.core.namespace.fields import NUMBER_MAX, SUSPENDED
 from nsync.records.facets import FACETS
 from nsync.records.true_names import paths_of
-from nsync.wording import printable, size
 
 _Line = dict[str, Any]
 _Cells = tuple[str, ...]

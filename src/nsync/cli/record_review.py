@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import click
 
 from nsync.cli.output import Terminal, warn
+from nsync.common.wording import counted, printable, size
 from nsync.errors import ConfigError
-from nsync.wording import counted, printable, size
 
 if TYPE_CHECKING:
     from nsync.client import UploadedRecord

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, Optional
 
 import click
 
-from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples
 from nsync.cli.output import AskingOnStderr, Terminal, as_json
 from nsync.cli.signing import print_states, signs_charter, states_json
+from nsync.common import exit_codes
+from nsync.common.wording import counted, printable, quoted
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.federation.signing import Signing
-from nsync.wording import counted, printable, quoted
 
 if TYPE_CHECKING:
     from nsync.federation.redacting import RedactionReport

@@ -6,10 +6,11 @@ from typing import Optional
 
 import click
 
-from nsync import daemon, exit_codes
+from nsync import daemon
 from nsync.cli import param_types, preview
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json, fail, setup_logging
+from nsync.common import exit_codes
 
 SECONDS_MAX, BULK_MAX = 86_400, 100_000
 """The same limits as in `nsync.instance.config`, which is not imported before the command runs."""

@@ -11,12 +11,12 @@ from rich.table import Table
 from nsync.cli import library, texts
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import add_row, as_json
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 
 if TYPE_CHECKING:
     from nsync.instance.state import StatusReport
     from nsync.monitoring.status import CheckedInstance
-from nsync.wording import counted
+from nsync.common.wording import counted
 
 
 @click.command(epilog=examples("nsync status", "nsync status --json"))

@@ -16,9 +16,9 @@ from rich.box import SIMPLE
 from rich.console import Console
 from rich.table import Table
 
-from nsync import exit_codes
 from nsync.cli import param_types
 from nsync.cli.options import examples, json_option
+from nsync.common import exit_codes
 from nsync.testbed import control, disk, layout, preflight, site, status, supervisor
 from nsync.testbed.instance import READER_VARIABLE, client_variables, reader_variables, server_variables
 from nsync.testbed.process import last_lines

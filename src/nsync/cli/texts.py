@@ -7,17 +7,17 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Optional
 
 from nsync.cli.output import TextTable
+from nsync.common.wording import age, counted, size
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX
-from nsync.wording import age, counted, size
 
 if TYPE_CHECKING:
     from nsync.curation.did_report import DidStatus
     from nsync.curation.provenance import StatementReport
     from nsync.instance.state import HomeStatus
     from nsync.monitoring.peers import PeerReport
-    from nsync.rucio_bridge.waiting.reasons import Wait
+    from nsync.rucio_bridge.diagnosis.reasons import Wait
     from nsync.store.peers.peer_progress import PeerProgress
 
 SCOPES_SHOWN = 3

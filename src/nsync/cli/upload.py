@@ -17,8 +17,8 @@ from rich.progress import MofNCompleteColumn, Progress, Task
 from nsync.cli import param_types, progress, record_review
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import AskingOnStderr, as_json
+from nsync.common.wording import counted
 from nsync.errors import some_of
-from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.client import UploadedRecord

@@ -14,13 +14,13 @@ import click
 from rich import progress
 from rich.console import Console
 
-from nsync import exit_codes
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import Terminal, as_json
+from nsync.common import exit_codes
+from nsync.common.wording import counted, printable, size
 from nsync.preservation.verify import request
 from nsync.preservation.verify.request import BadReplicaReport, VerifyReport, VerifyRequest, VerifyWatcher
-from nsync.wording import counted, printable, size
 
 CONTINUOUS_BYTES_PER_S = 50_000_000
 """The default rate of a continuous verification: 130 TB a month, which users hardly notice."""

@@ -12,11 +12,11 @@ import click
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import AskingOnStderr, as_json
+from nsync.common.wording import counted
 from nsync.core.catalogue.entries import time_of
 from nsync.core.namespace.keys import Did
 from nsync.crdt.clock import Stamp
 from nsync.errors import ConfigError, some_of
-from nsync.wording import counted
 
 if TYPE_CHECKING:
     from nsync.curation.withdrawn_data import WithdrawalHolder, WithdrawalReport

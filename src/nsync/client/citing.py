@@ -6,9 +6,9 @@ from typing import Optional, Union
 
 from nsync.client.reader import DataNotFound, Reader, did_of, wanted
 from nsync.client.reader.errors import DataRetracted
+from nsync.common.wording import printable
 from nsync.records.citation import Citation
 from nsync.records.tombstones import citation_in
-from nsync.wording import printable
 
 
 def cite(what: Union[str, int], reader: Optional[Reader] = None) -> list[Citation]:

@@ -12,8 +12,8 @@ from requests import PreparedRequest, Session  # type: ignore[import-untyped]
 from requests.adapters import HTTPAdapter  # type: ignore[import-untyped]
 from urllib3.util.retry import Retry  # type: ignore[import-untyped]
 
-from nsync import net
-from nsync.net import HttpPolicy
+from nsync.common import net
+from nsync.common.net import HttpPolicy
 
 TRIES_MAX = 20
 """Limits the repetitions of a request. A busy server asks for one second each time."""

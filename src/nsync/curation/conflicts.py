@@ -18,6 +18,7 @@ from more_itertools import chunked
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
+from nsync.common.wording import hint
 from nsync.core.catalogue import collections, derive, dids, identity, large_fields, opendata, readings
 from nsync.core.catalogue.entries import Conflict, DidEntry, Entry
 from nsync.core.charter.charter import Charter
@@ -28,9 +29,9 @@ from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_bridge.completeness import RemovalNote, Retractions, removal_notes
-from nsync.rucio_bridge.waiting import parked
-from nsync.rucio_bridge.waiting.parked import ParkedFact
-from nsync.rucio_bridge.waiting.reasons import OF_LOGS, Cause, Wait, Waits, of_parked
+from nsync.rucio_bridge.diagnosis.reasons import OF_LOGS, Cause, Wait, Waits, of_parked
+from nsync.rucio_bridge.status import parked
+from nsync.rucio_bridge.status.parked import ParkedFact
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS
 from nsync.store.logs import progress
@@ -39,7 +40,6 @@ from nsync.store.sql.long_keys import key_in
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import reading
 from nsync.store.transaction import Transaction
-from nsync.wording import hint
 
 _CONFLICT = schema.conflict.c
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Optional
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Did
 from nsync.curation.did_report import did_in
@@ -19,8 +19,8 @@ from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_bridge import operations
-from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.completeness import RemovalNote, removal_notes
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.rucio_bridge.operations import Accepted, MergePlan
 
 # ---- parked batches

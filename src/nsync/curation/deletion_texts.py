@@ -9,10 +9,11 @@ from typing import TypeVar
 
 from rucio.db.sqla.constants import ReplicaState
 
+from nsync.common.wording import counted, size
 from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.errors import some_of
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import twins
+from nsync.rucio_bridge.status import twins
 from nsync.rucio_bridge.withdrawal import deletion_plan, stored_files, withdrawing
 from nsync.rucio_bridge.withdrawal.deleting import DeletedFiles
 from nsync.rucio_bridge.withdrawal.deletion_plan import DeletionChoice, DeletionPlan
@@ -20,7 +21,6 @@ from nsync.rucio_bridge.withdrawal.stored_files import DidRule
 from nsync.rucio_bridge.withdrawal.transfers import Transfer
 from nsync.store import withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
-from nsync.wording import counted, size
 
 ANY_RSE = "YOUR_RSE"
 """Stands in a step where only the operator can choose. A wrong RSE could expose private files."""

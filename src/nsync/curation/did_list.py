@@ -17,7 +17,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.waiting.parked import BATCH_COLUMNS, Batch
+from nsync.rucio_bridge.status.parked import BATCH_COLUMNS, Batch
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED, Verdict

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Any, NamedTuple, Optional
 
+from nsync.common.wording import hint
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.explain import Explanation
 from nsync.core.catalogue.inventory import is_compared
@@ -28,16 +29,15 @@ from nsync.instance.open import snapshot
 from nsync.records import doi
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.completeness import CurrentVerdicts, NotPublic, current_sums, not_public
-from nsync.rucio_bridge.drift import OUTRULED, Comparison, Difference
+from nsync.rucio_bridge.diagnosis.drift import OUTRULED, Comparison, Difference
+from nsync.rucio_bridge.diagnosis.extent import CONTENT_LINKS, Extent, of_did
+from nsync.rucio_bridge.diagnosis.reasons import INCOMING, OF_LOGS, OLD_ANSWERS, OUTGOING, PARKING, Cause, Wait, Waits
+from nsync.rucio_bridge.status import outdated
 from nsync.rucio_bridge.sums import ReaderSums
-from nsync.rucio_bridge.waiting import outdated
-from nsync.rucio_bridge.waiting.extent import CONTENT_LINKS, Extent, of_did
-from nsync.rucio_bridge.waiting.reasons import INCOMING, OF_LOGS, OLD_ANSWERS, OUTGOING, PARKING, Cause, Wait, Waits
 from nsync.store import withdrawn, withheld
 from nsync.store.catalogue import withdrawals
 from nsync.store.comparisons import DUE, Verdict
 from nsync.store.peers import peer_table
-from nsync.wording import hint
 
 WAITS_MAX = 200
 """Limits the reasons that a report names for each direction."""

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple, Optional
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.wording import hint
 from nsync.core.namespace.keys import Fact
 from nsync.errors import ConfigError
 from nsync.instance import config, names
@@ -13,7 +14,7 @@ from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_access.tables import bystanders
-from nsync.rucio_bridge.drift import (
+from nsync.rucio_bridge.diagnosis.drift import (
     DRIFT,
     EXTRA,
     FACTS_MAX,
@@ -23,7 +24,6 @@ from nsync.rucio_bridge.drift import (
     RepairResult,
     bystanders_of,
 )
-from nsync.wording import hint
 
 
 class Differences(NamedTuple):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Optional
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation import did_list, did_search, withdrawn_data
 from nsync.curation.did_list import DidFilter, ListedDid, Verdicts
@@ -22,10 +22,10 @@ from nsync.instance.open import snapshot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.host.schema_version import unknown_schema
-from nsync.rucio_bridge import keeping
 from nsync.rucio_bridge.completeness import CurrentVerdicts
-from nsync.rucio_bridge.keeping import KeptFile
-from nsync.rucio_bridge.waiting.reasons import OUTGOING, WITHHOLDING, Wait, Waits
+from nsync.rucio_bridge.diagnosis.reasons import OUTGOING, WITHHOLDING, Wait, Waits
+from nsync.rucio_bridge.incoming import keeping
+from nsync.rucio_bridge.incoming.keeping import KeptFile
 from nsync.store.sql.transactions import reading
 from nsync.store.withheld import Withheld
 

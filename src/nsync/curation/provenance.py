@@ -25,16 +25,16 @@ from nsync.core.namespace import blanks, fields, large_values
 from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_of, key_of
 from nsync.crdt import Dot, Slot
 from nsync.crdt.clock import Stamp
-from nsync.peer_record import PeerRecord
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge.waiting.extent import Extent, within, writers_of
-from nsync.rucio_bridge.waiting.reasons import SEARCHED_MAX
+from nsync.rucio_bridge.diagnosis.extent import Extent, within, writers_of
+from nsync.rucio_bridge.diagnosis.reasons import SEARCHED_MAX
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END
 from nsync.store.catalogue.withdrawals import is_reason
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.progress import believed_heads
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.redaction import orders
 from nsync.store.redaction.stated_values import with_large_values
 from nsync.store.transaction import changeset_name

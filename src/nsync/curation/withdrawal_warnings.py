@@ -7,6 +7,7 @@ from shlex import join, quote
 
 from sqlalchemy import column, select, table
 
+from nsync.common.wording import printable
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
@@ -15,7 +16,7 @@ from nsync.errors import some_of
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import internal
-from nsync.rucio_bridge import twins
+from nsync.rucio_bridge.status import twins
 from nsync.rucio_bridge.withdrawal import own_content, stored_files
 from nsync.rucio_bridge.withdrawal.deletion_plan import TWIN
 from nsync.store import schema, withdrawn
@@ -23,7 +24,6 @@ from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.peers import running_nodes
 from nsync.store.sql import time_budget
 from nsync.store.sql.queries import chunks
-from nsync.wording import printable
 
 SEARCH_S_MAX = 20.0
 """How long the search for other files with the same bytes may take. No index has checksums."""

@@ -11,7 +11,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Optional, TypeVar
 
-from nsync.clocks import outcome_of, wall_ms
+from nsync.common.clocks import outcome_of, wall_ms
+from nsync.common.net import EgressProxy
 from nsync.core.charter import documents
 from nsync.core.charter.charter import Organisation
 from nsync.core.charter.invitation import Invitation
@@ -20,7 +21,6 @@ from nsync.core.charter.lines import Anchor
 from nsync.core.charter.requests import JoinRequest, check_applicant
 from nsync.errors import ConfigError, TransportError
 from nsync.instance.dialogue import Dialogue
-from nsync.net import EgressProxy
 from nsync.signing import verify
 from nsync.store.join_requests import encode
 from nsync.transport import restarts

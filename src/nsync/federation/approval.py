@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Optional
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter import amendments, requests
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError

@@ -8,7 +8,7 @@ from typing import Any, Optional
 
 from sqlalchemy import Connection
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter import documents
 from nsync.core.charter.charter import FederationId, Instance
 from nsync.core.charter.documents import Document

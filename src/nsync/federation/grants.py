@@ -9,7 +9,8 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import select
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.wording import choices, hint, slip_of
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.charter.permissions import RecordedGrant, Ruling
 from nsync.core.charter.verbs import VERB_SETS
@@ -22,11 +23,10 @@ from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.host.naming_rules import name_problem
 from nsync.rucio_access.host.sidecar import is_sidecar
-from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.grants import mirror_grants
+from nsync.rucio_bridge.node.bridge import Bridge
+from nsync.rucio_bridge.outgoing.grants import mirror_grants
 from nsync.store import schema
 from nsync.store.transaction import Transaction
-from nsync.wording import choices, hint, slip_of
 
 CURATING = ("write", "publish", "remove")
 

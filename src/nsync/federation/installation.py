@@ -8,7 +8,8 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, Engine
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.wording import counted, printable
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace.keys import Did, Scope, did_of
 from nsync.errors import ConfigError, some_of
@@ -22,16 +23,15 @@ from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_access.tables.private_values import describe_unlisted, unlisted
 from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.capture import audit, triggers
-from nsync.rucio_bridge.dry_run import DryRun, dry_run
+from nsync.rucio_bridge.diagnosis import extent
+from nsync.rucio_bridge.diagnosis.reasons import Cause, Waits
+from nsync.rucio_bridge.node.dry_run import DryRun, dry_run
 from nsync.rucio_bridge.operations import BroughtData, Leaving, Removed, still_public
-from nsync.rucio_bridge.waiting import extent
-from nsync.rucio_bridge.waiting.reasons import Cause, Waits
 from nsync.store import charter_upgrade, migrations
 from nsync.store.migrations import rights
 from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import retried, writing
 from nsync.store.withheld import CONFIRMED, REDACTED, WITHDRAWN, Withheld
-from nsync.wording import counted, printable
 
 _FOR_A_DBA = """\
 -- Run this on the database {database}, as the role that owns Rucio's tables in the schema {schema}. The role of

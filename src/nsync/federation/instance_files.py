@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple, Optional
 
-from nsync import files
+from nsync.common import files
 from nsync.errors import ConfigError
 from nsync.instance import systemd
 from nsync.signing import SigningKey

@@ -23,15 +23,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
-from nsync import files
-from nsync.clocks import wall_ms
+from nsync.common import files
+from nsync.common.clocks import wall_ms
+from nsync.common.failpoints import failpoint
+from nsync.common.wording import counted
 from nsync.core.charter import amendments, documents
 from nsync.core.charter.amendments import Ends
 from nsync.core.charter.charter import Place, author_id
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.listed_keys import lapsed_revocations
 from nsync.errors import ConfigError
-from nsync.failpoints import failpoint
 from nsync.federation import revocations, stored, wrong_stamp
 from nsync.federation.branch_ends import applied_ends, branch_ends
 from nsync.federation.signing import Signing, sign
@@ -48,7 +49,6 @@ from nsync.store.peers.peer_progress import peer_progress
 from nsync.store.peers.running_nodes import NodeRecord, file_id, key_id
 from nsync.store.restating import WayBack
 from nsync.store.transaction import Transaction
-from nsync.wording import counted
 
 ANSWER_S_MAX = 60.0
 """Limits the wait for the peers, and for a node that reads the key file of this host."""

@@ -8,6 +8,7 @@ from itertools import islice
 from shlex import join
 from typing import NamedTuple, Optional
 
+from nsync.common.wording import choices, printable, quoted
 from nsync.core.charter import open_orders
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
@@ -27,7 +28,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import snapshot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
-from nsync.rucio_bridge.drift import UNHEARD, UNPUBLISHED, WITHHELD, Comparison
+from nsync.rucio_bridge.diagnosis.drift import UNHEARD, UNPUBLISHED, WITHHELD, Comparison
 from nsync.rucio_bridge.withdrawal import redacted_rows
 from nsync.store import documents, withheld
 from nsync.store.catalogue import withdrawals
@@ -37,7 +38,6 @@ from nsync.store.redaction.old_values import OldValue
 from nsync.store.redaction.peers import DONE, NOT_YET, RedactionState
 from nsync.store.redaction.stated_values import valid_slots, with_large_values
 from nsync.store.sql.queries import chunks
-from nsync.wording import choices, printable, quoted
 
 _OUT_OF_REACH = (
     "A redaction does not reach the values that are shown now, nor names, columns, checksums and reasons. It does not"

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from sqlalchemy import Connection
 
+from nsync.common.wording import counted, quoted
 from nsync.core.catalogue.entries import time_of
 from nsync.core.charter import open_orders
 from nsync.core.charter.charter import organisation_of
@@ -16,13 +17,12 @@ from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
-from nsync.peer_record import OLDEST_SERVED
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.logs.branches import Branches
 from nsync.store.peers import peer_table
+from nsync.store.peers.peer_record import OLDEST_SERVED
 from nsync.store.redaction import orders
 from nsync.store.redaction.old_values import OldValue
-from nsync.wording import counted, quoted
 
 FIELDS_SHOWN_MAX, TIMES_SHOWN_MAX = 50, 5
 """How many fields a list for people names, and how many times of each."""

@@ -14,7 +14,9 @@ from typing import Any, Optional
 
 from sqlalchemy import select, text
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.failpoints import failpoint
+from nsync.common.wording import counted
 from nsync.core.charter import amendments, documents
 from nsync.core.charter.amendments import Ends
 from nsync.core.charter.charter import Instance, Place, author_id
@@ -25,7 +27,6 @@ from nsync.core.namespace.keys import Rse, fact_of
 from nsync.core.namespace.ops import Retract, encode_op
 from nsync.crdt.clock import next_stamp
 from nsync.errors import ConfigError
-from nsync.failpoints import failpoint
 from nsync.federation import grants, stored
 from nsync.federation.branch_ends import applied_ends
 from nsync.federation.signing import Signing, sign
@@ -34,7 +35,6 @@ from nsync.instance import config, names
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.instance.open import bridge_of
-from nsync.peer_record import PeerRecord
 from nsync.rucio_access.host.engine import get_engine
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.signing import SigningKey
@@ -43,10 +43,10 @@ from nsync.store.logs.append import tip_at
 from nsync.store.logs.waiting import WaitingChangesets
 from nsync.store.peers import peer_table
 from nsync.store.peers.peer_progress import peer_progress
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.sql.long_keys import key_in
 from nsync.store.sql.transactions import reading
 from nsync.store.transaction import Transaction
-from nsync.wording import counted
 
 CATCH_UP_S_MAX = 90.0
 """How long the command waits for the node to fetch the log of the instance."""

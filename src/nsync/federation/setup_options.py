@@ -18,7 +18,7 @@ from nsync.errors import ConfigError
 from nsync.instance import mirrors_option, options
 from nsync.instance.config import READERS_CERTIFICATE, READERS_KEY, READERS_LISTEN
 from nsync.rucio_access.host.sidecar import is_sidecar
-from nsync.rucio_bridge.grants.mirror_grants import NONE
+from nsync.rucio_bridge.outgoing.grants.mirror_grants import NONE
 from nsync.transport.http import tls
 
 READERS_BEHIND_PROXY = ("127.0.0.1", 8441)

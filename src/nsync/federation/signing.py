@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
-from nsync import files
+from nsync.common import files
 from nsync.core.charter import amendments, open_orders, requests, splits
 from nsync.core.charter.documents import CHARTER, Document, charter_body, manifest_body, plain_document
 from nsync.core.charter.known_documents import KnownDocuments

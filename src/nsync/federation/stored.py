@@ -9,13 +9,13 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Engine
 
+from nsync.common.failpoints import failpoint
 from nsync.core.charter import amendments, splits
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.charter.documents import Document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.lines import Anchor
 from nsync.errors import ConfigError, NsyncError, TransportError
-from nsync.failpoints import failpoint
 from nsync.instance import options, saved_charter
 from nsync.instance.config import egress_proxy
 from nsync.instance.dialogue import Dialogue

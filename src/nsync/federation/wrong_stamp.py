@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Optional
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.documents import Document
 from nsync.errors import ConfigError
 from nsync.federation import stored
@@ -18,9 +18,9 @@ from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
-from nsync.rucio_bridge import stale
-from nsync.rucio_bridge.bridge import Bridge, RowWriter
-from nsync.rucio_bridge.waiting.parked import Batch
+from nsync.rucio_bridge.capture import stale
+from nsync.rucio_bridge.node.bridge import Bridge, RowWriter
+from nsync.rucio_bridge.status.parked import Batch
 from nsync.signing import SigningKey
 from nsync.store import documents, restating
 from nsync.store.logs import stamps

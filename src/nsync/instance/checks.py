@@ -17,10 +17,10 @@ from nsync.instance.state import InstanceSummary, StatusReport, has_left, read_r
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.engine import engine_problem
 from nsync.rucio_access.host.schema_version import unknown_schema
-from nsync.rucio_bridge import keeping
 from nsync.rucio_bridge.capture import triggers
-from nsync.rucio_bridge.keeping import KeptGroup
-from nsync.rucio_bridge.waiting.reasons import Waits
+from nsync.rucio_bridge.diagnosis.reasons import Waits
+from nsync.rucio_bridge.incoming import keeping
+from nsync.rucio_bridge.incoming.keeping import KeptGroup
 from nsync.store import migrations
 
 NAMED_MAX = 5

@@ -15,7 +15,7 @@ from typing import Optional
 
 from sqlalchemy import Engine
 
-from nsync.clocks import monotonic_ms, wall_ms
+from nsync.common.clocks import monotonic_ms, wall_ms
 from nsync.core.charter.charter import Instance
 from nsync.errors import NsyncError
 from nsync.instance.config import Settings

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple, Optional, TypeVar
 
 from sqlalchemy.exc import DBAPIError
 
-from nsync.clocks import wait_for_event
+from nsync.common.clocks import wait_for_event
 from nsync.errors import CharterChanged, ConfigError
 from nsync.rucio_access.failures import RowsInUse
 

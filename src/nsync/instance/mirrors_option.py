@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Optional
 
+from nsync.common.wording import choices
 from nsync.core.charter.charter import Charter, Instance, organisation_of
 from nsync.errors import ConfigError
 from nsync.instance import options
-from nsync.rucio_bridge.grants.mirror_grants import ALL, NONE
-from nsync.wording import choices
+from nsync.rucio_bridge.outgoing.grants.mirror_grants import ALL, NONE
 
 
 def read(charter: Charter, me: Instance) -> Optional[tuple[str, ...]]:

@@ -11,10 +11,10 @@ from typing import NamedTuple, Optional
 
 from rucio.common.config import get_config
 
+from nsync.common.wording import meant, slip_of
 from nsync.instance.option_table import OPTIONS
 from nsync.instance.options import ONLY_OURS, SECTION, is_ours, unknown
 from nsync.store.misread_options import WAITING
-from nsync.wording import meant, slip_of
 
 OF_SHARING = ("private_metadata", "publish_max", "rse_expression", "shared_scopes", "scope_map", "mirrors")
 """The options that limit what is shared."""

@@ -13,6 +13,7 @@ from typing import Optional
 from sqlalchemy import ColumnElement, Connection, select
 from sqlalchemy.orm import Session
 
+from nsync.common.wording import choices, hint
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
@@ -22,7 +23,6 @@ from nsync.rucio_access.tables.rows import SCOPES, Rows
 from nsync.store import schema
 from nsync.store.records import index
 from nsync.store.transaction import Transaction
-from nsync.wording import choices, hint
 
 NEIGHBOURS = 50
 """Limits the DIDs before and after a mistyped name that are compared with it."""

@@ -15,10 +15,10 @@ from typing import Optional
 
 from rucio.common.config import Config, config_get, get_config
 
+from nsync.common.wording import meant
 from nsync.errors import ConfigError
 from nsync.instance.option_table import OPTIONS
 from nsync.rucio_access.host.server_file import not_set
-from nsync.wording import meant
 
 SECTION = "nsync"
 PORT_MAX = 65535

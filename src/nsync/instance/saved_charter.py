@@ -13,7 +13,7 @@ from pathlib import Path
 
 from sqlalchemy import Engine
 
-from nsync import files
+from nsync.common import files
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.lines import Anchor
 from nsync.errors import ConfigError

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from nsync import files
+from nsync.common import files
 from nsync.errors import ConfigError
 
 NAME = "nsync.service"

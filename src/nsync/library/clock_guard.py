@@ -6,11 +6,11 @@ import time
 from collections.abc import Callable, Iterable
 from typing import NamedTuple, Optional
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.charter import Instance
 from nsync.crdt.clock import AHEAD_MS_MAX
-from nsync.peer_record import PeerRecord
 from nsync.store.logs import stamps
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.transaction import Transaction
 from nsync.transport.peer_state import CLOCK_AGE_MS_MAX, clock_problem, clock_problem_from
 

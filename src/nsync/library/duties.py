@@ -12,7 +12,7 @@ from typing import Optional
 
 from sqlalchemy import func, select
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.charter import Instance
 from nsync.core.log.heads import PeerStatusReport, heads_digest
 from nsync.core.namespace import fields

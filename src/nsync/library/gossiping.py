@@ -20,12 +20,12 @@ from functools import partial
 from typing import NamedTuple, Optional
 from urllib.parse import urlsplit
 
-from nsync.clocks import outcome_of, wait_for_event
+from nsync.common.clocks import outcome_of, wait_for_event
+from nsync.common.net import EgressProxy
 from nsync.core.log.heads import Head
 from nsync.errors import CharterChanged, ConfigError, NsyncError
 from nsync.library import duties, guards
 from nsync.library.database import LibraryDatabase
-from nsync.net import EgressProxy
 from nsync.signing import verify
 from nsync.store import backlog, documents, feed
 from nsync.store.logs import progress

@@ -16,7 +16,9 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import Connection, Engine
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.files import make_private_folder, take_place, write_atomically
+from nsync.common.net import EgressProxy
 from nsync.core.charter import amendments, documents, prefixes, requests, splits
 from nsync.core.charter.charter import Charter, FederationId, Instance, author_id, organisation_of
 from nsync.core.charter.documents import Document
@@ -28,9 +30,7 @@ from nsync.federation.admission import Admission
 from nsync.federation.branch_ends import applied_ends
 from nsync.federation.instance_files import InstanceFiles
 from nsync.federation.signing import Signing, check_competing, sign
-from nsync.files import make_private_folder, take_place, write_atomically
 from nsync.instance.dialogue import Dialogue
-from nsync.net import EgressProxy
 from nsync.signing import SigningKey, verify
 from nsync.store import documents as stored
 from nsync.store import federation_id, join_requests, restating

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.rucio_access.host import release
 
 if TYPE_CHECKING:

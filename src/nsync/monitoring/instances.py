@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from nsync.common.wording import age
 from nsync.instance.state import InstanceSummary, PeerSummary
 from nsync.monitoring import headline
 from nsync.monitoring.checks.table import CHECKS
 from nsync.store.comparisons import COMPLETE, INCOMPLETE
-from nsync.wording import age
 
 GOOD, WAITS, BAD, UNKNOWN = "good", "waits", "bad", "unknown"
 

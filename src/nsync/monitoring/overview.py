@@ -10,7 +10,8 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import select
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.wording import printable
 from nsync.core.namespace.keys import Did, Key, ends_of, fact_of
 from nsync.curation import conflicts, did_list
 from nsync.curation.conflicts import subject_of
@@ -28,12 +29,11 @@ from nsync.preservation.copies.report import CopyOverview
 from nsync.preservation.copies.staleness import Staleness
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.completeness import ADVICE, Actor, home_of
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.status import parked
 from nsync.store import comparisons, schema, withheld
 from nsync.store.comparisons import Verdict
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.long_keys import key_in
-from nsync.wording import printable
 
 
 class Overview(NamedTuple):

@@ -8,21 +8,21 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Connection
 
-from nsync.clocks import monotonic_ms, wall_ms
+from nsync.common.clocks import monotonic_ms, wall_ms
+from nsync.common.wording import choices
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head
 from nsync.errors import ConfigError, NsyncError
 from nsync.instance import config
 from nsync.instance.config import PublicSettings, Settings
-from nsync.peer_record import PeerRecord
 from nsync.rucio_access.host.engine import get_engine
 from nsync.store.peers import peer_table
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from nsync.transport.http.client import PeerClient, open_session
 from nsync.transport.peer_state import Meter
 from nsync.transport.protocol import sync_plan
-from nsync.wording import choices
 
 UNNAMED_RELEASE = "0.2.0"
 """Names the release of a peer that answers without naming one."""

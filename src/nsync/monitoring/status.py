@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from sqlalchemy import Connection
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.importing.remote.checks import sources
 from nsync.importing.remote.tables import SourceRecord
 from nsync.instance import config

@@ -13,7 +13,7 @@ from typing import Optional
 
 from sqlalchemy import Connection, exists, select
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.charter import Charter
 from nsync.core.log.heads import EXAMPLES_MAX, PeerStatusReport, heads_digest
 from nsync.core.namespace.keys import Did
@@ -23,10 +23,10 @@ from nsync.node.follow_up import FollowUp
 from nsync.node.working import Working
 from nsync.rucio_access import listing_cache
 from nsync.rucio_access.tables.scope_names import swapped
-from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.comparer import COLLECTIONS_MAX
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.node.bridge import Bridge
+from nsync.rucio_bridge.node.comparer import COLLECTIONS_MAX
+from nsync.rucio_bridge.status import parked
 from nsync.store import backlog, comparisons, misread_options, schema
 from nsync.store.due import queue_lengths
 from nsync.store.logs import progress

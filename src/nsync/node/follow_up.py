@@ -15,10 +15,10 @@ from nsync.preservation.copies.own_holds import HoldChange
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.preservation.verify import signed_results
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge import comparer
-from nsync.rucio_bridge.bridge import Bridge, WorkReport, count_ops
-from nsync.rucio_bridge.comparer import Compared
 from nsync.rucio_bridge.completeness import RowDigester
+from nsync.rucio_bridge.node import comparer
+from nsync.rucio_bridge.node.bridge import Bridge, WorkReport, count_ops
+from nsync.rucio_bridge.node.comparer import Compared
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.sums import Renewed, Sums, save_renewed
 from nsync.store.due import queue_lengths

@@ -25,8 +25,8 @@ from sqlalchemy import Engine
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from nsync import metrics
-from nsync.clocks import wall_ms
+from nsync.common import metrics
+from nsync.common.clocks import wall_ms
 from nsync.core.log.heads import Head
 from nsync.instance.checks import LiveNode, Subject
 from nsync.instance.config import PublicSettings, Settings

@@ -14,10 +14,10 @@ from typing import NamedTuple
 
 from nsync.instance import rucio_server
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
-from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import shared_rses
+from nsync.rucio_bridge.node.bridge import Bridge
+from nsync.rucio_bridge.status import exposure, waiting_states
 from nsync.rucio_bridge.storage import own_storage
-from nsync.rucio_bridge.waiting import exposure, waiting_states
 from nsync.store.sql.transactions import retried
 
 LOOK_S, LOOK_WHILE_HELD_S = 60.0, 5.0

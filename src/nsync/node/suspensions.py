@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from functools import partial
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.node.working import FAILED_PAUSE_S, Working
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 
 INTERVAL_S = 60.0
 """The time between two comparisons. It leaves another minute for the way to the peers."""

@@ -17,8 +17,8 @@ from typing import Callable
 
 from sqlalchemy import exists, or_, select
 
-from nsync import metrics
-from nsync.clocks import wait_for_event, wall_ms
+from nsync.common import metrics
+from nsync.common.clocks import wait_for_event, wall_ms
 from nsync.instance.config import Settings
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.node.attempts import Activity, Attempts
@@ -27,8 +27,8 @@ from nsync.rucio_access import failures
 from nsync.rucio_access.host import database_metrics
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables import left_uploads
-from nsync.rucio_bridge.bridge import HOLD_MS_MAX, Bridge, Turn, WorkReport
 from nsync.rucio_bridge.capture import Watch, audit_lost_partitions
+from nsync.rucio_bridge.node.bridge import HOLD_MS_MAX, Bridge, Turn, WorkReport
 from nsync.store import schema, token_key
 from nsync.store.logs import progress
 from nsync.store.sql import sequences, single_statements

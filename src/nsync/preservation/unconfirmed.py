@@ -8,6 +8,7 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import text
 
+from nsync.common.wording import choices, counted
 from nsync.errors import ConfigError
 from nsync.instance.checks import Fault, Subject
 from nsync.instance.dialogue import Dialogue
@@ -17,7 +18,6 @@ from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.replica_marks import MarkedReplica, is_available_sql, plain_id
 from nsync.store.sql.transactions import retried
-from nsync.wording import choices, counted
 
 PAGE_FILES = 1000
 COUNT_MAX = 10_000

@@ -9,8 +9,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Optional
 
+from nsync.common.wording import counted, size
 from nsync.records.relations import PART, relations_in
-from nsync.wording import counted, size
 
 INDICES = "_file_indices"
 """The key under which the portal's API has the index files, with their entries."""

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NoReturn
 
-from nsync import files
+from nsync.common import files
 
 _SPACE = re.compile(r"\s*")
 

@@ -12,12 +12,12 @@ from typing import Optional
 from rucio.common.exception import RucioException
 from sqlalchemy import Connection, exc
 
+from nsync.common.wording import printable
 from nsync.core.namespace.keys import Fact
 from nsync.errors import CharterChanged, DamagedSegment, NsyncError, work_of
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql import direct, watch
 from nsync.store.sql.transactions import StaleSnapshot, TooManyConflicts, is_conflict, is_lock_timeout
-from nsync.wording import printable
 
 REASON_CHARS_MAX = 500
 """How much of the text of an error goes into a reason."""

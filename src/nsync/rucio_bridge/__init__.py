@@ -1,29 +1,22 @@
 """Connects one Rucio database with the catalogue of the shared namespace (R7.1-R7.7).
 
-`capture` notices what users of this Rucio do, and `drain` turns it into statements. `materialise`
-writes what others published into Rucio's rows. Each step is one transaction. Rucio's process
-and tables are reached through `rucio_access`.
+Each folder imports only the folders below it. `.importlinter` enforces that order.
 
-The rest of nsync imports only these entry points, and a contract in pyproject.toml refuses any
-other. A package among them offers the names in the `__all__` of its `__init__.py`.
+readers       whether a reader without an account gets an answer, and what Rucio's plugin says
+node          `Bridge`, the node's step, its dry run, and its rounds of retries and comparisons
+upgrades      the repairs of stored data that run once after an upgrade
+operations    what an operator asks for: releasing, hiding, merging, restoring and removing
+diagnosis     why a fact waits, and where Rucio's rows differ from the catalogue
+withdrawal    taking own data back, and deleting them from the storage
+outgoing      deciding what leaves this Rucio, and signing it
+incoming      writing what others have published into Rucio's rows
+completeness  comparing each public collection with what its home holds
+capture       noticing which rows have changed
+status        what is special about a fact here: it is parked, a twin, outdated or postponed
+storage       own and foreign RSEs
+sums          the files, bytes and replicas of each collection
+host          the SQLite dialect, which Rucio's processes load
 
-bridge, dry_run         `Bridge`: the node's step and the operator's commands; a trial of that step
-preview                 the lists of what that trial would publish
-operations              removal of foreign data, and exceptions to the publish limit
-withdrawal              withdrawing and deleting own data; each of its modules may be imported
-capture                 watching the outbox, and counting what leaves this Rucio; also its modules
-                        `triggers`, `audit` and `shared_rses`
-grants.mirror_grants    the grants that `[nsync] mirrors` makes
-waiting                 what is parked or postponed; each of its modules may be imported
-twins                   the private rows that only have the name of another instance's DID
-keeping                 copies that are kept for local rules
-drift                   differences between Rucio's rows and the catalogue
-completeness, comparer  whether collections are complete; the node's job that compares them
-sums                    the files, bytes and replicas of each collection
-gate                    whether a reader without an account gets an answer
-stale                   marks sums, comparisons and counts for renewal
-storage                 own and foreign RSEs; each of its modules may be imported
-own_rows                the writers with which an import adds this instance's own data
-
-This file imports nothing, because Rucio loads `plugin` and the SQLite dialect through it.
+Rucio's process and tables are reached through `rucio_access`. This file imports nothing, because
+Rucio loads `plugin` and the SQLite dialect through it.
 """

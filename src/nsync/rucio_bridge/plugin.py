@@ -51,7 +51,7 @@ class NsyncDidMeta(DidMetaPlugin):  # type: ignore[misc]  # Rucio's classes are 
         savepoint = connection.begin_nested() if connection.dialect.name == "postgresql" else nullcontext()
         try:
             with savepoint:
-                from nsync.rucio_bridge import plugin_answers
+                from nsync.rucio_bridge.readers import plugin_answers
 
                 return plugin_answers.about(connection, str(scope.external), name)
         except OperationalError:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import NamedTuple
 
-from nsync import peer_texts
+from nsync.common import peer_texts
 
 
 class BatchKind(Enum):

@@ -17,13 +17,13 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, Engine
 
+from nsync.common.failpoints import failpoint
+from nsync.common.metrics import REFUSED_SEGMENTS
 from nsync.core.charter.charter import Charter, Place, Verify, redactions_in
 from nsync.core.charter.documents import decode
 from nsync.core.log.heads import Head, Receipt, Refusal, RefusalCode, StoredSegment, refusal_lines
 from nsync.core.log.segment import Segment
 from nsync.errors import CharterChanged, ConfigError, DamagedSegment
-from nsync.failpoints import failpoint
-from nsync.metrics import REFUSED_SEGMENTS
 from nsync.store import documents, join_requests
 from nsync.store.logs import damage
 from nsync.store.sql import single_statements

@@ -17,6 +17,7 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, select
 
+from nsync.common.failpoints import failpoint
 from nsync.core.charter.charter import AuthorId, Charter, Place, Verify
 from nsync.core.charter.permissions import RecordedGrant
 from nsync.core.log.branches import LogPosition
@@ -34,7 +35,6 @@ from nsync.core.log.segment import (
 from nsync.core.namespace.ops import encode_revoke
 from nsync.crdt.clock import AHEAD_MS_MAX, Stamp, next_stamp
 from nsync.errors import RejectedSegment, during
-from nsync.failpoints import failpoint
 from nsync.store import documents, feed, schema
 from nsync.store.catalogue import rules_version
 from nsync.store.catalogue.acknowledgements import requested_closes

@@ -19,8 +19,8 @@ from pathlib import Path
 from cryptography import x509
 from sqlalchemy import NullPool, create_engine
 
+from nsync.common.files import write_atomically
 from nsync.errors import NsyncError
-from nsync.files import write_atomically
 from nsync.testbed import layout as layouts
 from nsync.testbed.demo.story import SCOPE
 from nsync.testbed.federation import storage_tls

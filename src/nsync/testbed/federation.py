@@ -9,9 +9,9 @@ from pathlib import Path
 
 from sqlalchemy import NullPool, create_engine
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.files import write_atomically
 from nsync.federation.instance_files import InstanceFiles
-from nsync.files import write_atomically
 from nsync.producer.profiles import PROFILES, doi_prefix
 from nsync.store import join_requests
 from nsync.testbed.layout import LOOPBACK, RucioInstance

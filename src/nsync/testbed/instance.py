@@ -14,7 +14,7 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from nsync.files import write_atomically
+from nsync.common.files import write_atomically
 from nsync.producer.release import Site
 from nsync.testbed.federation import client_certificate, files, make_certificates
 from nsync.testbed.layout import LOOPBACK, RucioInstance

@@ -19,8 +19,8 @@ from itertools import cycle, islice
 from pathlib import Path
 from typing import Any, Optional
 
+from nsync.common.files import write_atomically
 from nsync.errors import ConfigError
-from nsync.files import write_atomically
 from nsync.testbed.process import ProcessId
 from nsync.testbed.programs.postgresql import url
 

@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Collection, Sequence
 from typing import Callable, Optional, Protocol
 
-from nsync.clocks import monotonic_ms
+from nsync.common.clocks import monotonic_ms
 from nsync.core.log.heads import Head, Receipt, StoredSegment
 from nsync.errors import NotAuthorised, NsyncError, ProtocolError, RejectedSegment
 from nsync.transport.ports import AsyncLog, OnBatch

@@ -32,11 +32,11 @@ from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Callable, NamedTuple, Optional
 
-from nsync.clocks import monotonic_ms, wait_for_event, wall_ms
+from nsync.common.clocks import monotonic_ms, wait_for_event, wall_ms
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.log.heads import Head, PeerStatusReport, WithdrawnHoldings
 from nsync.errors import NsyncError
-from nsync.peer_record import PeerRecord
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.transport.exchange import Exchange, Peer
 from nsync.transport.peer_state import Meter, PeerState, median_ahead_ms
 from nsync.transport.ports import AsyncLog

@@ -35,7 +35,7 @@ from statistics import median_high, median_low
 from typing import Optional
 
 from nsync.core.log.heads import Head, PeerStatusReport
-from nsync.peer_record import PeerRecord
+from nsync.store.peers.peer_record import PeerRecord
 
 BACKOFF_MS_MIN = 100
 """The shortest pause: a peer that refuses connections must not be called in a loop."""

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable
 from concurrent.futures import Executor
 from typing import Optional, Protocol
 
-from nsync.peer_record import PeerRecord
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.transport.gossip import Gossip
 
 logger = logging.getLogger("nsync.transport.peer_table_writer")

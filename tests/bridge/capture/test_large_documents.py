@@ -11,7 +11,7 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_access.tables import rows as rows_module
 from nsync.rucio_access.tables.did_rows import DidRows
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.drain import backlog
+from nsync.rucio_bridge.outgoing import backlog
 from nsync.rucio_bridge.withdrawal.withdrawing import withdraw
 from nsync.store.catalogue import sizes
 from nsync.store.catalogue.entries import CatalogueTables

@@ -12,7 +12,7 @@ from nsync.core.catalogue import derive
 from nsync.core.log import segment
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.drain import new_files
+from nsync.rucio_bridge.outgoing import new_files
 from nsync.store.catalogue import changes
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql import fact_set

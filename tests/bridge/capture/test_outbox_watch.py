@@ -11,7 +11,7 @@ import logging
 import pytest
 from sqlalchemy import Engine, text
 
-from nsync.clocks import wait_for_event
+from nsync.common.clocks import wait_for_event
 from nsync.rucio_bridge.capture.outbox_watch import ALERT_LOOK_S, ALERT_S, LOOK_S, look_s
 from tests.support.bridge.outbox import LONG_S, in_thread, watched
 from tests.support.databases.instances import Instance

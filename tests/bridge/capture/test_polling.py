@@ -14,7 +14,7 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import insert, text, update
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_bridge.capture import polling as polls
 from nsync.rucio_bridge.capture import triggers

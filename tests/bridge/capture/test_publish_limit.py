@@ -8,9 +8,9 @@ from sqlalchemy import event
 
 from nsync.core.namespace.keys import Did, Scope
 from nsync.monitoring import overview
-from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.drain import publish_limit
+from nsync.rucio_bridge.node.bridge import Bridge
+from nsync.rucio_bridge.outgoing import publish_limit
 from nsync.signing import verify
 from tests.support.bridge.curating import causes, settle_and_compare, signed, status, withheld_at
 from tests.support.bridge.drift import diff

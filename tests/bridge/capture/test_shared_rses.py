@@ -21,8 +21,8 @@ from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Replica, Rse
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.rucio_access.tables.rows import Rows
-from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture.shared_rses import misnamed, selected
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from tests.support.databases.instances import EXPRESSION, ROOT, Instance, settle
 from tests.support.databases.killed_processes import DatabaseCopier, KillableInstance, failpoint, run, run_and_kill

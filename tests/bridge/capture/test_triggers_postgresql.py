@@ -17,14 +17,14 @@ import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import text
 
-from nsync.clocks import wait_for_event
+from nsync.common.clocks import wait_for_event
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.capture.outbox_watch import LOOK_S
-from nsync.rucio_bridge.drain.drain import Drain
-from nsync.rucio_bridge.drain.new_files import NewFiles
-from nsync.rucio_bridge.dry_run import dry_run
-from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.incoming.materialise import Materialise
+from nsync.rucio_bridge.node.dry_run import dry_run
+from nsync.rucio_bridge.outgoing.drain import Drain
+from nsync.rucio_bridge.outgoing.new_files import NewFiles
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.outbox import LONG_S, atlas, in_thread, outbox, watched

@@ -11,10 +11,10 @@ from sqlalchemy import event, insert, select
 
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.preservation.releasing.marks import ReleaseMarks
-from nsync.rucio_bridge import worker
 from nsync.rucio_bridge.capture import audit, outbox
 from nsync.rucio_bridge.capture.outbox_watch import WatchConnection
-from nsync.rucio_bridge.worker import REST_MS_MAX, Turn
+from nsync.rucio_bridge.node import worker
+from nsync.rucio_bridge.node.worker import REST_MS_MAX, Turn
 from nsync.store import schema
 from nsync.store.sql.transactions import writing
 from tests.support.bridge import storage

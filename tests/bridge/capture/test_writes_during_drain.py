@@ -15,9 +15,9 @@ from rucio.core.did import attach_dids
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
-from nsync import failpoints
+from nsync.common import failpoints
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.drain import new_files, publish_limit
+from nsync.rucio_bridge.outgoing import new_files, publish_limit
 from tests.support.bridge.foreign_links import attach, collection, container, grant, make_public, suspend
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import ROOT, settle

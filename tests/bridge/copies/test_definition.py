@@ -6,22 +6,22 @@ from __future__ import annotations
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.failpoints import watched
 from nsync.core.namespace import holds
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import Retract
 from nsync.errors import ConfigError
-from nsync.failpoints import watched
 from nsync.instance.checks import Subject
 from nsync.instance.dialogue import Dialogue
-from nsync.peer_record import PeerRecord
 from nsync.preservation import unconfirmed
 from nsync.preservation.copies import checks, count
 from nsync.preservation.releasing import guard, marks
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.keeping.kept_copies import LockChoice
+from nsync.rucio_bridge.incoming.keeping.kept_copies import LockChoice
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.rucio_bridge.sums.summing import Sums
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.bridge import mirrors, storage
 from tests.support.bridge.counts import FILES, D, agreed, counted, grant, sign, state

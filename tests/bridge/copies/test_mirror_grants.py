@@ -9,11 +9,11 @@ import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import event
 
-from nsync import failpoints
+from nsync.common import failpoints
 from nsync.core.charter.documents import key_entry
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.namespace.ops import encode_grant
-from nsync.rucio_bridge.grants.mirror_grants import grant_for
+from nsync.rucio_bridge.outgoing.grants.mirror_grants import grant_for
 from nsync.signing import SigningKey, verify
 from tests.support.bridge.mirroring import grants_at, in_force, revoke_by_hand, run_nodes, update_grants
 from tests.support.bridge.restoring import NEXT_KEY, Machines, adopt, amended

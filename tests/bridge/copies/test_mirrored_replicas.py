@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 from rucio.db.sqla.constants import ReplicaState
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.catalogue.entries import ReplicaEntry
 from nsync.core.namespace.keys import Attribute, Replica, Rse, fact_of
 from nsync.core.namespace.ops import Grant, decode_op, encode_grant

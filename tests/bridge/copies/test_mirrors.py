@@ -9,7 +9,7 @@ from rucio.core import rule
 from rucio.core.rse import add_rse_attribute, del_rse_attribute, get_rse_id
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
-from nsync import failpoints
+from nsync.common import failpoints
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.preservation.mirrors import manage, plan, rules, tables

@@ -7,7 +7,7 @@ from rucio.core import did as core_did
 from sqlalchemy import text
 
 from nsync.core.namespace.keys import Attachment, Did
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.status import parked
 from nsync.store.sql import lock_waits
 from tests.support.bridge import mirrors
 from tests.support.bridge.backlogs import library_beside

@@ -8,7 +8,7 @@ import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.cli.copies import CopyTotals
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import stranded
 from nsync.preservation.copies.count import count

@@ -11,7 +11,7 @@ from rucio.core import distance, rule
 from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import RSEType
 
-from nsync import failpoints
+from nsync.common import failpoints
 from nsync.core.namespace.checks import BadFile
 from nsync.core.namespace.keys import Did, Rse
 from nsync.core.namespace.ops import encode_revoke

@@ -8,7 +8,7 @@ import time
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
-from nsync import failpoints
+from nsync.common import failpoints
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.preservation.verify import local_copies, pages, plan, scan, signed_results, verification

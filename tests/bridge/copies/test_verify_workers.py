@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from nsync import failpoints
+from nsync.common import failpoints
 from nsync.core.namespace.keys import Did
 from nsync.preservation.verify import pages, scan
 from tests.support.bridge.held_files import content, exchange, holders

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.errors import ConfigError
 from nsync.preservation.copies import holders, selection
 from nsync.preservation.copies.report import CopyFilter, CopyList

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 from prometheus_client import REGISTRY
 
-from nsync import metrics
 from nsync.cli.copies import CopyLines, CopyTotals
-from nsync.clocks import wall_ms
+from nsync.common import metrics
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.instance.checks import Subject

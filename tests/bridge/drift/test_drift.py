@@ -11,9 +11,16 @@ from rucio.db.sqla.constants import DIDType
 from sqlalchemy import text
 
 from nsync.rucio_access.tables.rows import matches
-from nsync.rucio_bridge.drift import repair
-from nsync.rucio_bridge.drift.compare import OUTRULED, PARKED, UNHEARD, UNPUBLISHED, Comparison, compare_fields
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.diagnosis.drift import repair
+from nsync.rucio_bridge.diagnosis.drift.compare import (
+    OUTRULED,
+    PARKED,
+    UNHEARD,
+    UNPUBLISHED,
+    Comparison,
+    compare_fields,
+)
+from nsync.rucio_bridge.status import parked
 from nsync.store.parked_codes import Reason, ReasonCode
 from tests.support.bridge.drift import diff, repair_all
 from tests.support.databases.filled import (

@@ -1,5 +1,5 @@
 """Tests that `nsync diff` finds the same with sheets as fact by fact, and that only files that
-differ are compared fact by fact (rucio_bridge.drift.packed_rows)."""
+differ are compared fact by fact (rucio_bridge.diagnosis.drift.packed_rows)."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from sqlalchemy.exc import IntegrityError
 
 from nsync.core.namespace.keys import anchor_of
 from nsync.rucio_bridge.capture import triggers
-from nsync.rucio_bridge.drift import compare, packed_rows, unexpected_rows
-from nsync.rucio_bridge.drift.compare import PARKED, Comparison
+from nsync.rucio_bridge.diagnosis.drift import compare, packed_rows, unexpected_rows
+from nsync.rucio_bridge.diagnosis.drift.compare import PARKED, Comparison
 from tests.support.bridge.curating import keep_private
 from tests.support.bridge.drift import diff, repair_all
 from tests.support.databases.filled import insert_attachment, insert_constituent, insert_into, insert_open_data

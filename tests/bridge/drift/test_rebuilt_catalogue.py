@@ -8,9 +8,9 @@ from __future__ import annotations
 import pytest
 from sqlalchemy import delete
 
+from nsync.common.failpoints import watched
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.failpoints import watched
 from nsync.store import schema
 from nsync.store.catalogue.rules_version import RULES_VERSION
 from nsync.store.sql import long_keys, named_values

@@ -24,10 +24,10 @@ from sqlalchemy import inspect, text
 
 from nsync.core.log import segment
 from nsync.core.log.heads import Head
-from nsync.rucio_bridge import worker
-from nsync.rucio_bridge.applier import Applier
 from nsync.rucio_bridge.capture import audit, triggers
-from nsync.rucio_bridge.drain import new_files
+from nsync.rucio_bridge.incoming.applier import Applier
+from nsync.rucio_bridge.node import worker
+from nsync.rucio_bridge.outgoing import new_files
 from nsync.store import lag_watch, migrations
 from tests.support.bridge.crash_jobs import receive_and_work, transactions_done, work
 from tests.support.bridge.restoring import amended

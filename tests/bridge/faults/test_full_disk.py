@@ -20,7 +20,7 @@ import pytest
 from sqlalchemy import make_url
 from sqlalchemy.exc import DBAPIError
 
-from nsync.rucio_bridge.drain import new_files
+from nsync.rucio_bridge.outgoing import new_files
 from tests.support.bridge.crash_jobs import transactions_done, work
 from tests.support.databases.killed_processes import (
     DatabaseCopier,

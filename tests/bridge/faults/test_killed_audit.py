@@ -33,7 +33,7 @@ PLACES = (
 WORK = """
 import resource, sys
 from nsync.signing import verify
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from tests.support.fixed_keys import CHARTER, KEYS
 from tests.support.databases.instances import EXPRESSION, engine_of
 

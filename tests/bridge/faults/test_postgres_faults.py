@@ -19,7 +19,7 @@ import pytest
 from sqlalchemy import make_url, text
 from sqlalchemy.exc import DBAPIError, OperationalError
 
-from nsync.rucio_bridge import worker
+from nsync.rucio_bridge.node import worker
 from nsync.store.sql import lock_waits, transactions
 from nsync.store.sql.transactions import LOCK_KEY
 from tests.support.bridge.crash_jobs import receive_and_work, transactions_done

@@ -27,7 +27,7 @@ from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Attachment, Did, Replica
 from nsync.core.namespace.ops import decode_op
 from nsync.rucio_access.tables.rows import matches
-from nsync.rucio_bridge.waiting import waiting_states
+from nsync.rucio_bridge.status import waiting_states
 from tests.support.databases.instances import cycle, settle
 from tests.support.databases.killed_processes import DatabaseCopier, KillableInstance, started
 from tests.support.fixed_keys import AUTHOR

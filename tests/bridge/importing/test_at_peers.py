@@ -7,7 +7,7 @@ import pytest
 from nsync.core.namespace import fields
 from nsync.importing.writer.items import DRAFT, ImportedDid, ImportedReplica, OpenDataValues
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.drain import publish_limit
+from nsync.rucio_bridge.outgoing import publish_limit
 from tests.support.bridge.importing import EOS, PUBLIC, ImportSite
 from tests.support.databases.instances import everything, settle
 

@@ -15,11 +15,11 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import event
 from sqlalchemy.exc import DBAPIError
 
-from nsync import failpoints
+from nsync.common import failpoints
 from nsync.core.namespace import fields
 from nsync.importing.writer.items import ImportedRse, OpenDataValues
-from nsync.rucio_bridge.dry_run import dry_run
-from nsync.rucio_bridge.materialise.materialise import IN_USE
+from nsync.rucio_bridge.incoming.materialise import IN_USE
+from nsync.rucio_bridge.node.dry_run import dry_run
 from nsync.store.sql import giving_way, lock_waits, transactions
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.importing import HTTPS, ImportSite

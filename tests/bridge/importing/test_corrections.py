@@ -12,7 +12,7 @@ from nsync.core.namespace.keys import Did
 from nsync.importing.writer.items import ImportedDid, ImportedFile
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.capture.captured_tables import CORRECTED
-from nsync.rucio_bridge.drain import new_files
+from nsync.rucio_bridge.outgoing import new_files
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from tests.support.bridge.foreign_links import make_public

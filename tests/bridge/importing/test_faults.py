@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 import pytest
 from sqlalchemy.exc import DBAPIError
 
-from nsync import failpoints
+from nsync.common import failpoints
 from nsync.importing.writer import parts
 from nsync.importing.writer.items import ImportedDid
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare

@@ -8,7 +8,7 @@ import shutil
 import pytest
 
 from nsync.core.namespace.keys import Attachment, Did
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from tests.support import released
 from tests.support.bridge.curating import status

@@ -12,7 +12,7 @@ from nsync.core.namespace.keys import Did, Replica, Rse, Scope
 from nsync.core.namespace.ops import encode_grant
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import triggers
-from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.curating import causes, key
 from tests.support.bridge.kept_copies import C, D, deleted, found, kept, mirror, rule_of

@@ -11,12 +11,12 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.drain.sharing import Sharing
-from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.withdrawal import withdrawal_parts
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
+from nsync.rucio_bridge.node.bridge import Bridge
+from nsync.rucio_bridge.outgoing.sharing import Sharing
+from nsync.rucio_bridge.status import withdrawal_parts
 from nsync.signing import verify
 from nsync.store.catalogue import withdrawals
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed

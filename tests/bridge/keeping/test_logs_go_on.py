@@ -7,8 +7,8 @@ from sqlalchemy.exc import OperationalError
 
 from nsync.core.namespace.keys import Did, Replica, Rse
 from nsync.rucio_access.tables.rows import Rows
-from nsync.rucio_bridge.materialise.inserts import Inserts
-from nsync.rucio_bridge.materialise.prerequisites import Prerequisites
+from nsync.rucio_bridge.incoming.inserts import Inserts
+from nsync.rucio_bridge.incoming.prerequisites import Prerequisites
 from tests.support.bridge.curating import causes, says
 from tests.support.bridge.kept_copies import found
 from tests.support.databases.instances import settle

@@ -11,7 +11,7 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.errors import ConfigError
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed, withheld_at
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
 from tests.support.bridge.storage import restart

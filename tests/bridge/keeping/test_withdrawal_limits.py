@@ -11,7 +11,9 @@ from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Retract
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
-from nsync.rucio_bridge.withdrawal import own_content, own_withdrawals, unsent, withdrawal_parts, withdrawing
+from nsync.rucio_bridge.incoming import own_withdrawals
+from nsync.rucio_bridge.status import withdrawal_parts
+from nsync.rucio_bridge.withdrawal import own_content, unsent, withdrawing
 from nsync.store.catalogue import withdrawals
 from tests.support.bridge import deleting, foreign_links
 from tests.support.bridge.curating import keep_private, set_open_data, signed

@@ -16,14 +16,14 @@ from nsync.core.namespace.ops import Assert, Retract
 from nsync.curation import withdrawn_data
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
-from nsync.peer_record import PeerRecord
 from nsync.preservation import unconfirmed
-from nsync.rucio_bridge.keeping import kept_copies
-from nsync.rucio_bridge.waiting import waiting_states
+from nsync.rucio_bridge.incoming.keeping import kept_copies
+from nsync.rucio_bridge.status import waiting_states
 from nsync.signing import verify
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.peers import peer_table, running_nodes
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.transport.protocol import headers
 from tests.support.bridge.bystanders import Bystanders
 from tests.support.bridge.curating import causes, compare, signed, verdict

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from nsync.store.catalogue import changes
 from tests.support.bridge.parking import left_by_a_pilot

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from sqlalchemy import event
 
-from nsync.rucio_bridge.drain import new_files
-from nsync.rucio_bridge.materialise.materialise import Materialise
+from nsync.rucio_bridge.incoming.materialise import Materialise
+from nsync.rucio_bridge.outgoing import new_files
 from tests.support.databases.bulk_rows import load_files
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.prepared import Prepared

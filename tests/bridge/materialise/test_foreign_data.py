@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from rucio.db.sqla.constants import DIDType
 
-from nsync.failpoints import watched
+from nsync.common.failpoints import watched
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.operations import foreign_data
 from nsync.rucio_bridge.operations.foreign_data import BroughtData

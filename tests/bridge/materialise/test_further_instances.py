@@ -7,7 +7,7 @@ import pytest
 
 from nsync.core.charter.documents import key_entry
 from nsync.core.charter.known_documents import KnownDocuments
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import SigningKey, verify
 from tests.support import fixed_keys
 from tests.support.bridge.drift import repair_all

@@ -8,7 +8,7 @@ import pytest
 from nsync.core.namespace.keys import Did, Rse
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.status import parked
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.fixed_keys import AUTHOR
 

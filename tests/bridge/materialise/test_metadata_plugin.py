@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.status import parked
 from nsync.store.parked_codes import Reason, ReasonCode
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_process import ask

@@ -12,11 +12,11 @@ from nsync.core.namespace.keys import Did, Rse
 from nsync.instance.state import PeerSummary
 from nsync.monitoring.checks.waiting import parked_at_peers
 from nsync.node.comparing import status_report_of
-from nsync.peer_record import PeerRecord
-from nsync.rucio_bridge.materialise.materialise import Materialise
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.incoming.materialise import Materialise
+from nsync.rucio_bridge.status import parked
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.peers import peer_table
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.transport.protocol.headers import decode_status_report, encode_status_report
 from tests.support.bridge.backlogs import library_beside
 from tests.support.bridge.storage import restart

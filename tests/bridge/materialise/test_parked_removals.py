@@ -7,9 +7,9 @@ import pytest
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.drift.compare import Comparison
-from nsync.rucio_bridge.materialise.materialise import Materialise
-from nsync.rucio_bridge.materialise.parking import Parking
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
+from nsync.rucio_bridge.incoming.materialise import Materialise
+from nsync.rucio_bridge.incoming.parking import Parking
 from nsync.store.catalogue import changes
 from tests.support.bridge import taking_back
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare

@@ -5,9 +5,9 @@ import pytest
 from sqlalchemy import event
 
 from nsync.core.namespace.keys import Did, Scope
-from nsync.rucio_bridge.materialise import parking
-from nsync.rucio_bridge.materialise.checks import EntryChecks
-from nsync.rucio_bridge.waiting.retry_schedule import RetrySchedule
+from nsync.rucio_bridge.incoming import parking
+from nsync.rucio_bridge.incoming.checks import EntryChecks
+from nsync.rucio_bridge.node.retry_schedule import RetrySchedule
 from tests.support.bridge.parking import accept, batches, left_by_a_pilot
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle

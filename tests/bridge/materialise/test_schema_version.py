@@ -17,8 +17,8 @@ from sqlalchemy import event, text
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_access.host import schema_version
-from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.dry_run import dry_run
+from nsync.rucio_bridge.node.bridge import Bridge
+from nsync.rucio_bridge.node.dry_run import dry_run
 from tests.support.bridge.drift import diff
 from tests.support.databases.instances import Instance, cycle, everything, settle
 

@@ -7,8 +7,9 @@ from sqlalchemy import text
 
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.materialise import joining
-from nsync.rucio_bridge.waiting import parked, retry_schedule
+from nsync.rucio_bridge.incoming import joining
+from nsync.rucio_bridge.node import retry_schedule
+from nsync.rucio_bridge.status import parked
 from nsync.store.sql import lock_waits
 from tests.support.bridge.curating import set_meta, set_open_data
 from tests.support.bridge.foreign_links import attach, collection, container, files, suspend

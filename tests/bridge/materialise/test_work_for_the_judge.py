@@ -4,9 +4,9 @@ import pytest
 from rucio.core import rule as core_rule
 from rucio.db.sqla.constants import DIDType
 
+from nsync.common.failpoints import watched
 from nsync.core.namespace.keys import Did
-from nsync.failpoints import watched
-from nsync.rucio_bridge.drain import new_files
+from nsync.rucio_bridge.outgoing import new_files
 from tests.support.bridge.curating import key
 from tests.support.databases.instances import ROOT, settle
 from tests.support.scenarios import daemons

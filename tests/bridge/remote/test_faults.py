@@ -11,7 +11,7 @@ from rucio.core import replica
 from rucio.core.rse import get_rse_id
 from werkzeug.wrappers import Request, Response
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.importing.remote import reading
 from nsync.importing.writer.importer import Importer
 from nsync.monitoring.checks.table import CHECKS

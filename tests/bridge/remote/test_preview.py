@@ -8,7 +8,7 @@ from rucio.core import did as core_did
 
 from nsync.core.namespace.keys import Did
 from nsync.instance import config
-from nsync.rucio_bridge.dry_run import dry_run
+from nsync.rucio_bridge.node.dry_run import dry_run
 from tests.compatibility.observed import json_lines
 from tests.support import cli
 from tests.support.bridge.curating import set_open_data

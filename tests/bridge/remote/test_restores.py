@@ -6,7 +6,7 @@ import pytest
 
 from nsync.core.namespace.keys import Did
 from nsync.importing.remote import remotes, rounds
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.status import parked
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 from tests.support.bridge.restoring import machines as machines
 from tests.support.bridge.source_changes import FREELY, STRICTLY, attach, detach

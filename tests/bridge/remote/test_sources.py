@@ -16,7 +16,7 @@ import requests
 from rucio.core.authentication import TOKENREGION
 from werkzeug.wrappers import Request, Response
 
-from nsync import metrics
+from nsync.common import metrics
 from nsync.core.namespace.keys import Did
 from nsync.importing.remote import reading, remotes
 from nsync.importing.remote.choice import SourceChoice

@@ -9,7 +9,7 @@ from nsync.core.namespace.keys import Did
 from nsync.monitoring.checks.release import _priorities
 from nsync.rucio_access.host import release, rows_release
 from nsync.rucio_access.tables.rse_rows import ZERO_IS_OFF
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from nsync.web.public.rses import PfnMaker
 from tests.support.bridge.curating import signed

@@ -12,11 +12,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from nsync.common.net import DIRECT, EgressProxy
 from nsync.instance.config import PublicSettings
 from nsync.monitoring.checks import anonymous_read, outages
 from nsync.monitoring.checks.anonymous_read import DOWN, UNCHECKED, UP, reach
 from nsync.monitoring.checks.outages import Address
-from nsync.net import DIRECT, EgressProxy
 from nsync.rucio_access.tables.rse_names import SOURCE
 from nsync.testbed.layout import free_ports
 from nsync.transport.http import tls

@@ -11,9 +11,9 @@ import pytest
 
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
-from nsync.foreign_storage import is_path_below, protocol_problem
 from nsync.instance import rucio_server
 from nsync.node.public_route import PublicRoute
+from nsync.rucio_access.foreign_storage import is_path_below, protocol_problem
 from nsync.rucio_access.host import release
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings

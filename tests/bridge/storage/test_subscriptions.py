@@ -20,7 +20,7 @@ from nsync.core.namespace.keys import Rse
 from nsync.monitoring.checks.storage import broken_subscriptions, stuck_rules
 from nsync.rucio_access.tables.rse_names import only_own
 from nsync.rucio_access.tables.subscriptions import Effect
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.status import parked
 from nsync.testbed.programs.rounds import OnlyWorker
 from tests.support.advice.printed import Printed
 from tests.support.bridge import storage

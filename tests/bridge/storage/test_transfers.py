@@ -8,7 +8,7 @@ from rucio.core import distance, replica, rse
 from rucio.db.sqla.constants import BadFilesStatus
 
 from nsync.monitoring.checks.storage import rses_with_tokens
-from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from tests.support.bridge import storage
 from tests.support.bridge.mirroring import run_nodes

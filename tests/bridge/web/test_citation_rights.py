@@ -12,7 +12,7 @@ from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.records.citation import CITED_KEYS, Citation
 from nsync.records.description import RecordKeys
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.status import parked
 from nsync.store.records.rows import as_published, metadata_of
 from nsync.store.sql import lock_waits
 from tests.support.bridge.curating import authors, causes, columns_of, keys_of, set_meta

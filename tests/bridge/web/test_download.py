@@ -24,9 +24,9 @@ from rucio.core.rse import add_rse_attribute, get_rse_id, update_rse
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from rucio.rse import rsemanager
 
-from nsync import net
 from nsync.client.download import account
 from nsync.client.download.account import TraceSender
+from nsync.common import net
 from tests.support import cli
 from tests.support.databases.instances import ROOT
 from tests.support.web.recording_storage import protocol

@@ -18,7 +18,7 @@ from rucio.core.account_limit import set_local_account_limit
 from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import OpenDataDIDState
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.instance.checks import Subject
 from nsync.monitoring.checks.table import CHECKS

@@ -25,9 +25,9 @@ from sqlalchemy import text
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Did
 from nsync.instance.server_limits import ServerLimits
-from nsync.peer_record import PeerRecord
 from nsync.store import migrations, schema
 from nsync.store.peers import peer_table, running_nodes
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.schema.records import WORDS
 from nsync.web.limits import shares, turns
 from nsync.web.limits.shares import READERS, GuestName, OverLimit

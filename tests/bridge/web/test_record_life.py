@@ -19,7 +19,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition,
 from rucio.client import Client
 
 from nsync.client.upload.requests import UploadRequests
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation.taking_back import TakingBack
 from nsync.instance.dialogue import Dialogue

@@ -9,7 +9,7 @@ from zlib import adler32
 
 import pytest
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Grant, encode_grant

@@ -19,7 +19,7 @@ from rucio.client import Client
 from nsync.cli import record_review
 from nsync.cli.download import download
 from nsync.cli.query import query
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation.taking_back import TakingBack
 from nsync.errors import ConfigError

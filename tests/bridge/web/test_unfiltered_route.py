@@ -7,7 +7,7 @@ from rucio.web.rest.flaskapi.v1 import opendata_public
 
 from nsync.core.namespace.keys import Did
 from nsync.instance import rucio_server
-from nsync.rucio_bridge.waiting import exposure
+from nsync.rucio_bridge.status import exposure
 from nsync.web import presence
 from tests.support.bridge.backlogs import library_beside
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, status

@@ -7,7 +7,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert
-from nsync.rucio_bridge.drain.new_files import FILES_MIN
+from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
 from tests.bridge.whole.conftest import pair, prepared_pair  # noqa: F401 - fixtures
 from tests.support.bridge.curating import (
     causes,

@@ -20,7 +20,7 @@ from rucio.core.replica import add_replicas
 from rucio.core.rse import add_rse, add_rse_attribute, get_rse_id
 from rucio.core.rule import add_rule
 
-from nsync import failpoints
+from nsync.common import failpoints
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant, encode_revoke
 from nsync.rucio_access.host.engine import searching_schema
 from nsync.rucio_access.tables import left_uploads

@@ -21,7 +21,7 @@ from nsync.monitoring.checks.table import CHECKS
 from nsync.preservation.verify import local_copies
 from nsync.rucio_access.host import release
 from nsync.rucio_access.tables import rse_rows
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from tests.support.bridge import storage
 from tests.support.bridge.curating import status

@@ -8,7 +8,7 @@ from nsync.errors import ConfigError
 from nsync.preservation.copies import selection
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.mirrors import refusals
-from nsync.rucio_bridge.grants import upkeep
+from nsync.rucio_bridge.outgoing.grants import upkeep
 from nsync.rucio_bridge.sums.summing import Sums
 from tests.support.bridge.curating import causes, settle_and_compare, signed
 from tests.support.bridge.foreign_links import (

@@ -10,7 +10,7 @@ import pytest
 from rucio.core.rule import delete_rule
 
 from nsync.client import NsyncClient
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation.taking_back import TakingBack
 from nsync.instance.dialogue import Dialogue

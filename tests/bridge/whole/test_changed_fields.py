@@ -6,7 +6,7 @@ import pytest
 from rucio.db.sqla import models
 
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
 from tests.support.bridge.curating import (
     causes,
     columns_of,

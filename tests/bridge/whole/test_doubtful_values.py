@@ -11,7 +11,7 @@ from nsync import Namespace, SigningKey, dataset, set_metadata, trial_charter
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert
 from nsync.rucio_bridge import operations
-from nsync.rucio_bridge.drain.new_files import FILES_MIN
+from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
 from nsync.store.sql import named_values
 from tests.support.bridge.curating import (
     causes,

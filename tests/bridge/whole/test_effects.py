@@ -17,9 +17,10 @@ from nsync.instance.config import PublicSettings
 from nsync.monitoring.checks.outputs import checked_report
 from nsync.monitoring.checks.table import CHECKS
 from nsync.node.comparing import status_report_of
-from nsync.peer_record import PeerRecord
-from nsync.rucio_bridge.waiting import parked, reasons
+from nsync.rucio_bridge.diagnosis import reasons
+from nsync.rucio_bridge.status import parked
 from nsync.store.parked_codes import LOCK_ADVICE, Reason, ReasonCode
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.protocol import headers
 from tests.support.bridge.curating import set_meta, settle_and_compare, status

@@ -10,7 +10,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from nsync.core.charter.documents import key_entry
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.rucio_bridge.withdrawal import withdrawing
 from nsync.signing import verify
 from tests.support.bridge.backlogs import lacking_frames, receive, states

@@ -7,7 +7,7 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert
-from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
 from tests.support.bridge.curating import (
     PUBLIC,
     causes,

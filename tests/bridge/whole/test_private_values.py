@@ -8,7 +8,7 @@ import pytest
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.tables import private_values
 from nsync.rucio_bridge import operations
-from nsync.rucio_bridge.drain.new_files import FILES_MIN
+from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
 from nsync.store.sql import named_values
 from tests.support.bridge.curating import (
     authors,

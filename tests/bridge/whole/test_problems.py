@@ -7,7 +7,7 @@ from rucio.db.sqla.constants import DIDType
 
 from nsync.core.namespace.keys import Did
 from nsync.monitoring import overview
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.status import parked
 from nsync.store.parked_codes import Reason, ReasonCode
 from tests.support.bridge.curating import PUBLIC, set_meta, settle_and_compare, status
 

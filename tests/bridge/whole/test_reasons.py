@@ -14,15 +14,15 @@ from nsync.cli import texts
 from nsync.cli.conflict import accept
 from nsync.cli.conflict import list_ as conflict_list
 from nsync.cli.did import withheld as did_withheld
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation import conflicts, decisions, did_report, listings, provenance
 from nsync.errors import ConfigError
 from nsync.federation import installation
 from nsync.instance.config import PublicSettings
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.diagnosis import reasons
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.rucio_bridge.operations import plan_merge
-from nsync.rucio_bridge.waiting import reasons
 from nsync.signing import verify
 from nsync.store.logs import retries
 from nsync.store.peers import peer_table, running_nodes

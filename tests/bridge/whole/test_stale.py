@@ -1,5 +1,5 @@
 """Tests that a drain marks all that its outbox and its statements concern, in whichever form it
-reads them (rucio_bridge.stale)."""
+reads them (rucio_bridge.capture.stale)."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from nsync.core.namespace.keys import Attribute, fact_of
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_bridge.capture.outbox import facts_in
-from nsync.rucio_bridge.drain import new_files
-from nsync.rucio_bridge.drain.drain import Drain, NamedBy
-from nsync.rucio_bridge.publisher import Publisher
+from nsync.rucio_bridge.outgoing import new_files
+from nsync.rucio_bridge.outgoing.drain import Drain, NamedBy
+from nsync.rucio_bridge.outgoing.publisher import Publisher
 from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.store import schema
 from tests.support.databases.instances import settle

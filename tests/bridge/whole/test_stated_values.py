@@ -8,7 +8,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, Retract
-from nsync.rucio_bridge.cited_values import with_citations_as_before
+from nsync.rucio_bridge.status.cited_values import with_citations_as_before
 from nsync.store.redaction.stated_values import StatedValues
 from tests.support.bridge import foreign_links
 from tests.support.bridge.curating import delete_meta, keep_private, keys_of, record_of, set_meta, set_open_data

@@ -14,7 +14,7 @@ from rucio.core.did import attach_dids
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState, ReplicaState
 from sqlalchemy import update
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.catalogue.inventory import InventorySum, compared_values
 from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.errors import ConfigError

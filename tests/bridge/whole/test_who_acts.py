@@ -9,8 +9,8 @@ from nsync.core.charter.charter import Place
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.namespace.keys import Did
 from nsync.monitoring import overview
-from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.completeness import ADVICE, CurrentVerdicts
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.rucio_bridge.upgrades import Upgrader
 from nsync.signing import verify
 from nsync.store import comparisons

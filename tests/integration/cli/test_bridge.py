@@ -18,7 +18,7 @@ import psycopg
 import pytest
 from sqlalchemy import make_url
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.rucio_access.host import engine
 from nsync.rucio_access.host.engine import engine_problem
 from nsync.rucio_bridge.capture import triggers

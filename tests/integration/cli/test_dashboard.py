@@ -27,14 +27,14 @@ import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
-from nsync import metrics
 from nsync.cli.dashboard import answers
-from nsync.clocks import wall_ms
+from nsync.common import metrics
+from nsync.common.clocks import wall_ms
 from nsync.instance.checks import Subject
 from nsync.monitoring.checks import outputs
 from nsync.monitoring.overview import Case
-from nsync.peer_record import PeerRecord
 from nsync.store.peers import running_nodes
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from nsync.store.sql.transactions import writing
 from nsync.testbed.layout import free_ports

@@ -15,7 +15,7 @@ from nsync.core.namespace.ops import Assert
 from nsync.curation import did_list, did_search
 from nsync.curation.did_list import HIDDEN, PARKED, DidFilter
 from nsync.curation.did_search import SearchCursor
-from nsync.rucio_bridge.waiting.parked import Batch
+from nsync.rucio_bridge.status.parked import Batch
 from nsync.store import schema
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED, Verdict
 from nsync.store.parked_codes import BatchKind

@@ -15,7 +15,7 @@ import pytest
 
 from nsync import __version__
 from nsync.core.log.heads import PeerStatusReport
-from nsync.peer_record import PeerRecord
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.idle_nodes import wait_until_idle
 from tests.support.network.fake_peer import Behaviour, played

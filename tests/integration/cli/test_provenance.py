@@ -12,7 +12,7 @@ import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.core.namespace.keys import Did
-from nsync.peer_record import PeerRecord
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle

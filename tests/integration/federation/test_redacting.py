@@ -12,8 +12,8 @@ from nsync.core.namespace.ops import Assert, Grant, encode_grant
 from nsync.errors import ConfigError
 from nsync.federation.instance_files import InstanceFiles
 from nsync.library import joining
-from nsync.peer_record import PeerRecord
 from nsync.store.peers import peer_table
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from tests.compatibility.observed import json_lines

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from nsync import Namespace, dataset
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter import amendments
 from nsync.core.charter.charter import Place
 from nsync.core.charter.documents import Document

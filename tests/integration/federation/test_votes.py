@@ -10,7 +10,7 @@ import re
 import pytest
 
 from nsync import ConfigError, Namespace, TransportError
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.invitation import Invitation
 from nsync.federation.instance_files import InstanceFiles
 from nsync.library import joining

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from nsync import Namespace, dataset
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.ops import VERBS, Grant, encode_grant
 from nsync.signing import SigningKey
 from nsync.store import documents

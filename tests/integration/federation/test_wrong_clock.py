@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from nsync.clocks import wall_ms
-from nsync.peer_record import PeerRecord
+from nsync.common.clocks import wall_ms
 from nsync.rucio_bridge.capture import triggers
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from tests.support.fixed_keys import ROOTS
 from tests.support.node_probes import rename_column

@@ -8,7 +8,7 @@ import pytest
 
 import nsync
 from nsync import Namespace, NoEffect, NoEffectWarning
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter import open_orders
 from nsync.core.charter.charter import author_id
 from nsync.core.charter.documents import key_entry

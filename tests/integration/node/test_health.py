@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.store.peers import running_nodes
 from nsync.store.peers.running_nodes import BUSY_MS_MAX, SILENT_MS_MAX, STALLED_MS, NodeRecord, this_process
 from nsync.testbed.layout import free_ports
@@ -24,7 +24,7 @@ HASTY_NODE = """
 import pathlib, sys, time
 from nsync.cli.main import main
 from nsync.node import observing, working
-from nsync.rucio_bridge import worker
+from nsync.rucio_bridge.node import worker
 from nsync.store.peers import running_nodes
 
 observing.BEAT_S = observing.CHECK_S = working.FAILED_PAUSE_S = 0.3

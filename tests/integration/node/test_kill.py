@@ -108,7 +108,7 @@ tests/bridge/importing, tests/integration/sidecar, tests/integration/preservatio
 
 SINGLY = """
 import runpy
-from nsync.rucio_bridge import applier
+from nsync.rucio_bridge.incoming import applier
 from nsync.store import lag_watch
 
 applier.Applier.apply_together = lambda *_: []

@@ -222,7 +222,7 @@ STEP_BEGINS = "a step of the bridge begins"
 NODE_THAT_LOGS_STEPS = f"""
 import logging
 from nsync.cli.main import main
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 
 work = Bridge.work
 

@@ -6,7 +6,7 @@ import json
 from contextlib import closing
 from http.client import HTTPConnection
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.store import join_requests
 from nsync.store.sql.transactions import writing
 from nsync.transport.protocol import messages

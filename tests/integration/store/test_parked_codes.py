@@ -9,9 +9,9 @@ from nsync.core.namespace.keys import Did
 from nsync.monitoring.checks.waiting import who_can_unpark
 from nsync.preservation.mirrors.tables import NO_QUOTA, REFUSED, WAS_NOT_PUBLIC
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.waiting import parked
-from nsync.rucio_bridge.waiting.parked import Batch
-from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartKind
+from nsync.rucio_bridge.status import parked
+from nsync.rucio_bridge.status.parked import Batch
+from nsync.rucio_bridge.status.withdrawal_parts import PartKind
 from nsync.store import migrations, schema
 from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode, code_from_peer
 from tests.support.stores.database import run_printed_upgrade

@@ -9,8 +9,8 @@ import pytest
 from sqlalchemy import Engine, create_engine
 
 from nsync.core.log.heads import Head
-from nsync.peer_record import PeerRecord
 from nsync.store.peers import peer_table
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.sql.stand_alone import create_tables
 from nsync.store.sql.transactions import writing
 

@@ -17,8 +17,8 @@ from typing import Any, NamedTuple, Optional
 import pytest
 from requests.utils import DEFAULT_CA_BUNDLE_PATH
 
-from nsync import net
 from nsync.client.storage import X509Files, xrootd
+from nsync.common import net
 from nsync.preservation.verify.credentials import StorageAccess
 from nsync.preservation.verify.probe import DAMAGED, DOWN, MISSING, REFUSED, RIGHT, Probed, Prober
 from nsync.testbed.layout import free_ports

@@ -19,12 +19,12 @@ import aiohttp
 import pytest
 import zstandard
 
-from nsync.clocks import monotonic_ms
+from nsync.common.clocks import monotonic_ms
 from nsync.core.charter.charter import Instance
 from nsync.core.log.heads import Head, Receipt
 from nsync.errors import NotAuthorised, NsyncError, ProtocolError, TransportError
-from nsync.peer_record import PeerRecord
 from nsync.signing import SigningKey
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.transport.exchange import Peer
 from nsync.transport.gossip import RELAY_S_MAX, Gossip
 from nsync.transport.http.client import open_session

@@ -13,7 +13,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from nsync import metrics
+from nsync.common import metrics
 from nsync.transport.http import listener, quotas, request_checks
 from nsync.transport.http.quotas import BODY_BYTES, CPU_MS, REQUESTS, SIGNATURES, Budget
 from nsync.transport.protocol import frame_stream, messages

@@ -17,8 +17,8 @@ import pytest
 from aiohttp import web
 from sqlalchemy import create_engine
 
-from nsync import metrics
-from nsync.clocks import wall_ms
+from nsync.common import metrics
+from nsync.common.clocks import wall_ms
 from nsync.errors import NsyncError, TransportError
 from nsync.store.peers.peer_table import PeerTable
 from nsync.store.sql.stand_alone import create_tables

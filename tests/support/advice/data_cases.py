@@ -7,9 +7,9 @@ from unittest.mock import patch
 from rucio.core import rule as core_rule
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import SigningKey, verify
 from nsync.store.inheritance import Inheritance
 from nsync.testbed.site import PASSWORD

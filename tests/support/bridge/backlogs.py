@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nsync import Namespace
 from nsync.rucio_access.tables.visibility import RUCIO_ROWS
-from nsync.rucio_bridge.applier import Applier
+from nsync.rucio_bridge.incoming.applier import Applier
 
 
 def lacking_frames(at, other):

@@ -25,13 +25,13 @@ from nsync.monitoring.checks.outputs import checked_report
 from nsync.monitoring.headline import sentence
 from nsync.node import follow_up
 from nsync.node.comparing import status_report_of
-from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge import operations
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from nsync.store import comparisons, documents, withheld
 from nsync.store.comparisons import Verdict
 from nsync.store.peers import peer_table
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import EXPRESSION, Instance, settle
 from tests.support.fixed_keys import KEYS, learn_documents

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from typing import NamedTuple, Optional
 
-from nsync.rucio_bridge.drift.compare import (
+from nsync.rucio_bridge.diagnosis.drift.compare import (
     DRIFT,
     Comparison,
     Difference,
 )
-from nsync.rucio_bridge.drift.repair import RepairResult
+from nsync.rucio_bridge.diagnosis.drift.repair import RepairResult
 from tests.support.databases.instances import Instance
 
 

@@ -16,7 +16,7 @@ from rucio.common.types import InternalScope
 from rucio.core import replica
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState, RSEType
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace import checks
 from nsync.core.namespace.checks import BadFile, SignedCheck
 from nsync.core.namespace.keys import Did, Rse

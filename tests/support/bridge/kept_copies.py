@@ -5,7 +5,7 @@ from __future__ import annotations
 from rucio.core import rule as core_rule
 
 from nsync.core.namespace.keys import Did
-from nsync.rucio_bridge.keeping import kept_copies
+from nsync.rucio_bridge.incoming.keeping import kept_copies
 from tests.support.bridge.curating import key, status
 from tests.support.databases.instances import ROOT
 from tests.support.scenarios import daemons

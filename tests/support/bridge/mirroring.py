@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from sqlalchemy import select
 
 from nsync.core.namespace.ops import encode_revoke
-from nsync.rucio_bridge.grants import mirror_grants
-from nsync.rucio_bridge.grants.mirror_grants import MirrorGrant
+from nsync.rucio_bridge.outgoing.grants import mirror_grants
+from nsync.rucio_bridge.outgoing.grants.mirror_grants import MirrorGrant
 from nsync.store import schema
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.prepared import SHARED

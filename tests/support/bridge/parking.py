@@ -7,7 +7,7 @@ from rucio.core.account import account_exists, add_account
 from rucio.db.sqla.constants import AccountType
 
 from nsync.core.namespace.keys import Fact
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.status import parked
 from tests.support.databases.instances import Instance, settle
 
 SHARED = "atlas.shared"

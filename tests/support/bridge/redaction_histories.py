@@ -33,10 +33,10 @@ from nsync.errors import ConfigError
 from nsync.federation import redacting, redaction_votes
 from nsync.importing.writer.items import OpenDataValues
 from nsync.node.comparing import status_report_of
-from nsync.peer_record import PeerRecord
 from nsync.rucio_bridge import operations
 from nsync.store import documents
 from nsync.store.peers import peer_table
+from nsync.store.peers.peer_record import PeerRecord
 from tests.reference.redaction import BLANK, Logs, Said, Value, marks_in, pieces_of
 from tests.reference.world import History
 from tests.support.bridge import curating, taking_back

@@ -21,8 +21,8 @@ from sqlalchemy import insert
 
 from nsync.instance.checks import Subject
 from nsync.instance.config import PublicSettings
-from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.rucio_bridge.storage import offers
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.signing import verify

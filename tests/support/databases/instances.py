@@ -32,10 +32,10 @@ from nsync.core.namespace.keys import Fact
 from nsync.core.namespace.ops import Statement, encode_op
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.rows import Rows
-from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.host.sqlite_dialect import NsyncSQLiteDialect
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.node.bridge import Bridge
+from nsync.rucio_bridge.status import parked
 from nsync.signing import verify
 from nsync.store import migrations, schema
 from nsync.store.catalogue.catalogue import Catalogue

@@ -29,9 +29,9 @@ import pytest
 from sqlalchemy import Engine, event, inspect, make_url, text
 from sqlalchemy.orm import sessionmaker
 
-from nsync.failpoints import watched
-from nsync.rucio_bridge.bridge import Bridge
-from nsync.rucio_bridge.drain import new_files
+from nsync.common.failpoints import watched
+from nsync.rucio_bridge.node.bridge import Bridge
+from nsync.rucio_bridge.outgoing import new_files
 from nsync.signing import verify
 from nsync.store.sql import named_values, running_transactions
 from tests.support.databases import instances, rucio_postgres

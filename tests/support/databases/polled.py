@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import time
 
-from nsync.clocks import wall_ms
-from nsync.rucio_bridge.bridge import Bridge, WorkReport
+from nsync.common.clocks import wall_ms
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.capture.polling import PollingSettings
+from nsync.rucio_bridge.node.bridge import Bridge, WorkReport
 from nsync.signing import verify
 from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import EXPRESSION, Instance

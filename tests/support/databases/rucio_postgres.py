@@ -18,8 +18,8 @@ from sqlalchemy import Engine, event
 from sqlalchemy.orm import sessionmaker
 
 from nsync.rucio_access.host.engine import search_schema
-from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from nsync.store import migrations
 from nsync.store.sql.transactions import writing

@@ -25,7 +25,7 @@ from sqlalchemy.orm import Session, sessionmaker
 
 import nsync
 from nsync import Did, Namespace, SigningKey
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.follower.rounds import Follower, Report
 from nsync.store.catalogue import withdrawals
 from nsync.store.peers import running_nodes

@@ -9,7 +9,7 @@ from typing import Optional
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Key, Replica, ends_of, fact_of
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.gate import CannotTell, Gate
+from nsync.rucio_bridge.readers.gate import CannotTell, Gate
 from nsync.store import withheld
 from tests.reference.bridge import DID, FILE, LINK, OPEN, REPLICA, STATE, Fact, Facts, about, links, names
 from tests.support.databases.instances import Instance

@@ -16,10 +16,10 @@ from nsync.core.charter.documents import key_entry
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.namespace import runs
 from nsync.core.namespace.ops import Grant, encode_grant
-from nsync.rucio_bridge.bridge import Bridge
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.capture.polling import PollingSettings
-from nsync.rucio_bridge.drain import new_files
+from nsync.rucio_bridge.node.bridge import Bridge
+from nsync.rucio_bridge.outgoing import new_files
 from nsync.signing import SigningKey, verify
 from tests.support import fixed_keys
 from tests.support.databases.instances import EXPRESSION, Instance

@@ -20,7 +20,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute
 from nsync.core.namespace.ops import Assert, Retract, Statement, decode_op
 from nsync.rucio_bridge.capture.audit import OWN_BRANCH_PAUSE_MS
-from nsync.rucio_bridge.drain import publish_limit
+from nsync.rucio_bridge.outgoing import publish_limit
 from nsync.store import withdrawn, withheld
 from nsync.store.sql import lock_waits
 from tests.reference.bridge import DID, LINK, OPEN, REPLICA, Fact, Facts, Model, about, as_shared, names, records

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from unittest.mock import patch
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation import did_report
 from nsync.node.comparing import status_report_of
-from nsync.peer_record import PeerRecord
-from nsync.rucio_bridge.waiting.extent import CONTENT_LINKS
+from nsync.rucio_bridge.diagnosis.extent import CONTENT_LINKS
 from nsync.store.peers import peer_table
+from nsync.store.peers.peer_record import PeerRecord
 from tests.reference.bridge import DID, LINK, Facts, Model, below, names
 from tests.support.databases.instances import Instance
 from tests.support.histories import facts

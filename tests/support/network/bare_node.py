@@ -29,14 +29,14 @@ from typing import Any, Callable, NamedTuple, Optional, TypeVar
 
 from sqlalchemy import Connection, Engine
 
-from nsync.clocks import wait_for_event, wall_ms
+from nsync.common.clocks import wait_for_event, wall_ms
+from nsync.common.failpoints import failpoint
 from nsync.core.charter.charter import Charter, Instance, Place
 from nsync.core.log.heads import Head, Receipt, StoredSegment
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Attribute, Did, Identity
 from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, encode_op
 from nsync.crdt.clock import AHEAD_MS_MAX
-from nsync.failpoints import failpoint
 from nsync.signing import SigningKey, verify
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.sql.stand_alone import create_tables, open_store

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.log.heads import PeerStatusReport, StoredSegment
 from nsync.node.comparing import status_report_of
 from nsync.store.peer_log import PeerLog

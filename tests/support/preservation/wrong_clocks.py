@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.testbed.instance import server_environment
 from nsync.testbed.layout import RucioInstance
 from tests.support.programs import wrong_clock

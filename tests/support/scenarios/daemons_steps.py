@@ -18,7 +18,7 @@ from rucio.core import rule as core_rule
 
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.drift.compare import Comparison
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
 from nsync.store import withdrawn
 from tests.support.bridge import releasing
 from tests.support.bridge.curating import key, settle_and_compare, verdict, withheld_at

@@ -18,7 +18,7 @@ from nsync.core.log.segment import decode_frame
 from nsync.core.namespace.keys import Attachment, Did, Fact, Rse, fact_of
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.rucio_access.tables.rows import matches
-from nsync.rucio_bridge.keeping.containers import KEPT_SCOPE
+from nsync.rucio_bridge.incoming.keeping.containers import KEPT_SCOPE
 from nsync.store import schema
 from nsync.store.sql.long_keys import key_in
 from tests.support.databases.instances import Instance, everything, settle

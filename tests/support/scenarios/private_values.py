@@ -16,7 +16,7 @@ from rucio.common.exception import RucioException
 
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.rucio_bridge.drain.new_files import FILES_MIN
+from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
 from tests.support.bridge.curating import (
     causes,
     delete_meta,

@@ -17,7 +17,7 @@ from rucio.core import rse
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, Scope, ends_of
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from tests.support.databases.instances import EXPRESSION, Instance, settle
 from tests.support.fixed_keys import CHARTER, KEYS, NAMES

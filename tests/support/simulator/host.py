@@ -13,10 +13,10 @@ from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Callable, Optional, TypeVar
 
+from nsync.common.failpoints import watched
 from nsync.core.charter.charter import AuthorId, Charter, Instance, Place, author_id
 from nsync.core.charter.documents import Document
 from nsync.core.log.heads import Head, Receipt, StoredSegment
-from nsync.failpoints import watched
 from nsync.signing import SigningKey
 from nsync.store.transaction import Applied
 from nsync.transport.exchange import Peer as RemotePeer

@@ -15,13 +15,13 @@ from typing import Any, NamedTuple, Optional
 from sqlalchemy import Engine, create_engine
 from sqlalchemy.pool import StaticPool
 
+from nsync.common.failpoints import failpoint
 from nsync.core.catalogue.entries import Conflict, Entry
 from nsync.core.charter.charter import AuthorId, Charter, organisation_of
 from nsync.core.log.heads import Head
 from nsync.core.log.segment import NO_HASH, Dep, Header, Segment, Sign, decode_frame, decode_header
 from nsync.core.namespace.keys import Did, Fact
 from nsync.core.namespace.ops import ACKNOWLEDGE, Revoke
-from nsync.failpoints import failpoint
 from nsync.signing import verify
 from nsync.store import documents, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement

@@ -342,9 +342,9 @@ def test_status_names_what_is_damaged_and_who_can_bring_it_again(tmp_path: Path)
     from sqlalchemy import create_engine, insert
 
     from nsync.core.log.heads import Head
-    from nsync.peer_record import PeerRecord
     from nsync.store import migrations, schema
     from nsync.store.peers import peer_table
+    from nsync.store.peers.peer_record import PeerRecord
     from tests.support.fixed_keys import AUTHOR
 
     engine = create_engine(f"sqlite+nsync:///{tmp_path / 'rucio.db'}")

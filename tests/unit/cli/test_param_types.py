@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from nsync.cli import param_types
 from nsync.cli.membership import join
+from nsync.common.wording import slip_of
 from nsync.core.charter.invitation import Invitation
 from nsync.errors import ConfigError
-from nsync.wording import slip_of
 
 INVITED = Invitation("https://nsync.ska.example.org:8440/node", bytes(range(16)), b"\xfb" * 16, (b"\xf8" * 32,))
 LINE = str(INVITED)

@@ -16,9 +16,9 @@ import pytest
 from nsync.client import DataNotFound, Reader, WrongRequest
 from nsync.client.reader.addresses import base_urls, recall_members
 from nsync.client.reader.members import Members, ReaderWaits
+from nsync.common.net import DIRECT
 from nsync.errors import ProtocolError, TransportError
 from nsync.monitoring.checks.anonymous_read import ask_server
-from nsync.net import DIRECT
 from tests.support.plugins import left_out
 from tests.support.web.made_up_members import (  # noqa: F401 - a fixture
     MadeUpFederation,

@@ -14,7 +14,6 @@ from typing import Any, Optional
 import pytest
 from requests.utils import DEFAULT_CA_BUNDLE_PATH
 
-from nsync import net
 from nsync.client.storage import (
     AccessRefused,
     FileAbsent,
@@ -27,6 +26,7 @@ from nsync.client.storage import (
 )
 from nsync.client.storage.failures import StorageBusy
 from nsync.client.storage.retries import FAILURES_MAX, PAUSE_FACTOR, Retries
+from nsync.common import net
 from nsync.errors import ConfigError
 from tests.support.plugins import left_out
 from tests.support.web.made_up_members import MadeUpFederation, MadeUpServer, Said, members  # noqa: F401 - a fixture

@@ -14,7 +14,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from nsync.core.log.heads import Head
-from nsync.peer_record import PeerRecord
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.transport.peer_state import (
     BACKOFF_MS_FIRST,
     BACKOFF_MS_MAX,

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from nsync.common.net import DIRECT
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError, TransportError
 from nsync.federation import admission, stored
-from nsync.net import DIRECT
 from nsync.transport import restarts
 from nsync.transport.protocol import messages
 

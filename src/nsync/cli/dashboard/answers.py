@@ -7,14 +7,14 @@ from dataclasses import replace
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, Optional, Union
 
-from nsync import exit_codes
 from nsync.cli import library, texts
 from nsync.cli.output import TextTable
-from nsync.clocks import wall_ms
+from nsync.common import exit_codes
+from nsync.common.clocks import wall_ms
+from nsync.common.wording import age, counted, size
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.curation.did_list import HIDDEN, ListedDid
 from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED
-from nsync.wording import age, counted, size
 
 if TYPE_CHECKING:
     from nsync.instance.config import PublicSettings

@@ -37,7 +37,6 @@ from rucio.common.exception import RucioException, SourceNotFound
 from rucio.rse import rsemanager
 from rucio.version import version_string
 
-from nsync import net
 from nsync.client.client import NsyncClient, lines_of
 from nsync.client.credentials import renew_login, user_storage, with_protocol
 from nsync.client.download import disk
@@ -48,6 +47,7 @@ from nsync.client.site import NO_SITE, user_site
 from nsync.client.storage import ReplicaFailed, StorageDown, can_read, https, xrootd
 from nsync.client.storage.failures import NO_CHECKSUM, origin
 from nsync.client.storage.retries import Retries
+from nsync.common import net
 from nsync.records.pfn import is_signed, scheme_of, without_signature
 from nsync.records.replica_lists import SCHEMES
 from nsync.rucio_access.host import release

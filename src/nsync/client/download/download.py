@@ -22,8 +22,8 @@ from nsync.client.reader.selection import Selection
 from nsync.client.storage import StorageClient
 from nsync.client.storage.https import CONNECTIONS_MAX
 from nsync.client.storage.retries import Retries
+from nsync.common.files import with_home
 from nsync.errors import NsyncError
-from nsync.files import with_home
 
 PARALLEL = 4
 """How many files are fetched at a time, unless the user chooses."""

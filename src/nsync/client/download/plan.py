@@ -16,9 +16,9 @@ from nsync.client.local_names import WantedFile, local_paths
 from nsync.client.reader import DataIncomplete, DataNotFound, Reader, check_suspension, did_of
 from nsync.client.reader.selection import Selection
 from nsync.client.reader.shapes import Json
+from nsync.common.wording import printable
 from nsync.errors import NsyncError, some_of
 from nsync.records.true_names import paths_of
-from nsync.wording import printable
 
 log = logging.getLogger("nsync.client")
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import ReplicaFailed
-from nsync.wording import size
+from nsync.common.wording import size
 
 SAMPLE_S = 5
 """How long an RSE sends for one measurement. A far connection needs seconds to reach its speed."""

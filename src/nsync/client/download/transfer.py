@@ -21,9 +21,9 @@ from nsync.client.reader.shapes import Json
 from nsync.client.storage import ReplicaFailed, StorageDown
 from nsync.client.storage.failures import ServerError
 from nsync.client.storage.retries import Retries, RsePfn
+from nsync.common.wording import printable
 from nsync.errors import NsyncError, some_of
 from nsync.records.pfn import scheme_of
-from nsync.wording import printable
 
 log = logging.getLogger("nsync.client")
 

@@ -34,12 +34,12 @@ from nsync.client.reader.errors import DataIncomplete, DataRetracted, InvalidNam
 from nsync.client.reader.selection import Selection, require_whole
 from nsync.client.reader.shapes import Json
 from nsync.client.storage.checksums import ExpectedFile, RunningChecksum
+from nsync.common.wording import printable
 from nsync.errors import TransportError
 from nsync.records import tree_paths
 from nsync.records.replica_lists import FILES_AT_ONCE
 from nsync.records.tree_paths import FileTree, TreePath
 from nsync.records.true_names import composed, paths_of
-from nsync.wording import printable
 
 FRESH_S = 600
 """Limits how long an answer is used. After it, a suspension or a new replica shows."""

@@ -18,8 +18,8 @@ from nsync.client.reader import DataNotFound
 from nsync.client.storage import ReplicaFailed, StorageClient
 from nsync.client.storage.ranges import ByteRange, WantedRanges
 from nsync.client.storage.retries import RsePfn
+from nsync.common.wording import printable
 from nsync.errors import TransportError
-from nsync.wording import printable
 
 NOTES_MAX = 10_000
 """Limits the replicas and the files of which something is remembered."""

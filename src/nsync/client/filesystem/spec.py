@@ -35,11 +35,11 @@ from nsync.client.reader import DataIncomplete, DataNotFound, DataSuspended, Rea
 from nsync.client.reader.shapes import Json
 from nsync.client.storage import Retries, StorageClient
 from nsync.client.storage.ranges import ByteRange
+from nsync.common.files import replacing
+from nsync.common.wording import printable
 from nsync.errors import ProtocolError, TransportError
-from nsync.files import replacing
 from nsync.records import tree_paths
 from nsync.records.true_names import composed
-from nsync.wording import printable
 
 FILES_AT_ONCE = 8
 """Limits the files that one call reads at a time. A browser asks a server for six."""

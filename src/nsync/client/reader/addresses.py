@@ -13,7 +13,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from nsync.client.reader.errors import WrongRequest
-from nsync.files import replacing
+from nsync.common.files import replacing
 
 VARIABLE = "NSYNC_FROM"
 

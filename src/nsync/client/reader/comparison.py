@@ -17,8 +17,8 @@ from nsync.client.reader.members import Members
 from nsync.client.reader.public import PublicSource, named, query_of
 from nsync.client.reader.shapes import Json, did_of
 from nsync.client.reader.wanted import WantedData, WantedKind
+from nsync.common.wording import printable
 from nsync.records.replica_lists import FileInRucio
-from nsync.wording import printable
 
 if TYPE_CHECKING:
     from nsync.client.client import NsyncClient

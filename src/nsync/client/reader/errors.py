@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 
 from nsync.client.reader.shapes import Json, did_of
+from nsync.common.wording import printable
 from nsync.errors import NsyncError, TransportError
 from nsync.records.relations import leading_on
-from nsync.wording import printable
 
 
 class DataNotFound(NsyncError):

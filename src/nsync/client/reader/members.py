@@ -27,8 +27,8 @@ from nsync.client.reader.backlog import LAGGING_S, Backlog, is_current, lacks
 from nsync.client.reader.errors import DataNotFound, MembersBehind, TookTooLong, WrongRequest
 from nsync.client.reader.requesting import MemberFailed, MemberTimedOut, Requester, awaited
 from nsync.client.reader.shapes import Json
+from nsync.common.net import HttpPolicy
 from nsync.errors import NsyncError, TransportError
-from nsync.net import HttpPolicy
 
 SILENT_S = 120
 """How long a member that was waited for in vain is not asked for missing data. One pattern of

@@ -24,10 +24,10 @@ from typing import TYPE_CHECKING, NamedTuple, Optional
 from nsync.client.reader.errors import DataIncomplete, DataNotFound
 from nsync.client.reader.name_filter import IsWanted, NameFilter, every_name
 from nsync.client.reader.shapes import Json, did_of
+from nsync.common.wording import counted, printable
 from nsync.errors import some_of
 from nsync.records.file_lists import object_in, shortfall
 from nsync.records.relations import NEWER, parts_of, related_of
-from nsync.wording import counted, printable
 
 if TYPE_CHECKING:
     from nsync.client.reader.reader import Reader

@@ -8,10 +8,10 @@ from typing import Optional
 
 from nsync.client.reader.errors import DataSuspended
 from nsync.client.reader.shapes import Json, did_of
+from nsync.common.wording import printable
 from nsync.errors import some_of
 from nsync.records.description import tombstone_reason
 from nsync.records.relations import PART, leading_on, related_identifiers, related_of, successors_in
-from nsync.wording import printable
 
 log = logging.getLogger("nsync.client")
 

@@ -20,7 +20,6 @@ from functools import cache
 from typing import Any, Callable, Optional, TypeVar
 from urllib.parse import urlsplit
 
-from nsync import net
 from nsync.client.storage import https, xrootd
 from nsync.client.storage.facts import FileFacts, X509Files, user_proxy
 from nsync.client.storage.failures import (
@@ -37,6 +36,7 @@ from nsync.client.storage.ranges import OpenFiles, RemoteFile, WantedRanges
 from nsync.client.storage.retries import Retries
 from nsync.client.storage.tokens import TokenFor, Tokens, without_token
 from nsync.client.storage.unverified import xrootd_advice
+from nsync.common import net
 from nsync.records.pfn import address, scheme_of
 
 __all__ = [

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from urllib.parse import urlsplit
 
+from nsync.common.wording import one_line
 from nsync.errors import NsyncError
-from nsync.wording import one_line
 
 _PORTS = {"http": 80, "https": 443}
 TEXT_CHARS_MAX = 2000

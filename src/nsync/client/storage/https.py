@@ -30,7 +30,6 @@ import urllib3  # type: ignore[import-untyped]
 from urllib3 import exceptions
 from urllib3.util.ssl_match_hostname import CertificateError  # type: ignore[import-untyped]
 
-from nsync import net
 from nsync.client.storage import sending
 from nsync.client.storage.facts import FileFacts, X509Files, checksum_wait_s, digests_in
 from nsync.client.storage.failures import (
@@ -47,7 +46,8 @@ from nsync.client.storage.failures import (
 from nsync.client.storage.retries import Retries
 from nsync.client.storage.tokens import Tokens, may_get_token, without_token
 from nsync.client.storage.unverified import UnverifiedTls, why_unverified
-from nsync.net import HttpPolicy
+from nsync.common import net
+from nsync.common.net import HttpPolicy
 from nsync.records.pfn import WEB_SCHEMES, is_signed
 
 SCHEMES = frozenset(WEB_SCHEMES)

@@ -31,8 +31,8 @@ from contextlib import closing, contextmanager
 from typing import NamedTuple, Optional, TypeVar
 
 from nsync.client.storage.failures import Interrupted, ReplicaFailed, StorageBusy, StorageDown
+from nsync.common.net import HttpPolicy
 from nsync.errors import ConfigError
-from nsync.net import HttpPolicy
 
 TRIES_MAX = 3
 """Limits the tries of a request without a new byte. A server may close an idle connection at any

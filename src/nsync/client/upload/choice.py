@@ -17,10 +17,10 @@ from typing import Callable, Optional
 
 from pathspec import GitIgnoreSpec
 
+from nsync.common.wording import ALIKE
 from nsync.errors import ConfigError
 from nsync.records.doubts import Doubt, Kind, is_any_with_extension
 from nsync.records.true_names import composed
-from nsync.wording import ALIKE
 
 MEANT_MAX = 10
 """Limits the names that are offered for a pattern which matches nothing."""

@@ -17,7 +17,7 @@ from nsync.client.upload.choice import FileChoice, OnSkipped
 from nsync.client.upload.files import FileToUpload, FoundFiles, UploadRefused
 from nsync.client.upload.record_files import RecordFiles, StoredFiles
 from nsync.client.upload.steps import OnUploadStep, UploadTarget, check, run
-from nsync.peer_texts import RENAME_THE_VERSION, why_name_is_taken
+from nsync.common.peer_texts import RENAME_THE_VERSION, why_name_is_taken
 from nsync.records import doi as dois
 from nsync.records import forms
 from nsync.records.citation import Citation

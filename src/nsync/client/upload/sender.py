@@ -34,9 +34,9 @@ from nsync.client.storage.facts import FileFacts
 from nsync.client.storage.failures import AccessRefused, ReplicaFailed, StorageDown
 from nsync.client.upload.files import READ_BYTES, FileToUpload, UploadRefused
 from nsync.client.upload.protocols import ByRucio, BySignedUrls, ByWebDav, Writer
+from nsync.common.wording import one_line
 from nsync.errors import NsyncError
 from nsync.records.pfn import WEB_SCHEMES
-from nsync.wording import one_line
 
 LOG = logging.getLogger(__name__)
 

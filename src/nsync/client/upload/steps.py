@@ -17,11 +17,11 @@ from typing import Any, Callable, NamedTuple
 
 from more_itertools import chunked
 
-from nsync import net
 from nsync.client.upload.files import SMALL_BYTES, FileToUpload
 from nsync.client.upload.requests import UploadRequests
 from nsync.client.upload.sender import NotStored, Sender
-from nsync.failpoints import failpoint
+from nsync.common import net
+from nsync.common.failpoints import failpoint
 from nsync.records.pfn import WEB_SCHEMES
 
 LOG = logging.getLogger(__name__)

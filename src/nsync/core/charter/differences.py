@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple, Optional
 
+from nsync.common.wording import counted, quoted
 from nsync.core.charter import redactions
 from nsync.core.charter.documents import Document
 from nsync.core.charter.prefixes import ListedEntry, entries_of
 from nsync.core.charter.roots import HEIR, STOLEN
-from nsync.wording import counted, quoted
 
 _OF_EACH_VERSION = ("version", "previous", "federation", "organisations")
 """The fields of a charter that name its position in the line, and the one that has the entries."""

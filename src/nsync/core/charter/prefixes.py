@@ -15,12 +15,12 @@ import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
+from nsync.common.wording import quoted
 from nsync.core.charter.charter import Organisation
 from nsync.core.charter.documents import CHARTER, Document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.quorum import has_signed
 from nsync.errors import ConfigError
-from nsync.wording import quoted
 
 ListedEntry = Mapping[str, Any]
 """What a charter says about an organisation, or a manifest about an instance."""

@@ -17,6 +17,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, Optional
 
+from nsync.common.wording import choices, quoted
 from nsync.core.charter import amendments, departures, differences, open_orders, prefixes, roots
 from nsync.core.charter.documents import CHARTER, Document, charter_body, check_succession, config_error_if_malformed
 from nsync.core.charter.known_documents import KnownDocuments
@@ -24,7 +25,6 @@ from nsync.core.charter.prefixes import ListedEntry, entries_of
 from nsync.core.charter.redactions import FIELD, Order
 from nsync.core.charter.votes import Votes
 from nsync.errors import ConfigError
-from nsync.wording import choices, quoted
 
 ID_DIGITS_MIN = 8
 """How much of an id must be typed. The list shows all digits, since an applicant could make two

@@ -9,10 +9,10 @@ from enum import IntEnum
 from itertools import zip_longest
 from typing import NamedTuple, Optional
 
+from nsync.common.peer_texts import is_batch_of
 from nsync.core.charter.charter import ID_BYTES, Instance, Place
 from nsync.core.log.segment import NO_HASH
 from nsync.core.namespace import codec
-from nsync.peer_texts import is_batch_of
 
 BEGINNING = Place(0, NO_HASH)
 """The position before the first op, which every log has."""

@@ -17,9 +17,9 @@ from typing import NamedTuple, Optional
 from sqlalchemy import URL, NullPool, make_url
 from sqlalchemy.exc import ArgumentError, DBAPIError
 
-from nsync import files
+from nsync.common import files
+from nsync.common.failpoints import failpoint
 from nsync.errors import ConfigError, some_of
-from nsync.failpoints import failpoint
 from nsync.federation import instance_files
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_access.host import server_file, sidecar

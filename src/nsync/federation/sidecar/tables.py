@@ -16,8 +16,8 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import AccountStatus, AccountType
 from sqlalchemy import insert, inspect
 
+from nsync.common.failpoints import failpoint
 from nsync.errors import ConfigError
-from nsync.failpoints import failpoint
 from nsync.rucio_access.host import sidecar
 from nsync.rucio_access.host.engine import get_engine
 

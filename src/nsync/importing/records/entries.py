@@ -6,6 +6,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple, Optional
 
+from nsync.common.wording import meant
 from nsync.core.namespace import fields
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.importing.records.locations import Locations
@@ -22,7 +23,6 @@ from nsync.records.file_lists import (
     whole_number,
 )
 from nsync.records.pfn import WEB_SCHEMES, XROOTD_SCHEMES, is_signed, scheme_of
-from nsync.wording import meant
 
 _DIGITS = {"adler32": 8, "md5": 32}
 _MISSPELT = {"alder32": "adler32"}

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any, NamedTuple, Optional
 from urllib.parse import parse_qsl
 
+from nsync.common.wording import counted
 from nsync.records.file_lists import object_in, whole_number
-from nsync.wording import counted
 
 _LINKS = ("self", "next", "prev", "previous", "first", "last")
 _POSITIONS = ("page", "from", "offset", "cursor", "search_after")

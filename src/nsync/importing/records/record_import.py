@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Optional, Union
 
 from more_itertools import chunked
 
+from nsync.common.wording import counted, size
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
@@ -44,9 +45,8 @@ from nsync.records.doubts import Publication, doubts
 from nsync.records.file_lists import has_indexes, is_expanded, shortfall
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host.engine import get_engine
-from nsync.rucio_bridge.own_rows import still_in_use
+from nsync.rucio_bridge.operations.own_rows import still_in_use
 from nsync.store.catalogue import sizes as value_sizes
-from nsync.wording import counted, size
 
 BATCH_RECORDS, BATCH_FILES = 200, 10_000
 """Say with how many records or files a transaction is full. So it is with `sizes.PART_BYTES` of

@@ -10,6 +10,7 @@ from typing import NamedTuple, Optional
 from rucio.db.sqla import models
 from sqlalchemy import select
 
+from nsync.common.wording import choices, hint, slip_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.errors import ConfigError
@@ -27,7 +28,6 @@ from nsync.records.true_names import common_folder
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
 from nsync.rucio_access.tables.rse_names import SOURCE
-from nsync.wording import choices, hint, slip_of
 
 
 class RecordOptions(NamedTuple):

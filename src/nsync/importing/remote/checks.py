@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from nsync.common.wording import counted
 from nsync.importing.remote import tables
 from nsync.importing.writer import states
 from nsync.instance.checks import Fault, Subject
-from nsync.wording import counted
 
 STALE_S = 24 * 3600
 """How much older than two pauses the data of a followed source may be."""

@@ -14,11 +14,11 @@ from typing import Any, NamedTuple, Optional, TypeVar
 
 import requests  # type: ignore[import-untyped]
 
-from nsync import net
 from nsync.client.tls_adapter import TlsAdapter
+from nsync.common import net
+from nsync.common.net import HttpPolicy
 from nsync.errors import ConfigError, NsyncError
 from nsync.importing.remote.login import SourceLogin, secret_in
-from nsync.net import HttpPolicy
 
 PAUSES_S = (0.2, 1.0, 3.0)
 """The pause before each repetition of a call. What lasts longer waits for the next round."""

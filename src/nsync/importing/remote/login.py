@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import NamedTuple, Optional
 from urllib.parse import urlsplit
 
-from nsync import files, net
+from nsync.common import files, net
+from nsync.common.net import HttpPolicy
 from nsync.errors import ConfigError
 from nsync.instance.options import without_comment
-from nsync.net import HttpPolicy
 from nsync.transport.http.tls import is_loopback
 
 SECRET_BYTES_MAX = 16 << 10

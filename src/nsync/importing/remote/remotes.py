@@ -17,7 +17,8 @@ from rucio.common.config import Config
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.wording import choices, counted
 from nsync.core.namespace.fields import CONTAINER
 from nsync.errors import ConfigError, NsyncError
 from nsync.importing.remote import removals, tables
@@ -37,7 +38,6 @@ from nsync.rucio_access.host.engine import get_engine
 from nsync.store.peers.running_nodes import this_process
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import StaleSnapshot, writing_unlocked
-from nsync.wording import choices, counted
 
 __all__ = ["RequestLimits", "RoundReport", "SourceChoice", "SourceLogin", "completed"]
 """Lists what the commands take from here beside this module's own names."""

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, Optional
 
 from more_itertools import chunked
 
+from nsync.common.wording import counted
 from nsync.core.namespace.fields import CONTAINER, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
@@ -40,7 +41,6 @@ from nsync.importing.writer.publishing import public_among
 from nsync.store.inheritance import reached_from
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import writing_unlocked
-from nsync.wording import counted
 
 PLANS_MAX = 3
 """Limits how often a round lists containers that disagree with the source's count."""

@@ -13,10 +13,10 @@ from typing import Any, Optional
 from nsync.core.namespace import fields, storage
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.errors import ConfigError
-from nsync.foreign_storage import protocol_problem
 from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import SourceChoice
 from nsync.importing.writer.items import ImportedReplica, ImportedRse
+from nsync.rucio_access.foreign_storage import protocol_problem
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid
 from nsync.rucio_access.tables import rse_rows

@@ -8,10 +8,10 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Connection, bindparam, delete, insert, select, update
 
+from nsync.common.wording import age, counted
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.peers.running_nodes import NodeRecord
-from nsync.wording import age, counted
 
 _SOURCE, _DID = schema.source.c, schema.source_did.c
 _AMOUNTS = ("holds", "waiting", "approved", "removed")

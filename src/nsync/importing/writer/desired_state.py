@@ -19,10 +19,10 @@ from nsync.core.namespace.canonical_json import added_digits, normal_json, writt
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did, Rse
 from nsync.errors import RejectedSegment
-from nsync.foreign_storage import is_path_below
 from nsync.importing.writer.items import DRAFT, ImportedDid, ImportedFile, ImportedReplica, OpenDataValues
 from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.foreign_storage import is_path_below
 from nsync.rucio_access.host import later_columns, release
 from nsync.rucio_access.host.naming_rules import name_problem
 from nsync.rucio_access.tables import metadata

@@ -17,13 +17,13 @@ from rucio.db.sqla.constants import AccountStatus
 from sqlalchemy import delete, exists, insert, select, update
 from sqlalchemy.exc import IntegrityError
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.failpoints import failpoint
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.failpoints import failpoint
 from nsync.importing.writer import corrections, prune, states
 from nsync.importing.writer.desired_state import DesiredState, DesiredStates, can_be_stored
 from nsync.importing.writer.dry_runs import DryRunMemory
@@ -51,7 +51,7 @@ from nsync.instance import config
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge.own_rows import PublishLimit, as_paused, undo_corrections, withdraw_corrected
+from nsync.rucio_bridge.operations.own_rows import PublishLimit, as_paused, undo_corrections, withdraw_corrected
 from nsync.store import schema
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.transactions import StaleSnapshot, begin_writing_late, is_key_violation, retry_conflicts

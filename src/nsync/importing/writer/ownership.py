@@ -26,8 +26,8 @@ from nsync.rucio_access.host import sidecar
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rse_names import SOURCE
-from nsync.rucio_bridge.own_rows import capture_again
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.operations.own_rows import capture_again
+from nsync.rucio_bridge.status import parked
 from nsync.store import schema
 from nsync.store.parked_codes import BatchKind, ReasonCode
 from nsync.store.sql.queries import chunks

@@ -13,10 +13,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from nsync.core.namespace.storage import StorageProtocol
-from nsync.foreign_storage import SiteStorage
 from nsync.instance import options
 from nsync.records.addresses import as_folder
 from nsync.records.pfn import WEB_SCHEMES
+from nsync.rucio_access.foreign_storage import SiteStorage
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_access.tables.rse_rows import protocol_of, protocol_rows
 from nsync.rucio_bridge.storage import settings

@@ -12,7 +12,7 @@ from typing import Any
 
 from sqlalchemy import select
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
 from nsync.core.namespace.fields import FILE, PUBLIC
 from nsync.core.namespace.keys import Did, Fact, Replica
@@ -26,7 +26,7 @@ from nsync.rucio_access.tables.doubtful_values import Doubt, Doubts, with_values
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.capture import shared_rses
-from nsync.rucio_bridge.preview import Preview
+from nsync.rucio_bridge.outgoing.preview import Preview
 from nsync.rucio_bridge.storage import offers
 from nsync.store import schema, withheld
 from nsync.store.inheritance import reached_from

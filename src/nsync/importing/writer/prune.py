@@ -18,9 +18,9 @@ from typing import Optional
 
 from sqlalchemy import text
 
+from nsync.common.failpoints import failpoint
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did
-from nsync.failpoints import failpoint
 from nsync.importing.writer import states
 from nsync.importing.writer.desired_state import AT
 from nsync.importing.writer.items import UNCHANGED

@@ -21,12 +21,12 @@ from nsync.core.namespace import storage
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.errors import ConfigError
-from nsync.foreign_storage import protocol_problem
 from nsync.importing.writer import protocols
 from nsync.importing.writer.items import ImportedRse
 from nsync.importing.writer.prefixes import ON_DEMAND, RsePrefixes, address_of, is_twin
 from nsync.importing.writer.protocols import Protocols, by_server
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.foreign_storage import protocol_problem
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid
 from nsync.rucio_access.tables import istape, rse_rows, subscriptions

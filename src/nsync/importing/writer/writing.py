@@ -24,12 +24,12 @@ from rucio.db.sqla.constants import DIDType
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
+from nsync.common.failpoints import failpoint
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry
 from nsync.core.catalogue.opendata import unique_name
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Did, Fact, Replica
-from nsync.failpoints import failpoint
 from nsync.importing.writer.desired_state import AT, MADE, Values
 from nsync.importing.writer.items import CREATED, DRAFT
 from nsync.importing.writer.merging import MergedValues, merged, with_state
@@ -42,7 +42,7 @@ from nsync.rucio_access.tables import bystanders, metadata, opendata
 from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
 from nsync.rucio_access.tables.rows import RSE_ID
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge.own_rows import CollectionWriter, Inserts, Keeper, Removal
+from nsync.rucio_bridge.operations.own_rows import CollectionWriter, Inserts, Keeper, Removal
 from nsync.store.sql.lock_waits import is_lock_timeout
 from nsync.store.sql.queries import using_indexes
 

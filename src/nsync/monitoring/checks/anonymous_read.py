@@ -14,13 +14,13 @@ from typing import NamedTuple, Optional
 from urllib.error import URLError
 from urllib.parse import quote, urlsplit
 
-from nsync import net
 from nsync.client.reader.errors import WrongRequest
 from nsync.client.reader.requesting import MemberFailed, MemberNotPublic, Requester
+from nsync.common import net
+from nsync.common.net import EgressProxy, HttpPolicy
+from nsync.common.wording import printable
 from nsync.core.namespace.storage import StorageProtocol
-from nsync.net import EgressProxy, HttpPolicy
 from nsync.records.pfn import WEB_SCHEMES, XROOTD_SCHEMES
-from nsync.wording import printable
 
 TIMEOUT_S = 4.0
 """The time for the server's answer, and for each step of a storage. An operator waits for it."""

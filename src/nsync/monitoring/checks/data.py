@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from sqlalchemy.orm import Session
 
+from nsync.common.net import DIRECT
 from nsync.core.namespace.keys import Did
 from nsync.curation import exposed_data
 from nsync.curation.exposed_data import ExposedData
@@ -15,14 +16,13 @@ from nsync.errors import ConfigError, some_of
 from nsync.federation.other_branches import OtherBranch, other_branches
 from nsync.instance import config, rucio_server
 from nsync.instance.checks import Fault, Needs, Subject
-from nsync.net import DIRECT
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import scope_names
-from nsync.rucio_bridge import earlier_faults
 from nsync.rucio_bridge.capture import at_private_rses, shared_rses
 from nsync.rucio_bridge.completeness import current_sums
-from nsync.rucio_bridge.earlier_faults import Cause, Leak
-from nsync.rucio_bridge.waiting import reasons
+from nsync.rucio_bridge.diagnosis import reasons
+from nsync.rucio_bridge.upgrades import earlier_faults
+from nsync.rucio_bridge.upgrades.earlier_faults import Cause, Leak
 from nsync.store import documents
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.damage import list_damage

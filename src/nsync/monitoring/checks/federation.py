@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from nsync.common.wording import age
 from nsync.core.charter import departures, requests
 from nsync.core.charter.amendments import open_proposals, title
 from nsync.core.charter.charter import Organisation
@@ -16,12 +17,11 @@ from nsync.errors import some_of
 from nsync.instance import names
 from nsync.instance.checks import Fault, Subject
 from nsync.instance.state import PeerSummary
-from nsync.peer_record import OLDEST_SERVED
 from nsync.store import documents, join_requests, own_keys
 from nsync.store.logs import stamps
 from nsync.store.logs.revoked_keys import not_in_effect
 from nsync.store.peers import peer_table, running_nodes
-from nsync.wording import age
+from nsync.store.peers.peer_record import OLDEST_SERVED
 
 # ---- the node
 

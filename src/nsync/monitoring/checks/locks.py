@@ -6,11 +6,12 @@ from collections.abc import Iterator
 
 from sqlalchemy.exc import DBAPIError
 
+from nsync.common.wording import age
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.rucio_access.failures import first_line
-from nsync.rucio_bridge.waiting import lock_holders, parked
-from nsync.rucio_bridge.waiting.lock_holders import LockHolder
-from nsync.wording import age
+from nsync.rucio_bridge.diagnosis import lock_holders
+from nsync.rucio_bridge.diagnosis.lock_holders import LockHolder
+from nsync.rucio_bridge.status import parked
 
 
 def held_locks(subject: Subject) -> Iterator[Fault]:

@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 from sqlalchemy import Connection
 from sqlalchemy.orm import Session
 
+from nsync.common.net import EgressProxy
 from nsync.core.namespace import storage
 from nsync.errors import some_of
 from nsync.instance import config
@@ -24,7 +25,6 @@ from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.instance.config import PublicSettings
 from nsync.monitoring.checks import anonymous_read
 from nsync.monitoring.checks.anonymous_read import DOWN, UNCHECKED, UP, Reach
-from nsync.net import EgressProxy
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables import rse_rows
 from nsync.rucio_access.tables.rows import Rows

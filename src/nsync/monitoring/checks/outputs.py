@@ -15,7 +15,7 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Engine
 
-from nsync import metrics
+from nsync.common import metrics
 from nsync.importing.remote.checks import sources
 from nsync.instance.checks import Needs, Subject
 from nsync.instance.state import Problem, StatusReport

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from nsync.common.wording import counted, printable
 from nsync.core.charter import open_orders
 from nsync.core.charter.charter import redactions_in
 from nsync.core.namespace.keys import Did
@@ -15,7 +16,6 @@ from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.store import documents, withheld
 from nsync.store.catalogue import withdrawals
 from nsync.store.redaction import blanking, coverage, orders
-from nsync.wording import counted, printable
 
 STATEMENTS_READ_MAX = 1000
 """How many redacted statements the node reads to find their DIDs, the newest orders first. It

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from rucio.common.config import config_has_section
 from sqlalchemy.orm import Session
 
+from nsync.common.wording import counted
 from nsync.instance.checks import Fault, Needs, Subject
 from nsync.instance.config import rucio_option
 from nsync.rucio_access.host import release
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_access.tables.rse_rows import ZERO_IS_OFF, with_wan_priority_zero, without_null
-from nsync.wording import counted
 
 _SHARED_PLUGINS = (
     "rucio.core.did_meta_plugins.did_column_meta.DidColumnMeta",

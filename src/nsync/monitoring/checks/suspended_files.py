@@ -9,12 +9,12 @@ from shlex import quote
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
+from nsync.common.peer_texts import is_correction
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.errors import some_of
 from nsync.instance.checks import Fault, Subject
-from nsync.peer_texts import is_correction
 from nsync.records.file_lists import ADDED
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction

@@ -13,7 +13,7 @@ from nsync.instance.checks import Fault, Subject
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.vouching import is_vouched_for
-from nsync.rucio_bridge.waiting import waiting_states
+from nsync.rucio_bridge.status import waiting_states
 
 _LOAD = rucio_server.HOW_TO_LOAD
 

@@ -6,16 +6,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from shlex import quote
 
+from nsync.common.wording import age
 from nsync.instance.checks import NAMED_MAX, Fault, Needs, Subject
-from nsync.rucio_bridge.keeping import COUNT_MAX, KeptGroup, changesets_of_files, holds_on_withdrawn_files
-from nsync.rucio_bridge.waiting import parked
-from nsync.rucio_bridge.waiting.parked import LeftoverRows
-from nsync.rucio_bridge.waiting.reasons import of_parked
+from nsync.rucio_bridge.diagnosis.reasons import of_parked
+from nsync.rucio_bridge.incoming.keeping import COUNT_MAX, KeptGroup, changesets_of_files, holds_on_withdrawn_files
+from nsync.rucio_bridge.status import parked
+from nsync.rucio_bridge.status.parked import LeftoverRows
 from nsync.store.logs import stamps
 from nsync.store.logs.branches import Branches
 from nsync.store.parked_codes import POLICIES, ReasonCode, code_from_peer
 from nsync.store.peers import peer_table
-from nsync.wording import age
 
 STALLED_S = 60
 """How long a peer may report no progress. A busy node renews its report several times as often."""

@@ -13,6 +13,7 @@ from itertools import islice
 from shlex import quote
 from typing import Optional
 
+from nsync.common.wording import copies_of, counted
 from nsync.core.namespace import holds
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.instance.config import PublicSettings
@@ -25,7 +26,6 @@ from nsync.store import comparisons
 from nsync.store.logs.branches import Branches
 from nsync.store.peers import freshness
 from nsync.store.peers.freshness import LEFT
-from nsync.wording import copies_of, counted
 
 ORPHAN_COPIES_MIN = 2
 """How many copies an orphaned dataset should have if `copies_min` is not set."""

@@ -26,7 +26,7 @@ from nsync.preservation.copies.count import Counting
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.parents import PublicAncestors
-from nsync.rucio_bridge import stale
+from nsync.rucio_bridge.capture import stale
 from nsync.rucio_bridge.sums import Sums, replica_grants
 from nsync.store import comparisons, due
 from nsync.store.due import DueRow

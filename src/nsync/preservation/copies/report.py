@@ -11,7 +11,7 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import text
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError

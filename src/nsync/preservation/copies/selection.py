@@ -20,6 +20,7 @@ from sqlalchemy import select, text
 
 from nsync.client.reader import WrongRequest, wanted
 from nsync.client.reader.wanted import WantedKind
+from nsync.common.wording import counted
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
@@ -35,7 +36,6 @@ from nsync.store import schema
 from nsync.store.records.documents import published_documents, related_records
 from nsync.store.sql.name_patterns import matches
 from nsync.store.sql.queries import chunks
-from nsync.wording import counted
 
 _DID, _RECORD = schema.did.c, schema.record.c
 

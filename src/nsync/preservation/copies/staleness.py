@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import NamedTuple, Optional
 
+from nsync.common.wording import age
 from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.instance.checks import Subject
@@ -17,7 +18,6 @@ from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.completeness import concerned_by_outbox
 from nsync.store import comparisons
-from nsync.wording import age
 
 NEW, INCOMPLETE, OLD, CHANGED = "new", "incomplete", "old", "changed"
 

@@ -7,6 +7,7 @@ import time
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple, Optional
 
+from nsync.common.wording import counted, size
 from nsync.core.charter.charter import Organisation
 from nsync.instance import config
 from nsync.instance.dialogue import Dialogue
@@ -15,7 +16,6 @@ from nsync.preservation.copies.report import CopyFilter, CopyList
 from nsync.preservation.copies.tables import DISK, PublicDataset
 from nsync.rucio_access.host.engine import get_engine
 from nsync.transport import clone_check
-from nsync.wording import counted, size
 
 LISTED_MAX = 50
 """How many datasets are named. More would push the advice off the screen."""

@@ -9,6 +9,7 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, LockState, ReplicaState, RequestState, RuleState
 from sqlalchemy import Row, Table, select
 
+from nsync.common.wording import one_line
 from nsync.preservation.mirrors import targets
 from nsync.preservation.mirrors.routes import TransferRoutes
 from nsync.preservation.mirrors.tables import LOCKS
@@ -16,7 +17,6 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.rows import REPLICAS, RSES
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_bridge.storage import readable
-from nsync.wording import one_line
 
 WAIT_S = 60
 """How long work may wait for a daemon before its heartbeat is looked for."""

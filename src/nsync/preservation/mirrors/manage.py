@@ -18,9 +18,10 @@ from typing import NamedTuple, Optional
 from rucio.common.schema import get_schema_value
 from sqlalchemy import Connection
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.failpoints import failpoint
+from nsync.common.wording import choices, counted, size
 from nsync.errors import ConfigError, some_of
-from nsync.failpoints import failpoint
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.preservation.copies import selection
@@ -39,7 +40,6 @@ from nsync.rucio_bridge.storage import transfers
 from nsync.store.peers import running_nodes
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
-from nsync.wording import choices, counted, size
 
 LISTING_S_MAX = 10.0
 """The longest time that the command waits for the node to find the datasets of new containers."""

@@ -11,6 +11,7 @@ from rucio.db.sqla.constants import LockState, RuleState
 from sqlalchemy import ColumnElement, Select, exists, func, select
 from sqlalchemy import text as sql
 
+from nsync.common.wording import counted, size
 from nsync.errors import some_of
 from nsync.preservation.mirrors import causes, moves, tables, targets
 from nsync.preservation.mirrors.causes import RuleCause
@@ -31,7 +32,6 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.visibility import is_parked
 from nsync.store import comparisons, schema
-from nsync.wording import counted, size
 
 EXAMINED_MAX = 20
 """The number of stuck rules, and of other unfinished ones, for which the cause is sought."""

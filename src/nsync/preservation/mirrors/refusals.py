@@ -21,6 +21,7 @@ from typing import Optional
 from rucio.common.exception import RucioException
 from sqlalchemy import text
 
+from nsync.common.wording import counted
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
@@ -39,7 +40,6 @@ from nsync.rucio_bridge.storage import own_storage
 from nsync.rucio_bridge.sums import NOT_PUBLIC, SUSPENDED, Sums, files_in
 from nsync.store.sql.queries import using_indexes
 from nsync.store.usable import Usability
-from nsync.wording import counted
 
 EXTRA_CONTENT = MirrorProblem(
     "not-public",

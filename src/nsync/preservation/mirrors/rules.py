@@ -16,9 +16,9 @@ from rucio.db.sqla.constants import DIDType
 from sqlalchemy import Connection, delete, exists, select, update
 from sqlalchemy.exc import OperationalError
 
+from nsync.common.failpoints import failpoint
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.failpoints import failpoint
 from nsync.preservation.mirrors import refusals, tables, targets
 from nsync.preservation.mirrors.tables import MIRRORED, RULED, RULES, WANTED, Mirror, MirroredDataset
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
@@ -26,7 +26,7 @@ from nsync.rucio_access.tables.differing_rows import with_extra_content
 from nsync.rucio_access.tables.metadata import CONTENTS
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import RUCIO_ROWS
-from nsync.rucio_bridge.bridge import HOLD_MS_MAX
+from nsync.rucio_bridge.node.bridge import HOLD_MS_MAX
 from nsync.store import schema
 from nsync.store.sql.transactions import is_lock_timeout, retried
 from nsync.store.usable import Usability

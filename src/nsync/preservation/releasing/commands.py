@@ -7,6 +7,7 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import select
 
+from nsync.common.wording import counted
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
@@ -17,10 +18,9 @@ from nsync.preservation.releasing.guard import AllowedLoss, CopyGuard, risk
 from nsync.preservation.releasing.outside import Outside
 from nsync.preservation.releasing.remaining import CopyLoss
 from nsync.rucio_access.database import RucioDatabase
-from nsync.rucio_bridge import keeping
-from nsync.rucio_bridge.keeping import LockChoice
+from nsync.rucio_bridge.incoming import keeping
+from nsync.rucio_bridge.incoming.keeping import LockChoice
 from nsync.store.sql.transactions import retried
-from nsync.wording import counted
 
 
 class RemovedMirror(NamedTuple):

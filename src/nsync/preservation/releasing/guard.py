@@ -13,10 +13,11 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import func, select
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
+from nsync.common.failpoints import failpoint
+from nsync.common.wording import counted, size
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
-from nsync.failpoints import failpoint
 from nsync.instance.dialogue import Dialogue
 from nsync.preservation.copies import own_holds
 from nsync.preservation.releasing.marks import ENDED_LEASE_MS, ReleaseMarks
@@ -25,11 +26,10 @@ from nsync.preservation.releasing.remaining import CopyLoss, RemainingCopies
 from nsync.rucio_access.database import RucioDatabase
 from nsync.rucio_access.tables import bystanders
 from nsync.rucio_access.tables.replica_marks import MarkedReplica
-from nsync.rucio_bridge.keeping import LockChoice
+from nsync.rucio_bridge.incoming.keeping import LockChoice
 from nsync.rucio_bridge.sums import Sums
 from nsync.store import schema
 from nsync.store.sql.queries import chunks
-from nsync.wording import counted, size
 
 SIGNING_S_MAX = 600.0
 """How long the node may take for each step of signing. It reads the files of the datasets again."""

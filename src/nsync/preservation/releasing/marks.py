@@ -14,7 +14,7 @@ from typing import Optional
 
 from sqlalchemy import Connection, bindparam, delete, select, text
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.holds import ENDING
 from nsync.errors import ConfigError
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
@@ -24,7 +24,7 @@ from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.replica_marks import MarkedReplica, is_about, plain_id
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_bridge import capture
-from nsync.rucio_bridge.keeping import LockChoice
+from nsync.rucio_bridge.incoming.keeping import LockChoice
 from nsync.store import schema
 from nsync.store.sql import named_values, single_statements
 from nsync.store.sql.bound_rows import has_row

@@ -8,9 +8,8 @@ from contextlib import closing, contextmanager
 from functools import partial
 from typing import NamedTuple
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.charter import Place
-from nsync.peer_record import PeerRecord
 from nsync.preservation.verify import bad_copies, local_copies, probe
 from nsync.preservation.verify.bad_copies import BadCopy
 from nsync.preservation.verify.credentials import operator_access
@@ -21,6 +20,7 @@ from nsync.preservation.verify.request import VerifyRequest
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.store.peers import peer_table, running_nodes
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.sql.transactions import retried
 
 THREADS = 8

@@ -20,7 +20,7 @@ from nsync.core.namespace.keys import Did
 from nsync.preservation.verify import local_copies, progress
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, names_of
-from nsync.rucio_bridge import stale
+from nsync.rucio_bridge.capture import stale
 from nsync.store import schema
 from nsync.store.sql import query_cache
 from nsync.store.sql.bound_rows import KeyedSql, are_among

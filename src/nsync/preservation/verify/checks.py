@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from sqlalchemy.orm import Session
 
+from nsync.common.wording import age
 from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.instance.checks import Fault, Subject
@@ -21,7 +22,6 @@ from nsync.preservation.verify.bad_copies import DECLARED, FOUND, POSTPONED, UNR
 from nsync.preservation.verify.local_copies import BAD, COPYING, UNAVAILABLE, FileCopy
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import scope_names
-from nsync.wording import age
 
 READ_MAX = 1000
 NAMED_MAX = 5

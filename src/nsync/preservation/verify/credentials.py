@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Callable, Optional
 
-from nsync import files
 from nsync.client.storage.facts import X509Files, user_proxy
+from nsync.common import files
 from nsync.errors import ConfigError
 from nsync.rucio_access.host.vouching import VOUCHED
 

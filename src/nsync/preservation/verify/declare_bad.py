@@ -27,8 +27,8 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import BadFilesStatus, ReplicaState
 from sqlalchemy import or_, select
 
+from nsync.common.failpoints import failpoint
 from nsync.core.namespace.keys import Did
-from nsync.failpoints import failpoint
 from nsync.preservation.verify.local_copies import FileCopy
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release

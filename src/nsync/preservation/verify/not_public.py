@@ -14,7 +14,7 @@ from nsync.preservation.copies import tables as copies
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.keeping import KEPT_SCOPE, keepings
+from nsync.rucio_bridge.incoming.keeping import KEPT_SCOPE, keepings
 from nsync.store import schema
 
 

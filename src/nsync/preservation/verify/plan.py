@@ -11,6 +11,7 @@ from typing import Callable, NamedTuple, Optional
 from more_itertools import chunked
 from sqlalchemy import select, text
 
+from nsync.common.wording import choices
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
@@ -25,7 +26,6 @@ from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.store import schema
 from nsync.store.sql.transactions import retried
-from nsync.wording import choices
 
 JOBS_MAX = 100_000
 """Limits the checks that are planned at once: some 50 MB. The others are planned after them."""

@@ -19,10 +19,11 @@ from rucio.common.exception import RucioException
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, OperationalError
 
+from nsync.common.failpoints import failpoint
+from nsync.common.wording import size
 from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
-from nsync.failpoints import failpoint
 from nsync.preservation.verify import bad_copies, declare_bad, local_copies, probe
 from nsync.preservation.verify.bad_copies import DECLARED, POSTPONED, UNREPAIRED, BadCopy
 from nsync.preservation.verify.local_copies import NEVER_ASKED, FileCopy
@@ -36,7 +37,6 @@ from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried, retry_conflicts
-from nsync.wording import size
 
 AT_ONCE = 16
 """How many files are repaired side by side. Their rows are read together, and should not be

@@ -12,9 +12,9 @@ from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from typing import Callable, NamedTuple, Optional
 
+from nsync.common.failpoints import failpoint
 from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
-from nsync.failpoints import failpoint
 from nsync.preservation.verify import bad_copies, local_copies, probe, progress
 from nsync.preservation.verify.bad_copies import BadCopy
 from nsync.preservation.verify.local_copies import FileCopy

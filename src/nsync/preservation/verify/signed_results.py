@@ -20,7 +20,7 @@ from nsync.preservation.verify import bad_copies, not_public, progress
 from nsync.preservation.verify.progress import CheckProgress, Verified
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.rows import Rows
-from nsync.rucio_bridge.bridge import Publisher
+from nsync.rucio_bridge.node.bridge import Publisher
 from nsync.store.logs.stamps import database_ms
 
 AGAIN_MS = 30 * 86_400_000

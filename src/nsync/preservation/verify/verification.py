@@ -15,7 +15,7 @@ from typing import Callable, NamedTuple, Optional
 
 from rucio.common.config import Config
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.errors import CharterChanged, ConfigError
 from nsync.instance import config, systemd
@@ -35,7 +35,7 @@ from nsync.preservation.verify.request import BadReplicaReport, Unchecked, Verif
 from nsync.preservation.verify.scan import Scan
 from nsync.preservation.verify.signed_results import OpenReport
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge.bridge import Bridge
+from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.store.sql.transactions import retried
 
 LISTED_MAX = 1000

@@ -2,8 +2,8 @@
 [monitor] carbon_server is set.
 
 Rucio's MetricManager registers each metric with Prometheus in this process. So `[nsync] metrics`
-serves them together with those of `nsync.metrics`, and Rucio's own port does so too if [monitor]
-enable_metrics is on. Only one of the two modules may register a name.
+serves them together with those of `nsync.common.metrics`, and Rucio's own port does so too if
+[monitor] enable_metrics is on. Only one of the two modules may register a name.
 """
 
 from __future__ import annotations

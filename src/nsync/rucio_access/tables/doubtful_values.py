@@ -22,6 +22,7 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import Connection
 
+from nsync.common.wording import slip_of
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import written
@@ -31,7 +32,6 @@ from nsync.records.personal_data import looks_personal, may_be_personal
 from nsync.rucio_access.tables.metadata import DIDS, agree
 from nsync.rucio_access.tables.private_values import PrivateKeys, parsed_document
 from nsync.store.sql import named_values
-from nsync.wording import slip_of
 
 STEM_CHARS_MIN = 5
 """From which length the text beside a `*` can be taken for mistyped. Shorter ones resemble too many

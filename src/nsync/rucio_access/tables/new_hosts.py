@@ -14,7 +14,7 @@ from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.storage import StorageProtocol
-from nsync.foreign_storage import hosts_of
+from nsync.rucio_access.foreign_storage import hosts_of
 from nsync.rucio_access.host import late
 from nsync.rucio_access.host.vouching import VOUCHED, is_vouched_for
 from nsync.rucio_access.tables.rse_rows import PROTOCOLS, protocol_of

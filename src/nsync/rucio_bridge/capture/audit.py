@@ -46,7 +46,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture.audit_parts import AuditPart, Unit
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE, OutboxRow, outbox_row, rse_ids
-from nsync.rucio_bridge.withdrawal import withdrawal_parts
+from nsync.rucio_bridge.status import withdrawal_parts
 from nsync.store import backlog, schema
 from nsync.store.catalogue import sizes
 from nsync.store.sql import named_values, query_cache, running_transactions

@@ -9,6 +9,7 @@ from typing import NamedTuple, Optional
 
 from more_itertools import map_reduce
 
+from nsync.common.wording import printable
 from nsync.core.catalogue.entries import Conflict, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace import fields
@@ -18,17 +19,15 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import is_json
 from nsync.rucio_access.tables.opendata import has_too_large_record_id
 from nsync.rucio_access.tables.scope_names import swapped
-from nsync.rucio_bridge import changed_fields
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.completeness.advice import ADVICE, HERE, home_of, how_to_close, how_to_make_available
+from nsync.rucio_bridge.status import changed_fields, parked
 from nsync.rucio_bridge.storage.readable import absent_instances
 from nsync.rucio_bridge.sums.values import CauseCount
-from nsync.rucio_bridge.waiting import parked
 from nsync.store import comparisons as codes
 from nsync.store import withheld
 from nsync.store.comparisons import INCOMPLETE, Verdict
 from nsync.store.peers.freshness import LEFT
-from nsync.wording import printable
 
 TEXT_CHARS_MAX = 600
 """How long the example of a cause may be."""

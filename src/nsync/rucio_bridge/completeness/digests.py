@@ -22,9 +22,9 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.doubtful_values import with_values_of
 from nsync.rucio_access.tables.metadata import NoJsonEntry, agree
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles
+from nsync.rucio_bridge.status import parked
 from nsync.rucio_bridge.sums.content import ChildDid
 from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Placement
-from nsync.rucio_bridge.waiting import parked
 from nsync.store import schema
 from nsync.store.catalogue.sizes import in_parts
 from nsync.store.sql.fact_rows import rows_about

@@ -22,8 +22,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.lookup import external, internal
 from nsync.rucio_access.tables.rse_names import ORIGIN
-from nsync.rucio_bridge import stale
-from nsync.rucio_bridge.capture import audit
+from nsync.rucio_bridge.capture import audit, stale
 from nsync.store import schema
 from nsync.store.catalogue import acknowledgements
 from nsync.store.logs.op_reader import RETRACT

@@ -13,12 +13,12 @@ from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import archives, bystanders, metadata
 from nsync.rucio_access.tables.staging import Stage
-from nsync.rucio_bridge import stale
-from nsync.rucio_bridge.materialise import row_locks
-from nsync.rucio_bridge.materialise.checks import is_home
-from nsync.rucio_bridge.materialise.collections import CollectionWriter
-from nsync.rucio_bridge.materialise.removals import Removal
-from nsync.rucio_bridge.waiting import outdated, parked
+from nsync.rucio_bridge.capture import stale
+from nsync.rucio_bridge.incoming import row_locks
+from nsync.rucio_bridge.incoming.checks import is_home
+from nsync.rucio_bridge.incoming.collections import CollectionWriter
+from nsync.rucio_bridge.incoming.removals import Removal
+from nsync.rucio_bridge.status import outdated, parked
 
 
 def hide(tx: RucioTransaction, did: Did, now_ms: int, warn: Callable[[str], None]) -> None:

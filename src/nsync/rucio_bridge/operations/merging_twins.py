@@ -18,15 +18,14 @@ from nsync.rucio_access.tables.accounts import ensure_account
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.rows import DIDS
 from nsync.rucio_access.tables.scope_names import swapped
-from nsync.rucio_bridge import twins
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.capture.captured_tables import CLOSURE
-from nsync.rucio_bridge.drain import before_grant
-from nsync.rucio_bridge.drain.differences import stated_values
-from nsync.rucio_bridge.drain.ordering import ops_of
-from nsync.rucio_bridge.drain.statements import StatementMaker
 from nsync.rucio_bridge.operations.commands import Commands
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.outgoing import before_grant
+from nsync.rucio_bridge.outgoing.differences import stated_values
+from nsync.rucio_bridge.outgoing.ordering import ops_of
+from nsync.rucio_bridge.outgoing.statements import StatementMaker
+from nsync.rucio_bridge.status import parked, twins
 from nsync.store import withheld
 from nsync.store.redaction import barred
 from nsync.store.sql.queries import chunks

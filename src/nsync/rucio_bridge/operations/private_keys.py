@@ -22,10 +22,10 @@ from nsync.rucio_access.tables import metadata, opendata, private_values
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.scope_rows import all_scopes
 from nsync.rucio_bridge.capture import audit, outbox
-from nsync.rucio_bridge.drain.drain import outbox_is_empty
-from nsync.rucio_bridge.drain.statements import StatementMaker
-from nsync.rucio_bridge.materialise import row_locks
-from nsync.rucio_bridge.waiting import doubtful_rows, parked
+from nsync.rucio_bridge.incoming import row_locks
+from nsync.rucio_bridge.outgoing.drain import outbox_is_empty
+from nsync.rucio_bridge.outgoing.statements import StatementMaker
+from nsync.rucio_bridge.status import doubtful_rows, parked
 from nsync.store import withheld
 from nsync.store.sql.queries import using_indexes
 

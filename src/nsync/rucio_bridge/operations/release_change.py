@@ -21,8 +21,8 @@ from nsync.rucio_access.host import release, rows_release
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.opendata import OPEN
 from nsync.rucio_bridge.capture import audit, shared_rses, triggers
-from nsync.rucio_bridge.changed_fields import ChangedFields, fields_of
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.status import parked
+from nsync.rucio_bridge.status.changed_fields import ChangedFields, fields_of
 from nsync.store.sql.bound_rows import FETCHED_ROWS
 from nsync.store.sql.lock_waits import is_lock_timeout
 

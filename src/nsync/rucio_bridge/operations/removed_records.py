@@ -20,12 +20,12 @@ from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.completeness import Retractions, grantee_removals
-from nsync.rucio_bridge.drain import accepting
-from nsync.rucio_bridge.drain.ordering import ops_of
-from nsync.rucio_bridge.drain.sharing import links_among, named_dids
-from nsync.rucio_bridge.publisher import Publisher
-from nsync.rucio_bridge.waiting import parked
-from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartPlan
+from nsync.rucio_bridge.outgoing import accepting
+from nsync.rucio_bridge.outgoing.ordering import ops_of
+from nsync.rucio_bridge.outgoing.publisher import Publisher
+from nsync.rucio_bridge.outgoing.sharing import links_among, named_dids
+from nsync.rucio_bridge.status import parked
+from nsync.rucio_bridge.status.withdrawal_parts import PartPlan
 from nsync.store.redaction import barred
 from nsync.store.sql.transactions import retried
 

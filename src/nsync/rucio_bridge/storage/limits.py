@@ -10,7 +10,7 @@ from rucio.common.constants import RseAttr
 from nsync.core.catalogue.entries import RseEntry
 from nsync.core.namespace import codec, fields, storage
 from nsync.core.namespace.ops import OP_BYTES_MAX
-from nsync.foreign_storage import protocol_problem
+from nsync.rucio_access.foreign_storage import protocol_problem
 from nsync.rucio_access.tables.rse_rows import LocalRse
 
 _CLOSE_IT = "switch that protocol off for reading over the WAN and for third-party copies"

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Rse
 from nsync.core.namespace.storage import StorageProtocol
-from nsync.foreign_storage import SiteStorage, overlaps
+from nsync.rucio_access.foreign_storage import SiteStorage, overlaps
 from nsync.rucio_access.tables.rows import RSES, Rows
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_access.tables.rse_rows import PROTOCOLS, protocol_of, protocol_rows

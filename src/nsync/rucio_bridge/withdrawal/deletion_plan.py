@@ -17,14 +17,14 @@ from collections import deque
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Key, Replica, did_of
 from nsync.errors import ConfigError
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.scope_names import KEPT_SCOPE
-from nsync.rucio_bridge import twins
+from nsync.rucio_bridge.status import twins
 from nsync.rucio_bridge.withdrawal import own_content, stored_files, transfers
 from nsync.rucio_bridge.withdrawal.stored_files import DidRule, StoredReplica
 from nsync.rucio_bridge.withdrawal.transfers import Transfer

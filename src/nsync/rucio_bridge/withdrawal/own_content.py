@@ -12,9 +12,8 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
 from nsync.records.true_names import datasets_in, is_named_after, mark_in, may_have_true_name, uncorrected
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
-from nsync.rucio_bridge import twins
-from nsync.rucio_bridge.drain.sharing import shown_records
-from nsync.rucio_bridge.waiting import outdated, parked
+from nsync.rucio_bridge.outgoing.sharing import shown_records
+from nsync.rucio_bridge.status import outdated, parked, twins
 from nsync.store import schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.sql.queries import chunks

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from more_itertools import sliced
 from sqlalchemy import select, text
 
+from nsync.common.wording import counted
 from nsync.core.namespace.keys import Did, did_of
 from nsync.core.namespace.ops import Retract, Statement
 from nsync.errors import ConfigError, some_of
@@ -20,14 +21,14 @@ from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
-from nsync.rucio_bridge.drain import backlog
-from nsync.rucio_bridge.drain.sharing import is_public
-from nsync.rucio_bridge.publisher import Publisher
-from nsync.rucio_bridge.waiting import parked
-from nsync.rucio_bridge.withdrawal import redacted_rows, undone_state, withdrawal_parts
+from nsync.rucio_bridge.outgoing import backlog
+from nsync.rucio_bridge.outgoing.publisher import Publisher
+from nsync.rucio_bridge.outgoing.sharing import is_public
+from nsync.rucio_bridge.status import parked, withdrawal_parts
+from nsync.rucio_bridge.status.withdrawal_parts import PartPlan
+from nsync.rucio_bridge.withdrawal import redacted_rows, undone_state
 from nsync.rucio_bridge.withdrawal.own_content import shared_among
 from nsync.rucio_bridge.withdrawal.unsent import hold_back, is_withdrawable, release_content
-from nsync.rucio_bridge.withdrawal.withdrawal_parts import PartPlan
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import children_by_parent, reached_from
@@ -35,7 +36,6 @@ from nsync.store.logs.stamps import signing_ms
 from nsync.store.parked_codes import ReasonCode
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retry_conflicts
-from nsync.wording import counted
 
 LOG = logging.getLogger(__name__)
 

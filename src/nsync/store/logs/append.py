@@ -14,6 +14,7 @@ from typing import Optional
 
 from sqlalchemy import Connection, func, insert, select
 
+from nsync.common.failpoints import failpoint
 from nsync.core.charter.charter import Charter, Verify, organisation_of, redactions_in
 from nsync.core.log.admission import admit, check_segment
 from nsync.core.log.branches import BRANCHES_MAX, Branch, LogPosition, path_to
@@ -22,7 +23,6 @@ from nsync.core.log.segment import CHANGESET_SEGMENTS_MAX, EMPTY, NO_HASH, Segme
 from nsync.core.namespace.ops import numbered
 from nsync.crdt.clock import Stamp
 from nsync.errors import RejectedSegment
-from nsync.failpoints import failpoint
 from nsync.store import schema
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.sql.bound_rows import is_among

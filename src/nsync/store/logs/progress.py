@@ -13,10 +13,10 @@ from nsync.core.charter.charter import Charter
 from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Key
 from nsync.crdt.clock import Stamp
-from nsync.peer_record import PeerRecord
 from nsync.store import schema
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.parked_codes import BatchKind
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.sql.long_keys import key_in
 from nsync.store.transaction import Transaction
 

@@ -19,9 +19,9 @@ from nsync.core.charter.charter import Instance
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import Header, decode_header
 from nsync.crdt.clock import AHEAD_MS_MAX, Stamp
-from nsync.peer_record import PeerRecord
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.peers import peer_table
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.sql import direct
 from nsync.store.sql.watch import BY_KEY
 

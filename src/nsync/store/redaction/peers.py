@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from nsync.core.charter.charter import redactions_in
-from nsync.peer_record import PeerRecord
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.peers import peer_table
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.redaction import blanking
 
 DONE, NOT_YET, CANNOT_TELL = "done", "not yet", "cannot tell"

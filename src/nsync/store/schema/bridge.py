@@ -138,7 +138,7 @@ parked = Table(
     Index("nsync_parked_did", "scope", "name", **partial_index("name IS NOT NULL")),
     sqlite_with_rowid=False,
 )
-"""The facts whose entries are not materialised here, by batch (R7.6, rucio_bridge.waiting.parked).
+"""The facts whose entries are not materialised here, by batch (R7.6, rucio_bridge.status.parked).
 
 `is_cause` is set if the fact has a reason of its own, and does not only wait for another one.
 `had_row` is set if Rucio had a row for it. `scope` and `name` are filled for DIDs. `batch` is the
@@ -158,9 +158,9 @@ unwritten = Table(
     Index("nsync_unwritten_key", "key"),
 )
 """The fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
-`reason`, the field waits because its DID is parked (rucio_bridge.changed_fields), or with its
-PUBLIC state (rucio_bridge.waiting.waiting_states). `old_value` is a hash of the value that is to be
-replaced, if that is known."""
+`reason`, the field waits because its DID is parked (rucio_bridge.status.changed_fields), or with
+its PUBLIC state (rucio_bridge.status.waiting_states). `old_value` is a hash of the value that is to
+be replaced, if that is known."""
 
 outdated = Table(
     "nsync_outdated",
@@ -171,7 +171,7 @@ outdated = Table(
     Index("nsync_outdated_cause", "cause"),
     sqlite_with_rowid=False,
 )
-"""The DIDs whose values or content here are known to be outdated (rucio_bridge.waiting.outdated).
+"""The DIDs whose values or content here are known to be outdated (rucio_bridge.status.outdated).
 `cause` is a parked changeset, or empty for a log that lags."""
 
 withheld = Table(
@@ -209,7 +209,7 @@ keeping = Table(
     Column("name", String(1024), nullable=False),
 )
 """The local containers that keep copies for a rule, each with the DID that the rule was made
-for, by Rucio's names (rucio_bridge.keeping)."""
+for, by Rucio's names (rucio_bridge.incoming.keeping)."""
 
 kept_file = Table(
     "nsync_kept_file",

@@ -43,8 +43,8 @@ peer = Table(
     Column("compared", LargeBinary),
     sqlite_with_rowid=False,
 )
-"""What the node last recorded about each peer (nsync.peer_record). `reset_ms` is set if an
-operator wants the peer to be tried now."""
+"""What the node last recorded about each peer (nsync.store.peers.peer_record). `reset_ms` is set if
+an operator wants the peer to be tried now."""
 
 node = Table(
     "nsync_node",

@@ -9,7 +9,7 @@ session that finds one. That may well be a user's. So nsync does not stay in a c
 - A transaction that only reads holds the tables that it has read, which a migration may need. It
   waits READER_WAIT_MS for another table.
 
-Only who holds no row may wait longer (`rucio_bridge.materialise.row_locks`).
+Only who holds no row may wait longer (`rucio_bridge.incoming.row_locks`).
 """
 
 from __future__ import annotations

@@ -13,12 +13,12 @@ from typing import Any, Callable, Optional
 
 from more_itertools import chunked
 
+from nsync.common.failpoints import failpoint
 from nsync.core.charter.charter import Charter
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import Header, encode_header, header_hash
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import scope_of
-from nsync.failpoints import failpoint
 from nsync.store import schema
 from nsync.store.catalogue import rules_version, sizes
 from nsync.store.catalogue.acknowledgements import decider_rows

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from sqlalchemy import Engine
 
-from nsync import exit_codes
+from nsync.common import exit_codes
 from nsync.core.namespace.keys import Did
 from nsync.preservation.copies import tables as copies
 from nsync.producer.profiles import Release

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from sqlalchemy import Engine, create_engine, func, select, text
 
-from nsync import exit_codes
+from nsync.common import exit_codes
 from nsync.producer.profiles import Release, profile_of
 from nsync.producer.release import Made, ReleaseOrder, make, prepare
 from nsync.store.schema import conflict

@@ -25,8 +25,8 @@ from tempfile import TemporaryDirectory
 from typing import BinaryIO, NamedTuple, Optional, Protocol
 from urllib.parse import quote, urlsplit
 
+from nsync.common.files import replacing
 from nsync.errors import NsyncError
-from nsync.files import replacing
 from nsync.testbed.federation import storage_tls
 from nsync.testbed.layout import RucioInstance
 

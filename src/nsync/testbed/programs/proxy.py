@@ -17,7 +17,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from nsync.files import write_atomically
+from nsync.common.files import write_atomically
 from nsync.testbed.layout import RucioInstance
 
 POLL_S = 0.1

@@ -21,7 +21,7 @@ from xml.sax.saxutils import escape
 
 from aiohttp import web
 
-from nsync.files import replacing
+from nsync.common.files import replacing
 from nsync.testbed.layout import LOOPBACK
 
 CHUNK_BYTES = 1 << 20

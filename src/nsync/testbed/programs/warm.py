@@ -45,7 +45,7 @@ PRELOADED = {
     "database": (
         *(f"nsync.cli.{name}" for name in ("serve", "status", "bridge", "conflict", "diff", "peer", "provenance")),
         *("nsync.cli.membership", "nsync.cli.grant", "nsync.node.node", "nsync.transport.http.listener"),
-        *("nsync.rucio_bridge.bridge", "rich.table", "psycopg", "flask", "nsync.monitoring.status"),
+        *("nsync.rucio_bridge.node.bridge", "rich.table", "psycopg", "flask", "nsync.monitoring.status"),
     ),
     "metadata": (
         *("gunicorn.workers.gthread", "nsync.web.routes"),
@@ -162,7 +162,7 @@ def _begin(command: Sequence[str]) -> Callable[[], object]:
     `command`."""
     from rucio.common.config import clean_cached_config
 
-    from nsync import failpoints
+    from nsync.common import failpoints
 
     clean_cached_config()
     if "rucio.db.sqla.session" in sys.modules:

@@ -10,7 +10,7 @@ from typing import Callable, Optional, Union
 
 import aiohttp
 
-from nsync.clocks import monotonic_ms
+from nsync.common.clocks import monotonic_ms
 from nsync.errors import NsyncError, ProtocolError, TransportError
 from nsync.transport.ports import OnBatch
 from nsync.transport.protocol import frame_stream, messages

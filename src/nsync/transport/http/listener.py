@@ -35,9 +35,9 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 from aiohttp.typedefs import Handler
 
-from nsync import metrics
-from nsync.clocks import monotonic_ms
-from nsync.net import WILDCARDS
+from nsync.common import metrics
+from nsync.common.clocks import monotonic_ms
+from nsync.common.net import WILDCARDS
 from nsync.transport.http.quotas import Bucket, Budget, LimitReached
 
 HEADER_S_MAX = 5.0

@@ -28,8 +28,8 @@ from typing import Callable
 
 from aiohttp import web
 
-from nsync import metrics
-from nsync.clocks import wall_ms
+from nsync.common import metrics
+from nsync.common.clocks import wall_ms
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import NotAuthorised, ProtocolError, TransportError
 from nsync.transport.http.listener import set_member

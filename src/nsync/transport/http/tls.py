@@ -37,9 +37,9 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
+from nsync.common.files import read_text, write_key
 from nsync.core.charter.charter import Instance
 from nsync.errors import ConfigError
-from nsync.files import read_text, write_key
 from nsync.signing import is_private, why_not_private
 
 CERTIFICATE_DAYS = 36_500

@@ -5,12 +5,12 @@ from __future__ import annotations
 from datetime import datetime, timezone
 from typing import NamedTuple, Optional
 
+from nsync.common.wording import hint
 from nsync.instance import config, names
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_access.host.engine import get_engine
 from nsync.store.sql.transactions import reading, writing
 from nsync.web.guests import accounts
-from nsync.wording import hint
 
 
 class KnownGuest(NamedTuple):

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import select
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.catalogue.collections import MIXED_RULE
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did

@@ -11,11 +11,11 @@ from typing import Any, NamedTuple, Optional
 from sqlalchemy import Connection, func, select
 
 from nsync.core.charter.charter import Charter, organisation_of
-from nsync.peer_record import PeerRecord
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store import backlog, schema
 from nsync.store.logs import progress
 from nsync.store.peers import peer_table, running_nodes
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.web.public.view import PublicView
 
 _BRANCH = schema.branch.c

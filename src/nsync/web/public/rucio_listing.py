@@ -30,8 +30,8 @@ from nsync.rucio_access.tables import own_instance, scope_names
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.gate import CannotTell, Gate
-from nsync.rucio_bridge.waiting import parked
+from nsync.rucio_bridge.readers.gate import CannotTell, Gate
+from nsync.rucio_bridge.status import parked
 from nsync.store import comparisons, withdrawn
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.bound_rows import is_among

@@ -12,7 +12,7 @@ from typing import NamedTuple, Optional
 from rucio.common.exception import AccessDenied, UnsupportedOperation
 from sqlalchemy.orm import Session
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Instance
 from nsync.core.namespace.keys import Attachment, Did

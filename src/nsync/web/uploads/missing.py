@@ -10,7 +10,7 @@ from rucio.common.exception import DataIdentifierAlreadyExists, UnsupportedOpera
 from rucio.db.sqla.constants import OBSOLETE, DIDAvailability, DIDType, ReplicaState
 from sqlalchemy.orm import Session
 
-from nsync.peer_texts import RENAME_THE_VERSION, RENAME_YOUR_FILE
+from nsync.common.peer_texts import RENAME_THE_VERSION, RENAME_YOUR_FILE
 from nsync.rucio_access.tables.lookup import Names, look_up
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.rucio_bridge.completeness import how_to_make_available

@@ -12,8 +12,8 @@ from rucio.db.sqla import models
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from nsync.common.wording import hint
 from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, shared_rse
-from nsync.wording import hint
 
 _RSE, _ATTRIBUTE = models.RSE, models.RSEAttrAssociation
 

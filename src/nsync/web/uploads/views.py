@@ -42,7 +42,7 @@ from sqlalchemy import select
 from sqlalchemy.exc import DatabaseError, TimeoutError
 from sqlalchemy.orm import Session
 
-from nsync.failpoints import failpoint
+from nsync.common.failpoints import failpoint
 from nsync.records.doubts import Doubt
 from nsync.rucio_access.host.engine import upload_engine
 from nsync.store.sql import lock_waits

@@ -32,7 +32,7 @@ def bed(members: MadeUpFederation, tmp_path: Path, monkeypatch: Any) -> Iterator
     members.publish("s:d", CONTENTS, doi=DOI)
     members.publish("s:d2", {"e": b"e"})
     monkeypatch.setenv("NSYNC_FROM", ",".join(member.url for member in members))
-    monkeypatch.setattr("nsync.net.HttpPolicy.STORAGE.wait_s_max", 0)
+    monkeypatch.setattr("nsync.common.net.HttpPolicy.STORAGE.wait_s_max", 0)
     monkeypatch.setattr("ssl.SSLContext.load_verify_locations", lambda *_, **__: None)  # slow, and not used
     monkeypatch.chdir(tmp_path)
     yield members

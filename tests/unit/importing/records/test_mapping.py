@@ -20,7 +20,7 @@ from nsync.importing.records.locations import Locations
 from nsync.importing.writer.prefixes import RsePrefixes
 from nsync.records import addresses
 from nsync.records.true_names import TrueNames, may_have_true_name
-from nsync.rucio_bridge.drain import withholding
+from nsync.rucio_bridge.outgoing import withholding
 from tests.support.documentation import ROOT
 
 FILE = {"uri": "root://eos.example.org//open/a.root", "size": 7, "checksum": "adler32:0a1b2c3d"}

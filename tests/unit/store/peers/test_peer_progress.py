@@ -14,10 +14,10 @@ from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import DATASET, Did, Identity
 from nsync.core.namespace.ops import Assert, encode_op
 from nsync.federation.branch_ends import applied_ends
-from nsync.peer_record import PeerRecord
 from nsync.signing import verify
 from nsync.store.logs.progress import believed_heads, progress
 from nsync.store.peers.peer_progress import PeerProgress, peer_progress
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.sql.stand_alone import create_tables
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction, decode_batch

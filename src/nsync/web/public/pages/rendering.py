@@ -12,7 +12,7 @@ import flask
 import jinja2
 from markupsafe import Markup
 
-from nsync import wording
+from nsync.common import wording
 from nsync.preservation.copies.reasons import REASONS
 from nsync.records import doi, formulas
 from nsync.web.public.addresses import page_link

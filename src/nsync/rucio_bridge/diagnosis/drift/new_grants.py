@@ -1,0 +1,143 @@
+"""Lists what a new grant would publish of the past (R7.25).
+
+Rows do not say when they were changed. So the transaction that applies a grant compares its scope,
+as `nsync diff` does. What differs then, and no earlier grant has permitted, stays local
+(`drain.before_grant`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from sqlalchemy import text
+
+from nsync.core.catalogue.entries import Entry
+from nsync.core.catalogue.readings import SlotReader
+from nsync.core.charter import verbs
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, Key, did_of, fact_of, scope_of
+from nsync.core.namespace.ops import Assert, Grant, Retract, Statement
+from nsync.crdt import Dot
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.lookup import internal
+from nsync.rucio_bridge.capture import outbox
+from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
+from nsync.rucio_bridge.outgoing import accepting
+from nsync.rucio_bridge.outgoing.before_grant import BeforeGrant, as_before_grant
+from nsync.rucio_bridge.outgoing.differences import differences
+from nsync.rucio_bridge.status import changed_fields, parked, twins, waiting_states
+from nsync.store import withheld
+from nsync.store.sql.fact_set import FactSet
+from nsync.store.transaction import Applied
+
+LOG = logging.getLogger(__name__)
+
+
+def keep_past_local(tx: RucioTransaction, applied: Sequence[Applied], shared_scopes: Collection[str]) -> None:
+    """Compares each scope in which the `applied` changesets let this instance write more than
+    before. In the operator's `shared_scopes`, the DIDs that were made here are not listed."""
+    if not tx.branches.has_new_grants:
+        return
+
+    def is_new(dot: Dot) -> bool:
+        return any(
+            dot.author == changeset.author and changeset.first <= dot.seq <= changeset.last for changeset in applied
+        )
+
+    given = [
+        recorded
+        for recorded in tx.catalogue.rulings.grants_to(tx.me)
+        if verbs.WRITING_VERBS.intersection(recorded.grant.verbs)
+    ]
+    before = [
+        recorded.grant for recorded in given if not is_new(recorded.dot) and all(map(is_new, recorded.revocations))
+    ]
+    new = [recorded.grant for recorded in given if is_new(recorded.dot) and not recorded.revocations]
+    for scope in sorted({grant.scope for grant in new}):
+        if count := _NewGrants(tx, scope, before, new, scope in shared_scopes).list_changes():
+            LOG.warning("%d changes in %s are older than its grant, and stay local: 'nsync did withheld'", count, scope)
+
+
+class _NewGrants:
+    """Compares one scope."""
+
+    def __init__(
+        self, tx: RucioTransaction, scope: str, before: Sequence[Grant], new: Sequence[Grant], shares_made: bool
+    ) -> None:
+        self._tx, self._scope, self._shares_made = tx, scope, shares_made
+        self._before, self._new = ([grant for grant in grants if grant.scope == scope] for grants in (before, new))
+        self._comparison = Comparison(tx)
+
+    def list_changes(self) -> int:
+        """Adds the changes to the list, and returns their number."""
+        tx, count = self._tx, 0
+        suspects = (fact for fact in self._suspects() if isinstance(fact, (Did, Attachment, Constituent)))
+        for facts in FactSet(fact for fact in suspects if scope_of(fact) == self._scope).parts():
+            shown = tx.catalogue.entries({*facts, *map(did_of, facts)})
+            private = twins.among(tx, [fact for fact in facts if isinstance(fact, Did)])
+            # A twin must stay local also when the shared DID of its name has gone.
+            changes = [*self._changes(facts, shown), *(Assert(did, twin.row) for did, twin in private.items())]
+            shown = {fact: entry for fact, entry in shown.items() if fact not in private}
+            known = {*BeforeGrant(tx).listed(facts), *(made.key for made in self._comparison.outruled(changes))}
+            past = [change for change in self._newly_permitted(changes) if change.key not in known]
+            withheld.add(tx.connection, (as_before_grant(change, fact_of(change.key) in shown) for change in past))
+            outbox.capture_again(tx.connection, facts, tx.me.name)  # the drain publishes what is not listed
+            count += len(past)
+        return count
+
+    def _suspects(self) -> Iterator[Fact]:
+        """Yields all facts whose rows may differ from the catalogue, and that could be shared."""
+        yield from self._comparison.suspects(self._scope)
+        yield from parked.twins_in(self._tx.connection, self._scope)
+        # In a scope that is private here, only open data and their content could.
+        public = text("SELECT name FROM dids_opendata WHERE scope = :scope AND state = 'P'")
+        for name in self._tx.connection.execute(public, {"scope": internal(self._scope)}).scalars().all():
+            yield Did(self._scope, name)
+        yield from (row.did for row in withheld.listing(self._tx.connection, [withheld.NO_GRANT]) if row.did)
+
+    def _changes(self, facts: Sequence[Fact], shown: Mapping[Fact, Entry]) -> Iterator[Statement]:
+        """Yields what users or daemons have changed. What nsync has yet to write is no change."""
+        tx = self._tx
+        rows = dict(tx.rows.read(facts))
+        rows.update(waiting_states.as_if_written(tx.connection, rows, shown))
+        rows.update(changed_fields.without_outdated(tx, rows, shown))
+        waiting = parked.among(tx.session, facts)
+        never_written = parked.among(tx.session, facts, had_row=(False,))
+        for fact in facts:
+            changes = differences(fact, rows.get(fact), shown.get(fact), tx.me.name)
+            if fact in never_written:
+                continue
+            if fact in waiting and fact not in shown:  # a leftover, which keeps its local keys if it returns
+                stated = tx.catalogue.values([change.key for change in changes])
+                yield from (
+                    change for change in changes if isinstance(change.key, Attribute) and change.key not in stated
+                )
+            elif fact not in rows:
+                yield from changes[:1]  # its fields go with it
+            elif did_of(fact) in shown or _permits(self._before, did_of(fact), ["create"]):
+                yield from (change for change in changes if not accepting.is_reopening_of_grantee(tx, change, shown))
+            elif isinstance(fact, Did) and not self._shares_made:
+                yield from changes[:1]  # its fields and its content stay local with it
+
+    def _newly_permitted(self, changes: Sequence[Statement]) -> Iterator[Statement]:
+        catalogue = self._tx.catalogue
+        reader = SlotReader(catalogue.rulings)
+        slots = catalogue.values([change.key for change in changes if isinstance(change, Retract)])
+        for change in changes:
+            key = change.key
+            if isinstance(change, Assert):
+                needed = verbs.verbs_for(key, False, change.value)
+            elif all(
+                reader.name(slot.dot.author) == self._tx.me.name for slot in reader.standing(key, slots.get(key, ()))
+            ):
+                needed = verbs.verbs_for(key, True)
+            else:
+                needed = (verbs.REMOVE,)
+            if _permits(self._new, key, needed) and not _permits(self._before, key, needed):
+                yield change
+
+
+def _permits(grants: Sequence[Grant], key: Key, needed: Sequence[str]) -> bool:
+    """Tells whether a grant has one of the `needed` verbs for the name in `key`."""
+    name = verbs.name_for_prefix(key) or ""
+    return any(name.startswith(grant.prefix) and verb in grant.verbs for grant in grants for verb in needed)

@@ -1,0 +1,501 @@
+"""Says why a fact is not where it should be, and what to do next. All reports ask `Waits.why`.
+
+    rows here ──capture──► outbox ──sign──► logs ──exchange──► logs ──apply──► rows there
+              └───────── OUTGOING ────────┘      └─────────── INCOMING ──────────┘
+
+It reads only what nodes have stored, so it works on any host, and while no node runs. Where it
+cannot tell whether a cause concerns a DID, it names the cause.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from enum import Enum
+from functools import cached_property
+from shlex import quote
+from typing import NamedTuple, Optional
+
+from sqlalchemy import Table, func, literal, select
+
+from nsync.common.clocks import wall_ms
+from nsync.common.wording import counted
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did, Fact, Rse, Scope, did_of, ends_of, key_bytes, scope_of
+from nsync.errors import DamagedSegment
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import replica_marks
+from nsync.rucio_bridge.capture import audit, triggers
+from nsync.rucio_bridge.capture.outbox import facts_in
+from nsync.rucio_bridge.diagnosis.extent import Extent, within, writers_of
+from nsync.rucio_bridge.outgoing.stated import StatedFacts
+from nsync.rucio_bridge.status import changed_fields, parked, waiting_states, withdrawal_parts
+from nsync.rucio_bridge.status.parked import ParkedFact
+from nsync.store import comparisons, misread_options, schema, withheld
+from nsync.store.logs import progress, retries
+from nsync.store.parked_codes import ERROR_ADVICE, LOCK_ADVICE, BatchKind, Reason, ReasonCode
+from nsync.store.peers import peer_table, running_nodes
+from nsync.store.peers.running_nodes import SILENT_MS_MAX
+from nsync.store.sql.long_keys import key_in
+from nsync.store.sql.queries import chunks
+from nsync.store.withheld import Withheld
+
+OUTBOX_MAX = 100_000
+"""How many names in the outbox are read. If there are more, any fact may be among them."""
+SEARCHED_MAX = 20_000
+"""How many rows of one list are searched for the content of a large DID. That takes a second."""
+CAUSES_MAX = 3
+"""How many of the facts that block a parked batch are named."""
+OLD_ANSWERS = "no node works on this database, so what is known of the other instances is old"
+
+
+class Cause(str, Enum):
+    """Says why something waits. The values are public, and are those of `nsync status` where that
+    has such a code."""
+
+    UNCAPTURED = "not-captured"
+    UNSIGNED = "not-signed"
+    MISREAD = "wrong-option"
+    UNCONFIRMED = "unconfirmed"
+    PAUSED = "too-many"
+    NO_HOME = "outside-prefixes"
+    BEFORE_GRANT = "before-grant"
+    DOUBTFUL = "doubtful"
+    WITHHELD = "withheld"
+    AT_HOME = "withheld-at-home"
+    UNRECEIVED = "not-received"
+    RETRIED = "retried-changeset"
+    ROLLED_BACK = "rolled-back"
+    UNAPPLIED = "not-applied"
+    PARKED = "parked"
+    TWIN = "twin"
+    HIDDEN = "hidden"
+    BEHIND_PARKED = "waits"
+    POSTPONED = "postponed"
+    LEFTOVER = "kept-row"
+
+
+_OF_WITHHELD = {
+    **dict.fromkeys(withheld.FIXES, Cause.WITHHELD),
+    withheld.TOO_MANY: Cause.PAUSED,
+    withheld.NO_HOME: Cause.NO_HOME,
+    withheld.BEFORE_GRANT: Cause.BEFORE_GRANT,
+    withheld.DOUBTFUL: Cause.DOUBTFUL,
+}
+WITHHOLDING = frozenset(_OF_WITHHELD.values())
+"""The causes of the rows that `store.withheld` lists."""
+OUTGOING = WITHHOLDING | {Cause.UNCAPTURED, Cause.UNSIGNED, Cause.MISREAD, Cause.UNCONFIRMED}
+"""The causes for which the rows here say more than the logs."""
+OF_LOGS = frozenset({Cause.UNRECEIVED, Cause.RETRIED, Cause.ROLLED_BACK, Cause.UNAPPLIED})
+"""The causes for which the logs of others say more than the catalogue here."""
+PARKING = frozenset({Cause.PARKED, Cause.TWIN, Cause.HIDDEN, Cause.BEHIND_PARKED, Cause.LEFTOVER})
+"""The causes of the rows that `parked` lists."""
+INCOMING = OF_LOGS | PARKING | {Cause.AT_HOME, Cause.POSTPONED}
+
+
+class Wait(NamedTuple):
+    """Describes one reason for which something waits."""
+
+    cause: Cause
+    reason: str
+    advice: str
+    """What to do, in words."""
+    command: str
+    """The next command. It only reads, unless `advice` says when to run it."""
+    fact: Optional[Fact] = None
+    """None if the reason holds for many facts."""
+    row: Optional[Withheld] = None
+    """The listed row, for the causes in WITHHOLDING."""
+    batch: str = ""
+    """The name of the batch, for the causes in PARKING."""
+
+    def as_json(self) -> dict[str, Optional[str]]:
+        """Returns the reason as `--json` prints it."""
+        about = None if self.fact is None else str(self.fact)
+        said = {"reason": self.reason, "fix": self.advice, "command": self.command}
+        return {"code": self.cause.value, "about": about, **said}
+
+    @property
+    def is_passing(self) -> bool:
+        """Tells whether this cause usually ends without an operator."""
+        return self.cause in (Cause.UNSIGNED, Cause.UNRECEIVED, Cause.UNAPPLIED, Cause.POSTPONED)
+
+    def lines(self) -> str:
+        """Returns the reason for people, and below it what to do."""
+        to_do = self.advice if self.command in self.advice else f"{self.advice}\n  next: {self.command}"
+        return f"{self.cause.value}: {self}\n  to do: {to_do}"
+
+    def __str__(self) -> str:
+        if self.row is not None:
+            return str(self.row)
+        is_named = self.fact is None or self.reason.startswith(f"{self.fact} ")
+        return self.reason if is_named else f"{self.fact}: {self.reason}"
+
+
+def withheld_codes(cause: Cause) -> list[str]:
+    """Returns the codes of `store.withheld` that have this cause."""
+    return [code for code, its_cause in _OF_WITHHELD.items() if its_cause is cause]
+
+
+class Waits:
+    """Answers within one snapshot of the database. It writes nothing."""
+
+    def __init__(self, tx: RucioTransaction, now_ms: Optional[int] = None) -> None:
+        self._tx, self._connection = tx, tx.connection
+        self._now_ms = wall_ms() if now_ms is None else now_ms
+
+    def why(
+        self, extent: Optional[Extent] = None, causes: Collection[Cause] = tuple(Cause), page: int = 1000
+    ) -> Iterator[Wait]:
+        """Yields why the facts of `extent` wait, or any facts of this instance: only `causes`, in
+        the order of a fact's way. Long lists are read while they are used, `page` rows at once."""
+        codes = [code for code, cause in _OF_WITHHELD.items() if cause in causes]
+        sources: Iterable[tuple[Collection[Cause], Iterator[Wait]]] = (
+            (WITHHOLDING, self._withheld(extent, codes, page)),
+            ([Cause.MISREAD], self._misread(extent)),
+            ([Cause.UNSIGNED], self._unsigned(extent)),
+            ([Cause.UNCAPTURED], self._unnoticed(extent)),
+            (OUTGOING - WITHHOLDING, self._unpublished(extent)),
+            ([Cause.AT_HOME], self._withheld_at_home(extent)),
+            ([Cause.UNRECEIVED], self._unreceived(extent)),
+            ([Cause.RETRIED], self._retried(extent)),
+            ([Cause.ROLLED_BACK, Cause.UNAPPLIED], self._unapplied(extent)),
+            (PARKING, self._all_parked(causes) if extent is None else self._parked(extent)),
+            ([Cause.POSTPONED], self._postponed(extent)),
+            ([Cause.UNRECEIVED], self._in_doubt(extent)),  # last, since a certain cause says more
+        )
+        for its_causes, waits in sources:
+            if any(cause in causes for cause in its_causes):
+                yield from (wait for wait in waits if wait.cause in causes)
+
+    # ---- on the way out
+
+    def _withheld(self, extent: Optional[Extent], codes: Collection[str], page: int) -> Iterator[Wait]:
+        if extent is None:
+            yield from map(_of_withheld, withheld.listing(self._connection, codes, page))
+            return
+        if not withheld.codes(self._connection):
+            return
+        facts = set(extent.facts)
+        if extent.did is not None and extent.did in self._tx.catalogue.entries([extent.did]):
+            facts -= extent.above  # what keeps a collection back takes nothing from a shared DID in it
+        elif extent.did is not None:
+            facts.add(Scope(extent.did.scope))
+        rows = withheld.of(self._connection, facts)
+        if not extent.is_listed and self._is_long(schema.withheld):
+            yield _cannot_tell(Cause.WITHHELD, "withheld", "nsync did withheld")
+        elif not extent.is_listed:
+            for others in chunks([row for row in withheld.listing(self._connection, codes) if row.fact not in facts]):
+                inside = within(self._tx, extent, (row.fact for row in others)) - extent.above
+                rows += [row for row in others if row.fact in inside]
+        yield from (_of_withheld(row) for row in rows if not extent.ignores(row.fact, row.field))
+
+    def _misread(self, extent: Optional[Extent]) -> Iterator[Wait]:
+        """The node lists nothing of what it leaves out for a misread option (R7.24). So that may
+        concern all that is not compared."""
+        if extent is None or not extent.is_listed:
+            yield from self._misread_options
+
+    def _unsigned(self, extent: Optional[Extent]) -> Iterator[Wait]:
+        """Yields what the node has yet to sign: the outbox, and the parts of ADR 38."""
+        if extent is None:
+            if count := self._count(schema.outbox, OUTBOX_MAX):
+                yield self._for_node(Cause.UNSIGNED, f"{counted(count, 'local change')} not published yet")
+            return
+        if extent.did is None:
+            return
+        if self._outbox is None:
+            yield self._for_node(Cause.UNSIGNED, f"over {OUTBOX_MAX:,} local changes are not published yet")
+        for captured in chunks(list(self._outbox or ())):
+            yield from map(self._as_captured, sorted(within(self._tx, extent, captured), key=key_bytes))
+        parts = withdrawal_parts.collections_by_description(self._connection)
+        # Only the logs still say what an erased collection has held.
+        above = StatedFacts(self._tx).ancestors(extent.did) if parts else set()
+        for description, collections in parts.items():
+            if above & collections or within(self._tx, extent, collections):
+                yield self._for_node(Cause.UNSIGNED, f"{description}, part by part")
+
+    def _unnoticed(self, extent: Optional[Extent]) -> Iterator[Wait]:
+        """Yields why the outbox may lack changes of content that is too large to be compared."""
+        if extent is None or extent.did is None or extent.is_listed:
+            return
+        command = f"nsync diff {quote(extent.did.scope)}"
+        if triggers.missing(self._connection):
+            reason = "no triggers report changes here, and its content is too large to be compared"
+            yield Wait(Cause.UNCAPTURED, reason, "raise --limit, or compare its whole scope", command)
+        roots = audit.waiting_roots(self._connection)
+        if self._is_audited(extent.did, routine_too=False) and (roots is None or within(self._tx, extent, roots)):
+            yield self._for_node(Cause.UNCAPTURED, "an audit has yet to look for changes of its content")
+
+    def _unpublished(self, extent: Optional[Extent]) -> Iterator[Wait]:
+        """Yields one reason for each fact whose row is known to say more than the logs."""
+        facts = () if extent is None else extent.unpublished
+        unconfirmed = replica_marks.unconfirmed_among(self._tx.rows, facts) if facts else ()
+        for fact in facts:
+            if self._is_captured(fact):
+                yield self._as_captured(fact)
+            elif self._misread_options:
+                yield self._misread_options[0]._replace(fact=fact)
+            elif self._is_audited(fact):
+                yield self._for_node(Cause.UNSIGNED, "it waits for an audit", fact)
+            elif fact in unconfirmed:
+                reason = "its row was restored, and nobody has found its bytes yet"
+                yield Wait(Cause.UNCONFIRMED, reason, "'nsync did confirm' looks for them", "nsync did confirm", fact)
+            else:
+                advice = "'nsync bridge audit' lets the node publish what the row says; or change the row back in Rucio"
+                yield Wait(Cause.UNCAPTURED, "it was changed without a trigger", advice, "nsync bridge audit", fact)
+
+    def _as_captured(self, fact: Fact) -> Wait:
+        return self._for_node(Cause.UNSIGNED, "its change is captured, and not published yet", fact)
+
+    def _is_captured(self, fact: Fact) -> bool:
+        return self._outbox is None or not self._outbox.isdisjoint((fact, *ends_of(fact)))
+
+    def _is_audited(self, fact: Fact, routine_too: bool = True) -> bool:
+        scopes = {scope for scope, kind in self._audits if routine_too or kind != audit.AuditKind.PERIODIC}
+        return None in scopes or scope_of(fact) in scopes
+
+    @cached_property
+    def _audits(self) -> list[tuple[Optional[str], str]]:
+        marks = select(schema.audit.c.scope, schema.audit.c.kind).distinct()
+        return [(mark.scope, mark.kind) for mark in self._connection.execute(marks)]
+
+    @cached_property
+    def _outbox(self) -> Optional[set[Fact]]:
+        """Returns the facts that the outbox names; None if there are too many."""
+        if self._count(schema.outbox, OUTBOX_MAX + 1) > OUTBOX_MAX:
+            return None
+        box = schema.outbox.c
+        rows = self._connection.execute(select(box.kind, box.a, box.b, box.c, box.d).distinct())
+        return facts_in(self._tx, list(map(tuple, rows)))
+
+    @cached_property
+    def _misread_options(self) -> list[Wait]:
+        problems = misread_options.stored(self._connection).values()
+        return [Wait(Cause.MISREAD, problem, misread_options.WAITING, "nsync status") for problem in problems]
+
+    # ---- on the way in
+
+    def _withheld_at_home(self, extent: Optional[Extent]) -> Iterator[Wait]:
+        """Yields what the inventory of a foreign collection admits (R7.9)."""
+        if extent is None or extent.did is None or self._tx.charter.is_home(self._tx.me, extent.did.scope):
+            return
+        verdict = comparisons.verdicts(self._connection, [extent.did]).get(extent.did)
+        if verdict is not None and verdict.cause == comparisons.WITHHELD:
+            command = f"nsync did status {quote(str(extent.did))}"
+            yield Wait(
+                Cause.AT_HOME, verdict.text, f"ask {verdict.who or 'its home'} to run '{command}' there", command
+            )
+
+    def _unreceived(self, extent: Optional[Extent]) -> Iterator[Wait]:
+        """Yields why changes of the home of a foreign DID may be missing in the logs here."""
+        tx = self._tx
+        if extent is None or extent.did is None or tx.charter.is_home(tx.me, extent.did.scope):
+            return
+        home = tx.charter.home(extent.did.scope)
+        records = peer_table.load(self._connection)
+        stored = {(head.author, head.seq) for head in tx.stored_heads()}
+        ahead = {
+            head.author
+            for head in progress.believed_heads(records, tx.charter)
+            if not tx.branches.is_finished(head.author)
+            if all(seq < head.seq for author, seq in stored if author == head.author)
+        }
+        failing = {record.name: record.reason for record in records if record.failures}
+        for instance in () if home is None else home.instances:
+            if instance.name in failing and not instance.is_closed:
+                reason = f"the exchange with {instance.name} fails: {failing[instance.name]}"
+                yield Wait(Cause.UNRECEIVED, reason, "repair the exchange", f"nsync peer ping {instance.name}")
+            elif any(key.author in ahead for key in instance.keys):
+                yield self._for_node(Cause.UNRECEIVED, f"{instance.name} has changes that are not here yet")
+
+    def _in_doubt(self, extent: Optional[Extent]) -> Iterator[Wait]:
+        """Yields why nobody here can tell whether the home of a foreign DID has further changes."""
+        tx = self._tx
+        home = None if extent is None or extent.did is None else tx.charter.home(extent.did.scope)
+        if extent is None or home is None or home.name == tx.me.organisation:
+            return
+        if self.are_answers_old:
+            advice = "start the node, or ask again directly after 'nsync serve --run-once'"
+            yield Wait(Cause.UNRECEIVED, OLD_ANSWERS, advice, "nsync status")
+            return
+        names = {instance.name for instance in home.instances if not instance.is_closed}
+        for peer in peer_table.load(self._connection):
+            if peer.name in names and not peer.failures and peer.compared is not None and peer.compared.pending:
+                reason = f"{peer.name} reports unfinished work, so it may have changes that are not published yet"
+                command = f"nsync did status {quote(str(extent.did))}"
+                yield Wait(Cause.UNRECEIVED, reason, f"if this lasts, ask {peer.name} to run '{command}'", command)
+
+    def _retried(self, extent: Optional[Extent]) -> Iterator[Wait]:
+        for author, refusal in self._unfinished_logs(extent).items():
+            if not refusal and (error := retries.reason(self._connection, author)) is not None:
+                reason = (
+                    f"the next changeset of {self._tx.charter.name_of(author)} fails repeatedly and is being retried,"
+                    f" so its later changesets wait: {error}"
+                )
+                yield Wait(Cause.RETRIED, reason, "remove that cause; the node retries by itself", "nsync doctor")
+
+    def _unapplied(self, extent: Optional[Extent]) -> Iterator[Wait]:
+        """Yields why the other logs are stored further than they are applied."""
+        for author, refusal in self._unfinished_logs(extent).items():
+            name = self._tx.charter.name_of(author)
+            if refusal:
+                reason = f"nothing more of {name} is applied: {refusal}"
+                yield Wait(Cause.UNAPPLIED, reason, f"{name} must begin a new log", "nsync status")
+            elif retries.reason(self._connection, author) is None:
+                reason = self._waiting_changesets.get(author) or f"changes of {name} are stored, and not applied yet"
+                yield self._for_node(Cause.ROLLED_BACK if self._node_failure else Cause.UNAPPLIED, reason)
+
+    def _unfinished_logs(self, extent: Optional[Extent]) -> dict[bytes, Optional[str]]:
+        """Returns the logs with unapplied ops that may concern `extent`, each with its refusal."""
+        tx, logs = self._tx, dict[bytes, Optional[str]]()
+        if extent is not None and extent.did is None:
+            return logs
+        writers = None if extent is None else writers_of(tx, extent)
+        for branch in tx.branches.by_id.values():
+            instance = tx.charter.by_author(branch.author)
+            if branch.applied == branch.last or instance is None or tx.branches.is_finished(branch.author):
+                continue
+            if writers is None or instance.name in writers:
+                logs[branch.author] = branch.refused
+        return logs
+
+    @cached_property
+    def _waiting_changesets(self) -> Mapping[bytes, str]:
+        try:
+            return self._tx.waiting_reasons(self._now_ms)
+        except DamagedSegment:  # 'nsync status' names it
+            return {}
+
+    def _all_parked(self, causes: Collection[Cause]) -> Iterator[Wait]:
+        """Yields the facts that do not fit and then those that wait for them, each by their
+        reasons, and last the leftovers by their batches."""
+        session = self._tx.session
+        if not {Cause.PARKED, Cause.TWIN, Cause.HIDDEN}.isdisjoint(causes):
+            rows = parked.by_reason(session, causes=True)
+            yield from (of_parked(row) for row in rows if row.kind is not BatchKind.LEFTOVER)
+        if Cause.BEHIND_PARKED in causes:
+            rows = parked.by_reason(session, causes=False)
+            yield from (of_parked(row) for row in rows if row.kind is not BatchKind.LEFTOVER)
+        if Cause.LEFTOVER in causes:
+            yield from map(of_parked, parked.leftovers(session))
+
+    def _parked(self, extent: Extent) -> Iterator[Wait]:
+        """Yields the facts that do not fit themselves, and then those that only wait for them."""
+        session = self._tx.session
+        if not parked.has_any(session):
+            return
+        facts = set(extent.facts)
+        if not extent.is_listed and self._is_long(schema.parked):
+            yield _cannot_tell(Cause.PARKED, "parked", "nsync conflict list")
+        elif not extent.is_listed:
+            for others in chunks([row.fact for row in parked.listing(session)]):
+                facts |= within(self._tx, extent, others)
+        waits: dict[Fact, Wait] = {}
+        for batch, its_facts in parked.by_batch(session, facts - extent.above).items():
+            reasons = parked.coded_reasons(self._connection, its_facts)
+            only_waiting = {fact for fact, reason in reasons.items() if reason.code is ReasonCode.WAITS}
+            if extent.did is not None and only_waiting == its_facts and batch.kind is not BatchKind.LEFTOVER:
+                reasons.update(parked.causes(session, batch, CAUSES_MAX))
+            for fact in sorted(reasons, key=key_bytes):
+                waits[fact] = _of_parked(fact, batch.name, batch.kind, reasons[fact], fact not in only_waiting)
+        yield from sorted(waits.values(), key=lambda wait: wait.cause is Cause.BEHIND_PARKED)
+
+    def _postponed(self, extent: Optional[Extent]) -> Iterator[Wait]:
+        """Yields the PUBLIC states that wait for a log (R7.21), and record ids that do not fit."""
+        if extent is None:
+            if count := waiting_states.count(self._connection):
+                reason = f"{counted(count, 'record')} postponed until this node has caught up with its peers"
+                yield self._for_node(Cause.POSTPONED, reason)
+            return
+        facts = {fact for fact in extent.facts if isinstance(fact, Did)}
+        if not extent.is_listed and self._is_long(schema.unwritten):
+            yield _cannot_tell(Cause.POSTPONED, "postponed", "nsync status")
+        elif not extent.is_listed:
+            rows = self._connection.execute(select(schema.unwritten).where(schema.unwritten.c.reason.is_not(None)))
+            facts.update(map(did_of, within(self._tx, extent, [did_of(key_in(row)) for row in rows])))
+        for did, reasons in changed_fields.fields_of(self._connection, facts).items():
+            if of_state := reasons.get(fields.OPENDATA):
+                yield self._for_node(Cause.POSTPONED, of_state, did)
+            if (of_record := reasons.get(fields.RECORD)) and did not in extent.above:
+                yield Wait(Cause.POSTPONED, of_record, "the node writes the record id once it fits", "nsync diff", did)
+
+    # ---- the node
+
+    def _for_node(self, cause: Cause, reason: str, fact: Optional[Fact] = None) -> Wait:
+        """Returns a wait that the node ends by itself, with what keeps it from doing so."""
+        me = self._tx.me
+        if cause in OUTGOING and (me.is_closed or self._tx.charter.key_of(me.author) is None):
+            advice, command = "nothing is signed, since the key of this instance is revoked", "nsync status"
+        elif not self._nodes:
+            advice, command = "no node works on this database: start it, or see why with 'nsync status'", "nsync status"
+        elif self._node_failure:
+            advice, command = f"remove the cause for which the node fails: {self._node_failure}", "nsync doctor"
+        else:
+            advice, command = "wait for the node. If this lasts, 'nsync status' says why", "nsync status"
+        return Wait(cause, reason, advice, command, fact)
+
+    @cached_property
+    def are_answers_old(self) -> bool:
+        """Tells whether nobody renews the stored answers of the peers. Those of a node are old as
+        soon as it stops. `--run-once` leaves no record of a node, and its answers count briefly."""
+        written_ms = max((record.written_ms for record in peer_table.load(self._connection)), default=None)
+        if self._nodes or written_ms is None:
+            return False
+        is_of_node = any(written_ms - node.seen_ms < SILENT_MS_MAX for node in running_nodes.load(self._connection))
+        return is_of_node or self._now_ms - written_ms >= SILENT_MS_MAX
+
+    @cached_property
+    def _nodes(self) -> list[running_nodes.NodeRecord]:
+        dialect = self._connection.dialect.name
+        return [node for node in running_nodes.load(self._connection) if node.works(self._now_ms, dialect)]
+
+    @property
+    def _node_failure(self) -> str:
+        return next((node.problem for node in self._nodes if node.problem), "")
+
+    def _is_long(self, table: Table) -> bool:
+        return self._count(table, SEARCHED_MAX + 1) > SEARCHED_MAX
+
+    def _count(self, table: Table, most: int) -> int:
+        rows = select(literal(1)).select_from(table).limit(most).subquery()
+        return self._connection.execute(select(func.count()).select_from(rows)).scalar_one()
+
+
+def of_parked(row: ParkedFact) -> Wait:
+    """Returns the wait of a parked fact that the caller has read, or has only tried to write."""
+    return _of_parked(row.fact, row.batch, row.kind, Reason(row.code, row.reason), row.is_cause)
+
+
+def _of_parked(fact: Fact, batch: str, kind: BatchKind, reason: Reason, is_cause: bool) -> Wait:
+    """Adds the advice to a stored reason. Most of these say themselves what removes them."""
+    cause, text, command = Cause.PARKED, reason.text, f"nsync conflict show {quote(batch)}"
+    if kind is BatchKind.LEFTOVER:
+        cause, advice = Cause.LEFTOVER, "nothing; the row goes when nothing here needs it any more"
+    elif not is_cause:
+        cause, advice = Cause.BEHIND_PARKED, "nothing; it is written with the fact that it waits for"
+    elif kind is BatchKind.HIDDEN:
+        cause, command = Cause.HIDDEN, f"nsync did unhide {quote(str(fact))}"
+        advice = f"nothing, unless you want it back: {command}"
+    elif reason.code is ReasonCode.HIDDEN:  # the reason is from before 'nsync did unhide'
+        text, advice, command = "it is no longer hidden", "a running node writes it within 30 s", "nsync status"
+    elif reason.code is ReasonCode.TWIN:
+        cause, advice = Cause.TWIN, "choose one of these ways, or leave both as they are"
+    elif reason.code is ReasonCode.LOCKED:
+        advice, command = LOCK_ADVICE, "nsync doctor"
+    elif reason.code is ReasonCode.ERROR and not isinstance(fact, Rse):  # only RSEs are written one by one
+        advice = ERROR_ADVICE
+    elif kind is BatchKind.WHOLE:
+        advice = f"remove the cause. Or 'nsync conflict accept \"{batch}\" --partial' writes the part that fits"
+    else:
+        advice = "remove the cause; the node tries again by itself"
+    return Wait(cause, text, advice, command, fact, batch=batch)
+
+
+def _of_withheld(row: Withheld) -> Wait:
+    command = row.allow_command if row.allow_command in row.fix else "nsync did withheld"
+    return Wait(_OF_WITHHELD[row.code], row.reason, row.fix, command, row.fact, row)
+
+
+def _cannot_tell(cause: Cause, state: str, command: str) -> Wait:
+    reason = f"over {SEARCHED_MAX:,} facts are {state} here, which is too many to tell whether its content is concerned"
+    return Wait(cause, reason, "raise --limit above the size of its content, or read the whole list", command)

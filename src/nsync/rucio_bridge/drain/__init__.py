@@ -1,1 +1,0 @@
-"""Decides what leaves this Rucio, and turns it into statements."""

@@ -1,0 +1,341 @@
+"""Checks whether entries fit this Rucio (R7.6). Each reason says what is wrong and what resolves
+it.
+
+What does not fit is parked. It is never dropped, and it never replaces a local row. The code of a
+reason decides whether peers may read its text (store.parked_codes).
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Collection, Mapping
+from functools import cached_property, lru_cache
+from typing import Any, Optional
+
+from rucio.common.types import InternalScope
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import AccountStatus
+from sqlalchemy import bindparam, select
+
+from nsync.core.catalogue.entries import DidEntry, Entry, RseEntry
+from nsync.core.charter.charter import Charter, organisation_of
+from nsync.core.namespace import fields
+from nsync.core.namespace.keys import Did, Fact, Rse, did_of, ends_of, scopes_in
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.foreign_storage import is_path_below, protocol_problem
+from nsync.rucio_access.host import release
+from nsync.rucio_access.host.naming_rules import is_valid, name_problem
+from nsync.rucio_access.tables import accounts, istape, metadata
+from nsync.rucio_access.tables.accounts import account_of
+from nsync.rucio_access.tables.opendata import UNIQUE_COLUMNS, dids_with, has_too_large_record_id
+from nsync.rucio_access.tables.rows import SCOPES, matches
+from nsync.rucio_access.tables.rse_changes import harmless_entry
+from nsync.rucio_access.tables.rse_names import ORIGIN, SHARED_NAME, rse_name
+from nsync.rucio_access.tables.scope_names import swapped
+from nsync.rucio_bridge.status import exposure, parked, twins
+from nsync.rucio_bridge.storage.own_storage import FOREIGN_TOKENS, OwnStorage
+from nsync.store import schema
+from nsync.store.parked_codes import Reason, ReasonCode
+from nsync.store.sql.watch import BY_KEY
+
+RSE_NAME_CHARS_MAX = 255
+
+_OWNER = select(SCOPES.c.account).where(SCOPES.c.scope == bindparam("scope")).suffix_with(BY_KEY)
+_NAME_RSE = (
+    "add one with a name that is allowed here ('rucio rse add'), with the attributes nsync_origin = {} and nsync_rse ="
+    " {}: it then stands for this RSE"
+)
+
+
+def is_home(charter: Charter, instance: str, did: Did) -> bool:
+    """Tells whether `did` lies in a scope of the organisation of `instance`."""
+    home = charter.home(did.scope)
+    return home is not None and home.name == organisation_of(instance)
+
+
+class EntryChecks:
+    """Checks entries within one transaction."""
+
+    def __init__(self, tx: RucioTransaction) -> None:
+        self.session, self.rows, self.charter, self.instance = tx.session, tx.rows, tx.charter, tx.me.name
+        self._tx, self._catalogue = tx, tx.catalogue
+        self._private_scope_problems: dict[str, Optional[str]] = {}
+        self._account_problems: dict[str, Optional[str]] = {}
+        self._owner_problems: dict[str, Optional[str]] = {}
+        self.seen_scopes: set[str] = set()
+        """The foreign scopes that a check has found here."""
+        self.abandoned_scopes: set[str] = set()
+        """Those of them that are empty, and still belong to the account of an earlier home."""
+        self.seen_accounts: set[str] = set()
+        """The instances whose accounts a check has found here, and not deleted."""
+
+    def forget_seen(self) -> None:
+        """Forgets what was found here, since the rollback of a savepoint may have removed it."""
+        self.seen_scopes, self.seen_accounts = set(), set()
+
+    def reasons(self, kind: int, desired: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> dict[Fact, Reason]:
+        """Returns why facts of one kind cannot be written here. `desired` has the entries that
+        differ from their rows."""
+        checks: dict[int, Callable[[Any, Any], Optional[Reason]]] = {
+            fields.SCOPE: lambda fact, entry: self._scope_reason(fact.scope, exists=fact in actual),
+            fields.DID: lambda fact, entry: self._did_reason(fact, entry, actual.get(fact)),
+            fields.RSE: self._rse_reason,
+            fields.REPLICA: lambda fact, entry: _path_reason(entry.path),
+        }
+        reasons: dict[Fact, Reason] = {}
+        if kind == fields.ATTACHMENT:
+            reasons.update(exposure.still_refused(self._tx, desired).items())
+        elif kind in checks:
+            check = checks[kind]
+            for fact, entry in desired.items():
+                reason = check(fact, entry)
+                if reason is not None:
+                    reasons[fact] = reason
+        return reasons | parked.hidden(self.session, [fact for fact in desired if isinstance(fact, Did)])
+
+    def again(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
+        """Returns why parked facts would be refused now, as far as that shows without writing."""
+        entries = istape.as_written(self.rows, self._catalogue.entries(facts))
+        ends = {end for fact in entries for end in ends_of(fact) if isinstance(end, Did)}
+        rows = self.rows.read({*entries, *ends})
+        desired = {fact: entry for fact, entry in entries.items() if not matches(entry, rows.get(fact))}
+        erased = ends - rows.keys() - parked.among(self.session, ends)
+        reasons = {fact: erased_here(end) for fact in desired for end in reversed(ends_of(fact)) if end in erased}
+        reasons |= self.taken_names(desired, fields.DOI, by_parked=False)
+        for kind in {fact.tag for fact in desired}:
+            reasons |= self.reasons(kind, {fact: entry for fact, entry in desired.items() if fact.tag == kind}, rows)
+        of_twins = twins.among(self._tx, [fact for fact in entries if isinstance(fact, Did)])
+        reasons.update((did, twin.reason) for did, twin in of_twins.items())
+        return reasons | self.in_private_scopes(entries)
+
+    def in_private_scopes(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
+        """Returns those of `facts` that touch a private scope of this Rucio with the name of a
+        foreign one, with the reason.
+
+        Nothing in such a scope is written, removed, or taken for the foreign data, even if the rows
+        agree.
+        """
+        scopes = {scope for fact in facts for scope in scopes_in(fact)}
+        problems = {scope: self._private_scope_problem(scope) for scope in scopes}
+        if not any(problems.values()):
+            return {}
+        by_fact = [(fact, problems[scope]) for fact in facts for scope in scopes_in(fact)]
+        return {fact: Reason(ReasonCode.LOCAL, text) for fact, text in by_fact if text is not None}
+
+    def _private_scope_problem(self, scope: str) -> Optional[str]:
+        if scope not in self._private_scope_problems:
+            self._private_scope_problems[scope] = self._find_private_scope_problem(scope)
+        return self._private_scope_problems[scope]
+
+    def _find_private_scope_problem(self, scope: str) -> Optional[str]:
+        """Says what to do if a foreign scope has the name of a private one here; None if not."""
+        home = self.charter.home(scope)
+        if home is None or home.name == organisation_of(self.instance):
+            return None
+        local = swapped(scope)
+        owner = self.session.execute(_OWNER, {"scope": InternalScope(local)}).scalar()
+        if owner is not None:
+            self.seen_scopes.add(scope)
+        if owner is None or owner.external == account_of(home.name) or scope in self._shared_scopes:
+            return None
+        if accounts.is_abandoned(self.session, local, owner):
+            problem = self._account_problem(home.name)
+            if problem is None:
+                self.abandoned_scopes.add(scope)
+            return problem
+        kind = "a private scope of the same name"
+        if accounts.is_proxy(self.session, owner):
+            kind = "it still has DIDs from an earlier home"
+        account = account_of(home.name)
+        hand_over = f"'rucio scope update --account {account} {shlex.quote(local)}'"
+        if accounts.read_account(self.session, home.name) is None:
+            hand_over = f"first 'rucio account add {account} SERVICE', then {hand_over}"
+        return release.adapt_commands(
+            f"scope {local!r} of {home.name} exists here too, and belongs to account {owner.external!r}: {kind};"
+            f" if it is meant to be {home.name}'s, give it to account {account!r}"
+            f" ({hand_over}), else show that of {home.name} under another name: '[nsync] scope_map ="
+            f" {scope}:OTHER' in rucio.cfg"
+        )
+
+    def _owner_problem(self, scope: str) -> Optional[str]:
+        """Says why the account of the scope's home cannot own the scope here."""
+        if scope not in self._owner_problems:
+            home = self.charter.home(scope)
+            self._owner_problems[scope] = self._account_problem(home.name) if home is not None else None
+        return self._owner_problems[scope]
+
+    def _account_problem(self, instance: str) -> Optional[str]:
+        """Says why the account for the data of `instance` cannot own them. A suspended account can:
+        nobody acts with it."""
+        if instance not in self._account_problems:
+            row = accounts.read_account(self.session, instance)
+            self._account_problems[instance] = accounts.account_problem(self.session, instance, row)
+            if row is not None and row.status != AccountStatus.DELETED:
+                self.seen_accounts.add(instance)
+        return self._account_problems[instance]
+
+    @cached_property
+    def _shared_scopes(self) -> set[str]:
+        """Returns the scopes that the operator shares. They are not private."""
+        return set(self.session.execute(select(schema.shared_scope.c.scope)).scalars())
+
+    @cached_property
+    def _own_storage(self) -> OwnStorage:
+        return OwnStorage(self.rows)
+
+    def _scope_reason(self, scope: str, exists: bool) -> Optional[Reason]:
+        problem = _scope_problem(scope)
+        if problem is None and not exists:
+            problem = self._owner_problem(scope)
+        return None if problem is None else Reason(ReasonCode.LOCAL, problem)
+
+    def _did_reason(self, did: Did, entry: DidEntry, row: Optional[Entry]) -> Optional[Reason]:
+        """Returns the first reason why a DID cannot be written over its `row`, or as a new one."""
+        of_scope, of_name = _scope_problem(did.scope), _did_name_problem(did.name)
+        # If both are wrong, the name decides the code, since that tells its home to act too.
+        if of_name is not None:
+            return Reason(ReasonCode.BAD_NAME, of_name if of_scope is None else f"{of_scope}; {of_name}")
+        if of_scope is not None:
+            return Reason(ReasonCode.LOCAL, of_scope)
+        # Only a new row needs the accounts that will own it and its scope.
+        if row is None and (problem := self._account_problem(entry.origin) or self._owner_problem(did.scope)):
+            return Reason(ReasonCode.LOCAL, problem)
+        if isinstance(row, DidEntry) and not row.identity.agrees(entry.identity):
+            return Reason(
+                ReasonCode.LOCAL,
+                f"{did} exists here as {row.identity}, and is {entry.identity} in the shared namespace (first at"
+                f" {entry.origin}); erase the local one, or keep it and leave this parked",
+            )
+        if entry.meta and (problem := metadata.metadata_problem(entry)):
+            return Reason(ReasonCode.BAD_VALUE, f"{did}: {problem}; its home must change it")
+        return None
+
+    def taken_names(self, desired: Mapping[Fact, Entry], field: str, by_parked: bool = True) -> dict[Fact, Reason]:
+        """Returns the DIDs whose DOI or record id, as `field` says, another DID has here. Call it
+        after all names that change in this transaction are released. `by_parked`: also if that DID
+        is parked, and so may give its name up when it is written."""
+        claimants = {}
+        for fact, entry in desired.items():
+            value = getattr(entry, field, None)
+            if value is not None:
+                claimants[value] = fact
+
+        what = "DOI" if field == fields.DOI else "record id"
+        reasons = {}
+        for column in UNIQUE_COLUMNS:  # Rucio 38 has none for record ids
+            if column.field != field:
+                continue
+            for value, bearer in dids_with(self.session, column, claimants).items():
+                claimant = claimants[value]
+                if bearer != claimant and (by_parked or not parked.among(self.session, [bearer])):
+                    reasons[claimant] = Reason(
+                        ReasonCode.LOCAL,
+                        f"{what} {value} is {claimant} in the shared namespace, and belongs to {bearer} here; "
+                        f"give {bearer} another {what}",
+                    )
+        return reasons
+
+    def unfit_record_ids(self, desired: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> dict[Fact, str]:
+        """Returns the DIDs whose record ids are taken here or too large, each with the reason."""
+        reasons = {did: reason.text for did, reason in self.taken_names(desired, fields.RECORD).items()}
+        for did, entry in desired.items():
+            if not isinstance(entry, DidEntry) or not has_too_large_record_id(entry):
+                continue
+            is_in_row = entry.record == getattr(actual.get(did), fields.RECORD, None)  # SQLite stores any number
+            if release.keeps_record_ids() and not is_in_row:
+                home = self.charter.home(did_of(did).scope)
+                reasons[did] = (
+                    f"record id {entry.record} of {did} is beyond Rucio's column, which holds {fields.INTEGER_MAX};"
+                    f" {home.name if home else 'its home'} must change it"
+                )
+        return reasons
+
+    def _rse_reason(self, fact: Rse, entry: RseEntry) -> Optional[Reason]:
+        """Returns the first reason why a foreign RSE cannot be written: its name is not allowed, a
+        protocol is unsafe or reaches the own storage, its name is taken, or it would break a
+        subscription."""
+        if fact.instance == self.instance:
+            return None
+        needs_name = self.rows.reusable_rse(fact) is None
+        if needs_name and (bad_name := _rse_name_misfit(rse_name(fact))):
+            return Reason(ReasonCode.LOCAL, f"{bad_name}; {_NAME_RSE.format(fact.instance, fact.rse)}")
+        for protocol in entry.protocols:
+            if unsafe := protocol_problem(protocol):
+                return Reason(ReasonCode.BAD_VALUE, f"{fact} {unsafe}; {fact.instance} must change it")
+        own_storage = self._own_storage
+        if entry.protocols and own_storage.makes_foreign_tokens:
+            return Reason(ReasonCode.LOCAL, f"{fact}: {FOREIGN_TOKENS}")
+        for protocol in entry.protocols:
+            if overlap := own_storage.problem(protocol):
+                return Reason(ReasonCode.OWN_STORAGE, f"{fact} {overlap}; else {fact.instance} must change it")
+        same_name = self.session.execute(select(models.RSE.deleted).where(models.RSE.rse == rse_name(fact))).first()
+        if needs_name and same_name is not None:
+            return Reason(ReasonCode.LOCAL, _taken_rse_name(fact, same_name.deleted))
+        return self._subscription_reason(fact, entry)
+
+    def _subscription_reason(self, fact: Rse, entry: RseEntry) -> Optional[Reason]:
+        """Says which subscription a new or restored RSE would break. An existing one is written in
+        part (`attempt`)."""
+        local = self.rows.reusable_rse(fact)
+        if local is not None and not local.deleted:
+            return None
+        _, why = harmless_entry(self.session, fact, entry, None if local is None else local.id)
+        return None if why is None else Reason(ReasonCode.LOCAL, f"{fact}: {why}")
+
+
+def erased_here(did: Fact) -> Reason:
+    """Returns the reason of a fact that needs a shared DID whose row has gone."""
+    return Reason(ReasonCode.LOCAL, f"{did} is not in this Rucio any more; 'nsync diff --repair' restores it")
+
+
+def _taken_rse_name(fact: Rse, is_deleted: bool) -> str:
+    """Says what to do if another RSE has the name for `fact`. Rucio renames no deleted RSE."""
+    name, other_name = rse_name(fact), shlex.quote(f"{rse_name(fact)}_NSYNC")
+    way_out = "it is deleted, but keeps its name, so" if is_deleted else "rename it, or"
+    set_attribute = f"rucio rse attribute set {other_name} --key"
+    return release.adapt_commands(
+        f"an RSE called {name!r} exists here and is not {fact.instance}'s; {way_out} use another name:"
+        f" 'rucio rse add {other_name}', '{set_attribute} {SHARED_NAME} --value {shlex.quote(fact.rse)}',"
+        f" '{set_attribute} {ORIGIN} --value {fact.instance}'"
+    )
+
+
+def _scope_problem(scope: str) -> Optional[str]:
+    wrong = _scope_misfit(swapped(scope))
+    if wrong is None:
+        return None
+    return (
+        f"{wrong}; the schema here must allow it, or show it under another name: '[nsync] scope_map = {scope}:OTHER' in"
+        " rucio.cfg"
+    )
+
+
+def _did_name_problem(name: str) -> Optional[str]:
+    wrong = name_problem("name", name)
+    return (
+        f"{wrong}; its home must publish it under another name, or the schema here must allow it"
+        if wrong is not None
+        else None
+    )
+
+
+def _rse_name_misfit(name: str) -> Optional[str]:
+    if not is_valid("rse", name):
+        return f"RSE name {name!r} is not allowed by this Rucio's schema"
+    if len(name) > RSE_NAME_CHARS_MAX:
+        return f"RSE name {name[:60]!r}… has {len(name)} characters; Rucio holds {RSE_NAME_CHARS_MAX}"
+    return None
+
+
+@lru_cache(maxsize=4096)
+def _scope_misfit(scope: str) -> Optional[str]:
+    return name_problem("scope", scope)
+
+
+def _path_reason(path: str) -> Optional[Reason]:
+    if not is_path_below(path):
+        return Reason(
+            ReasonCode.BAD_VALUE,
+            f"path {path!r} does not lie below its RSE's prefix; its instance must correct the replica",
+        )
+    return None

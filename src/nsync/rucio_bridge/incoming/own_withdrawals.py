@@ -1,0 +1,74 @@
+"""Lets each instance of a home learn from the logs what its organisation has withdrawn (R7.10).
+
+This matters to a restored database, to an heir, and to a second instance of the organisation.
+Other instances only update the reasons of their leftover rows here.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from nsync.core.namespace.keys import Did, did_of
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import opendata
+from nsync.rucio_bridge.status import parked, twins
+from nsync.store import withdrawn
+from nsync.store.catalogue import withdrawals
+from nsync.store.parked_codes import Reason, ReasonCode
+from nsync.store.sql.queries import chunks
+
+LOG = logging.getLogger(__name__)
+
+_UNDONE = Reason(ReasonCode.LOCAL, "its withdrawal is undone, but it is not back in the shared namespace")
+
+
+def follow_logs(tx: RucioTransaction) -> None:
+    """Updates the local list of withdrawn DIDs, and suspends the open data that are new on it."""
+    _follow_foreign(tx)  # first, since it reads `changed_withdrawals` too
+    changed = {did for did in tx.catalogue.changed_withdrawals if tx.charter.is_home(tx.me, did.scope)}
+    tx.catalogue.changed_withdrawals.clear()
+    if not changed:
+        return
+    stated = withdrawals.of(tx.catalogue, changed)
+    withdrawn_here = withdrawn.among(tx.connection, changed)
+
+    learnt = sorted(stated.keys() - withdrawn_here)
+    for did in learnt:
+        withdrawn.add(tx.connection, did, stated[did].stated_ms)
+        LOG.warning("%s, so it is withdrawn at this instance too", stated[did])
+    rows = tx.rows.read_states(set(learnt) - twins.now_or_before(tx, learnt))
+    opendata.suspend_unlocked(tx.session, [did for did, row in rows.items() if row.opendata is not None])
+
+    for did in withdrawn_here - stated.keys():
+        if _was_stated(tx, did):
+            withdrawn.remove(tx.connection, did)
+
+
+def _follow_foreign(tx: RucioTransaction) -> None:
+    """Calls the leftover rows of other homes withdrawn as soon as a withdrawal names them, and no
+    longer once it is undone. Operators delete or rescue files by that word."""
+    foreign = {did for did in tx.catalogue.changed_withdrawals if not tx.charter.is_home(tx.me, did.scope)}
+    stated = withdrawals.of(tx.catalogue, foreign)
+    for fact, reason in parked.leftover_reasons(tx.connection, stated).items():
+        if reason.code is not ReasonCode.WITHDRAWN:
+            withdrawal = str(stated[did_of(fact)])
+            parked.change_reason(
+                tx.session, [fact], Reason(ReasonCode.WITHDRAWN, f"{fact} stays here, but {withdrawal}", withdrawal)
+            )
+    if not foreign - stated.keys():
+        return
+    for facts in chunks([row.fact for row in parked.leftovers(tx.session) if row.code is ReasonCode.WITHDRAWN]):
+        covered = withdrawals.covering(tx.catalogue, set(map(did_of, facts)))
+        parked.change_reason(tx.session, [fact for fact in facts if did_of(fact) not in covered], _UNDONE)
+
+
+def _was_stated(tx: RucioTransaction, did: Did) -> bool:
+    """Tells whether the home has stated this entry of the list. No log can end any other entry."""
+    since_ms = withdrawn.since_ms(tx.connection, did)
+    for statement, _ in tx.catalogue.history(withdrawals.key(did)):
+        slot = statement.slot
+        author = tx.charter.by_author(slot.dot.author)
+        is_by_home = author is not None and author.organisation == tx.me.organisation
+        if is_by_home and not slot.retract and slot.stamp.ms >= since_ms:
+            return True
+    return False

@@ -1,1 +1,0 @@
-"""Writes what others published into Rucio's rows: catalogue entries become rows."""

@@ -1,0 +1,467 @@
+"""Does one step of the node's work, in the order that loses no change of a local user (R7.1).
+
+1. It reads what is due, without a lock. Most steps end here.
+2. New versions of the charter and the manifests take effect.
+3. One transaction publishes what users did, and goes on with an audit. It reads a snapshot.
+4. A second one applies the changesets of others, and acknowledges those of grantees. It has no
+   snapshot, so Rucio's own work does not disturb it (ADR 34).
+
+While users write all the time, or replicas gather, most steps leave out 3 (`node.pace`).
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from enum import Enum, auto
+from functools import partial
+from typing import NamedTuple, Optional, TypeVar
+
+from sqlalchemy import case, exists, func, select
+from sqlalchemy.exc import DBAPIError
+
+from nsync.common.failpoints import failpoint
+from nsync.core.charter.charter import Charter, Instance
+from nsync.core.namespace.keys import Did
+from nsync.errors import DamagedSegment
+from nsync.rucio_access import failures
+from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge.capture import audit, outbox, stale
+from nsync.rucio_bridge.capture.polling import Poller
+from nsync.rucio_bridge.diagnosis.drift import new_grants
+from nsync.rucio_bridge.incoming.applier import Applier
+from nsync.rucio_bridge.incoming.catching_up import CatchingUp
+from nsync.rucio_bridge.incoming.row_writer import RowWriter
+from nsync.rucio_bridge.outgoing import predecessors, redacted_values
+from nsync.rucio_bridge.outgoing.publisher import Publisher
+from nsync.rucio_bridge.status.parked import Batch
+from nsync.rucio_bridge.upgrades import UpgradeMoment, Upgrader, earlier_faults
+from nsync.store import documents, schema
+from nsync.store.catalogue.acknowledgements import owes_acknowledgement
+from nsync.store.peer_log import PeerLog, require_charter
+from nsync.store.sql import direct, lock_waits, query_cache
+from nsync.store.sql.transactions import StillLocked, retried, retry_conflicts
+from nsync.store.transaction import Applied
+
+LOG = logging.getLogger(__name__)
+
+STUCK_MS = 2000
+"""How long to leave segments alone that wait for others or for the clock, while nothing new
+comes."""
+REST_MS_MAX = 60_000
+"""How long an idle node relies on its watch of the database, and makes no step."""
+
+HOLD_MS_MAX = 100
+"""How long a series of changesets may hold SQLite's only write lock. One large changeset may hold
+it longer."""
+POSTGRESQL_HOLD_MS_MAX = 500
+"""How long a node applies changesets in one transaction on PostgreSQL. There the write lock
+keeps only nsync waiting."""
+
+_IS_BEHIND = exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None))
+_WAITING = select(
+    func.coalesce(case((_IS_BEHIND, select(func.max(schema.segment.c.arrival)).scalar_subquery())), 0),
+    exists(schema.outbox.select()),
+    exists(schema.audit.select()),
+)
+"""Asks for the arrival number of the newest segment if any segment is not applied yet, else 0,
+whether the outbox has rows, and whether an audit is requested."""
+
+T = TypeVar("T")
+
+
+class Turn(Enum):
+    """Says what the caller of a step allows."""
+
+    SHORT = auto()
+    """Publishes, and applies for HOLD_MS_MAX."""
+    LONG = auto()
+    """Publishes, and applies many changesets."""
+    PAUSED = auto()
+    """Does the same if the outbox is empty, and otherwise only applies."""
+
+
+class WorkReport(NamedTuple):
+    """Says what one call has done."""
+
+    published: int
+    """How many ops this instance has published."""
+    applied: tuple[Applied, ...]
+    """The changesets that took effect, this instance's own included."""
+    held_ms: float
+    """How long the write lock was held."""
+    released: int = 0
+    """How many batches are not parked any more."""
+    audited: bool = False
+    """Whether a part of an audit or of the comparisons was done, or of a sweep that goes on, or
+    whether states were written that had waited."""
+    found_captured: bool = False
+    """Whether the step began with rows in the outbox."""
+    left_captured: bool = False
+    """Whether it has left them there because of a pause."""
+    is_behind: bool = False
+    """Whether the time of the step was over before all changesets were applied."""
+    only_replicas: bool = False
+    """Whether the rows in the outbox named nothing but replicas."""
+
+    @property
+    def idle(self) -> bool:
+        """Tells whether there was nothing to do."""
+        return self.published == 0 and not self.applied and not self.audited
+
+
+IDLE = WorkReport(0, (), 0.0)
+
+
+class _Stuck(NamedTuple):
+    """Notes that no waiting segment could be applied."""
+
+    newest: int
+    """The arrival number of the newest segment at that time."""
+    until_ms: int
+    """Until when the segments are left alone, unless a newer one arrives."""
+
+
+class _Due(NamedTuple):
+    """What a step has found before it takes the write lock."""
+
+    newest: int
+    """The arrival number of the newest segment if any segment waits, else 0."""
+    has_captured: bool
+    only_replicas: bool
+    is_gathering: bool
+    """Whether nothing is to be published but replicas that wait for more."""
+    has_newer_documents: bool
+    publishes: bool
+    applies: bool
+    can_rest: bool
+    """Whether nothing becomes due by itself within REST_MS_MAX."""
+
+
+class Worker:
+    """Remembers between two steps what need not be tried again at once."""
+
+    def __init__(
+        self, database: RucioDatabase, peer_log: PeerLog, publisher: Publisher, applier: Applier, writer: RowWriter
+    ) -> None:
+        self.database, self.peer_log, self.publisher = database, peer_log, publisher
+        self._applier, self._writer = applier, writer
+        self._upgrader = Upgrader(writer)
+        self.catching_up = CatchingUp(writer)
+        self._may_owe = True
+        """Whether statements of grantees may be applied and not acknowledged."""
+        self._may_repair = True
+        """Whether `earlier_faults` may have work left."""
+        self._stuck = _Stuck(0, 0)
+        self._retry_documents_at = 0
+        """When (ms) to try again to apply new documents."""
+        self._resting_ms = range(0)
+        """The times at which the last step has seen nothing due."""
+
+    def can_rest(self, now_ms: int) -> bool:
+        """Tells whether a step would do nothing, unless the tables have changed since the last."""
+        return now_ms in self._resting_ms and not self._is_sweep_due(now_ms)
+
+    @lock_waits.hurried()
+    def step(self, now_ms: int, publish_only: bool, turn: Turn) -> WorkReport:
+        """Does what is due (`Bridge.work`). It takes the write lock only if there is something to
+        do."""
+        try:
+            return self._step(now_ms, publish_only, turn)
+        except Exception:
+            self.catching_up.note_local_failure()
+            raise
+
+    def _step(self, now_ms: int, publish_only: bool, turn: Turn) -> WorkReport:
+        self._resting_ms = range(0)
+        due = self._read_due(now_ms)
+        leaves_captured = False
+        # Documents come first, since they decide which statements are valid.
+        if due.has_newer_documents and now_ms >= self._retry_documents_at:
+            if not self.apply_documents(now_ms):
+                self._retry_documents_at = now_ms + STUCK_MS
+            due = due._replace(publishes=True, applies=True)
+        elif due.is_gathering or (due.has_captured and turn is Turn.PAUSED):
+            leaves_captured = True
+        elif not due.publishes and not due.applies:
+            if due.can_rest:
+                self._resting_ms = range(now_ms, now_ms + REST_MS_MAX)
+            return IDLE
+        try:
+            # Publishing comes first: a changeset that meets an unpublished change is applied twice.
+            try:
+                report = self._publish(now_ms) if due.publishes and not leaves_captured else IDLE
+            except StillLocked:
+                if due.applies:  # the changesets of others do not wait for that lock
+                    self._apply(IDLE, now_ms, due.newest, turn)
+                raise
+            if due.applies and not publish_only:
+                report = self._apply(report, now_ms, due.newest, turn)
+            return report._replace(
+                found_captured=due.has_captured, left_captured=leaves_captured, only_replicas=due.only_replicas
+            )
+        except DamagedSegment as error:
+            self.peer_log.record_damage(error)  # it is applied once a peer has brought it again
+            return IDLE
+
+    # ---- what is due
+
+    def _read_due(self, now_ms: int) -> _Due:
+        """Finds out, without the write lock, what this step has to do."""
+        soon_ms = now_ms + REST_MS_MAX
+        with self.database.quick_read() as tx:
+            query_cache.allow(tx.connection)
+            require_charter(tx.connection, self.database.charter)
+            ((newest, has_captured, has_audit),) = direct.rows(tx.connection, _WAITING)
+            has_newer_documents = documents.has_newer(tx.connection)
+
+            only_replicas = has_captured and outbox.has_only_replicas(tx.connection)
+            may_gather = only_replicas and self.publisher.gathers_replicas
+            drains = has_captured and not may_gather
+            publishes = self._upgrader.is_due(tx.connection) or drains or self._is_sweep_due(now_ms)
+            publishes = publishes or self._is_repair_due(tx)
+            audits_soon = not publishes and self._is_audit_due(tx, soon_ms, has_audit)
+            if audits_soon:
+                publishes = self._is_audit_due(tx, now_ms, has_audit)
+
+            acknowledges = self._is_acknowledgement_due(tx)
+            backlog_due_ms = self.catching_up.due_ms(tx)
+        applies = self._has_segments_to_try(newest, now_ms) or acknowledges or now_ms >= backlog_due_ms
+        can_rest = not (newest or has_newer_documents or audits_soon or soon_ms >= backlog_due_ms)
+        is_gathering = may_gather and not publishes
+        return _Due(
+            newest, has_captured, only_replicas, is_gathering, has_newer_documents, publishes, applies, can_rest
+        )
+
+    def _has_segments_to_try(self, newest: int, now_ms: int) -> bool:
+        if newest == 0:
+            return False
+        return newest != self._stuck.newest or now_ms >= self._stuck.until_ms
+
+    def _is_acknowledgement_due(self, tx: RucioTransaction) -> bool:
+        if self._may_owe:
+            self._may_owe = owes_acknowledgement(tx.catalogue, tx.me)
+        return self._may_owe and self.publisher.may_sign()
+
+    def _is_repair_due(self, tx: RucioTransaction) -> bool:
+        self._may_repair = self._may_repair and not earlier_faults.is_repaired(tx.connection)
+        if not self._may_repair or self.database.unknown_schema is not None:
+            return False
+        return not earlier_faults.has_signed(tx) or not self.catching_up.is_behind(tx)
+
+    def _is_sweep_due(self, now_ms: int) -> bool:
+        return self.publisher.poll is not None and self.publisher.poll.is_due(now_ms)
+
+    def _is_audit_due(self, tx: RucioTransaction, now_ms: int, has_audit: bool) -> bool:
+        is_requested = has_audit and audit.reason_to_run(tx.connection, now_ms) is not None
+        return is_requested or audit.is_old(tx.connection, now_ms, self.publisher.audit_interval_ms)
+
+    # ---- what users did
+
+    @retried
+    def _publish(self, now_ms: int) -> WorkReport:
+        """Runs the first transaction."""
+        poll = self.publisher.poll
+        with self.database.writing_rucio() as tx:
+            if not self.database.is_known(tx):
+                return IDLE
+            began = time.monotonic()
+            failpoint("work-locked")
+            sweeper = poll if self._is_sweep_due(now_ms) and self.publisher.may_sign() else None
+            mine, audited, sweep_goes_on = self.publish_in(tx, now_ms, sweeper)
+            failpoint("work-before-commit")
+        failpoint("work-after-commit")
+        if sweeper is not None:  # only after the COMMIT, so that a failed part is swept again
+            sweeper.finish_part(now_ms, sweep_goes_on)
+        return WorkReport(count_ops(mine), tuple(mine), _ms_since(began), audited=sweep_goes_on or audited)
+
+    def publish_in(
+        self, tx: RucioTransaction, now_ms: int, sweeper: Optional[Poller]
+    ) -> tuple[list[Applied], bool, bool]:
+        """Does the work of the first transaction. Returns its changesets, whether it has done a
+        part of an audit or a backlog, and whether the sweep goes on."""
+        is_polled = self.publisher.poll is not None
+        self._upgrader.run(tx, UpgradeMoment.BEFORE_PUBLISHING, now_ms, is_polled)
+        if self._is_repair_due(tx):  # before the drain, which would retract what it has to name
+            earlier_faults.repair(tx, self.publisher.links_max)
+        # Where there are no triggers, a sweep fills the outbox.
+        sweep_goes_on = sweeper is not None and sweeper.sweep(tx, now_ms)
+        mine, has_backlog = self.publisher.publish_next(tx, now_ms)
+        if has_backlog:
+            return mine, True, sweep_goes_on
+        self._upgrader.run(tx, UpgradeMoment.AFTER_PUBLISHING, now_ms, is_polled)
+        # The audit comes last, so that the outbox has only the names that it puts there.
+        audited = self.publisher.audit(tx, now_ms, mine)
+        return mine, audited, sweep_goes_on
+
+    @retried
+    def publish_suspensions(self, dids: Collection[Did], now_ms: int) -> WorkReport:
+        """Does the work of the first transaction, and then suspends those of `dids` that peers
+        would still show. In this order, a change that a trigger has reported stays whole."""
+        with self.database.writing_rucio() as tx:
+            if not self.database.is_known(tx):
+                return IDLE
+            began = time.monotonic()
+            mine, audited, _ = self.publish_in(tx, now_ms, sweeper=None)
+            mine += self.publisher.publish_suspensions(tx, dids, now_ms)
+        return WorkReport(count_ops(mine), tuple(mine), _ms_since(began), audited=audited)
+
+    # ---- what others published
+
+    def _apply(self, publishing: WorkReport, now_ms: int, newest: int, turn: Turn) -> WorkReport:
+        """Applies changesets, and returns the report of the whole step."""
+        mine, began = list(publishing.applied), time.monotonic()
+        write = partial(self._apply_some, now_ms=now_ms, turn=turn)
+        try:
+            done = retry_conflicts(lambda: self.publisher.merge(write, now_ms, mine))
+        finally:
+            self._report_failures()
+        failpoint("work-after-commit")
+        self.catching_up.committed()
+        if self.catching_up.can_release and self.database.unknown_schema is None:
+            release = partial(self.catching_up.release, now_ms=now_ms)
+            retry_conflicts(lambda: self.publisher.merge(release, now_ms, mine))
+            done = done._replace(held_ms=_ms_since(began), audited=True, is_behind=turn is not Turn.SHORT)
+        if not done.applied and self.database.unknown_schema is None:
+            self._stuck = _Stuck(newest, now_ms + STUCK_MS)
+        return done._replace(
+            published=count_ops(mine) + done.published,
+            applied=(*mine, *done.applied),
+            held_ms=publishing.held_ms + done.held_ms,
+            audited=publishing.audited or done.audited,
+        )
+
+    def _report_failures(self) -> None:
+        """Stores which changesets fail repeatedly. That needs a transaction of its own, since
+        theirs was rolled back. If it fails too, they are stored after the next try."""
+        if self._applier.unreported:
+            with suppress(DBAPIError), self.database.writing() as tx:
+                self._applier.report_failures(tx)
+
+    def _apply_some(self, tx: RucioTransaction, now_ms: int, turn: Turn) -> WorkReport:
+        """Does the work of the second transaction."""
+        if not self.database.is_known(tx):
+            self.catching_up.note_local_failure()
+            return IDLE
+        began = time.monotonic()
+        failpoint("work-locked")
+        self.catching_up.begin(tx, now_ms, self._applier.is_failing)
+        theirs, is_behind = self._apply_changesets(tx, now_ms, turn, began)
+        new_grants.keep_past_local(tx, theirs, self.publisher.shared_scopes)
+        # After them, so that one acknowledgement has them all in its past.
+        mine = self._acknowledge(tx, now_ms, has_applied=bool(theirs))
+        self.catching_up.end(tx, now_ms, is_behind)
+        predecessors.follow(tx)
+        failpoint("work-before-commit")
+        is_behind = is_behind and turn is not Turn.SHORT
+        return WorkReport(count_ops(mine), (*mine, *theirs), _ms_since(began), is_behind=is_behind)
+
+    def _apply_changesets(
+        self, tx: RucioTransaction, now_ms: int, turn: Turn, began: float
+    ) -> tuple[list[Applied], bool]:
+        """Applies changesets until there are no more, or the turn is over, but at least one if
+        there is one. Returns them, and whether the turn was over first."""
+        hold_ms_max = _hold_ms_max(tx, turn)
+        theirs: list[Applied] = []
+        while not theirs or _has_unapplied(tx):
+            if theirs and _ms_since(began) >= hold_ms_max:
+                return theirs, True
+            if together := self._applier.apply_together(tx, now_ms, lambda: _ms_since(began) < hold_ms_max):
+                theirs += together
+                continue
+            apply_one = partial(self._applier.apply_one, tx, now_ms)
+            # If the rows of the first one are in use, the whole transaction is repeated.
+            applied = _unless_in_use(tx, apply_one) if theirs else apply_one()
+            if applied is None:
+                break
+            theirs.append(applied)
+        return theirs, False
+
+    def _acknowledge(self, tx: RucioTransaction, now_ms: int, has_applied: bool) -> list[Applied]:
+        if not owes_acknowledgement(tx.catalogue, tx.me):
+            return []
+        self._may_owe = True  # until a later step finds that this one has done it
+        if has_applied:
+            return _unless_in_use(tx, lambda: self.publisher.acknowledge(tx, now_ms)) or []
+        return self.publisher.acknowledge(tx, now_ms)
+
+    # ---- the charter and the manifests
+
+    @retried
+    def apply_documents(self, now_ms: int) -> bool:
+        """Lets all known documents take effect. Returns False while Rucio's schema is
+        unknown."""
+        return self.publisher.merge(partial(self.adopt, now_ms=now_ms), now_ms, [], changes_charter=True)
+
+    def adopt(self, tx: RucioTransaction, now_ms: int) -> bool:
+        """Puts the newest documents in effect, and writes the rows of the entries that change by
+        that. Returns False while Rucio's schema is unknown."""
+        previous = documents.in_effect(tx.connection)
+        if previous is not None and not self.database.is_known(tx):
+            return False
+        charter = documents.put_in_effect(tx.connection, self.database.me.organisation)
+        redacted_values.judge_again(tx)
+        if previous is None or previous.hash == charter.hash:
+            return True
+        if not self._can_publish_before(previous, charter):
+            tx.merging = None  # a revocation must not wait
+        tx.branches.use_charter(previous)  # as the rows were written
+        tx.adopt(charter)
+        self._writer.write(tx, Batch(f"charter version {charter.version}"), now_ms)
+        if _prefixes(previous, self.database.me) != _prefixes(charter, self.database.me):
+            audit.request(tx.connection, "the prefixes of scopes have changed")
+        if previous.instances != charter.instances:  # another one may state an inventory
+            stale.mark_not_complete(tx)
+            predecessors.follow(tx)
+        LOG.info(
+            "version %d of the charter is in effect, with the newest manifest of each organisation", charter.version
+        )
+        return True
+
+    def _can_publish_before(self, previous: Charter, charter: Charter) -> bool:
+        """Tells whether this process can sign under `previous` what stays valid under `charter`."""
+        me = charter.by_name(self.database.me.name)
+        signer = None if me is None else me.with_key(self.database.me.key)
+        stays_valid = signer is not None and not signer.is_closed
+        return stays_valid and previous.hash == self.database.charter.hash and self.publisher.may_sign()
+
+
+def _has_unapplied(tx: RucioTransaction) -> bool:
+    return any(branch.applied < branch.last and not branch.refused for branch in tx.branches.by_id.values())
+
+
+def _unless_in_use(tx: RucioTransaction, write: Callable[[], T]) -> Optional[T]:
+    """Calls `write`, unless users are at work on its rows. Then what the transaction has done
+    before stays, and the next step begins with this."""
+    try:
+        with tx.session.begin_nested():
+            tx.session.connection()  # only this sends the SAVEPOINT
+            return write()
+    except Exception as error:  # Rucio wraps those of the database in its own
+        if not failures.is_in_use(error):
+            raise
+    tx.forget()
+    return None
+
+
+def _hold_ms_max(tx: RucioTransaction, turn: Turn) -> int:
+    """Returns until when a transaction may begin another changeset."""
+    if turn is Turn.SHORT or tx.connection.dialect.name == "sqlite":
+        return HOLD_MS_MAX
+    return POSTGRESQL_HOLD_MS_MAX
+
+
+def _ms_since(began: float) -> float:
+    return (time.monotonic() - began) * 1000
+
+
+def _prefixes(charter: Charter, me: Instance) -> Collection[str]:
+    organisation = charter.organisation(me.organisation)
+    return () if organisation is None else set(organisation.scopes)
+
+
+def count_ops(published: Sequence[Applied]) -> int:
+    """Returns how many ops these changesets have."""
+    return sum(changeset.last - changeset.first + 1 for changeset in published)

@@ -1,0 +1,26 @@
+"""Gives an import what it needs to write the rows of this instance's own data.
+
+An import writes many rows at once, as the bridge does for the data of other instances, so it uses
+the same writers. It also obeys the publish limit, and withdraws the files that a source corrects.
+"""
+
+from nsync.rucio_bridge.capture.outbox import capture_again
+from nsync.rucio_bridge.incoming.collections import CollectionWriter
+from nsync.rucio_bridge.incoming.inserts import Inserts
+from nsync.rucio_bridge.incoming.keeping.keeper import Keeper
+from nsync.rucio_bridge.incoming.removals import Removal
+from nsync.rucio_bridge.outgoing.corrections import still_in_use, undo_corrections, withdraw_corrected
+from nsync.rucio_bridge.outgoing.publish_limit import PublishLimit, as_paused
+
+__all__ = [
+    "CollectionWriter",
+    "Inserts",
+    "Keeper",
+    "PublishLimit",
+    "Removal",
+    "as_paused",
+    "capture_again",
+    "still_in_use",
+    "undo_corrections",
+    "withdraw_corrected",
+]

@@ -1,0 +1,165 @@
+"""Decides for each door without an account whether this member answers for a DID (R9.4).
+
+Rucio's rows may lag behind the catalogue, and the catalogue behind the logs (ADR 63).
+
+    the catalogue says   the DID here is     the answer
+    not public           anything            as for an absent DID
+    public               outdated            "cannot tell"; lists leave it out
+    public               current             by its rows (`rucio_access.tables.visibility`)
+
+What is hidden here for another reason stays absent: by the operator, by a suspension in the row, or
+since its PUBLIC state waits (R7.21). So "cannot tell" betrays no hidden name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import cached_property
+from typing import Any, Optional
+
+from rucio.common.exception import ServiceUnavailable
+from sqlalchemy import ColumnElement, exists, select, text
+
+from nsync.core.catalogue.entries import DidEntry
+from nsync.core.namespace.fields import CONTAINER, OPENDATA, PUBLIC, SUSPENDED
+from nsync.core.namespace.keys import Did
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.accounts import proxy_accounts
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.visibility import Audience, Located, as_in_nsync
+from nsync.rucio_bridge.incoming.checks import EntryChecks
+from nsync.rucio_bridge.status import changed_fields, outdated, parked
+from nsync.store import schema, withdrawn
+from nsync.store.inheritance import children_by_parent, reached_from
+
+_RECORD, _OUTDATED = schema.record.c, schema.outdated.c
+
+
+class CannotTell(ServiceUnavailable):  # type: ignore[misc]  # Rucio has no types
+    """Tells a reader that public data are outdated here."""
+
+    def __init__(self, member: str) -> None:
+        super().__init__(f"{member} is still applying a change of these data; try again later, or ask another member")
+
+
+def is_outdated(common_scope: Any, name: Any) -> ColumnElement[bool]:
+    """Returns the condition that lists leave a record out, for two columns of nsync."""
+    return exists().where(_OUTDATED.scope == common_scope, _OUTDATED.name == name)
+
+
+class Gate:
+    """Answers within one transaction in which the map of scopes is in effect."""
+
+    def __init__(self, tx: RucioTransaction) -> None:
+        self._tx = tx
+        self._readers = tx.visibility(Audience.READER)
+
+    def admit(self, did: Did) -> Optional[Located]:
+        """Returns a DID that readers get; None if it is absent for them. Raises CannotTell."""
+        located = self._readers.above(did.scope, [did.name]).get(did)
+        if self._waits_for_rows(did) if located is None else self._is_outdated(located):
+            raise CannotTell(self._tx.me.name)
+        return located
+
+    def waits_as_suspended(self, did: Did) -> bool:
+        """Tells whether the rows of a SUSPENDED record are outdated. Its tombstone needs none."""
+        is_waiting = self._has_outdated and not self.current({did}) and not withdrawn.among(self._tx.connection, [did])
+        return is_waiting and self._stated([did]).get(did) == SUSPENDED
+
+    def current(self, dids: set[Did]) -> set[Did]:
+        """Returns those of some public records that a list may show."""
+        return dids - outdated.among(self._tx.connection, dids)
+
+    def homes_left_out(self, scope: Optional[str]) -> list[str]:
+        """Returns the homes of the outdated records in a scope, or in all. It takes no other terms
+        of a search, since a match would tell of their old values."""
+        if not self._has_outdated:
+            return []
+        query = select(_RECORD.scope).where(_RECORD.state == PUBLIC, is_outdated(_RECORD.scope, _RECORD.name))
+        if scope:
+            query = query.where(_RECORD.scope == scope)
+        homes = map(self._tx.charter.home, self._tx.connection.execute(query.distinct()).scalars())
+        return sorted({home.name for home in homes if home is not None})
+
+    @cached_property
+    def _has_outdated(self) -> bool:
+        return outdated.has_any(self._tx.connection)
+
+    def _is_outdated(self, located: Located) -> bool:
+        tx, did = self._tx, located.did
+        if not located.is_record and tx.backlog.has_changed(tx.catalogue, did):  # too many to list
+            return True
+        if not self._has_outdated:
+            return False
+        # A container may have got an outdated collection only after that was listed.
+        dids = self._readers.collections_in(did) if located.did_type == CONTAINER else [did]
+        return bool(outdated.among(tx.connection, dids))
+
+    def _waits_for_rows(self, did: Did) -> bool:
+        """Tells whether readers would get a DID if all that is parked were written."""
+        tx = self._tx
+        if not self._has_outdated:
+            return False
+        links = outdated.shown_links_above(tx.catalogue, {did})
+        dids = {did, *(link.parent for link in links)}
+        dids = dids.difference(parked.hidden(tx.session, dids), withdrawn.among(tx.connection, dids))
+        states = self._stated(dids)
+        inheriting = {one for one, state in states.items() if state is None}
+        children = children_by_parent(tx.passing_for_readers([link for link in links if link.child in inheriting]))
+        public = (one for one, state in states.items() if state == PUBLIC and did in reached_from([one], children))
+        return any(outdated.among(tx.connection, {did, record}) and self._may_be_known(record) for record in public)
+
+    def _may_be_known(self, record: Did) -> bool:
+        """Tells whether the row of a PUBLIC record has that state, or only waits to get it."""
+        tx = self._tx
+        row = tx.rows.read_states([record]).get(record)
+        if row is not None and row.opendata == PUBLIC:
+            return True
+        if not parked.among(tx.session, [record]) or tx.backlog.blocked_scopes(tx.catalogue, [record.scope]):
+            return False
+        unwritten = changed_fields.fields_of(tx.connection, [record]).get(record, {})
+        return row is None or row.opendata is None or OPENDATA in unwritten
+
+    def _stated(self, dids: Collection[Did]) -> dict[Did, Optional[str]]:
+        """Returns the states of those of `dids` that the catalogue shows."""
+        entries = self._tx.catalogue.outlines(dids)
+        return {did: entry.opendata for did in dids if isinstance(entry := entries.get(did), DidEntry)}
+
+    # ---- Rucio's own route, which also serves records that are not shared
+
+    def admits_row(self, did: Did) -> bool:
+        """Tells whether Rucio may answer for a DID by its rows. Raises CannotTell."""
+        if self._stated([did]).get(did) == PUBLIC and not self._unshared({did}):
+            self.admit(did)
+        return not self._refused({did})
+
+    def refused_rows(self) -> set[Did]:
+        """Returns the PUBLIC rows that Rucio's list must leave out."""
+        scope, name = as_in_nsync(self._tx.session, "o.scope", "o.name")
+        public, is_same = "SELECT o.scope, o.name FROM dids_opendata o", f"t.scope = {scope} AND t.name = {name}"
+        suspects = f"""
+            {public} WHERE o.state = 'P'
+                AND NOT EXISTS (SELECT 1 FROM nsync_record t WHERE {is_same} AND t.state = '{PUBLIC}')
+            UNION {public} JOIN nsync_outdated t ON {is_same} WHERE o.state = 'P'
+            """
+        return self._refused({Did(external(row.scope), row.name) for row in self._tx.session.execute(text(suspects))})
+
+    def _refused(self, dids: set[Did]) -> set[Did]:
+        """Returns the rows that are withdrawn, outdated, or foreign and not PUBLIC in the
+        catalogue."""
+        tx = self._tx
+        refused = outdated.among(tx.connection, dids) | (dids & parked.among(tx.session, dids))
+        foreign = [did for did in dids if not tx.charter.is_home(tx.me, did.scope)]
+        refused.update(did for did, state in self._stated(foreign).items() if state != PUBLIC)
+        return (refused - self._unshared(refused)) | withdrawn.among(tx.connection, dids)
+
+    def _unshared(self, dids: set[Did]) -> set[Did]:
+        """Returns those of `dids` whose rows are local users' own, and are no shared DIDs."""
+        tx, proxies = self._tx, proxy_accounts(self._tx.charter)
+        key = ("d.scope", "d.name")
+        rows = look_up(tx.session, "d.scope, d.name, d.account", "dids d", key, list(map(names_of, dids)))
+        of_users = {Did(external(scope), name) for scope, name, account in rows if account not in proxies}
+        waiting = of_users & parked.among(tx.session, of_users)
+        namesakes = {*parked.among(tx.session, waiting, had_row=(False,)), *EntryChecks(tx).in_private_scopes(waiting)}
+        leaving = outdated.among(tx.connection, waiting)
+        return (of_users - self._stated(of_users).keys() - leaving) | (of_users & namesakes)

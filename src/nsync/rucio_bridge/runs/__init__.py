@@ -1,1 +1,0 @@
-"""Publishes and writes the same change of many packed files as a run (`core.namespace.runs`)."""
