@@ -7,7 +7,7 @@ PROGRAMS := .venv/cluster
 READER := .venv/readers/$(if $(filter Windows_NT,$(OS)),Scripts,bin)/python
 PYTEST_OPTIONS := --numprocesses 2 --dist loadfile --no-loadscope-reorder -rfE
 PYTEST := $(BIN)/python -m pytest $(PYTEST_OPTIONS)
-# Folders or files below tests/, as in: make test-long PART="planted bridge/web"
+# Folders or files below tests/, as in: make test-long PART="models/planted web"
 PART ?=
 TESTS = $(addprefix tests/,$(PART))
 
@@ -26,8 +26,8 @@ test-system: .venv/dev.stamp  ## the other tests that each change must pass: pro
 	$(PYTEST) --tier=system --numprocesses 3 $(TESTS)  # these tests often wait for servers
 
 test-oldest: $(OLDEST)/stamp  ## the library and the daemon on Python 3.9, which Rucio's images have
-	$(OLDEST)/bin/python -m pytest --numprocesses 3 --dist loadfile -rfE tests/conformance tests/integration/library \
-		tests/integration/documentation/test_examples.py tests/integration/node/test_daemon.py tests/integration/transport/test_limits.py
+	$(OLDEST)/bin/python -m pytest --numprocesses 3 --dist loadfile -rfE tests/conformance tests/library \
+		tests/system/documentation/test_examples.py tests/node/test_daemon.py tests/transport/test_limits.py
 
 test-long: .venv/dev.stamp  ## what the two tiers leave out: full numbers, further cases and planted faults; it takes hours
 	NSYNC_LONG=1 $(PYTEST) --numprocesses 3 $(TESTS)
@@ -42,7 +42,7 @@ test-installation: .venv/dev.stamp  ## installs from the package index: other Ru
 	NSYNC_LONG=1 $(PYTEST) --tier=installation $(TESTS)
 
 test-containers: .venv/dev.stamp $(PROGRAMS)/stamp  ## as root: builds the images, and runs compose and the chart in a network of their own
-	PATH="$(CURDIR)/$(BIN):$$PATH:$(CURDIR)/$(PROGRAMS)/bin" $(BIN)/python -m tests.containers $(BIN)/python -m pytest -rfE --tier=containers $(or $(TESTS),tests/containers)
+	PATH="$(CURDIR)/$(BIN):$$PATH:$(CURDIR)/$(PROGRAMS)/bin" $(BIN)/python -m tests.system.containers $(BIN)/python -m pytest -rfE --tier=containers $(or $(TESTS),tests/system/containers)
 
 test-random: .venv/dev.stamp  ## new random examples; add each one that fails as a fixed case
 	NSYNC_RANDOM=1 $(PYTEST) -m hypothesis $(TESTS)
@@ -51,7 +51,7 @@ test-random: .venv/dev.stamp  ## new random examples; add each one that fails as
 test-readers:  ## the client alone, also on Windows and macOS
 	$(PYTHON) -m venv .venv/readers
 	$(READER) -m pip install --quiet ".[client]" pytest pytest-timeout hypothesis
-	NSYNC_PATIENCE=0 $(READER) -m pytest --noconftest tests/unit/client/download tests/unit/client/test_local_names.py tests/unit/cli/test_files.py
+	NSYNC_PATIENCE=0 $(READER) -m pytest --noconftest tests/client/download tests/client/test_local_names.py tests/cli/test_files.py
 
 test-newest-rucio: .venv/dev.stamp  ## both tiers with Rucio's newest release or candidate; the next target installs the usual one again
 	rm .venv/dev.stamp

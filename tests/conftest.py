@@ -18,7 +18,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Callable
+from typing import Callable, Optional
 
 import pytest
 from sqlalchemy import Engine
@@ -76,15 +76,22 @@ except ImportError:
     HAS_RUCIO = False
 
 
-_NO_RUCIO = ("property", "conformance", "simulation")
+if HAS_RUCIO:
+    pytest_plugins.append("tests.support.plugins.instances")
+
+_NO_RUCIO = ("property", "conformance", "models/simulation")
 """The folders with tests that need no Rucio. Modules in all other folders import Rucio when
 they are collected, so a mark at a test would come too late."""
 
-collect_ignore = (
-    []
-    if HAS_RUCIO
-    else [path.name for path in Path(__file__).parent.iterdir() if path.is_dir() and path.name not in _NO_RUCIO]
-)
+
+def pytest_ignore_collect(collection_path: Path) -> Optional[bool]:
+    if HAS_RUCIO:
+        return None
+    folders = [Path(__file__).parent / name for name in _NO_RUCIO]
+    is_needed = any(
+        collection_path.is_relative_to(folder) or folder.is_relative_to(collection_path) for folder in folders
+    )
+    return None if is_needed else True
 
 
 def pytest_report_header() -> list[str]:

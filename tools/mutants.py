@@ -21,10 +21,10 @@ from pathlib import Path
 
 MUTATED = ["src/nsync/crdt", "src/nsync/core/catalogue"]
 TESTS = [
-    "tests/unit/crdt",
-    "tests/unit/test_crdt.py",
-    "tests/unit/core/catalogue",
-    "tests/unit/core/namespace/test_large_values.py",
+    "tests/crdt",
+    "tests/crdt/test_crdt.py",
+    "tests/core/catalogue",
+    "tests/core/namespace/test_large_values.py",
     "tests/property/test_concurrent_changes.py",
     "tests/property/test_reference.py",
     "tests/property/test_crdt.py",

@@ -28,9 +28,9 @@ LARGE_BYTES_MAX, BLOCK_BYTES = 2_000_000_000, 1_000_000
 
 def measure(directory: Path, entries: int) -> Iterator[Row]:
     instances.home()  # the helpers of the tests import Rucio
-    from tests.sites import servers
     from tests.support.programs import storage_servers
     from tests.support.web.made_up_members import made_up
+    from tests.system.sites import servers
 
     from nsync.testbed.layout import free_ports
 

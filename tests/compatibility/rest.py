@@ -1,6 +1,6 @@
 """Lists the parameters and keys of the REST routes, from their OpenAPI document.
 
-tests/bridge/web/test_openapi.py holds the server to that document.
+tests/web/test_openapi.py holds the server to that document.
 """
 
 from __future__ import annotations

@@ -101,7 +101,7 @@ def test_the_report_of_the_demonstration_holds(tmp_path: Path) -> None:
 
 def test_each_released_output_of_json_is_pinned() -> None:
     commands = {line[8:].partition(" --json")[0] for line in pinned("commands") if " --json " in line}
-    # It needs a Rucio of its own, so integration/follower/test_daemon.py compares all its keys.
+    # It needs a Rucio of its own, so follower/test_daemon.py compares all its keys.
     commands.remove("rucio-nsync-follow")
     commands.remove("nsync charter put-out")  # another name of 'nsync charter expel'
     lines = [line for section in ("operators", "users", "curators", "demo") for line in pinned(section)]

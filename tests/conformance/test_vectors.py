@@ -27,6 +27,9 @@ from tests.conformance import make
 from tests.conformance.vocabulary import describe, describe_key, encoded, plain
 from tests.support.fixed_keys import KEYS, load
 
+pytestmark = pytest.mark.quick
+
+
 VECTORS: dict[str, Any] = {
     name: json.loads((make.DIRECTORY / f"{name}.json").read_text(encoding="ascii")) for name in make.FILES
 }

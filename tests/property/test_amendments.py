@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -17,6 +18,9 @@ from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
 from tests.support.charters import after, key, listed, signed
 from tests.support.plugins.repetitions import times
+
+pytestmark = pytest.mark.quick
+
 
 MEMBERS, NEWCOMERS = ("atlas", "belle2", "cms", "ska", "km3"), ("dune", "cta")
 FIRST = signed(new_charter("test", [listed(name, dois=[f"10.1/{name}"]) for name in MEMBERS]), map(key, MEMBERS))

@@ -25,6 +25,9 @@ from tests.support.stores.database import disposed, memory_engine
 from tests.support.stores.memory_federation import SHARED, attach, close, detach, did, exists, field, is_in, publish
 from tests.support.stores.outcomes import Outcome
 
+pytestmark = pytest.mark.quick
+
+
 GRANTEES = NAMES[1:]
 D1, D2, F1, F1_IN_D1 = did("d1"), did("d2"), did("f1"), is_in("d1", "f1")
 SUSPEND = publish("d1", fields.SUSPENDED)

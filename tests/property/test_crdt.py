@@ -22,7 +22,7 @@ WRITE = st.tuples(st.just("write"), COPY, st.sampled_from("xy"), st.none() | st.
 PULL = st.tuples(st.just("pull"), COPY, COPY)
 STEPS = st.lists(WRITE | PULL) | st.lists(WRITE | PULL, min_size=25, max_size=40)
 
-pytestmark = pytest.mark.parametrize("kind", [ORSet, LWWMap])
+pytestmark = [pytest.mark.quick, pytest.mark.parametrize("kind", [ORSet, LWWMap])]
 often = settings(max_examples=times(30, 200))
 
 

@@ -7,6 +7,7 @@ import random
 from collections.abc import Sequence
 from typing import Any, Optional
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -15,6 +16,9 @@ from nsync.core.charter.documents import CHARTER, Document, key_entry, new_chart
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.lines import Anchor
 from nsync.signing import SigningKey, verify
+
+pytestmark = pytest.mark.quick
+
 
 NAMES = ("atlas", "cms", "belle2", "dune", "ska")
 ROOTS = {name: SigningKey(bytes([index + 1]) * 32) for index, name in enumerate(NAMES)}

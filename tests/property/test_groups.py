@@ -28,6 +28,9 @@ from tests.support.stores.both_ways import compare_both_ways, facts_in_feed
 from tests.support.stores.database import apply_all, apply_in_groups, disposed, empty, memory_engine, receive
 from tests.support.stores.reference_writers import everything
 
+pytestmark = pytest.mark.quick
+
+
 SHARED = "atlas.shared"
 
 

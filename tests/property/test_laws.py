@@ -28,6 +28,9 @@ from nsync.store.logs.branches import Branches
 from tests.property.stories import GENESIS
 from tests.support.stores.database import disposed, memory_engine
 
+pytestmark = pytest.mark.quick
+
+
 AUTHORS = tuple(sorted(instance.author for instance in GENESIS.instances))
 HOME = next(instance.author for instance in GENESIS.instances if instance.name == "atlas")
 KEYS = (Did("atlas", "f1"), Did("atlas", "f2"))

@@ -18,6 +18,9 @@ from tests.property.plain_namespace import PlainNamespace
 from tests.support.plugins.repetitions import times
 from tests.support.stores.bulk_histories import singly
 
+pytestmark = pytest.mark.quick
+
+
 KEYS = {name: SigningKey(bytes([number]) * 32) for number, name in enumerate(("atlas", "cms", "dune"), 1)}
 CHARTER = nsync.trial_charter(KEYS)
 FILES = [f"atlas.o:f{number}" for number in range(9)]  # enough for a sheet

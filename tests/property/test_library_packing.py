@@ -7,6 +7,8 @@ import pytest
 from tests.support.plugins.repetitions import seeds
 from tests.support.stores.bulk_histories import played, shown, singly
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("seed", seeds(2, 100))
 def test_packed_statements_mean_what_single_ones_mean(seed):

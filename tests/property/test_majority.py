@@ -28,6 +28,9 @@ from nsync.signing import SigningKey
 from tests.support.charters import after, founded, key, listed, naming, valid_keys
 from tests.support.plugins.repetitions import times
 
+pytestmark = pytest.mark.quick
+
+
 FIRST = founded("m0")
 
 

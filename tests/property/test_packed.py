@@ -25,6 +25,9 @@ from tests.support.stores.against_reference import check, check_rebuilt, deliver
 from tests.support.stores.both_ways import compare_both_ways
 from tests.support.stores.database import disposed, memory_engine
 
+pytestmark = pytest.mark.quick
+
+
 D1, F1, F3 = (Did("atlas", name) for name in ("d1", "f1", "f3"))
 RSE = Rse("atlas", "DISK")
 IS_DATASET, CLOSED = Assert(D1, Identity(DATASET)), Assert(Attribute(D1, "closed"), True)

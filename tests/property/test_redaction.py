@@ -1,5 +1,6 @@
 """Tests that a federation which redacts shows the same as one that does not, except that a redacted
-value is never shown again and is in no table (R5.10). The oracle is `tests.reference.redaction`."""
+value is never shown again and is in no table (R5.10). The oracle is
+`tests.models.reference.redaction`."""
 
 from __future__ import annotations
 
@@ -25,14 +26,17 @@ from nsync.signing import verify
 from nsync.store.catalogue import run_index
 from nsync.store.logs import damage
 from nsync.store.redaction import blanking, old_values, orders
-from tests.reference import redaction as reference
-from tests.reference.world import History
+from tests.models.reference import redaction as reference
+from tests.models.reference.world import History
 from tests.support.charters import listed, signed
 from tests.support.fixed_keys import ROOTS
 from tests.support.plugins.repetitions import seeds
 from tests.support.stores.database import contents
 from tests.support.stores.outcomes import by_the_rules
 from tests.support.stores.redacting import D1, D2, SCOPE, RedactingFederation
+
+pytestmark = pytest.mark.quick
+
 
 KEY, DOCUMENT = "json.contact", "opendata_meta"
 FILES = [Did(SCOPE, f"f{number}") for number in range(runs.STATEMENTS_MIN)]

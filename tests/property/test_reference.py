@@ -17,6 +17,8 @@ from tests.support.stores.database import reference_contents
 from tests.support.stores.outcomes import by_the_rules
 from tests.support.stores.reference_writers import everything, in_order, play
 
+pytestmark = pytest.mark.quick
+
 
 @given(HISTORIES | COLLECTION_HISTORIES, st.randoms(use_true_random=False))
 def test_any_causal_order_gives_one_state(history: Any, rng: random.Random) -> None:

@@ -25,6 +25,9 @@ from tests.support.stores.against_reference import check, deliver
 from tests.support.stores.both_ways import compare_both_ways
 from tests.support.stores.database import contents, disposed, memory_engine
 
+pytestmark = pytest.mark.quick
+
+
 Step = tuple[Any, ...]
 
 NAMES = ("f1", "f2", "f3", "g1", "g2", "g3")

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from sqlalchemy import Engine, select
@@ -17,6 +18,9 @@ from nsync.store.transaction import Transaction
 from nsync.transport.protocol import sync_plan
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS
 from tests.support.stores.database import memory_engine, receive
+
+pytestmark = pytest.mark.quick
+
 
 WAYS_MAX = 5
 CMS = AUTHOR["cms"]

@@ -17,6 +17,8 @@ from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS, Writer
 from tests.support.stores.database import apply_all, contents, disposed, memory_engine, receive, reference_contents
 from tests.support.stores.memory_namespace import MemoryNamespace
 
+pytestmark = pytest.mark.quick
+
 
 def signed(name: str, tip: Tip, ops: Sequence[bytes]) -> tuple[Segment, Tip]:
     """Returns a segment that `name` signs after `tip`, and the new end of the log. Several calls

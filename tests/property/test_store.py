@@ -32,6 +32,8 @@ from tests.support.stores.database import (
 )
 from tests.support.stores.reference_writers import everything, in_order, play
 
+pytestmark = pytest.mark.quick
+
 
 def check(engine: Engine, segments: list[Segment], rng: random.Random) -> None:
     """Delivers `segments` to the store in any order and grouping, some twice, and compares the

@@ -42,6 +42,9 @@ from tests.support.stores.database import (
     receive,
 )
 
+pytestmark = pytest.mark.quick
+
+
 DATASET = Assert(Did("atlas", "d1"), Identity("D"))
 ANOTHERS = Assert(Did("cms", "d1"), Identity("D"))
 DOI = "10.5072/ATLAS.1"

@@ -1,4 +1,4 @@
-"""Tests that tests share only tests/support, and that unit tests need no PostgreSQL."""
+"""Tests that tests share only tests/support, and that their folders follow the source."""
 
 from __future__ import annotations
 
@@ -11,7 +11,17 @@ ROOT = Path(__file__).parents[2]
 TESTS = ROOT / "tests"
 
 _IMPORT = re.compile(r"^ *(?:from (?:tests|\.)[\w.]* import (?:\([^)]*\)|.*)|import tests\b.*)", re.MULTILINE)
-_POSTGRESQL = re.compile(r"\b(?:store_url|postgres_(?:server|url|engine)|rucio_on_postgres|mark\.postgres)\b")
+ACROSS_PACKAGES = {
+    "compatibility",
+    "conformance",
+    "models",
+    "property",
+    "repository",
+    "stored_data",
+    "support",
+    "system",
+}
+ACROSS_THE_BRIDGE = {"costs", "faults", "values"}
 
 
 def imports_of_tests(text: str) -> list[str]:
@@ -19,8 +29,8 @@ def imports_of_tests(text: str) -> list[str]:
     return [found for found in _IMPORT.findall(text) if re.search(r"\btest_\w", found)]
 
 
-def modules(folder: Path) -> list[Path]:
-    return sorted(path for path in folder.rglob("*.py") if path.stem not in ("__init__", "__main__", "conftest"))
+def packages_in(folder: Path) -> set[str]:
+    return {path.parent.name for path in folder.glob("*/__init__.py")}
 
 
 def test_nothing_imports_a_test_module() -> None:
@@ -30,17 +40,18 @@ def test_nothing_imports_a_test_module() -> None:
     assert {path: imports for path, imports in found.items() if imports} == {}
 
 
-def test_no_unit_test_needs_postgresql() -> None:
-    """If this fails, move the test to tests/integration."""
-    assert [path for path in modules(TESTS / "unit") if _POSTGRESQL.search(path.read_text(encoding="utf-8"))] == []
+@pytest.mark.parametrize(("folder", "across"), [("", ACROSS_PACKAGES), ("rucio_bridge", ACROSS_THE_BRIDGE)])
+def test_the_folders_are_named_after_the_packages_of_the_source(folder: str, across: set[str]) -> None:
+    assert packages_in(TESTS / folder) - packages_in(ROOT / "src/nsync" / folder) == across
+    assert list((TESTS / folder).glob("test_*.py")) == []
 
 
 @pytest.mark.parametrize(
     ("text", "is_found"),
     [
-        ("from tests.unit.test_clocks import wait", True),
-        ("    from tests.unit import (\n        test_clocks,\n    )", True),
-        ("import tests.unit.test_clocks as clocks", True),
+        ("from tests.common.test_clocks import wait", True),
+        ("    from tests.common import (\n        test_clocks,\n    )", True),
+        ("import tests.common.test_clocks as clocks", True),
         ("from .test_clocks import wait", True),
         ("from tests.support.testbeds import run", False),
     ],

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from tests.support.plugins.tiers import PARTS, QUICK_PATHS, ROOT, TIERS, part_of, tier_of
+from tests.support.plugins.tiers import PARTS, ROOT, TIERS, part_of, tier_of
 
 WITH_ANY_MARKERS = f"""
 import itertools, pytest
@@ -51,31 +51,39 @@ PLUGIN = ("-p", "tests.support.plugins.tiers")
 
 
 @pytest.mark.parametrize(
-    ("path", "shows_a_rule", "markers", "tier"),
+    ("shows_a_rule", "markers", "tier"),
     [
-        ("property/test_a.py", False, [], "quick"),
-        ("a_new_folder/test_a.py", False, ["postgres"], "system"),
-        ("integration/test_a.py", False, ["quick"], "quick"),
-        ("unit/core/test_a.py", False, ["system"], "system"),
-        ("bridge/test_a.py", False, ["quick", "system"], "quick"),
-        ("integration/test_a.py", True, ["system"], "quick"),
-        ("bridge/test_a.py", True, ["quick", "long"], "long"),
-        ("unit/test_a.py", False, ["long", "installation"], "installation"),
-        ("containers/test_a.py", False, ["long"], "containers"),
+        (False, [], "system"),
+        (False, ["postgres"], "system"),
+        (False, ["quick"], "quick"),
+        (False, ["system", "quick"], "system"),
+        (False, ["quick", "system"], "quick"),
+        (True, ["system"], "quick"),
+        (True, ["quick", "long"], "long"),
+        (False, ["long", "installation"], "installation"),
+        (False, ["long", "containers"], "containers"),
     ],
 )
-def test_path_rules_and_markers_decide_the_tier(path, shows_a_rule, markers, tier):
-    assert tier_of(path, shows_a_rule, markers) == tier
+def test_rules_and_markers_decide_the_tier(shows_a_rule, markers, tier):
+    assert tier_of(shows_a_rule, markers) == tier
 
 
-def test_the_paths_of_the_quick_tier_and_of_the_parts_exist():
-    paths = [*QUICK_PATHS, *(path.partition("::")[0] for part in PARTS.values() for path in part)]
+@pytest.mark.parametrize(
+    ("folder", "tier"), [("property", "quick"), ("conformance", "quick"), ("system/containers", "containers")]
+)
+def test_no_file_of_these_folders_lacks_its_marker(folder, tier):
+    files = (ROOT / "tests" / folder).glob("test_*.py")
+    assert [path.name for path in files if f"mark.{tier}" not in path.read_text()] == []
+
+
+def test_the_paths_of_the_parts_exist():
+    paths = [path.partition("::")[0] for part in PARTS.values() for path in part]
     assert [path for path in paths if not (ROOT / "tests" / path).exists()] == []
 
 
 @pytest.mark.parametrize(
     ("path", "part"),
-    [("bridge/test_a.py", "bridge"), ("bridge/web/test_a.py", "users"), ("a_new_folder/test_a.py", "sites")],
+    [("web/test_a.py", "users"), ("web/test_public.py", "visibility"), ("a_new_folder/test_a.py", "sites")],
 )
 def test_each_file_is_in_the_part_with_the_longest_path(path, part):
     assert part_of(path) == part
@@ -104,13 +112,13 @@ def passed(directory, *options, **variables):
 
 @pytest.mark.system
 def test_the_tiers_together_run_each_test_once(tmp_path):
-    for folder in ("property", "integration"):
+    for folder in ("property", "node"):
         (tmp_path / folder).mkdir()
         (tmp_path / folder / "test_some.py").write_text(WITH_ANY_MARKERS)
     quick, system, long, installation, containers = (passed(tmp_path, *PLUGIN, f"--tier={tier}") for tier in TIERS)
     assert sorted(quick + system + long + installation + containers) == passed(tmp_path)
-    assert "property/test_some.py::test_marked[0]" in quick
-    assert "integration/test_some.py::test_marked[0]" in system
+    assert "property/test_some.py::test_marked[0]" in system
+    assert "node/test_some.py::test_marked[1]" in quick
     assert passed(tmp_path, *PLUGIN, NSYNC_LONG="1") == long
     assert passed(tmp_path, *PLUGIN, "--part=core", NSYNC_LONG="1") == [test for test in long if "property/" in test]
 

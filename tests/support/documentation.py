@@ -7,7 +7,7 @@ what people type, one after another, and what they see:
     cut off: cms
 
 `atlas$` is the operator of atlas, and `alice@cms$` is a user of cms. These blocks are played
-(tests/integration/documentation/test_console_blocks.py), and so are the programs in ```python that
+(tests/system/documentation/test_console_blocks.py), and so are the programs in ```python that
 follow them. The four starting pages are played too (test_starting_pages.py there). In all other
 blocks, it is only checked that the commands exist.
 """

@@ -2,7 +2,7 @@
 and refuses the others with the right form. This needs no Rucio.
 
 No argument of an operator's command is of click's plain type:
-tests/integration/cli/test_mistakes.py walks all of them.
+tests/cli/test_mistakes.py walks all of them.
 """
 
 from __future__ import annotations

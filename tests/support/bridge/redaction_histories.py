@@ -4,7 +4,7 @@
     cms      is a grantee
     belle2   had registered f0 itself, and keeps the key `contact` private
 
-Each value has a mark of its own. `tests.reference.redaction` reads the segments as they were
+Each value has a mark of its own. `tests.models.reference.redaction` reads the segments as they were
 signed, and says what must hold for each member that is not away:
 
 1. Its logs have exactly the marks that no approved order has chosen, and no other table has more.
@@ -37,8 +37,8 @@ from nsync.rucio_bridge import operations
 from nsync.store import documents
 from nsync.store.peers import peer_table
 from nsync.store.peers.peer_record import PeerRecord
-from tests.reference.redaction import BLANK, Logs, Said, Value, marks_in, pieces_of
-from tests.reference.world import History
+from tests.models.reference.redaction import BLANK, Logs, Said, Value, marks_in, pieces_of
+from tests.models.reference.world import History
 from tests.support.bridge import curating, taking_back
 from tests.support.bridge.importing import EOS, ImportSite
 from tests.support.bridge.restoring import adopt

@@ -1,6 +1,6 @@
 """Stands in for the storages, the node and the gossip while an in-process instance releases
 copies.
-tests/integration/preservation has the real ones."""
+tests/system/preservation has the real ones."""
 
 from __future__ import annotations
 

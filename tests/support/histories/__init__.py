@@ -1,5 +1,5 @@
 """Plays short histories with Rucio's functions and the real bridge, and compares each run of the
-nodes with the model in tests/reference/bridge.py.
+nodes with the model in tests/models/reference/bridge.py.
 
     worlds       the instances, starting states and acts of each small world
     acts         what the words of a history do to a Rucio

@@ -18,7 +18,7 @@ from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import DIDType
 
 from nsync.core.namespace.keys import Did
-from tests.reference.bridge import DRAFT, LINK, OPEN, PUBLIC, REPLICA, STATE, VALUE, Fact, Facts, names
+from tests.models.reference.bridge import DRAFT, LINK, OPEN, PUBLIC, REPLICA, STATE, VALUE, Fact, Facts, names
 from tests.support.databases.instances import Instance
 from tests.support.scenarios import daemons, user_actions
 

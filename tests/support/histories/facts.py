@@ -11,7 +11,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did, Key, Replica
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.readers.gate import CannotTell, Gate
 from nsync.store import withheld
-from tests.reference.bridge import DID, FILE, LINK, OPEN, REPLICA, STATE, Fact, Facts, about, links, names
+from tests.models.reference.bridge import DID, FILE, LINK, OPEN, REPLICA, STATE, Fact, Facts, about, links, names
 from tests.support.databases.instances import Instance
 
 _ROWS = """

@@ -23,8 +23,8 @@ from nsync.rucio_bridge.capture.audit import OWN_BRANCH_PAUSE_MS
 from nsync.rucio_bridge.outgoing import publish_limit
 from nsync.store import withdrawn, withheld
 from nsync.store.sql import lock_waits
-from tests.reference.bridge import DID, LINK, OPEN, REPLICA, Fact, Facts, Model, about, as_shared, names, records
-from tests.reference.grantee import Grantee, for_readers_of
+from tests.models.reference.bridge import DID, LINK, OPEN, REPLICA, Fact, Facts, Model, about, as_shared, names, records
+from tests.models.reference.grantee import Grantee, for_readers_of
 from tests.support.bridge import foreign_links
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import REFUSALS, Instance, install, settle

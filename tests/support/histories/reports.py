@@ -12,7 +12,7 @@ from nsync.node.comparing import status_report_of
 from nsync.rucio_bridge.diagnosis.extent import CONTENT_LINKS
 from nsync.store.peers import peer_table
 from nsync.store.peers.peer_record import PeerRecord
-from tests.reference.bridge import DID, LINK, Facts, Model, below, names
+from tests.models.reference.bridge import DID, LINK, Facts, Model, below, names
 from tests.support.databases.instances import Instance
 from tests.support.histories import facts
 

@@ -5,7 +5,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from tests.reference.bridge import DRAFT, LINK, OPEN, PUBLIC, STATE, SUSPENDED, Model, Names, links, names, records
+from tests.models.reference.bridge import (
+    DRAFT,
+    LINK,
+    OPEN,
+    PUBLIC,
+    STATE,
+    SUSPENDED,
+    Model,
+    Names,
+    links,
+    names,
+    records,
+)
 
 
 def _entered(before: Model, after: Model) -> Names:

@@ -15,7 +15,7 @@ from sqlalchemy.orm import sessionmaker
 
 from nsync import Namespace
 from nsync.follower.rounds import BULK_DIDS, Follower
-from tests.reference.bridge import DID, OPEN, PUBLIC, STATE, VALUE, Fact, names
+from tests.models.reference.bridge import DID, OPEN, PUBLIC, STATE, VALUE, Fact, names
 from tests.support.follower import oracle
 from tests.support.follower.site import ROUNDS_MAX, VO, empty, postgresql_engine
 from tests.support.histories import facts

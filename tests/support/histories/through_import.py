@@ -23,7 +23,7 @@ from rucio.db.sqla.constants import IdentityType
 
 from nsync.importing.remote import connection, remotes
 from nsync.instance.dialogue import Dialogue
-from tests.reference.bridge import DID, FILE, LINK, OPEN, STATE, SUSPENDED, Fact, Facts, names, records
+from tests.models.reference.bridge import DID, FILE, LINK, OPEN, STATE, SUSPENDED, Fact, Facts, names, records
 from tests.support.bridge.remote import SourceServer
 from tests.support.databases.instances import ROOT, settle
 from tests.support.databases.rucio_postgres import PostgresInstance

@@ -25,7 +25,7 @@ from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.keys import Did, Replica
 from nsync.core.namespace.ops import Assert
 from nsync.errors import ConfigError
-from tests.reference.bridge import DID, LINK
+from tests.models.reference.bridge import DID, LINK
 from tests.support.bridge import foreign_links
 from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare
 from tests.support.bridge.taking_back import taking

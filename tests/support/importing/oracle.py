@@ -16,7 +16,7 @@ Rucio counts the files in a container, and not its children. So a list that was 
 child without files until the next round.
 
 A file that the source has lost stays attached at the peer, if it was imported in time. So only its
-replicas are judged here; tests/bridge/remote/test_lost_files.py tests the rest.
+replicas are judged here; tests/importing/remote/test_lost_files.py tests the rest.
 """
 
 from __future__ import annotations

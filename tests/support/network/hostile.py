@@ -1,4 +1,4 @@
-"""Runs a node and an attack on it, for tests/integration/transport/test_hostile.py.
+"""Runs a node and an attack on it, for tests/transport/test_hostile.py.
 
     python -m tests.support.network.hostile serve PORTS DIRECTORY
         runs the node s; it logs to stderr

@@ -21,60 +21,47 @@ ROOT = Path(__file__).parents[3]
 
 TIERS = ("quick", "system", "long", "installation", "containers")
 """The names of the tiers, and of their markers."""
-QUICK_PATHS = ("conformance/", "property/", "unit/core/", "unit/test_crdt.py")
 PARTS = {
-    "core": ("conformance/", "fuzz/", "property/", "unit/", "integration/store/"),
-    "simulation": ("simulation/",),
-    "sharing": ("bridge/test_short_histories.py",),
-    "walks": ("bridge/test_short_histories.py::test_random_walks", "bridge/test_preview.py"),
+    "core": ("common/", "conformance/", "core/", "crdt/", "models/fuzz/", "property/", "records/", "store/"),
+    "simulation": ("models/simulation/",),
+    "sharing": ("models/histories/test_short_histories.py",),
+    "walks": ("models/histories/test_short_histories.py::test_random_walks", "rucio_bridge/outgoing/test_preview.py"),
     "histories": (
-        "bridge/test_histories.py",
-        "bridge/test_catch_up_histories.py",
-        "bridge/test_daemon_histories.py",
-        "bridge/test_rows_in_use.py",
-        "bridge/test_runs.py",
+        "models/histories/",
+        "rucio_bridge/incoming/test_rows_in_use.py",
+        "rucio_bridge/outgoing/test_runs.py",
     ),
     "private": (
-        "bridge/test_twins.py",
-        "bridge/whole/test_private_values.py::test_private_values_stay_whole_and_at_home_in_random_histories",
+        "rucio_bridge/status/",
+        "rucio_bridge/values/test_private_values.py::test_private_values_stay_whole_and_at_home_in_random_histories",
     ),
-    "values": ("bridge/drift/", "bridge/storage/", "bridge/whole/"),
-    "visibility": ("bridge/test_visibility.py", "bridge/web/test_public.py", "bridge/web/test_without_a_grant.py"),
-    "users": ("bridge/web/", "integration/users/", "unit/client/"),
-    "copies": ("bridge/copies/", "bridge/keeping/", "integration/preservation/"),
-    "deletions": ("bridge/keeping/test_deletion_worlds.py",),
-    "imports": (
-        "bridge/importing/",
-        "bridge/remote/",
-        "integration/follower/",
-        "integration/importing/",
-        "integration/sidecar/",
-    ),
-    "following": ("integration/sidecar/test_short_histories.py",),
-    "bridge": ("bridge/",),
-    "commands": ("integration/cli/", "integration/federation/"),
-    "nodes": ("integration/library/", "integration/node/", "integration/transport/"),
-    "planted": ("planted/",),
+    "values": tuple(f"rucio_bridge/{name}/" for name in ("completeness", "diagnosis", "storage", "sums", "values")),
+    "visibility": ("models/histories/test_visibility.py", "web/test_public.py", "web/test_without_a_grant.py"),
+    "users": ("client/", "system/users/", "web/"),
+    "copies": ("preservation/", "rucio_bridge/withdrawal/", "system/preservation/"),
+    "deletions": ("rucio_bridge/withdrawal/test_deletion_worlds.py",),
+    "imports": ("follower/", "importing/", "system/sidecar/"),
+    "following": ("system/sidecar/test_short_histories.py",),
+    "bridge": ("rucio_access/", "rucio_bridge/", "stored_data/"),
+    "commands": ("cli/", "curation/", "federation/", "instance/", "monitoring/"),
+    "nodes": ("library/", "node/", "transport/"),
+    "planted": ("models/planted/",),
     "sites": ("",),
 }
 """The parts of the long run, with the prefixes of their tests. The longest match decides."""
 
 
-def tier_of(path: str, shows_a_rule: bool, markers: Sequence[str]) -> str:
-    """Returns the tier of a test, whose file is `path` below tests/. Its nearest marker is the
-    first."""
-    if path.startswith("containers/"):
-        return "containers"
-    if "installation" in markers:
-        return "installation"
-    if "long" in markers:
-        return "long"
+def tier_of(shows_a_rule: bool, markers: Sequence[str]) -> str:
+    """Returns the tier of a test. Its nearest marker is the first."""
+    for tier in ("containers", "installation", "long"):
+        if tier in markers:
+            return tier
     if shows_a_rule:
         return "quick"
     for marker in markers:
         if marker in TIERS:
             return marker
-    return "quick" if path.startswith(QUICK_PATHS) else "system"
+    return "system"
 
 
 def part_of(path: str) -> str:
@@ -105,7 +92,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> Optio
     if config.getoption("tier") != ["quick"] or not is_test_file:
         return None
     path = collection_path.relative_to(ROOT / "tests").as_posix()
-    if path.startswith(QUICK_PATHS) or any(test.startswith(f"tests/{path}::") for test in tests_of_promises()):
+    if any(test.startswith(f"tests/{path}::") for test in tests_of_promises()):
         return None
     return None if "mark.quick" in collection_path.read_text(encoding="utf-8") else True
 
@@ -116,7 +103,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
     for item in items:
         function = item.nodeid.partition("[")[0]
         markers = [marker.name for marker in item.iter_markers()]
-        tier = tier_of(item.nodeid.removeprefix("tests/"), function in rules_left, markers)
+        tier = tier_of(function in rules_left, markers)
         if tier == "quick":
             rules_left.discard(function)  # one case of it is enough
         if _is_wanted(config, item, tier):

@@ -29,10 +29,10 @@ from botocore.exceptions import BotoCoreError, ClientError
 from nsync.testbed.layout import LOOPBACK, free_ports
 from nsync.testbed.process import last_lines
 from nsync.testbed.status import answers
-from tests.sites.servers import certificates
 from tests.support.plugins import left_out
 from tests.support.testbeds import open_directory
 from tests.support.waiting import wait_until
+from tests.system.sites.servers import certificates
 
 PAGE_CHECKSUMS = "ofs.osslib ++ libXrdOssCsi.so"
 """With this directive XRootD notices rot itself, and answers a read with an error."""

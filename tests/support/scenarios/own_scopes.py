@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from tests.reference.bridge import DID, LINK, OPEN, PUBLIC, STATE, Fact, Facts, Model, Names, about, below, names
+from tests.models.reference.bridge import DID, LINK, OPEN, PUBLIC, STATE, Fact, Facts, Model, Names, about, below, names
 from tests.support.databases.instances import Instance
 from tests.support.histories.facts import in_words, rows_at
 

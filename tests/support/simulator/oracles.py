@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 
 from nsync.core.log.segment import segment_name
 from nsync.core.namespace.keys import Fact
-from tests.reference.world import History
+from tests.models.reference.world import History
 from tests.support.simulator.host import Host
 from tests.support.simulator.ledger import Ledger, require
 from tests.support.simulator.peer import Peer

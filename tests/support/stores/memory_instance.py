@@ -14,7 +14,7 @@ from nsync.core.log.segment import EMPTY, NO_HASH, Dep, Segment, Sign, Tip, buil
 from nsync.core.namespace.ops import Statement, encode_op
 from nsync.crdt.clock import next_stamp
 from nsync.errors import ConfigError
-from tests.reference.world import SegmentNode, segment_node
+from tests.models.reference.world import SegmentNode, segment_node
 from tests.support.stores.memory_namespace import MemoryNamespace
 
 

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 from nsync.core.catalogue import collections, derive, dids, identity, large_fields, opendata, readings
 from nsync.core.catalogue.entries import Conflict, Entry, stamps_of
 from nsync.core.namespace.keys import Fact
-from tests.reference.catalogue import Catalogue, Overruled
-from tests.reference.world import History
+from tests.models.reference.catalogue import Catalogue, Overruled
+from tests.models.reference.world import History
 
 RULES = {
     readings.NEWEST_RULE: "newest",

@@ -25,8 +25,8 @@ from nsync.store.peer_log import PeerLog
 from nsync.store.redaction import old_values, orders
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
-from tests.reference.redaction import marks_in
-from tests.reference.world import History
+from tests.models.reference.redaction import marks_in
+from tests.models.reference.world import History
 from tests.support.charters import key, signed
 from tests.support.fixed_keys import CHARTER, KEYS, ROOTS, charter_document, known, manifest
 from tests.support.stores.database import apply_all, apply_in_groups, memory_engine

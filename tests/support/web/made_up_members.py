@@ -1,5 +1,5 @@
 """Provides members with public routes and storages that can be made to fail, on the loopback
-address. tests/integration/users/test_streaming.py does the same with real servers."""
+address. tests/system/users/test_streaming.py does the same with real servers."""
 
 from __future__ import annotations
 

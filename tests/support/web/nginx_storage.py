@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from nsync.testbed.layout import LOOPBACK, free_ports
-from tests.sites import servers
 from tests.support.testbeds import open_directory
 from tests.support.web.made_up_members import made_up
+from tests.system.sites import servers
 
 
 class NginxStorage(NamedTuple):

@@ -28,7 +28,7 @@ CLOSING_FIELDS = (fields.CLOSED, fields.OPENDATA)
 
 class ReadingContext(Protocol):
     """Tells who decides about statements, and what they had seen: `charter.permissions.Rulings`, or
-    `tests.reference.world.History`."""
+    `tests.models.reference.world.History`."""
 
     charter: Charter
 

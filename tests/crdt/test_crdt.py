@@ -1,0 +1,241 @@
+"""Tests the public set and map as Python containers, and with bad input."""
+
+from __future__ import annotations
+
+import copy
+import json
+import os
+import pickle
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+
+import msgpack
+import pytest
+
+from nsync.crdt import Delta, LWWMap, MissingChanges, ORSet
+from nsync.crdt.clock import STAMP_MAX
+from nsync.errors import ProtocolError
+from tests.support.deltas import CONTENT, sealed, variants
+
+pytestmark = pytest.mark.quick
+
+
+def test_the_set_behaves_like_a_set():
+    files = ORSet([1, "a", ("scope", b"name")])
+    files |= {2, 3}
+    files -= {"a", "absent"}
+    files.discard(1.0)
+    assert files.copy() == {2, 3, ("scope", b"name")}
+    assert type(files & {2}) is set
+    with pytest.raises(KeyError):
+        files.remove(1)
+
+
+def test_the_map_behaves_like_a_dict_that_copies_its_values():
+    runs = [1]
+    metadata = LWWMap({"runs": runs, "doi": None, "old": 1})
+    runs.append(2)
+    metadata["runs"].append(3)
+    assert metadata.pop("old") == 1
+    assert repr(metadata.copy()) == "LWWMap({'runs': [1], 'doi': None})"
+    with pytest.raises(KeyError):
+        del metadata["old"]
+
+
+@pytest.mark.parametrize(
+    ("key", "value"), [(1.5, 0), (True, 0), ([], 0), (1 << 70, 0), ("\ud800", 0), ("k", {1}), ("k", {(1,): 2})]
+)
+def test_what_cannot_be_sent_is_refused_at_once(key, value):
+    metadata = LWWMap()
+    with pytest.raises(TypeError, match="cannot be a"):
+        metadata[key] = value
+    assert metadata.version == {}
+
+
+def test_wrong_arguments_are_named():
+    with pytest.raises(TypeError, match="a map cannot be merged into a set"):
+        ORSet().merge(LWWMap())
+    with pytest.raises(TypeError, match="a set cannot be merged into a map"):
+        LWWMap().merge(ORSet())
+    with pytest.raises(TypeError, match="not set"):
+        ORSet().merge({1})
+    with pytest.raises(TypeError, match="since"):
+        LWWMap().delta(LWWMap())
+    with pytest.raises(ValueError, match=r"seconds since 1970, not 1700000000000$"):
+        LWWMap({"k": 1}, clock=lambda: 1_700_000_000_000)
+    for kind in (ORSet, LWWMap):
+        with pytest.raises(TypeError, match="positional"):
+            kind((), "name")
+
+
+@pytest.mark.parametrize(
+    "clone", [ORSet.copy, copy.copy, copy.deepcopy, lambda files: pickle.loads(pickle.dumps(files))]
+)
+def test_a_clone_is_another_author(clone):
+    files = ORSet([0], name="atlas")
+    twin = clone(files)
+    files.add(1)
+    twin.add(2)
+    assert files.merge(twin) == {2}
+    assert twin.merge(files) == {1}
+
+
+@pytest.mark.parametrize("pid", [-1, 1 << 40])
+def test_a_forked_process_is_another_author(monkeypatch, pid):
+    files = ORSet([0])
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "getpid", lambda: pid)
+        files.add(1)
+    assert len(files.version) == 2
+
+
+def test_threads_lose_no_change():
+    files = ORSet()
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(files.update, [range(start, 8000, 4) for start in range(4)]))
+    assert files.copy() == set(range(8000))
+
+
+def test_a_delta_holds_only_the_change_and_needs_what_came_before():
+    files = ORSet(range(1000))
+    version = json.loads(json.dumps(files.version))
+    for _ in range(100):
+        files.add(5)
+    delta = files.delta(version)
+    assert len(delta) == 1
+    with pytest.raises(AttributeError):
+        delta._logs = []
+    assert len(bytes(delta)) < 64
+    with pytest.raises(MissingChanges, match="follows change 1000"):
+        ORSet().merge(delta)
+
+
+def test_the_format_stays():
+    metadata = LWWMap()
+    metadata.merge(sealed(CONTENT))
+    assert metadata == {"k": 7}
+    assert metadata.delta().to_bytes() == sealed(CONTENT)
+
+
+def stamps(copy):
+    """Returns the stamp of each key in the bytes of a copy."""
+    _, _, logs = msgpack.unpackb(bytes(copy.delta())[:-4])
+    return {key: (ms, logical) for *_, writes in logs for _, ms, logical, key, _, _ in writes}
+
+
+@pytest.mark.parametrize(
+    ("clock", "stamp"), [(None, (0, 1)), (lambda: 2.5, (2500, 0)), (lambda: STAMP_MAX / 1000, (STAMP_MAX, 0))]
+)
+def test_a_stamp_has_the_milliseconds_of_the_clock(clock, stamp):
+    assert stamps(LWWMap({"k": 1}, clock=clock)) == {"k": stamp}
+
+
+def test_the_least_stamp_shows_and_does_not_turn_the_clock_back():
+    metadata = LWWMap({"first": 1})
+    metadata.merge(sealed([1, "map", [["", 0, 1, [[1, 0, 0, "k", b"\x07", []]]]]]))
+    metadata["second"] = metadata["k"]
+    assert stamps(metadata) == {"k": (0, 0), "first": (0, 1), "second": (0, 2)}
+
+
+def test_a_value_may_be_a_dict_with_numbers_as_keys():
+    assert LWWMap({"events": {2024: 7}}).copy()["events"] == {2024: 7}
+
+
+def test_a_delta_may_have_hundreds_of_authors():
+    assert not Delta.from_bytes(sealed([1, "set", [[str(author), 0, 1, []] for author in range(300)]]))
+
+
+def test_an_equal_value_is_no_change():
+    assert LWWMap({"k": "text"}, name="a").merge(LWWMap({"k": "text"}, name="b")) == set()
+
+
+def test_a_removal_replaces_the_earlier_additions_of_an_author_too():
+    adder = ORSet("k")
+    receiver = adder.copy()
+    adder.add("k")
+    remover = adder.copy()
+    remover.remove("k")
+    receiver.merge(remover)
+    assert not receiver
+
+
+def test_cut_and_damaged_bytes_are_refused():
+    data = sealed(CONTENT)
+    for index, byte in enumerate(data):
+        for damaged in (data[:index], data[:index] + bytes([byte ^ 1]) + data[index + 1 :]):
+            with pytest.raises(ProtocolError, match="not a valid delta"):
+                Delta.from_bytes(damaged)
+
+
+def test_odd_content_is_refused_or_leaves_a_working_copy():
+    last_stamp = [1, "map", [["a", 0, 1, [[1, STAMP_MAX, STAMP_MAX, "k", b"\x07", []]]]]]
+    for content in [last_stamp, *variants(CONTENT)]:
+        metadata = LWWMap()
+        try:
+            metadata.merge(sealed(content))
+        except ProtocolError:
+            assert metadata.version == {}
+        assert metadata.copy() == metadata
+        metadata["k"] = "mine"
+        assert metadata.copy()["k"] == "mine"
+
+
+def test_changes_that_this_copy_never_made_are_refused():
+    files = ORSet([0])
+    (author,) = files.version
+    with pytest.raises(ProtocolError, match="has made only 1"):
+        files.merge(sealed([1, "set", [[author, 0, 9, []]]]))
+
+
+# ---- Ctrl-C, at whatever line it comes
+
+
+def interrupted(call, line):
+    """Raises KeyboardInterrupt at a line of nsync.crdt. Tells whether the call got so far."""
+    lines = count(1)
+
+    def trace(frame, event, _):
+        if event == "line" and frame.f_globals["__name__"].startswith("nsync.crdt") and next(lines) == line:
+            raise KeyboardInterrupt
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        call()
+    except KeyboardInterrupt:
+        return True
+    finally:
+        sys.settrace(before)
+    return False
+
+
+def whole_state(copy):
+    return dict(copy), copy.version, copy.delta().to_bytes(), copy._stamp
+
+
+@pytest.mark.parametrize("action", ["merge", "write"])
+def test_an_interrupted_change_is_undone(action):
+    start = LWWMap({"replaced": 0, "removed": 0, "concurrent": 0})
+    source = start.copy()
+    source.update(replaced=1, concurrent=1, new=1)
+    del source["removed"]
+    start["concurrent"] = 2
+    delta = source.delta(since=start.version)
+
+    def change(copy):
+        return copy.merge(delta) if action == "merge" else copy.update(replaced=3)
+
+    changed_keys, undone = change(wanted := start.copy()), 0
+    for line in count(1):
+        copy = start.copy()
+        if not interrupted(lambda: change(copy), line):  # noqa: B023
+            break
+        if copy._lock.locked():  # only a trace function can raise between a block and its `__exit__`
+            copy._lock.release()
+        if whole_state(copy) == whole_state(start):
+            undone += 1
+            assert change(copy) == changed_keys
+        assert copy == wanted == copy.copy()
+    assert undone >= line - 3 > 20

@@ -1,0 +1,220 @@
+"""Tests that no changeset changes a private value, and that no edit of the option publishes one
+(R7.2, R7.5)."""
+
+from __future__ import annotations
+
+import pytest
+
+from nsync.core.namespace.keys import Did
+from nsync.rucio_access.tables import private_values
+from nsync.rucio_bridge import operations
+from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
+from nsync.store.sql import named_values
+from tests.support.bridge.curating import (
+    authors,
+    causes,
+    columns_of,
+    delete_meta,
+    keep_private,
+    keys_of,
+    record_of,
+    release_pattern,
+    set_meta,
+    set_open_data,
+    signed,
+    status,
+)
+from tests.support.bridge.drift import diff, repair_all
+from tests.support.bridge.foreign_links import audit
+from tests.support.databases.instances import settle
+from tests.support.plugins.repetitions import seeds, times
+from tests.support.scenarios.private_values import History
+from tests.support.web.guest_server import ask, guest_token, serving
+
+pytestmark = pytest.mark.postgres
+
+SCOPE = "atlas.shared"
+D = Did(SCOPE, "d")
+
+
+def values_of(at, did=D):
+    return columns_of(at, did)["campaign"], keys_of(at, did), record_of(at, did)["meta"]
+
+
+def record(pair, files=1):
+    """Publishes D with a private column, JSON key and key of its document."""
+    atlas, _ = pair
+    keep_private(atlas, "campaign", "phone")
+    atlas.publish_dataset(*D.names, files=files)
+    set_meta(atlas, D, {"campaign": "SECRET", "phone": "SECRET"})
+    set_open_data(atlas, D, meta={"title": "Muosn", "phone": "SECRET"})
+    settle(pair)
+    return pair
+
+
+def assert_at_rest(pair):
+    """Asserts that D is complete, and that the home takes nothing back."""
+    assert causes(pair, D) == ["", ""]
+    assert diff(pair[0]).differences == []
+    log = signed(pair[0])
+    audit(pair[0])
+    assert signed(pair[0]) == log
+    assert "SECRET" not in log
+
+
+def test_a_grantee_sets_and_clears_private_keys_and_only_its_other_edits_arrive(pair, caplog):
+    atlas, cms = record(pair)
+    set_meta(cms, D, {"campaign": "theirs", "phone": "theirs", "energy": 8})
+    set_open_data(cms, D, meta={"title": "Muons", "phone": "theirs"})
+    settle(pair)
+    assert values_of(atlas) == ("SECRET", {"phone": "SECRET", "energy": 8}, {"title": "Muons", "phone": "SECRET"})
+    assert f"{D} are not written here" in caplog.text
+    assert_at_rest(pair)
+    assert values_of(cms) == ("theirs", {"phone": "theirs", "energy": 8}, {"title": "Muons", "phone": "theirs"})
+
+    set_meta(cms, D, {"campaign": None})
+    delete_meta(cms, D, "phone")
+    set_open_data(cms, D, meta={})
+    settle(pair)
+    assert values_of(atlas) == ("SECRET", {"phone": "SECRET", "energy": 8}, {"phone": "SECRET"})
+    assert_at_rest(pair)
+
+
+def test_sheets_and_runs_write_no_private_key_and_a_release_takes_nothing_from_others(pair):
+    atlas, cms = record(pair, files=FILES_MIN)
+    atlas.edit("UPDATE dids SET campaign = 'SECRET' WHERE name = 'd.f0'")
+    set_open_data(atlas, D, meta={"title": "t"})
+    settle(pair)
+    cms.add_files(SCOPE, [f"new{number}" for number in range(FILES_MIN)])
+    cms.edit("UPDATE dids SET campaign = 'theirs', project = 'p' WHERE did_type = 'F'")
+    set_open_data(cms, D, meta={"title": "t", "phone": "theirs"})
+    settle(pair)
+    by_value = "SELECT campaign, project, count(*) FROM dids WHERE did_type = 'F' GROUP BY 1, 2 ORDER BY 3"
+    assert atlas.query(by_value) == [("SECRET", "p", 1), (None, "p", 2 * FILES_MIN - 1)]
+    assert_at_rest(pair)
+
+    keep_private(atlas)
+    for pattern in ("campaign", "phone"):
+        release_pattern(atlas, pattern)
+    assert causes(pair, D) == ["", ""]
+    for member in pair:
+        assert member.query(by_value) == [("SECRET", "p", 1), ("theirs", "p", 2 * FILES_MIN - 1)]
+        assert record_of(member, D)["meta"] == {"title": "t", "phone": "theirs"}
+
+
+def test_a_parked_edit_arrives_with_its_retry_and_is_not_undone_meanwhile(pair):
+    atlas, cms = record(pair)
+    set_open_data(cms, D, meta={"title": "Muosn", "phone": "theirs"})
+    atlas.add_did("atlas.private", "draft")
+    atlas.add_open_data("atlas.private", "draft")
+    atlas.set_open_data("atlas.private", "draft", doi="10.5072/ATLAS.1")
+    settle(pair)
+    set_open_data(cms, D, meta={"title": "Muons"}, doi="10.5072/ATLAS.1")
+    set_meta(cms, D, {"campaign": "theirs"})
+    settle(pair)
+    assert D in atlas.parked()
+    set_open_data(atlas, D, meta={"title": "Muosn", "phone": "SECRET 2"})
+    settle(pair)
+
+    atlas.set_open_data("atlas.private", "draft", doi="10.5072/ATLAS.2")
+    atlas.bridge.retry_parked(atlas.now_ms)
+    settle(pair)
+    assert values_of(atlas) == ("SECRET", {"phone": "SECRET"}, {"title": "Muons", "phone": "SECRET 2"})
+    assert_at_rest(pair)
+
+
+@pytest.mark.parametrize("key", ["campaign", "phone"])
+def test_a_did_that_its_grantee_erases_stays_while_it_has_a_private_value(pair, key):
+    atlas, cms = pair
+    keep_private(atlas, key)
+    for name in ("d", "other"):
+        cms.add_did(SCOPE, name)
+        set_meta(cms, Did(SCOPE, name), {key: "theirs"})
+    settle(pair)
+    set_meta(atlas, D, {key: "SECRET"})
+    for name in ("d", "other"):
+        cms.delete_did(SCOPE, name)
+    settle(pair)
+    assert atlas.names(SCOPE) == {"d"}
+    assert "SECRET" in repr(values_of(atlas))
+    assert "private metadata" in atlas.parked()[D]
+
+    atlas.edit("UPDATE dids SET campaign = NULL" if key == "campaign" else "DELETE FROM did_meta")
+    atlas.bridge.retry_parked(atlas.now_ms)
+    assert atlas.names(SCOPE) == set()
+
+
+@pytest.mark.parametrize("rest", [{}, {"authors": authors(1000)}], ids=["small", "large"])
+def test_a_key_that_becomes_private_is_taken_back_although_a_grantee_has_repeated_it(pair, rest):
+    atlas, cms = pair
+    atlas.publish_dataset(*D.names, files=1)
+    set_open_data(atlas, D, meta={"title": "Muosn", "phone": "555", **rest})
+    settle(pair)
+    set_open_data(cms, D, meta={"title": "Muons", "phone": "555", **rest})
+    settle(pair)
+    keep_private(atlas, "phone")
+    set_open_data(atlas, D, meta={"title": "Muons", "phone": "SECRET", **rest})
+    settle(pair)
+    assert record_of(cms, D)["meta"] == {"title": "Muons", **rest}
+
+
+def test_private_values_in_a_foreign_did_outlast_edits_and_repairs_unless_they_came_from_a_log(pair):
+    atlas, cms = pair
+    did = Did("atlas", "d")
+    keep_private(cms, "note", "phone")
+    atlas.publish_dataset(*did.names, files=1)
+    set_open_data(atlas, did, meta={"title": "Muosn", "phone": "555"})
+    settle(pair)
+    set_open_data(cms, did, meta={"title": "Muosn", "phone": "555", "note": "SECRET"})
+    set_meta(cms, did, {"note": "SECRET", "campaign": "drift"})
+    set_open_data(atlas, did, meta={"title": "Muons"})
+    settle(pair)
+    assert repair_all(cms).written == (did,)
+    assert values_of(cms, did) == (None, {"note": "SECRET"}, {"title": "Muons", "note": "SECRET"})
+    assert diff(cms).differences == []
+
+
+@pytest.mark.parametrize("before", ["listed", "misread", "stored by 0.7.0"])
+def test_a_pattern_that_leaves_the_option_stays_in_effect_until_it_is_released(pair, before):
+    atlas, cms = pair
+    if before == "stored by 0.7.0":
+        with atlas.bridge.database.writing() as tx:
+            named_values.write(tx.connection, "private metadata", b'["campaign", "ph*"]')
+    else:
+        keep_private(atlas, "campaign", "ph*", misread={"private_metadata": "a slip"} if before == "misread" else None)
+    atlas.publish_dataset(*D.names, files=1)
+    set_meta(atlas, D, {"campaign": "SECRET", "phone": "SECRET", "photo": "SECRET"})
+    set_open_data(atlas, D, meta={"title": "t", "phone": "SECRET"})
+    keep_private(atlas, "campagin", "photo")
+    assert causes(pair, D) == ["", ""]
+    assert "SECRET" not in signed(cms)
+    with serving(atlas) as server:
+        answer = ask(server, guest_token("cms", "atlas"), "GET", f"/dids/{SCOPE}/d/meta?plugin=ALL")
+    assert answer.status_code == 200
+    assert "SECRET" not in answer.text
+    assert [note.text.rpartition(": ")[2] for note in status(atlas, pair).notes if note.code == "still-private"] == [
+        "nsync bridge allow --metadata campaign",
+        "nsync bridge allow --metadata 'ph*'",
+    ]
+
+    with atlas.bridge.database.reading() as tx:
+        assert operations.leaving_with(tx, "ph*") == (
+            [("document", "phone", 1, '"SECRET"', str(D)), ("json", "phone", 1, '"SECRET"', str(D))],
+            True,
+        )
+    release_pattern(atlas, "ph*")
+    keep_private(atlas, "campaign", "campagin", "photo")
+    assert causes(pair, D) == ["", ""]
+    assert values_of(cms) == (None, {"phone": "SECRET"}, {"title": "t", "phone": "SECRET"})
+    with atlas.engine.connect() as connection:
+        assert private_values.unlisted(connection) == ()
+
+
+ALONE = {"first": {"seed": 0}}
+"""The history that must find a planted fault (tests/models/planted)."""
+
+
+@pytest.mark.parametrize("seed", seeds(1, 15))
+def test_private_values_stay_whole_and_at_home_in_random_histories(prepared_pair, tmp_path, seed):
+    with prepared_pair.copied(tmp_path) as pair:
+        History(pair, seed).play(steps=times(12, 40))
