@@ -88,6 +88,7 @@ def test_the_root_key_may_be_elsewhere(member: Callable[[str], NewMember], tmp_p
     assert [one["ends"] is None for one in keys] == [False, True]
 
 
+@pytest.mark.long
 def test_a_new_member_joins_with_a_root_key_that_is_elsewhere(
     member: Callable[[str], NewMember], tmp_path: Path
 ) -> None:

@@ -118,6 +118,7 @@ def test_the_root_key_of_the_founder_gives_nobody_else_a_key(two: Two) -> None:
     assert "other-charter" not in reports(ska)
 
 
+@pytest.mark.long
 def test_who_joined_by_a_losing_version_is_admitted_again_only_with_approval(two: Two) -> None:
     ska, dune = two.ska, two.dune
     two.restore_founder(with_files=False)

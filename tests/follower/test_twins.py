@@ -21,6 +21,7 @@ def test_a_known_history_leaves_the_private_part_alone(site, history):
     TwinSite(site).play(history)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 18))])
 def test_a_random_history_leaves_the_private_part_alone(site, seed):
     walk(TwinSite(site, bulk=2 if seed % 4 == 3 else 5000), seed, steps=12 if seed else 4)

@@ -66,6 +66,7 @@ def service(*arguments, ending=signal.SIGINT):
     assert "Traceback" not in logged
 
 
+@pytest.mark.long
 def test_the_example_ends_while_it_waits_and_later_joins_and_follows(lab, tmp_path):
     (port,) = free_ports(1)
     arguments = (tmp_path / "portal", "portal", member("portal")["url"], port, lab.invite())

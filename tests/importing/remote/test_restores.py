@@ -46,6 +46,7 @@ def restore(sidecar, machines, monkeypatch):
     return restored
 
 
+@pytest.mark.long
 def test_a_backup_from_before_the_first_import(sidecar, machines, restore):
     backup = machines.back_up(sidecar.home)
     for name in ("hidden", "suspended", "erased", "open", "same"):

@@ -50,11 +50,11 @@ def test_the_known_histories_end_as_the_model_says(world, is_bulk, request):
 
 
 def walked_worlds():
-    """Yields each world with each encoding. The system tier has every second world and those of
+    """Yields each world with each encoding. The system tier has every fourth world and those of
     grantees, with one."""
     for number, world in enumerate([*STARTS, *WALKED]):
-        is_sampled = number % 4 == 0 or world in OF_GRANTEES
-        yield pytest.param(world, False, id=f"{world}-singly", marks=() if number % 4 == 2 else LONG)
+        is_sampled = number % 8 == 0 or world in OF_GRANTEES
+        yield pytest.param(world, False, id=f"{world}-singly", marks=() if number % 8 == 4 else LONG)
         yield pytest.param(world, True, id=f"{world}-bulk", marks=() if is_sampled else LONG)
 
 

@@ -121,6 +121,7 @@ def test_a_mirror_obeys_the_permissions_of_the_site(
 # ---- moves
 
 
+@pytest.mark.long
 def test_a_mirror_moves_and_its_old_copies_stay_until_they_are_removed(either: list[Instance]) -> None:
     atlas, cms, _ = published(either)
     add_disk(cms, "NEW")

@@ -222,6 +222,7 @@ def test_it_holds_for_a_row_that_is_parked_when_the_grant_comes(prepared_postgre
         assert cms.query("SELECT project, campaign FROM dids WHERE name = 'd'") == [("new", "local")]
 
 
+@pytest.mark.long
 def test_an_upgraded_grantee_withholds_nothing_that_it_was_allowed_to_do(federation):
     atlas, cms = pair = federation[:2]
     atlas.publish_dataset(SCOPE, "d")

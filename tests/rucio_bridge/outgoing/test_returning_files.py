@@ -47,6 +47,7 @@ def datatypes(at):
     return dict(at.query("SELECT name, datatype FROM dids WHERE datatype IS NOT NULL"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("links_max", [pytest.param(1000, marks=pytest.mark.long), 3], ids=["whole", "in parts"])
 def test_after_an_undo_the_files_are_packed_and_change_in_runs(either, links_max):
     atlas, _, belle2 = begin(either)

@@ -259,6 +259,7 @@ def test_the_audit_after_a_large_undo_finds_its_links_and_reads_no_other_record(
     assert rows(cms) - rows(atlas) == {(unrelated.name, None)}
 
 
+@pytest.mark.long
 def test_the_audit_after_the_undo_of_a_large_archive_finds_its_replicas_and_constituents(pair):
     atlas, cms = pair
     archive = Did(SCOPE, "all.zip")

@@ -372,6 +372,7 @@ def test_a_deletion_says_that_it_spares_a_twin(world, twin, root):
     assert line.endswith("only has the name of another instance's")
 
 
+@pytest.mark.long
 def test_the_upgrade_notes_find_merged_dids_and_no_twins(prepared_postgresql, tmp_path):
     page = (Path(__file__).parents[3] / "CHANGELOG.md").read_text()
     (query,) = re.findall(r'psql -Atc "([^"]+)" \| sort \| comm', page)

@@ -21,6 +21,7 @@ def pair(either):
     return either[:2]
 
 
+@pytest.mark.long
 def test_a_member_that_links_a_withdrawn_file_is_told_to_detach_it(pair):
     atlas, cms = pair
     publish(cms, THEIRS, [FILE, Did("atlas", "d.f1")])

@@ -201,6 +201,7 @@ def test_a_withdrawal_names_the_document_that_still_has_the_name_of_a_file(pair,
     assert advice in told.text
 
 
+@pytest.mark.long
 def test_a_typo_among_several_dids_says_that_none_is_withdrawn(pair):
     atlas, _ = pair
     with pytest.raises(ConfigError, match=r"none of the 2 DIDs is changed: .*atlas:typo"):

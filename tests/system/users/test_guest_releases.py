@@ -77,7 +77,7 @@ def test_she_works_and_storage_gets_no_token(bed: Layout, storage: WebDav, tmp_p
     assert [path.read_text() for path in tmp_path.glob(f"*-download/*/{file.name}")] == [released] * 2
 
 
-@pytest.mark.parametrize("released", ["client", "atlas"])
+@pytest.mark.parametrize("released", sampled(["atlas"], ["client", "atlas"]))
 def test_the_newer_side_refuses_a_doubtful_upload(bed: Layout, storage: WebDav, tmp_path: Path, released: str) -> None:
     """The client sees the hidden file, and the server the lifetime."""
     atlas, did = bed.instance("atlas"), f"{SCOPE}:of-{released}"
