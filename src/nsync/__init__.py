@@ -54,8 +54,8 @@ if TYPE_CHECKING:
     from nsync.library.changes import Change, ChangeStream
     from nsync.library.gossiping import Gossiping
     from nsync.library.reading import DidDetails, FileReplica
+    from nsync.library.recipes import Deferred
     from nsync.library.statements import (
-        Deferred,
         Said,
         attach,
         close,
@@ -129,8 +129,8 @@ _NAMES_IN = {
     "nsync.library.changes": ("Change", "ChangeStream"),
     "nsync.library.gossiping": ("Gossiping",),
     "nsync.library.reading": ("DidDetails", "FileReplica"),
+    "nsync.library.recipes": ("Deferred",),
     "nsync.library.statements": (
-        "Deferred",
         "Said",
         "attach",
         "close",

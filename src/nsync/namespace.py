@@ -192,14 +192,14 @@ class Namespace:
         proxy: Optional[str],
         enter: Callable[[Engine, InstanceFiles, Applicant, EgressProxy], Charter],
     ) -> Namespace:
-        from nsync.library import joining
+        from nsync.library import member_files
 
         for argument, text in (("name", me.name), ("url", me.url)):
             if not isinstance(text, str):
                 raise TypeError(f"{argument}={text!r} is not a string")
         if isinstance(me.scopes, str) or isinstance(me.dois, str):
             raise TypeError("scopes and dois are lists of prefixes, such as ['ska.']")
-        files = joining.files_in(with_home(Path(directory), "nsync.key").resolve())
+        files = member_files.files_in(with_home(Path(directory), "nsync.key").resolve())
         with ExitStack() as stack:
             engine = _engine(
                 database or URL.create("sqlite", database=str(files.directory / "nsync.db")), stack, signs=True
@@ -394,15 +394,15 @@ class Namespace:
     def proposals(self) -> dict[str, str]:
         """Returns the changes of the charter that wait for approval: for each id, a text with all
         that it changes. An id names one document, so it changes when the charter does."""
-        from nsync.library import joining
+        from nsync.library import votes
 
         with self._database.reading() as tx:
-            return joining.open_proposals(tx)
+            return votes.open_proposals(tx)
 
     def approve(self, proposal: str) -> None:
         """Signs one of the `proposals` with the root key. The gossip sends it. A redaction is first
         checked against the logs here. Raises ConfigError."""
-        from nsync.library import joining
+        from nsync.library import votes
 
         if self._files is None:
             raise ConfigError(
@@ -411,7 +411,7 @@ class Namespace:
         me, _ = self._database.signer()
         self._database.require_original(self._proxy)
         with self._database.writing() as tx:
-            joining.approve(tx, self._files, me.name, proposal)
+            votes.approve(tx, self._files, me.name, proposal)
         self._database.wake_gossip()
 
     def rotate_key(self, **gossip: Any) -> None:
@@ -423,7 +423,7 @@ class Namespace:
 
         Raises TransportError if a peer does not answer, and ConfigError, also during a gossip.
         """
-        from nsync.library import joining
+        from nsync.library import key_rotation, member_files
         from nsync.transport import clone_check
 
         if self._files is None or self._database.gossip is not None:
@@ -438,8 +438,8 @@ class Namespace:
             # The backup is older than a rotation. Its key is lost, unless this is a copy.
             clone_check.require_original(self.log.engine, me.keys[-1].key, self._proxy)
             with self._database.writing() as tx:
-                joining.add_key(tx, self._files, me)
-            self.log.charter, self._database.key = tx.charter, joining.newest_key(tx.charter, self._files)
+                key_rotation.add_key(tx, self._files, me)
+            self.log.charter, self._database.key = tx.charter, member_files.newest_key(tx.charter, self._files)
             self._database.clone_check = None
             errors = self._ask_peers(gossip)
         if (reason := self._database.clock_problem) is not None:
@@ -447,14 +447,14 @@ class Namespace:
         with self._database.writing() as tx:
             me, _ = self._database.signer()
             if (way := restating.plan(tx, me, wall_ms())) is not None:
-                joining.go_back(tx, self._files, me, way)
+                key_rotation.go_back(tx, self._files, me, way)
             elif errors:
                 raise TransportError(
                     f"the key was not rotated, since a peer may have more that it signed: {'; '.join(errors)}"
                 )
             else:
-                joining.list_new_key(tx, self._files, me)
-        self.log.charter, self._database.key = tx.charter, joining.newest_key(tx.charter, self._files)
+                key_rotation.list_new_key(tx, self._files, me)
+        self.log.charter, self._database.key = tx.charter, member_files.newest_key(tx.charter, self._files)
 
     def _ask_peers(self, gossip: Mapping[str, Any]) -> list[str]:
         self._database.require_original(self._proxy)

@@ -11,7 +11,8 @@ from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, Grant, encode_grant
 from nsync.errors import ConfigError
 from nsync.federation.instance_files import InstanceFiles
-from nsync.library import joining
+from nsync.library import votes
+from nsync.peer_record import PeerRecord
 from nsync.store.peers import peer_table
 from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.sql.transactions import writing
@@ -136,9 +137,9 @@ def test_a_program_votes_and_a_change_of_root_keys_comes_first(members):
         files = InstanceFiles(site.home / "rucio.cfg", site.home / "nsync.key")
         with writing(site.engine) as connection:
             tx = Transaction(connection, site.bridge.charter)
-            ((id_, text),) = joining.open_proposals(tx).items()
+            ((id_, text),) = votes.open_proposals(tx).items()
             assert "REDACT old values of atlas" in text
-            joining.approve(tx, files, site.name, id_)
+            votes.approve(tx, files, site.name, id_)
         members.spread(members.known(site))
     carry_out(members)
     assert holders(members) == []
@@ -153,9 +154,9 @@ def test_nobody_signs_a_redaction_beside_an_older_peer(members, way_forward):
     assert "nsync charter expel belle2" in members.says(cms, "approve", "atlas", code=1)
     with writing(cms.engine) as connection:
         tx = Transaction(connection, cms.bridge.charter)
-        (id_,) = joining.open_proposals(tx)
+        (id_,) = votes.open_proposals(tx)
         with pytest.raises(ConfigError, match="belle2"):
-            joining.approve(tx, InstanceFiles(cms.home / "rucio.cfg", cms.home / "nsync.key"), "cms", id_)
+            votes.approve(tx, InstanceFiles(cms.home / "rucio.cfg", cms.home / "nsync.key"), "cms", id_)
 
     if way_forward == "upgrade":
         let_belle2_run(members, "0.8.0")

@@ -13,7 +13,7 @@ from nsync import ConfigError, Namespace, TransportError
 from nsync.common.clocks import wall_ms
 from nsync.core.charter.invitation import Invitation
 from nsync.federation.instance_files import InstanceFiles
-from nsync.library import joining
+from nsync.library import votes
 from nsync.store import join_requests
 from nsync.store.sql import named_values
 from nsync.store.sql.transactions import writing
@@ -138,11 +138,11 @@ def test_a_program_sees_each_proposal_and_signs_the_one_that_it_names(bed):
     files = InstanceFiles(bed.atlas.home / "rucio.cfg", bed.atlas.home / "nsync.key")
     with writing(bed.atlas.engine) as connection:
         tx = Transaction(connection, bed.atlas.federation.charter)
-        texts = joining.open_proposals(tx)
+        texts = votes.open_proposals(tx)
         (right,) = (id_ for id_, text in texts.items() if NEW_KEY.public.hex() in text)
         assert len(texts) == 2
         assert "cms would hold 1 of 4 votes" in texts[right]
         with pytest.raises(ConfigError, match="is not open"):
-            joining.approve(tx, files, "atlas", "")
-        joining.approve(tx, files, "atlas", right[:8])  # as older releases show it
+            votes.approve(tx, files, "atlas", "")
+        votes.approve(tx, files, "atlas", right[:8])  # as older releases show it
     assert bed.known(bed.atlas).member("dune").roots == {NEW_KEY.public}

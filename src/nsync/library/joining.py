@@ -1,7 +1,6 @@
-"""Makes a program the founder or a member of a federation, and lets it vote and rotate its key.
+"""Makes a program the founder or a member of a federation.
 
-Its directory has the files of a node: `nsync.key`, `root.key`, `tls.pem` and `tls.key`. Each step
-does only what is missing, so a join can be repeated.
+Each step does only what is missing, so a join can be repeated.
 """
 
 from __future__ import annotations
@@ -10,33 +9,28 @@ import logging
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
-from pathlib import Path
 from typing import Any, NamedTuple, Optional, SupportsFloat
 from urllib.parse import urlsplit
 
-from sqlalchemy import Connection, Engine
+from sqlalchemy import Engine
 
-from nsync.common.clocks import wall_ms
-from nsync.common.files import make_private_folder, take_place, write_atomically
-from nsync.common.net import EgressProxy
-from nsync.core.charter import amendments, documents, prefixes, requests, splits
+from nsync.core.charter import amendments, documents, prefixes, splits
 from nsync.core.charter.charter import Charter, FederationId, Instance, author_id, organisation_of
 from nsync.core.charter.documents import Document
 from nsync.core.charter.invitation import Invitation
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.errors import ConfigError
-from nsync.federation import founding, proposals, redaction_votes
+from nsync.federation import founding
 from nsync.federation.admission import Admission
-from nsync.federation.branch_ends import applied_ends
 from nsync.federation.instance_files import InstanceFiles
-from nsync.federation.signing import Signing, check_competing, sign
+from nsync.files import write_atomically
 from nsync.instance.dialogue import Dialogue
+from nsync.library.member_files import newest_key, sign_and_store
+from nsync.net import EgressProxy
 from nsync.signing import SigningKey, verify
 from nsync.store import documents as stored
-from nsync.store import federation_id, join_requests, restating
-from nsync.store.restating import WayBack
+from nsync.store import federation_id
 from nsync.store.sql.transactions import writing
-from nsync.store.transaction import Transaction
 from nsync.transport import clone_check
 from nsync.transport.http import tls
 
@@ -64,15 +58,6 @@ class _Aloud(Dialogue):
         LOG.warning("%s", text)
 
 
-def files_in(directory: Path) -> InstanceFiles:
-    """Returns the files of a member without a rucio.cfg, and makes their directory."""
-    try:
-        make_private_folder(directory)
-    except OSError as error:
-        raise ConfigError(f"directory={str(directory)!r} cannot be made: {error.strerror}") from error
-    return InstanceFiles(directory / "rucio.cfg", directory / "nsync.key")
-
-
 def found(
     engine: Engine, files: InstanceFiles, me: Applicant, proxy: EgressProxy, federation: Optional[str]
 ) -> Charter:
@@ -97,7 +82,7 @@ def found(
 
     with writing(engine) as connection:
         federation_id.require(connection, (charter or documents.charter_body(made[0])).federation, _BEGIN_ANEW)
-        _sign_and_store(connection, files, made)
+        sign_and_store(connection, files, made)
         return charter or stored.put_in_effect(connection, organisation_of(me.name))
 
 
@@ -253,98 +238,3 @@ def _is_url(text: str) -> bool:
         return url.scheme in ("http", "https") and bool(url.hostname) and url.port != 0
     except ValueError:
         return False
-
-
-# ---- keys
-
-
-def add_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:
-    """Lists a further key. With it, a program that has lost its valid key can ask the peers what
-    that has signed."""
-    tx.adopt(
-        _with_new_key(tx, files, me, amendments.instance_entry(stored.known(tx.connection), me.name, me.organisation))
-    )
-
-
-def list_new_key(tx: Transaction, files: InstanceFiles, me: Instance) -> None:
-    """Lists a new key, and revokes the old ones after all that they have signed on any branch. Call
-    `newest_key` after the COMMIT. Raises ConfigError."""
-    if any(map(tx.branches.is_awaited, tx.branches.all_of(me))):
-        raise ConfigError("the key was not rotated, since not all that it has signed is applied here; try again later")
-    entry = amendments.instance_entry(stored.known(tx.connection), me.name, me.organisation)
-    ends = applied_ends(tx.connection, tx.charter)
-    amendments.close_keys(entry, {key.author: ends[key.author] for key in me.keys if key.ends is None})
-    tx.adopt(_with_new_key(tx, files, me, entry))
-
-
-def go_back(tx: Transaction, files: InstanceFiles, me: Instance, way: WayBack) -> None:
-    """Lists a new key, and revokes the old ones from before a wrong stamp. The changes that this
-    makes void are stated again with the new key (R3.7)."""
-    list(restating.apply_own(tx, way))
-    entry = amendments.instance_entry(stored.known(tx.connection), me.name, me.organisation)
-    way.revoke_in(entry, me)
-    restating.restate(tx, way, _with_new_key(tx, files, me, entry), _fresh(files).make_key(), wall_ms())
-
-
-def _with_new_key(tx: Transaction, files: InstanceFiles, me: Instance, entry: dict[str, Any]) -> Charter:
-    """Adds a new key to the `entry` of `me`, and puts that manifest in effect."""
-    known = stored.known(tx.connection)
-    entry["keys"].append(documents.key_entry(known.federation, me.name, _fresh(files).make_key()))
-    _sign_and_store(tx.connection, files, [amendments.manifest_with(known, me.organisation, entry)])
-    return stored.put_in_effect(tx.connection, me.organisation)
-
-
-def newest_key(charter: Charter, files: InstanceFiles) -> SigningKey:
-    """Returns the key to sign with. A new one takes the place of the old once it is listed."""
-    fresh = _fresh(files).key
-    if fresh.exists() and charter.by_author(author_id(SigningKey.load(fresh).public)) is not None:
-        take_place(fresh, files.key)
-    return SigningKey.load(files.key)
-
-
-def _fresh(files: InstanceFiles) -> InstanceFiles:
-    return files._replace(key=files.key.with_name(f"{files.key.name}.new"))
-
-
-# ---- votes
-
-
-def open_proposals(tx: Transaction) -> dict[str, str]:
-    """Returns what each proposal would change, by its id."""
-    return {request.id: "\n".join(request.description) for request in _waiting(tx) if request.obstacle is None}
-
-
-class _Refusing(Dialogue):
-    """Signs nothing of which an operator would be warned first."""
-
-    def warn(self, text: str) -> None:
-        raise ConfigError(f"nothing is signed: {text}")
-
-
-def approve(tx: Transaction, files: InstanceFiles, me: str, proposal: str) -> None:
-    """Signs a proposal with the root key, at the instance `me`. Raises ConfigError."""
-    known = stored.known(tx.connection)
-    if proposal in {charter.hex() for charter in known.charter_chain()}:  # the others' votes were enough
-        return
-    chosen = requests.with_id(_waiting(tx), proposal)
-    if chosen is None:
-        raise ConfigError(f"proposal={proposal!r} is not open, or has changed; proposals() lists those that are open")
-    charter = chosen.document
-    proposals.review(tx.connection, known, charter, _Refusing())
-    if chosen.order is not None:
-        redaction_votes.review(tx.connection, known, charter, me, Dialogue())
-    check_competing(known, [charter], organisation_of(me), Signing(), Dialogue())
-    _sign_and_store(tx.connection, files, [charter])
-
-
-def _waiting(tx: Transaction) -> list[requests.Request]:
-    return requests.waiting(stored.known(tx.connection), join_requests.waiting(tx.connection, wall_ms()))
-
-
-def _sign_and_store(connection: Connection, files: InstanceFiles, made: Sequence[Document]) -> None:
-    if not files.root.exists():
-        raise ConfigError(f"nothing is signed: the root key {files.root} is missing; put it back from your backup")
-    signed = sign(stored.known(connection), made, Signing(), files.root, Dialogue())
-    _, refused = stored.learn(connection, signed)
-    if refused:
-        raise ConfigError("; ".join(refused))

@@ -17,9 +17,10 @@ from nsync.core.namespace import fields, large_values
 from nsync.core.namespace.keys import Attribute, Did, Key
 from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, OpContent, Retract, count_ops
 from nsync.library import packing
-from nsync.library.effects import Reason, WithoutEffect
 from nsync.library.packing import Packed
-from nsync.library.statements import Recipe, Said
+from nsync.library.recipes import Recipe
+from nsync.library.statements import Said
+from nsync.library.without_effect import Reason, WithoutEffect
 
 _Item = Union[OpContent, Recipe]
 _P = TypeVar("_P", bound=Packed)

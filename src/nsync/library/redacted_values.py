@@ -5,7 +5,7 @@ from __future__ import annotations
 from nsync.core.namespace.keys import Attribute
 from nsync.core.namespace.ops import Assert, is_sheet
 from nsync.library import packing
-from nsync.library.effects import Reason, WithoutEffect
+from nsync.library.without_effect import Reason, WithoutEffect
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.redaction import barred, fingerprints
 

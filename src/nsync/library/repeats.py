@@ -21,8 +21,9 @@ from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, did
 from nsync.core.namespace.ops import is_sheet, stored_op
 from nsync.core.namespace.sheets import read_sheet
 from nsync.library import packing
-from nsync.library.effects import Reason, WithoutEffect, shows
+from nsync.library.effects import shows
 from nsync.library.packing import Packed
+from nsync.library.without_effect import Reason, WithoutEffect
 from nsync.store.sql import named_values
 from nsync.store.sql.queries import CHUNK, chunks
 from nsync.store.transaction import Transaction

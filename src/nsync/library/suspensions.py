@@ -16,7 +16,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attribute, Did, Key, did_of
 from nsync.core.namespace.ops import is_sheet
 from nsync.library import packing
-from nsync.library.effects import Reason, WithoutEffect
+from nsync.library.without_effect import Reason, WithoutEffect
 from nsync.store.transaction import Transaction
 
 

@@ -15,7 +15,7 @@ from unittest.mock import patch
 
 import nsync
 from nsync import Namespace, NoEffect
-from nsync.library import differences, effects, packing
+from nsync.library import differences, packing, without_effect
 from tests.support.fixed_keys import CHARTER, KEYS
 
 FILES = [f"atlas:f{number:02d}" for number in range(20)]
@@ -86,7 +86,7 @@ def shown(namespace):
 
 def told(namespace: Namespace, said: nsync.Said) -> list[str]:
     """Publishes what has an effect, and returns the reasons of the rest."""
-    with warnings.catch_warnings(record=True) as caught, patch.object(effects, "REASONS_MAX", 10_000):
+    with warnings.catch_warnings(record=True) as caught, patch.object(without_effect, "REASONS_MAX", 10_000):
         warnings.simplefilter("always")
         try:
             namespace.publish(said, strict=False)
