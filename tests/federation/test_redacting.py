@@ -139,7 +139,7 @@ def test_a_program_votes_and_a_change_of_root_keys_comes_first(members):
             tx = Transaction(connection, site.bridge.charter)
             ((id_, text),) = votes.open_proposals(tx).items()
             assert "REDACT old values of atlas" in text
-            votes.approve(tx, files, site.name, id_)
+            votes.sign_proposal(tx, files, site.name, id_)
         members.spread(members.known(site))
     carry_out(members)
     assert holders(members) == []
@@ -156,7 +156,7 @@ def test_nobody_signs_a_redaction_beside_an_older_peer(members, way_forward):
         tx = Transaction(connection, cms.bridge.charter)
         (id_,) = votes.open_proposals(tx)
         with pytest.raises(ConfigError, match="belle2"):
-            votes.approve(tx, InstanceFiles(cms.home / "rucio.cfg", cms.home / "nsync.key"), "cms", id_)
+            votes.sign_proposal(tx, InstanceFiles(cms.home / "rucio.cfg", cms.home / "nsync.key"), "cms", id_)
 
     if way_forward == "upgrade":
         let_belle2_run(members, "0.8.0")

@@ -143,6 +143,6 @@ def test_a_program_sees_each_proposal_and_signs_the_one_that_it_names(bed):
         assert len(texts) == 2
         assert "cms would hold 1 of 4 votes" in texts[right]
         with pytest.raises(ConfigError, match="is not open"):
-            votes.approve(tx, files, "atlas", "")
-        votes.approve(tx, files, "atlas", right[:8])  # as older releases show it
+            votes.sign_proposal(tx, files, "atlas", "")
+        votes.sign_proposal(tx, files, "atlas", right[:8])  # as older releases show it
     assert bed.known(bed.atlas).member("dune").roots == {NEW_KEY.public}

@@ -243,7 +243,7 @@ def test_a_program_goes_back_from_a_wrong_stamp(bed, lab, monkeypatch):
         lab.approve(*lab.proposals())
     with nsync.Namespace.join(**arguments) as alice:
         with monkeypatch.context() as patch:
-            patch.setattr(nsync.namespace, "wall_ms", lambda: time.time_ns() // 10**6 + 30 * 86_400_000)
+            patch.setattr("nsync.library.publishing.wall_ms", lambda: time.time_ns() // 10**6 + 30 * 86_400_000)
             with pytest.warns(nsync.NoEffectWarning, match="is stamped"):
                 alice.publish(nsync.dataset("alice.open:d"), nsync.opendata("alice.open:d", "PUBLIC"))
         with pytest.warns(nsync.NoEffectWarning, match="rotate_key"):

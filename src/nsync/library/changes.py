@@ -18,12 +18,27 @@ from nsync.library import arguments, reading
 from nsync.library.database import POLL_S, LibraryDatabase, NamespaceClosed
 from nsync.store import feed
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.feed import FeedRecord
+from nsync.store.feed import FeedCursor, FeedRecord
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.transaction import Transaction
 
 Found = Optional[tuple[Any, FeedRecord]]
 """The next record of the feed, after its cursor."""
+
+
+def stream(database: LibraryDatabase, since: Optional[str], wait_s: float) -> ChangeStream:
+    """Returns the changes after the cursor `since`. Raises ValueError for a wrong argument."""
+    check_wait(database, wait_s)
+    with database.guard(writes=False):
+        return ChangeStream(database, None if since is None else FeedCursor.read(since), wait_s)
+
+
+def check_wait(database: LibraryDatabase, wait_s: float) -> None:
+    """Raises ValueError unless a stream of this database can wait that long for a change."""
+    if isinstance(wait_s, bool) or not isinstance(wait_s, (int, float)) or not wait_s >= 0:
+        raise ValueError(f"wait={wait_s!r} is not a number of seconds; math.inf waits until the namespace is closed")
+    if wait_s and database.moment is not None:
+        raise ValueError("wait: a snapshot never changes; open it with Namespace.of_rucio(live=True)")
 
 
 class Change:

@@ -15,7 +15,10 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
+from nsync.library import reading
+from nsync.library.arguments import Name
 from nsync.library.database import LibraryDatabase
+from nsync.library.reading import FileReplica
 from nsync.store import feed
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.statements import LinkRow
@@ -27,7 +30,29 @@ PAGE_LINKS = 500
 ContentPage = list[tuple[Did, DidEntry]]
 
 
-def pages(database: LibraryDatabase, listing: Listing, first: ContentPage) -> Iterator[ContentPage]:
+def pages(database: LibraryDatabase, name: Name, files: bool) -> Iterator[ContentPage]:
+    """Returns the pages of a DID's content, or with `files` of its files at any depth. It reads the
+    first one at once, and raises KeyError if the DID is not shown."""
+    with database.reading() as tx:
+        root, entry = reading.require_shown(tx.catalogue, name)
+        if files and entry.identity.type == fields.FILE:
+            return iter([[(root, entry)]])
+        listing = Listing(tx.catalogue, root, files)
+        return _pages_from(database, listing, listing.next_page(tx.catalogue))
+
+
+def replicas(database: LibraryDatabase, name: Name) -> Iterator[FileReplica]:
+    """Returns the replicas of a DID's files, read page by page. Raises KeyError at once."""
+    file_pages = pages(database, name, files=True)
+    return (replica for page in file_pages for replica in _replicas_of(database, page))
+
+
+def _replicas_of(database: LibraryDatabase, page: ContentPage) -> list[FileReplica]:
+    with database.reading() as tx:
+        return reading.replicas(tx.catalogue, [did for did, _ in page])
+
+
+def _pages_from(database: LibraryDatabase, listing: Listing, first: ContentPage) -> Iterator[ContentPage]:
     """Yields the page `first` of a listing, and reads the others as they are asked for."""
     yield first
     while listing.has_more:

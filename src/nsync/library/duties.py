@@ -18,7 +18,7 @@ from nsync.core.log.heads import PeerStatusReport, heads_digest
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Scope
 from nsync.core.namespace.ops import ACKNOWLEDGE, Assert, Retract, Statement, encode_op
-from nsync.library import clock_guard, inventories
+from nsync.library import clock_guard, inventories, reading
 from nsync.library.database import LibraryDatabase
 from nsync.library.effects import telling_accepted
 from nsync.store import feed, schema
@@ -59,8 +59,7 @@ def describe_own_data(database: LibraryDatabase) -> None:
         before, cursor = _cursor(tx), feed.newest(tx.connection)
         if before == cursor:
             return
-        used = tx.catalogue.names.scopes(schema.did.c.type.is_not(None))
-        scopes = [scope for scope in used if tx.charter.is_home(me, scope)]
+        scopes = [scope for scope in reading.scopes(tx.catalogue) if tx.charter.is_home(me, scope)]
         statements = [*_changed_scopes(tx, me, scopes), *inventories.outdated(tx, me, scopes, before)]
     if statements and database.why_not_signing() is not None:
         return

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import random
 import ssl
@@ -17,11 +18,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from concurrent.futures import FIRST_COMPLETED, Future, InvalidStateError, ThreadPoolExecutor, wait
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
-from typing import NamedTuple, Optional
+from pathlib import Path
+from typing import NamedTuple, Optional, Union
 from urllib.parse import urlsplit
 
 from nsync.common.clocks import outcome_of, wait_for_event
-from nsync.common.net import EgressProxy
 from nsync.core.log.heads import Head
 from nsync.errors import CharterChanged, ConfigError, NsyncError
 from nsync.library import duties, guards
@@ -61,7 +62,23 @@ class GossipOptions(NamedTuple):
     listen: Optional[str]
     interval_s: float
     tls: Optional[ssl.SSLContext]
-    proxy: EgressProxy
+
+
+def prepare(
+    database: LibraryDatabase,
+    listen: Optional[str],
+    interval_s: float,
+    tls_cert: Union[str, Path, None],
+    tls_key: Union[str, Path, None],
+) -> Gossiping:
+    """Checks the arguments of `Namespace.gossip`, and returns a gossip that has not started yet."""
+    me, _ = database.signer()
+    if not isinstance(interval_s, (int, float)) or not 0 < interval_s < math.inf:
+        raise ValueError(f"interval={interval_s!r} is not a positive number of seconds")
+    if tls_cert is None and database.directory is not None and me.tls:
+        tls_cert, tls_key = database.directory / "tls.pem", database.directory / "tls.key"
+    context = tls.listener_context(me, Path(tls_cert) if tls_cert else None, Path(tls_key) if tls_key else None)
+    return Gossiping(database, GossipOptions(listen, interval_s, context))
 
 
 class Gossiping:
@@ -243,7 +260,7 @@ class _Session:
             self._charter = charter = tx.charter
             self._follows_documents = documents.hash_in_effect(tx.connection) is not None
         self._me, key = database.signer()
-        self._clone_check = CloneCheck(database.log.engine, charter, self._me, options.proxy)
+        self._clone_check = CloneCheck(database.log.engine, charter, self._me, database.proxy)
         with database.reading() as tx:
             database.clone_check = self._clone_check.recall(tx.connection)
         self._answer_challenge = partial(self._clone_check.answer, key)
@@ -260,7 +277,7 @@ class _Session:
             charter,
             self._me,
             AsyncLog(log, self._reader, self._woken.set, storing=self._receiver),
-            over_http(charter, self._me, key, proxy=options.proxy),
+            over_http(charter, self._me, key, proxy=database.proxy),
             random.Random(),  # noqa: S311 - jitter, not a secret
             options.interval_s,
         )

@@ -8,11 +8,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from contextlib import ExitStack
 from functools import partial
-from typing import Any, NamedTuple, Optional, SupportsFloat
+from pathlib import Path
+from typing import Any, NamedTuple, Optional, SupportsFloat, Union
 from urllib.parse import urlsplit
 
-from sqlalchemy import Engine
+from sqlalchemy import URL, Engine
 
 from nsync.core.charter import amendments, documents, prefixes, splits
 from nsync.core.charter.charter import Charter, FederationId, Instance, author_id, organisation_of
@@ -23,13 +25,16 @@ from nsync.errors import ConfigError
 from nsync.federation import founding
 from nsync.federation.admission import Admission
 from nsync.federation.instance_files import InstanceFiles
-from nsync.files import write_atomically
+from nsync.files import make_private_folder, with_home, write_atomically
 from nsync.instance.dialogue import Dialogue
-from nsync.library.member_files import newest_key, sign_and_store
+from nsync.library import guards, opening
+from nsync.library.database import LibraryDatabase
+from nsync.library.member_files import files_in, newest_key, sign_and_store
 from nsync.net import EgressProxy
 from nsync.signing import SigningKey, verify
 from nsync.store import documents as stored
 from nsync.store import federation_id
+from nsync.store.peer_log import PeerLog
 from nsync.store.sql.transactions import writing
 from nsync.transport import clone_check
 from nsync.transport.http import tls
@@ -51,11 +56,51 @@ class Applicant(NamedTuple):
     own_tls: bool
 
 
+Enter = Callable[[Engine, InstanceFiles, Applicant, EgressProxy], Charter]
+"""`found` or `join`, with its further arguments."""
+
+
 class _Aloud(Dialogue):
     """Logs the steps as warnings, which Python shows by default: the program waits for people."""
 
     def note(self, text: str) -> None:
         LOG.warning("%s", text)
+
+
+def open_member(
+    directory: Union[str, Path], database_url: Optional[str], me: Applicant, proxy_url: Optional[str], enter: Enter
+) -> LibraryDatabase:
+    """Makes the program a member by `enter`, unless it is one, and opens its database."""
+    _check_types(me)
+    files, proxy = files_in(_private_directory(directory)), EgressProxy(proxy_url)
+    url = database_url or URL.create("sqlite", database=str(files.directory / "nsync.db"))
+    with ExitStack() as stack:
+        engine = opening.upgraded_engine(url, stack, signs=True)
+        with guards.public_errors(engine):
+            charter = enter(engine, files, me, proxy)
+        log = PeerLog(engine, charter, verify)
+        database = LibraryDatabase(log, SigningKey.load(files.key), directory=files.directory, proxy=proxy)
+        database.upgrade()
+        database.adopt_documents(organisation_of(me.name))
+        database.take_over(stack)
+    return database
+
+
+def _check_types(me: Applicant) -> None:
+    for argument, text in (("name", me.name), ("url", me.url)):
+        if not isinstance(text, str):
+            raise TypeError(f"{argument}={text!r} is not a string")
+    if isinstance(me.scopes, str) or isinstance(me.dois, str):
+        raise TypeError("scopes and dois are lists of prefixes, such as ['ska.']")
+
+
+def _private_directory(given: Union[str, Path]) -> Path:
+    directory = with_home(Path(given), "nsync.key").resolve()
+    try:
+        make_private_folder(directory)
+    except OSError as error:
+        raise ConfigError(f"directory={str(directory)!r} cannot be made: {error.strerror}") from error
+    return directory
 
 
 def found(
@@ -86,9 +131,7 @@ def found(
         return charter or stored.put_in_effect(connection, organisation_of(me.name))
 
 
-def joining_by(
-    invitation: str, wait_s: float, stopped: Optional[Future[None]] = None
-) -> Callable[[Engine, InstanceFiles, Applicant, EgressProxy], Charter]:
+def joining_by(invitation: str, wait_s: float, stopped: Optional[Future[None]] = None) -> Enter:
     """Returns `join` with these arguments. Raises TypeError and ConfigError."""
     if not isinstance(invitation, str):
         raise TypeError(f"invitation={invitation!r} is not the text that invite() returns")

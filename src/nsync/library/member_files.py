@@ -15,18 +15,14 @@ from nsync.core.charter.documents import Document
 from nsync.errors import ConfigError
 from nsync.federation.instance_files import InstanceFiles
 from nsync.federation.signing import Signing, sign
-from nsync.files import make_private_folder, take_place
+from nsync.files import take_place
 from nsync.instance.dialogue import Dialogue
 from nsync.signing import SigningKey
 from nsync.store import documents as stored
 
 
 def files_in(directory: Path) -> InstanceFiles:
-    """Returns the files of a member without a rucio.cfg, and makes their directory."""
-    try:
-        make_private_folder(directory)
-    except OSError as error:
-        raise ConfigError(f"directory={str(directory)!r} cannot be made: {error.strerror}") from error
+    """Returns the files of a member without a rucio.cfg."""
     return InstanceFiles(directory / "rucio.cfg", directory / "nsync.key")
 
 
@@ -39,10 +35,12 @@ def newest_key(charter: Charter, files: InstanceFiles) -> SigningKey:
 
 
 def with_next_key(files: InstanceFiles) -> InstanceFiles:
+    """Returns the same files, with the path at which a new key waits until a manifest lists it."""
     return files._replace(key=files.key.with_name(f"{files.key.name}.new"))
 
 
 def sign_and_store(connection: Connection, files: InstanceFiles, made: Sequence[Document]) -> None:
+    """Signs documents with the root key, and stores them. Raises ConfigError."""
     if not files.root.exists():
         raise ConfigError(f"nothing is signed: the root key {files.root} is missing; put it back from your backup")
     signed = sign(stored.known(connection), made, Signing(), files.root, Dialogue())

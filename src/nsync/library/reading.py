@@ -12,8 +12,13 @@ from typing import Any, NamedTuple, Optional, Protocol, TypeVar
 from sqlalchemy import Select, select, text, tuple_
 
 from nsync.core.catalogue.entries import DidEntry, ReplicaEntry, RseEntry
+from nsync.core.catalogue.explain import Explanation
 from nsync.core.namespace import fields, storage
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Replica, Rse, did_of
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Replica, Rse, did_of
+from nsync.core.namespace.large_values import large_field
+from nsync.core.namespace.ops import Grant
+from nsync.library import arguments
+from nsync.library.arguments import Name
 from nsync.records import addresses
 from nsync.records.pfn import address
 from nsync.store import schema
@@ -84,6 +89,15 @@ def shown(read: Read, parts: Iterable[Collection[Did]]) -> Iterator[tuple[Did, D
     return ((did, entry) for did, entry in entries(read, parts) if entry is not None)
 
 
+def matching(
+    read: Read, scope: Optional[str], name: str, types: str, state: Optional[str], after: Optional[Did]
+) -> Iterator[tuple[Did, DidEntry]]:
+    """Yields the `names` whose entry has one of the types, and the state if one is given."""
+    for did, entry in shown(read, names(read, scope, name, types, state, after)):
+        if entry.identity.type in types and state in (None, entry.opendata):
+            yield did, entry
+
+
 def names(
     read: Read, scope: Optional[str], name: str, types: str, state: Optional[str] = None, after: Optional[Did] = None
 ) -> Iterator[list[Did]]:
@@ -120,6 +134,15 @@ def _names_query(scope: Optional[str], name: str, types: str, state: Optional[st
 
 
 # ---- within one transaction
+
+
+def require_shown(catalogue: Catalogue, name: Name) -> tuple[Did, DidEntry]:
+    """Returns the DID of a name, with its entry. Raises KeyError if it is not shown."""
+    did = arguments.did(name)
+    entry = catalogue.entries([did]).get(did)
+    if not isinstance(entry, DidEntry):
+        raise KeyError(f"the namespace shows no {did}")
+    return did, entry
 
 
 def links_from(catalogue: Catalogue, collections: Collection[Did]) -> FactSet:
@@ -226,3 +249,31 @@ def in_rucio(catalogue: Catalogue, did: Did) -> Optional[Did]:
         return None
     local = connection.execute(select(renamed.local).where(renamed.scope == did.scope)).scalar()
     return Did(local or did.scope, did.name)
+
+
+def scopes(catalogue: Catalogue) -> list[str]:
+    """Returns the scopes that have a DID."""
+    return list(catalogue.names.scopes(schema.did.c.type.is_not(None)))
+
+
+def grants(tx: Transaction) -> list[Grant]:
+    """Returns the grants of all homes that are not revoked."""
+    valid: set[Grant] = set()
+    for instance in tx.charter.instances:
+        valid.update(given.grant for given in tx.catalogue.rulings.grants_to(instance) if not given.revocations)
+    return sorted(valid, key=str)
+
+
+def explain(catalogue: Catalogue, did: Did, field: Optional[str]) -> Explanation:
+    """Explains a DID, or one of its fields. That may be stated as a JSON key or a large value."""
+    if field is None:
+        return catalogue.explain(did)
+    as_column = catalogue.explain(Attribute(did, field))
+    if as_column.lines:
+        return as_column
+    json_key = fields.JSON_PREFIX + field
+    for stated_as in (json_key, large_field(field), large_field(json_key)):
+        explanation = catalogue.explain(Attribute(did, stated_as))
+        if explanation.lines:
+            return explanation
+    return as_column

@@ -25,7 +25,7 @@ from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, did_of, fact_of
 from nsync.errors import TransportError
 from nsync.library import reading
-from nsync.library.changes import Change, ChangeStream, Found
+from nsync.library.changes import Change, ChangeStream, Found, check_wait
 from nsync.library.database import LibraryDatabase
 from nsync.store import backlog, feed, usable
 from nsync.store.feed import FeedCursor, FeedRecord
@@ -74,6 +74,13 @@ class UsableCursor(NamedTuple):
     def __str__(self) -> str:
         rest = codec.pack((self.back_to, self.waits, self.basis, self.applied, self.is_at_end, self.offered))
         return f"{self.position}.{urlsafe_b64encode(rest).decode()}"
+
+
+def stream(database: LibraryDatabase, since: Optional[str], wait_s: float, with_content: bool) -> UsableStream:
+    """Returns the changes after the cursor `since`. Raises ValueError for a wrong argument."""
+    check_wait(database, wait_s)
+    with database.guard(writes=False):
+        return UsableStream(database, since, wait_s, database.rucio_rows, with_content)
 
 
 class UsableStream(ChangeStream):

@@ -6,14 +6,24 @@ from nsync.clocks import wall_ms
 from nsync.core.charter import requests
 from nsync.core.charter.charter import organisation_of
 from nsync.errors import ConfigError
-from nsync.federation import proposals, redaction_votes
+from nsync.federation import founding, proposals, redaction_votes
 from nsync.federation.instance_files import InstanceFiles
 from nsync.federation.signing import Signing, check_competing
 from nsync.instance.dialogue import Dialogue
-from nsync.library.member_files import sign_and_store
+from nsync.library.database import LibraryDatabase
+from nsync.library.member_files import files_in, sign_and_store
 from nsync.store import documents as stored
 from nsync.store import join_requests
 from nsync.store.transaction import Transaction
+
+
+def invite(database: LibraryDatabase) -> str:
+    """Returns a new invitation. Raises ConfigError."""
+    if database.directory is None:
+        raise ConfigError("only a namespace of Namespace.found or join can invite; beside a Rucio, run 'nsync invite'")
+    me, _ = database.signer()
+    with database.writing() as tx:
+        return str(founding.invite(tx.connection, me))
 
 
 def open_proposals(tx: Transaction) -> dict[str, str]:
@@ -28,7 +38,20 @@ class _Refusing(Dialogue):
         raise ConfigError(f"nothing is signed: {text}")
 
 
-def approve(tx: Transaction, files: InstanceFiles, me: str, proposal: str) -> None:
+def approve(database: LibraryDatabase, proposal: str) -> None:
+    """Signs a proposal unless this is a clone, and lets the gossip send it. Raises ConfigError."""
+    if database.directory is None:
+        raise ConfigError(
+            "only a namespace of Namespace.found or join can approve; beside a Rucio, run 'nsync approve'"
+        )
+    me, _ = database.signer()
+    database.require_original()
+    with database.writing() as tx:
+        sign_proposal(tx, files_in(database.directory), me.name, proposal)
+    database.wake_gossip()
+
+
+def sign_proposal(tx: Transaction, files: InstanceFiles, me: str, proposal: str) -> None:
     """Signs a proposal with the root key, at the instance `me`. Raises ConfigError."""
     known = stored.known(tx.connection)
     if proposal in {charter.hex() for charter in known.charter_chain()}:  # the others' votes were enough

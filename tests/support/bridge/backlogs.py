@@ -37,5 +37,5 @@ def states(at):
 def library_beside(at):
     """Returns what `Namespace.of_rucio(live=True)` would at this instance."""
     namespace = Namespace(at.bridge.peer_log)
-    namespace._database.rucio_instance, namespace._rucio_rows = at.name, RUCIO_ROWS
+    namespace._database.rucio_instance, namespace._database.rucio_rows = at.name, RUCIO_ROWS
     return namespace
