@@ -17,7 +17,7 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Optional, TypeVar, Union, overload
 
-from nsync.clocks import in_thread, wall_ms
+from nsync.common.clocks import in_thread, wall_ms
 from nsync.core.catalogue.entries import Conflict, DidEntry, RseEntry
 from nsync.core.catalogue.explain import Explanation
 from nsync.core.charter.charter import Charter

@@ -12,7 +12,6 @@ from nsync.core.namespace.ops import Assert, Grant, encode_grant
 from nsync.errors import ConfigError
 from nsync.federation.instance_files import InstanceFiles
 from nsync.library import votes
-from nsync.peer_record import PeerRecord
 from nsync.store.peers import peer_table
 from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.sql.transactions import writing

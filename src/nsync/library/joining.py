@@ -16,6 +16,8 @@ from urllib.parse import urlsplit
 
 from sqlalchemy import URL, Engine
 
+from nsync.common.files import make_private_folder, with_home, write_atomically
+from nsync.common.net import EgressProxy
 from nsync.core.charter import amendments, documents, prefixes, splits
 from nsync.core.charter.charter import Charter, FederationId, Instance, author_id, organisation_of
 from nsync.core.charter.documents import Document
@@ -25,12 +27,10 @@ from nsync.errors import ConfigError
 from nsync.federation import founding
 from nsync.federation.admission import Admission
 from nsync.federation.instance_files import InstanceFiles
-from nsync.files import make_private_folder, with_home, write_atomically
 from nsync.instance.dialogue import Dialogue
 from nsync.library import guards, opening
 from nsync.library.database import LibraryDatabase
 from nsync.library.member_files import files_in, newest_key, sign_and_store
-from nsync.net import EgressProxy
 from nsync.signing import SigningKey, verify
 from nsync.store import documents as stored
 from nsync.store import federation_id

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter import amendments, documents
 from nsync.core.charter.charter import Charter, Instance
 from nsync.errors import ConfigError, TransportError

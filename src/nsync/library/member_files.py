@@ -10,12 +10,12 @@ from pathlib import Path
 
 from sqlalchemy import Connection
 
+from nsync.common.files import take_place
 from nsync.core.charter.charter import Charter, author_id
 from nsync.core.charter.documents import Document
 from nsync.errors import ConfigError
 from nsync.federation.instance_files import InstanceFiles
 from nsync.federation.signing import Signing, sign
-from nsync.files import take_place
 from nsync.instance.dialogue import Dialogue
 from nsync.signing import SigningKey
 from nsync.store import documents as stored

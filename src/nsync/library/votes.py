@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from nsync.clocks import wall_ms
+from nsync.common.clocks import wall_ms
 from nsync.core.charter import requests
 from nsync.core.charter.charter import organisation_of
 from nsync.errors import ConfigError
