@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.documentation import DOCUMENTS, ROOT
+from tools.reference.__main__ import CLONE
 
 RULES = ROOT / "docs/developer/rules.md"
 
@@ -94,6 +95,11 @@ def test_each_task_fits_one_page() -> None:
     words = {page.name: len(page.read_text(encoding="utf-8").split()) for page in pages}
     assert {name: count for name, count in words.items() if count > TASK_PAGE_WORDS_MAX} == {}
     assert words
+
+
+def test_each_role_begins_with_the_one_command_that_gets_the_source() -> None:
+    pages = [ROOT / f"docs/started/{role}.md" for role in ("reader", "curator", "operator", "programmer")]
+    assert [page.name for page in pages if CLONE not in page.read_text(encoding="utf-8")] == []
 
 
 def test_generated_sections_are_up_to_date() -> None:

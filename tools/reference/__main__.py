@@ -12,6 +12,8 @@ from tempfile import TemporaryDirectory
 ROOT = Path(__file__).parents[2]
 COMMAND = "python -m tools.reference"
 END = "<!-- end of generated -->"
+CLONE = "git clone REPOSITORY_URL nsync && cd nsync    # a placeholder: nsync has no public address yet"
+"""The first command on the page of each role. Only this line names the address of the source."""
 SECTION = re.compile(rf"<!-- generated: ([\w ]*\w).*?{END}", re.DOTALL)
 
 
@@ -21,6 +23,7 @@ def sections() -> dict[str, tuple[str, str]]:
 
     checks = "src/nsync/monitoring/checks/table.py"
     return {
+        "clone": ("CLONE in tools/reference/__main__.py", f"    {CLONE}"),
         "commands": ("the help texts in src/nsync/cli", commands.reference()),
         "Python API": ("the docstrings", python_api.reference()),
         "REST routes": ("docs/developer/openapi.yaml", rest.reference()),
@@ -36,10 +39,12 @@ def sections() -> dict[str, tuple[str, str]]:
 
 def outdated_pages() -> dict[Path, str]:
     """Returns the new text of each page that differs from the code."""
-    unused = sections()
+    by_name = sections()
+    unused = set(by_name)
 
     def fill(section: re.Match[str]) -> str:
-        source, text = unused.pop(section[1])
+        source, text = by_name[section[1]]
+        unused.discard(section[1])
         return f"<!-- generated: {section[1]}. Edit {source}, then run: {COMMAND} -->\n\n{text}\n\n{END}"
 
     outdated = {}
@@ -49,7 +54,7 @@ def outdated_pages() -> dict[Path, str]:
         if after != before:
             outdated[page] = after
     if unused:
-        sys.exit(f"no page has the generated sections {', '.join(unused)}")
+        sys.exit(f"no page has the generated sections {', '.join(sorted(unused))}")
     return outdated
 
 

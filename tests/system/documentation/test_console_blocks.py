@@ -84,6 +84,9 @@ def people() -> Iterator[People]:
     with open_directory() as directory, ExitStack() as shells:
         for name in ("README.md", "CONTRIBUTING.md", "LICENSE"):
             shutil.copy(ROOT / name, directory)
+        (directory / "run1").mkdir()  # the folder that the README publishes
+        for name in ("a.root", "b.root"):
+            (directory / "run1" / name).write_bytes(bytes(400_000))
         planned = layout.plan(directory / "testbed", 2, "postgresql", "https").sharing({"atlas": ("atlas.common",)})
         bed = shells.enter_context(running(planned.with_daemons()))
         people = People(bed, shells)

@@ -45,6 +45,7 @@ class Page:
         self._path = ROOT / f"docs/started/{name}.md"
         self._blocks = blocks(self._path)
         self._taken: list[str] = []
+        self.block("git clone")  # each page begins so, and the tests run in such a clone
 
     def block(self, words: str) -> str:
         """Returns the one block that has these words."""
@@ -237,12 +238,12 @@ def test_the_programs_of_a_programmer_run(bed: Layout, reader: Shell, curator: S
     output, program = tmp_path / "changes", [sys.executable, "-c", page.block("of_rucio")]
     with output.open("w") as file, subprocess.Popen(program, env=server_environment(cms), stdout=file) as following:
         try:
-            wait_until(lambda: "atlas.open:muons PUBLIC" in output.read_text(), output.read_text)
+            wait_until(lambda: "atlas.open:muons is usable" in output.read_text(), output.read_text)
             play(curator, "rucio did add --type dataset atlas.open:new")
             play(curator, "rucio did update --close atlas.open:new")
             play(curator, "rucio opendata did add atlas.open:new")
             play(curator, "rucio opendata did update --state public atlas.open:new")
-            wait_until(lambda: "atlas.open:new PUBLIC" in output.read_text(), output.read_text)
+            wait_until(lambda: "atlas.open:new is usable" in output.read_text(), output.read_text)
         finally:
             following.kill()
     page.require_all_played()
@@ -286,6 +287,8 @@ def test_an_operator_founds_a_federation_and_another_joins_it(members: dict[str,
         node = member.start(*arguments)
         wait_until(lambda: "listens on" in node.said(), node.said)
 
+    # tests/system/library/test_installation.py runs that page's command.
+    assert page.block("pip install") in (ROOT / "docs/operator/installing.md").read_text(encoding="utf-8")
     ska.add_scope("ska.open")
     ska.publish_dataset("ska.open", "survey")
     init, dry_run, ska_serves = page.block("nsync init").splitlines()
