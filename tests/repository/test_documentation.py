@@ -12,9 +12,9 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+from tools.reference.__main__ import CLONE
 
 from tests.support.documentation import DOCUMENTS, ROOT
-from tools.reference.__main__ import CLONE
 
 RULES = ROOT / "docs/developer/rules.md"
 
