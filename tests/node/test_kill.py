@@ -211,8 +211,6 @@ def without_audit(template: Path, directory: Path) -> Path:
     shutil.copyfile(template, path := directory / "template.db")
     with closing(sqlite3.connect(path)) as connection, connection:
         connection.execute("DELETE FROM nsync_audit")
-        connection.execute("INSERT INTO nsync_kept (name, value) VALUES ('faults of earlier drains', ?)", [b"[]"])
-        connection.execute("INSERT INTO nsync_kept (name, value) VALUES ('searched for removals', ?)", [b"1"])
     return path
 
 

@@ -328,7 +328,8 @@ _NODE_VALUES = (
     "readable RSEs",
     "twins since",
     "collation of the sums",
-    "compared with the parts",
+    "repairs done",
+    "shared RSE attributes",
 )
 """The stored values that are random, have generated ids, or are written only by a running node."""
 _NODE_TABLES = (

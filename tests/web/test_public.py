@@ -15,7 +15,7 @@ from sqlalchemy import select
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.host.engine import searching_schema
-from nsync.rucio_bridge.upgrades import Upgrader
+from nsync.rucio_bridge.node.upkeep import Upkeep
 from nsync.store import schema
 from nsync.store.records import index
 from nsync.store.sql import named_values
@@ -100,16 +100,16 @@ def test_a_node_that_starts_gives_the_rows_of_an_earlier_release_all_facets(memb
     at, rows = members[1]["cms"], select(schema.record).order_by("scope", "name")
     as_in_0_4 = json.dumps({facet: [] for facet in ("energy", "experiment", "format", "type", "year")})
     with at.engine.connect() as connection, searching_schema(connection):  # it is not committed
-        kept, upgrades = connection.execute(rows).all(), Upgrader(writer=None)
+        kept, upkeep = connection.execute(rows).all(), Upkeep(writer=None)
         assert not index.lacks_facets(connection)
-        assert not Upgrader(writer=None).is_due(connection)
+        assert not Upkeep(writer=None).is_due(connection)
         connection.execute(schema.record.update().values(facets=as_in_0_4))
         assert index.lacks_facets(connection)
-        assert upgrades.is_due(connection)
+        assert upkeep.is_due(connection)
         assert not index.is_behind(connection), "readers are served meanwhile"
         Transaction(connection, CHARTER).upgrade()
         assert connection.execute(rows).all() == kept
-        assert not upgrades.is_due(connection)
+        assert not upkeep.is_due(connection)
 
 
 def test_each_did_is_shown_whole_or_answers_as_an_absent_one(client, world, monkeypatch):

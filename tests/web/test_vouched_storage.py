@@ -24,7 +24,6 @@ from nsync.rucio_access.tables import rse_rows
 from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from tests.support.bridge import storage
-from tests.support.bridge.curating import status
 from tests.support.bridge.held_copies import settings_of
 from tests.support.databases.instances import EXPRESSION, settle
 from tests.support.fixed_keys import CHARTER, KEYS
@@ -167,8 +166,8 @@ def test_peers_learn_that_an_rse_is_imported_and_never_that_it_is_vouched_for(in
     assert cms.query(marks) == [("nsync_imported",)]
     assert ("nsync_imported", "True") not in cms.catalogue()[Rse("atlas", "DISK")].attributes
 
-    status(cms, [cms])  # it stores the charter
     cms.edit("DELETE FROM rse_attr_map WHERE key = 'nsync_imported'", unheard=True)
+    cms.edit("DELETE FROM nsync_kept WHERE name = 'shared RSE attributes'")
     restart(cms)
     cms.work()
     assert cms.query(marks) == [("nsync_imported",)]

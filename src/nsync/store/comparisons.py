@@ -16,7 +16,6 @@ from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.due import COMPARISONS
-from nsync.store.sql import named_values
 from nsync.store.sql.bound_rows import BoundQuery, among_dids
 from nsync.store.sql.long_keys import name_column
 
@@ -40,8 +39,6 @@ contains."""
 _AFTER_WHO = "\t"
 """The column `example` of an incomplete collection holds two values: `who`, this separator, and the
 example. Neither value can contain it. Release 0.8.0 has stored only the example."""
-
-_RENEWED = "compared with the parts"
 
 _ROW = schema.comparison.c
 _IS_FAULTY = (_ROW.due == 0) & _ROW.cause.in_([cause for cause in CAUSES if cause != HIDDEN])
@@ -146,19 +143,6 @@ def is_beyond_repair(charter: Charter) -> ColumnElement[bool]:
     prefixes = (prefix for home in charter.organisations if home.has_left for prefix in home.scopes)
     is_orphaned = or_(false(), *(func.substr(_ROW.scope, 1, len(prefix)) == prefix for prefix in prefixes))
     return _ROW.cause.in_(WITHOUT_BYTES) & is_orphaned
-
-
-def may_be_outdated(connection: Connection) -> bool:
-    """Tells whether results may be from release 0.8.0. That called a container complete although
-    a part of another home was not, and could send advice to the wrong member."""
-    return named_values.read(connection, _RENEWED) is None
-
-
-def renew_if_outdated(connection: Connection) -> None:
-    """Makes all results due, once."""
-    if may_be_outdated(connection):
-        mark_all_due(connection)
-        named_values.write(connection, _RENEWED, b"1")
 
 
 def short_records(connection: Connection) -> dict[Did, str]:

@@ -11,13 +11,13 @@ from nsync.core.namespace.keys import Did
 from nsync.monitoring import overview
 from nsync.rucio_bridge.completeness import ADVICE, CurrentVerdicts
 from nsync.rucio_bridge.node.bridge import Bridge
-from nsync.rucio_bridge.upgrades import Upgrader
 from nsync.signing import verify
 from nsync.store import comparisons
 from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare, status, verdict
 from tests.support.bridge.foreign_links import WRITE, collection, container, files, grant, make_public, read
 from tests.support.bridge.importing import ImportSite
 from tests.support.bridge.restoring import adopt
+from tests.support.bridge.storage import FORGET_REPAIRS
 from tests.support.charters import after
 from tests.support.databases.instances import EXPRESSION
 from tests.support.fixed_keys import KEYS, ROOTS, charter_document, known
@@ -161,16 +161,13 @@ def test_an_imported_record_is_left_to_the_member_that_has_imported_it(pair):
 
 
 @pytest.mark.postgres
-def test_an_upgraded_node_renews_the_results_of_the_last_release_once(listed):
+def test_an_upgraded_node_renews_the_results_of_the_last_release(listed):
     atlas, cms = listed
     set_open_data(atlas, RECORD, meta=STATES_MORE)
     settle_and_compare(listed)
     cms.edit("UPDATE nsync_comparison SET state = 'complete', cause = '', example = '', fix = ''")
-    cms.edit("DELETE FROM nsync_kept WHERE name = 'compared with the parts'")
+    cms.edit(FORGET_REPAIRS)
     cms.bridge = Bridge(cms.engine, cms.bridge.charter, cms.bridge.me, KEYS["cms"].sign, verify, EXPRESSION)
     settle_and_compare(listed)
     found = verdict(cms, FAVOURITES)
     assert (found.who, found.fix.split()[0]) == ("atlas", "atlas")
-    leave(atlas, cms)
-    with cms.engine.connect() as connection:
-        assert not Upgrader(writer=None).is_due(connection), "also if nobody can act"

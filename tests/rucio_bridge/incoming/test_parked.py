@@ -19,7 +19,7 @@ from nsync.store.peers import peer_table
 from nsync.store.peers.peer_record import PeerRecord
 from nsync.transport.protocol.headers import decode_status_report, encode_status_report
 from tests.support.bridge.backlogs import library_beside
-from tests.support.bridge.storage import restart
+from tests.support.bridge.storage import FORGET_REPAIRS, restart
 from tests.support.databases.instances import Instance, settle
 
 SHARED = "atlas.shared"
@@ -72,7 +72,7 @@ def test_what_an_old_node_parked_after_the_upgrade_of_the_tables_is_tried_again(
     cms = instances[1]
     remove_what_cms_holds(instances)
     before = cms.query("SELECT batch, changeset, author FROM nsync_parked")
-    cms.edit("UPDATE nsync_parked SET changeset = '', author = ''")  # 0.4.0 does not know these columns
+    cms.edit("UPDATE nsync_parked SET changeset = '', author = ''", FORGET_REPAIRS)  # 0.4.0 lacks these columns
     restart(cms)
     assert cms.query("SELECT batch, changeset, author FROM nsync_parked") == before
     cms.edit("DELETE FROM rules")

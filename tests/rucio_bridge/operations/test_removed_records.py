@@ -18,7 +18,7 @@ from tests.support.advice.printed import Printed
 from tests.support.bridge.curating import authors, causes, record_of, set_meta, set_open_data, signed, status
 from tests.support.bridge.foreign_links import WRITE, audit, collection, container, files, grant, make_public, suspend
 from tests.support.bridge.restoring import machines  # noqa: F401 - a fixture
-from tests.support.bridge.storage import restart
+from tests.support.bridge.storage import FORGET_REPAIRS, restart
 from tests.support.bridge.taking_back import change, withdraw
 from tests.support.databases.instances import EXPRESSION, Instance, settle
 from tests.support.histories.acts import SECOND
@@ -162,7 +162,7 @@ def test_an_upgraded_home_finds_earlier_removals_once(pair, release_0_6, removed
     settle(pair)
     cms.publish(*(Retract(fact) for fact in removed if fact != change_before_publication))
     atlas.fetch(cms)
-    atlas.edit("DELETE FROM nsync_kept WHERE name = 'searched for removals'")  # as in the tables of 0.6.0
+    atlas.edit(FORGET_REPAIRS)  # as in the tables of 0.6.0
     release_0_6(atlas, "run")
     restart(atlas)
     assert reported(atlas) == [report]

@@ -119,7 +119,6 @@ def test_a_bad_replica_is_no_work_for_the_daemons_of_a_peer(either: list[Instanc
 def test_a_bad_replica_that_the_release_wrote_is_put_right(either: list[Instance], row: str) -> None:
     cms = either[1]
     lose_a_replica(either)
-    unmarked = "DELETE FROM nsync_kept WHERE name = 'foreign storage'"
-    cms.edit(f"UPDATE replicas SET {row} WHERE name = 'd.f0'", unmarked, unheard=True)
+    cms.edit(f"UPDATE replicas SET {row} WHERE name = 'd.f0'", storage.FORGET_REPAIRS, unheard=True)
     restart(cms)
     check_no_daemon_has_work(cms)

@@ -14,7 +14,7 @@ from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
 from tests.support.bridge.curating import causes, set_meta, settle_and_compare, signed, withheld_at
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
-from tests.support.bridge.storage import restart
+from tests.support.bridge.storage import FORGET_REPAIRS, restart
 from tests.support.bridge.taking_back import audited, change, publish, taking, withdraw
 from tests.support.databases.instances import settle
 
@@ -344,7 +344,7 @@ def test_an_undo_that_is_run_again_does_only_the_remaining_parts(federation):
 def test_a_withdrawal_that_an_old_node_began_after_the_upgrade_of_the_tables_ends(published):
     atlas, cms = published
     only_begin(atlas, D)
-    atlas.edit("UPDATE nsync_audit SET kind = 'missed'")  # 0.4.0 does not know the column
+    atlas.edit("UPDATE nsync_audit SET kind = 'missed'", FORGET_REPAIRS)  # 0.4.0 does not know the column
     restart(atlas)
     settle(published)
     assert cms.names(SCOPE) == set()

@@ -51,6 +51,9 @@ CLASSES = {
 SRM = {"web_service_path": "/srm/managerv2?SFN=", "space_token": "SECRET"}
 SOURCE_ATTRIBUTES = ("istape", "staging_required", "restricted_read", "verify_checksum", "supported_checksums")
 
+FORGET_REPAIRS = "DELETE FROM nsync_kept WHERE name = 'repairs done'"
+"""Makes a database look like one of an earlier release."""
+
 
 def by_protocol(scope: str, name: str, _rse: str, _settings: Any, protocol: Any) -> str:
     """Makes paths as CMS does: by a rule in the extended attributes of the protocol."""

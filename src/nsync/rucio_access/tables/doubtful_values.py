@@ -252,11 +252,8 @@ def _folded(name: str) -> str:
 # ---- the notes
 
 
-def read_notes(connection: Connection) -> Optional[KeyNotes]:
-    """Returns the notes; None if none were ever stored."""
-    stored = named_values.read(connection, _NOTES)
-    if stored is None:
-        return None
+def _read_notes(connection: Connection) -> KeyNotes:
+    stored = named_values.read(connection, _NOTES) or b"{}"
     return KeyNotes(**{name: value for name, value in json.loads(stored).items() if name in KeyNotes._fields})
 
 
@@ -267,4 +264,4 @@ def write_notes(connection: Connection, notes: KeyNotes) -> None:
 
 def stored(connection: Connection, private: PrivateKeys) -> Doubts:
     """Returns what judges values by the stored notes and these patterns."""
-    return Doubts(private, read_notes(connection) or KeyNotes())
+    return Doubts(private, _read_notes(connection))

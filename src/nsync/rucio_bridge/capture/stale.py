@@ -215,6 +215,11 @@ def mark_all_counts(tx: RucioTransaction) -> None:
     add_to_counts(tx.connection, tx.charter, opendata.public_dids(tx.connection))
 
 
+def mark_all_comparisons(tx: RucioTransaction) -> None:
+    """Marks the comparisons of all collections."""
+    comparisons.mark_all_due(tx.connection)
+
+
 def mark_not_complete(tx: RucioTransaction) -> None:
     """Marks the comparisons of all collections that are not known to be complete."""
     comparisons.mark_all_due(tx.connection, complete_too=False)
@@ -236,10 +241,9 @@ def renew_all(tx: RucioTransaction) -> None:
         comparisons.add(tx.connection, [did for did in some if is_compared(entries.get(did))])
 
 
-def begin_sums(tx: RucioTransaction) -> bool:
-    """Marks everything if the sums must be made anew. Returns False: no row of Rucio changes."""
+def begin_sums(tx: RucioTransaction) -> None:
+    """Marks everything if the sums must be made anew."""
     if sums.must_begin_again(tx.connection):
         sums.mark_all(tx.connection)
         renew_all(tx)
         sums.note_begun(tx.connection)
-    return False

@@ -11,18 +11,17 @@ the logs. A *record* is here an own DID that is open data, or a draft.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from shlex import quote
 from typing import NamedTuple, Optional
 
 from more_itertools import chunked
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection
 
 from nsync.core.catalogue.readings import SlotReader, open_data_key
 from nsync.core.charter.verbs import WRITING_VERBS
-from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import codec, fields
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, did_of, ends_of, fact_of, key_bytes, key_of
+from nsync.core.namespace.keys import Did, Fact, did_of, ends_of, fact_of, key_bytes, key_of
 from nsync.crdt import Slot, maximal
 from nsync.crdt.clock import Stamp
 from nsync.rucio_access.database import RucioTransaction
@@ -30,12 +29,10 @@ from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue.changes import PART_FACTS
 from nsync.store.inheritance import children_by_parent, reached_from
-from nsync.store.logs.op_reader import RETRACT
 from nsync.store.sql import named_values, query_cache
 from nsync.store.sql.queries import chunks, using_indexes
 
 _STORED = "removals by grantees"
-_SEARCHED = "searched for removals"
 _KINDS = (fields.DID, fields.ATTACHMENT, fields.CONSTITUENT)
 
 Removals = dict[Fact, Slot]
@@ -163,7 +160,7 @@ class Retractions:
 
 def erased_records(tx: RucioTransaction, gone: Collection[Did]) -> dict[Did, str]:
     """Returns the records among `gone` that grantees have erased, each with that instance."""
-    if not gone or not _has_grantees(tx):
+    if not gone or not has_grantees(tx):
         return {}
     retractions = Retractions(tx)
     removals = retractions.of(retractions.records_among(gone))
@@ -174,7 +171,7 @@ def follow_changes(tx: RucioTransaction) -> bool:
     """Brings the notes up to date with `Catalogue.changes`, and tells whether grantees have removed
     anything by these. Call it while the rows of the removed links are still there."""
     changes = tx.catalogue.changes
-    if not any(map(changes.count, _KINDS)) or not _has_grantees(tx):
+    if not any(map(changes.count, _KINDS)) or not has_grantees(tx):
         return False
     retractions, before = Retractions(tx), removal_notes(tx.connection)
     notes, to_review, has_removals = dict(before), set[Did](), False
@@ -185,12 +182,12 @@ def follow_changes(tx: RucioTransaction) -> bool:
         if removals := retractions.of(gone):
             has_removals = True
             for record, its_removals in _by_record(tx, retractions, removals).items():
-                notes[record] = _note_of(tx, record, its_removals, notes.get(record))
+                notes[record] = note_of(tx, record, its_removals, notes.get(record))
     for record in to_review:
         if missing := retractions.missing(notes.pop(record)):
-            notes[record] = _note_of(tx, record, missing)
+            notes[record] = note_of(tx, record, missing)
     if notes != before:
-        _store(tx.connection, notes.values())
+        store_notes(tx.connection, notes.values())
     return has_removals
 
 
@@ -209,56 +206,12 @@ def _by_record(tx: RucioTransaction, retractions: Retractions, removals: Removal
     }
 
 
-def _has_grantees(tx: RucioTransaction) -> bool:
+def has_grantees(tx: RucioTransaction) -> bool:
     """Tells whether this organisation has ever let another one write more than replicas."""
     home = tx.charter.organisation(tx.me.organisation)
     if home is None or query_cache.is_known_empty(tx.connection, schema.decider):
         return False
     return any(not WRITING_VERBS.isdisjoint(recorded.grant.verbs) for recorded in tx.branches.grants_of(home))
-
-
-# ---- what was removed while the home ran nsync 0.6.0 or older
-
-
-def must_search_logs(connection: Connection) -> bool:
-    """Tells whether the logs may have removals that nobody has noted."""
-    return named_values.read(connection, _SEARCHED) is None
-
-
-def search_logs(tx: RucioTransaction) -> bool:
-    """Notes these removals, once. It reads the ops of grantees, and the records above what they
-    have retracted. Returns False, since no row is to be written (`upgrades`)."""
-    if not must_search_logs(tx.connection):
-        return False
-    if _has_grantees(tx):
-        retractions, notes = Retractions(tx), removal_notes(tx.connection)
-        for record in sorted(retractions.stated_records_among(_ever_above(tx, _retracted_by_grantees(tx)))):
-            if missing := retractions.since_publication(record):
-                notes[record] = _note_of(tx, record, missing, notes.get(record))
-        _store(tx.connection, notes.values())
-    named_values.write(tx.connection, _SEARCHED, b"1")
-    return False
-
-
-def _ever_above(tx: RucioTransaction, facts: Iterable[Fact]) -> set[Did]:
-    """Returns the DIDs of `facts`, and all that have ever contained them."""
-    dids = set[Did]()
-    for part in chunked(facts, PART_FACTS):
-        level = set(map(did_of, part))
-        while level := level - dids:
-            dids |= level
-            keys = (key for about in tx.catalogue.about(level).values() for key in about.slots)
-            level = {did_of(key) for key in keys if isinstance(key, (Attachment, Constituent))}
-    return dids
-
-
-def _retracted_by_grantees(tx: RucioTransaction) -> Iterator[Fact]:
-    decider = schema.decider.c
-    query = select(decider.branch, decider.seq).where(decider.home == tx.me.organisation)
-    for rows in tx.connection.execute(query).partitions(PART_FACTS):
-        for _, op in tx.catalogue.statements.ops(LogPosition(*row) for row in rows):
-            facts = (key_of(key) for key, value in op.values.items() if value is RETRACT)
-            yield from (fact for fact in facts if isinstance(fact, (Did, Attachment, Constituent)))
 
 
 # ---- the stored notes
@@ -275,10 +228,10 @@ def removal_notes(connection: Connection) -> dict[Did, RemovalNote]:
 
 def forget_removal(connection: Connection, record: Did) -> None:
     """Deletes the note about `record`."""
-    _store(connection, [note for note in removal_notes(connection).values() if note.record != record])
+    store_notes(connection, [note for note in removal_notes(connection).values() if note.record != record])
 
 
-def _note_of(
+def note_of(
     tx: RucioTransaction, record: Did, removals: Removals, earlier: Optional[RemovalNote] = None
 ) -> RemovalNote:
     """Returns the note about `removals`, together with those of an `earlier` one."""
@@ -290,7 +243,8 @@ def _note_of(
     return RemovalNote(record, record if record in examples else max(examples), since)
 
 
-def _store(connection: Connection, notes: Iterable[RemovalNote]) -> None:
+def store_notes(connection: Connection, notes: Iterable[RemovalNote]) -> None:
+    """Stores `notes` in place of all others."""
     stored = [(note.record.names, key_bytes(note.example).hex(), note.since) for note in notes]
     named_values.write(connection, _STORED, json.dumps(stored).encode())
 

@@ -19,10 +19,10 @@ from __future__ import annotations
 import logging
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import NamedTuple, Optional
+from typing import NamedTuple, Optional, TypeVar
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError, OperationalError
@@ -31,7 +31,7 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did, Fact, Replica, did_of
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.failures import RowsInUse
+from nsync.rucio_access.failures import RowsInUse, is_in_use
 from nsync.rucio_access.tables import metadata
 from nsync.rucio_access.tables.lookup import Names, internal, names_of
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, DID
@@ -44,6 +44,8 @@ from nsync.store.sql.bound_rows import KEYS_MAX, BoundQuery, KeyedSql, same
 from nsync.store.sql.queries import chunks
 
 LOG = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 IMPATIENT_S = 10.0
 """For how long nothing is waited for, after a wait in vain. Otherwise the waits of many changesets
@@ -206,6 +208,20 @@ def lock_facts(tx: RucioTransaction, facts: Iterable[Fact]) -> None:
     if not lock_changed(tx, Patience(is_retry=True)):
         raise RowsInUse("an import or another transaction keeps these rows locked; run this again when it has ended")
     tx.catalogue.changes.clear()
+
+
+def unless_in_use(tx: RucioTransaction, write: Callable[[], T]) -> Optional[T]:
+    """Calls `write`, unless users are at work on its rows. Then what the transaction has done
+    before stays, and the result is None."""
+    try:
+        with tx.session.begin_nested():
+            tx.session.connection()  # only this sends the SAVEPOINT
+            return write()
+    except Exception as error:  # Rucio wraps those of the database in its own
+        if not is_in_use(error):
+            raise
+    tx.forget()
+    return None
 
 
 def _try_without_writers(tx: RucioTransaction, table: str) -> bool:

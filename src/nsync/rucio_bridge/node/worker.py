@@ -13,11 +13,11 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from typing import NamedTuple, Optional, TypeVar
+from typing import NamedTuple, Optional
 
 from sqlalchemy import case, exists, func, select
 from sqlalchemy.exc import DBAPIError
@@ -26,18 +26,20 @@ from nsync.common.failpoints import failpoint
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.namespace.keys import Did
 from nsync.errors import DamagedSegment
-from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_bridge import upgrades
 from nsync.rucio_bridge.capture import audit, outbox, stale
 from nsync.rucio_bridge.capture.polling import Poller
 from nsync.rucio_bridge.diagnosis.drift import new_grants
 from nsync.rucio_bridge.incoming.applier import Applier
 from nsync.rucio_bridge.incoming.catching_up import CatchingUp
+from nsync.rucio_bridge.incoming.row_locks import unless_in_use
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
+from nsync.rucio_bridge.node.upkeep import Upkeep
 from nsync.rucio_bridge.outgoing import predecessors, redacted_values
 from nsync.rucio_bridge.outgoing.publisher import Publisher
 from nsync.rucio_bridge.status.parked import Batch
-from nsync.rucio_bridge.upgrades import UpgradeMoment, Upgrader, earlier_faults
+from nsync.rucio_bridge.upgrades.runner import Moment, StepRunner
 from nsync.store import documents, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.peer_log import PeerLog, require_charter
@@ -68,8 +70,6 @@ _WAITING = select(
 )
 """Asks for the arrival number of the newest segment if any segment is not applied yet, else 0,
 whether the outbox has rows, and whether an audit is requested."""
-
-T = TypeVar("T")
 
 
 class Turn(Enum):
@@ -148,12 +148,11 @@ class Worker:
     ) -> None:
         self.database, self.peer_log, self.publisher = database, peer_log, publisher
         self._applier, self._writer = applier, writer
-        self._upgrader = Upgrader(writer)
         self.catching_up = CatchingUp(writer)
+        self._repairs = StepRunner(upgrades.STEPS, writer, self.catching_up.is_behind)
+        self._upkeep = Upkeep(writer)
         self._may_owe = True
         """Whether statements of grantees may be applied and not acknowledged."""
-        self._may_repair = True
-        """Whether `earlier_faults` may have work left."""
         self._stuck = _Stuck(0, 0)
         self._retry_documents_at = 0
         """When (ms) to try again to apply new documents."""
@@ -220,8 +219,8 @@ class Worker:
             only_replicas = has_captured and outbox.has_only_replicas(tx.connection)
             may_gather = only_replicas and self.publisher.gathers_replicas
             drains = has_captured and not may_gather
-            publishes = self._upgrader.is_due(tx.connection) or drains or self._is_sweep_due(now_ms)
-            publishes = publishes or self._is_repair_due(tx)
+            publishes = self._upkeep.is_due(tx.connection) or drains or self._is_sweep_due(now_ms)
+            publishes = self._repairs.is_due(tx, now_ms) or publishes
             audits_soon = not publishes and self._is_audit_due(tx, soon_ms, has_audit)
             if audits_soon:
                 publishes = self._is_audit_due(tx, now_ms, has_audit)
@@ -244,12 +243,6 @@ class Worker:
         if self._may_owe:
             self._may_owe = owes_acknowledgement(tx.catalogue, tx.me)
         return self._may_owe and self.publisher.may_sign()
-
-    def _is_repair_due(self, tx: RucioTransaction) -> bool:
-        self._may_repair = self._may_repair and not earlier_faults.is_repaired(tx.connection)
-        if not self._may_repair or self.database.unknown_schema is not None:
-            return False
-        return not earlier_faults.has_signed(tx) or not self.catching_up.is_behind(tx)
 
     def _is_sweep_due(self, now_ms: int) -> bool:
         return self.publisher.poll is not None and self.publisher.poll.is_due(now_ms)
@@ -282,16 +275,16 @@ class Worker:
     ) -> tuple[list[Applied], bool, bool]:
         """Does the work of the first transaction. Returns its changesets, whether it has done a
         part of an audit or a backlog, and whether the sweep goes on."""
-        is_polled = self.publisher.poll is not None
-        self._upgrader.run(tx, UpgradeMoment.BEFORE_PUBLISHING, now_ms, is_polled)
-        if self._is_repair_due(tx):  # before the drain, which would retract what it has to name
-            earlier_faults.repair(tx, self.publisher.links_max)
+        self._repairs.run(tx, Moment.FIRST, now_ms)
+        self._upkeep.before_drain(tx, now_ms, is_polled=self.publisher.poll is not None)
+        self._repairs.run(tx, Moment.WITH_CURRENT_LOGS, now_ms)
         # Where there are no triggers, a sweep fills the outbox.
         sweep_goes_on = sweeper is not None and sweeper.sweep(tx, now_ms)
         mine, has_backlog = self.publisher.publish_next(tx, now_ms)
         if has_backlog:
             return mine, True, sweep_goes_on
-        self._upgrader.run(tx, UpgradeMoment.AFTER_PUBLISHING, now_ms, is_polled)
+        self._upkeep.after_drain(tx, now_ms)
+        self._repairs.run(tx, Moment.LAST, now_ms)
         # The audit comes last, so that the outbox has only the names that it puts there.
         audited = self.publisher.audit(tx, now_ms, mine)
         return mine, audited, sweep_goes_on
@@ -373,7 +366,7 @@ class Worker:
                 continue
             apply_one = partial(self._applier.apply_one, tx, now_ms)
             # If the rows of the first one are in use, the whole transaction is repeated.
-            applied = _unless_in_use(tx, apply_one) if theirs else apply_one()
+            applied = unless_in_use(tx, apply_one) if theirs else apply_one()
             if applied is None:
                 break
             theirs.append(applied)
@@ -384,7 +377,7 @@ class Worker:
             return []
         self._may_owe = True  # until a later step finds that this one has done it
         if has_applied:
-            return _unless_in_use(tx, lambda: self.publisher.acknowledge(tx, now_ms)) or []
+            return unless_in_use(tx, lambda: self.publisher.acknowledge(tx, now_ms)) or []
         return self.publisher.acknowledge(tx, now_ms)
 
     # ---- the charter and the manifests
@@ -430,20 +423,6 @@ class Worker:
 
 def _has_unapplied(tx: RucioTransaction) -> bool:
     return any(branch.applied < branch.last and not branch.refused for branch in tx.branches.by_id.values())
-
-
-def _unless_in_use(tx: RucioTransaction, write: Callable[[], T]) -> Optional[T]:
-    """Calls `write`, unless users are at work on its rows. Then what the transaction has done
-    before stays, and the next step begins with this."""
-    try:
-        with tx.session.begin_nested():
-            tx.session.connection()  # only this sends the SAVEPOINT
-            return write()
-    except Exception as error:  # Rucio wraps those of the database in its own
-        if not failures.is_in_use(error):
-            raise
-    tx.forget()
-    return None
 
 
 def _hold_ms_max(tx: RucioTransaction, turn: Turn) -> int:

@@ -14,8 +14,7 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import doubtful_values
-from nsync.rucio_access.tables.doubtful_values import KeyNotes, keys_in, matches_any, with_values_of
+from nsync.rucio_access.tables.doubtful_values import keys_in, matches_any, with_values_of
 from nsync.rucio_access.tables.metadata import DID_META, supports_json
 from nsync.rucio_access.tables.opendata import DOCUMENTS
 from nsync.rucio_bridge.capture import audit
@@ -72,14 +71,6 @@ def _stated_here(tx: RucioTransaction, keys: Collection[Attribute]) -> set[Attri
 
 
 # ---- which patterns are slips
-
-
-def begin_notes(tx: RucioTransaction, is_audit_requested: bool) -> None:
-    """Lets an audit look for slips among the patterns that an earlier release has stored."""
-    if tx.doubts.unmatched and doubtful_values.read_notes(tx.connection) is None:
-        tx.store_key_notes(KeyNotes())
-        if not is_audit_requested:
-            audit.request(tx.connection, "[nsync] private_metadata is checked for slips")
 
 
 def note_keys(tx: RucioTransaction, rows: Entries, shown: Entries) -> None:

@@ -31,7 +31,7 @@ from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.incoming import prerequisites
 from nsync.rucio_bridge.incoming.checks import EntryChecks
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
-from nsync.rucio_bridge.outgoing import backlog, before_grant, doubts, missed_suspensions, predecessors, publish_limit
+from nsync.rucio_bridge.outgoing import backlog, before_grant, missed_suspensions, predecessors, publish_limit
 from nsync.rucio_bridge.outgoing.drain import Drain, NamedBy, outbox_is_empty
 from nsync.rucio_bridge.outgoing.forgetting import next_withdrawal
 from nsync.rucio_bridge.outgoing.ordering import ops_of
@@ -40,7 +40,7 @@ from nsync.rucio_bridge.outgoing.sharing import stale_links
 from nsync.rucio_bridge.status import twins, withdrawal_parts
 from nsync.rucio_bridge.status.parked import Batch
 from nsync.rucio_bridge.status.withdrawal_parts import WHOLE, PartPlan, WithdrawalPart
-from nsync.rucio_bridge.storage import offers, own_storage, read_only, released_rows, settings, transfers
+from nsync.rucio_bridge.storage import offers, own_storage, read_only, settings, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
 from nsync.store import feed, misread_options, schema, withheld
@@ -200,7 +200,6 @@ class Publisher:
             twins.begin(tx, EntryChecks(tx).in_private_scopes)
             if not self.misread:
                 publish_limit.follow_option(tx, self.publish_max)
-            released_rows.note_if_new(tx.connection)
             self.renew_shared_rses(tx)
         # The rest needs a transaction that may write Rucio's rows, so the node's step does it.
         if not is_known or OwnStorage(tx.rows).reaching() or self._has_istape_changed(tx):
@@ -387,10 +386,8 @@ class Publisher:
             audit.request(tx.connection, "a misread option was corrected")
         is_misread = "private_metadata" in self.misread
         patterns = self._private_metadata
-        has_changed = patterns is not None and private_values.store(tx.connection, patterns, is_misread)
-        if has_changed:
+        if patterns is not None and private_values.store(tx.connection, patterns, is_misread):
             audit.request(tx.connection, "[nsync] private_metadata has changed")
-        doubts.begin_notes(tx, is_audit_requested=has_changed)
         predecessors.follow(tx)
 
     def audit(self, tx: RucioTransaction, now_ms: int, mine: list[Applied]) -> bool:

@@ -1,7 +1,7 @@
 """Keeps the RSEs that stand for the storage of others read-only and marked (R7.4).
 
-An older release has set no mark, and an operator can add or change such an RSE by hand. The RSEs of
-imports count too, unless the operator has opened them for writing.
+An operator can add or change such an RSE by hand. The RSEs of imports count too, unless the
+operator has opened them for writing.
 """
 
 from __future__ import annotations

@@ -1,11 +1,9 @@
 """Repairs or names what the drain of nsync 0.5.0 and older has left behind (R7.10, ADR 62).
 
-It runs once, when no log lags: a restored database must first learn what it had done.
-
-    a withdrawn file that is still shared             the audit retracts it
-    content that was signed in spite of a withdrawal  leaves, as a further part of that
-    a hidden link or a state whose row has gone       the audit retracts it, if it was signed here
-    a detached file that nsync has attached again     is named; only users change the home's rows
+a withdrawn file that is still shared             the audit retracts it
+content that was signed in spite of a withdrawal  leaves, as a further part of that
+a hidden link or a state whose row has gone       the audit retracts it, if it was signed here
+a detached file that nsync has attached again     is named; only users change the home's rows
 """
 
 from __future__ import annotations
@@ -33,8 +31,8 @@ from nsync.store.sql.queries import chunks, using_indexes
 
 LOG = logging.getLogger(__name__)
 
-_STORED = "faults of earlier drains"
-"""The name of the stored list of cases. It exists once the repair is done."""
+STORED = "faults of earlier drains"
+"""The name of the stored list of cases."""
 _CAME_BACK = Search(
     "c.scope, c.name, c.child_scope, c.child_name",
     """
@@ -70,28 +68,19 @@ class Leak(NamedTuple):
     """The date of that link's row. A user who attaches the DID anew makes another row."""
 
 
-def is_repaired(connection: Connection) -> bool:
-    """Tells whether nothing remains to be done."""
-    return named_values.read(connection, _STORED) is not None
-
-
-def has_signed(tx: RucioTransaction) -> bool:
-    """Tells whether this database has signed anything. A new one has nothing to repair."""
-    return any(tx.branches.own_branch(key.author) is not None for key in tx.me.keys)
-
-
-def repair(tx: RucioTransaction, links_max: int) -> None:
-    """Stores the cases to name, and requests the parts and the audit that retract the rest."""
-    leaks: list[Leak] = []
-    if has_signed(tx):
-        sharing = Sharing(tx)
-        with using_indexes(tx.connection):
-            leaks = _find_leaks(tx, sharing)
-            for did, _ in list(withdrawn.listing(tx.connection)):
-                _complete_withdrawal(tx, did, sharing.scopes, links_max)
-        audit.request(tx.connection, audit.UPGRADED)
+def repair(tx: RucioTransaction) -> None:
+    """Stores the cases to name, and requests the parts and the audit that retract the rest. Call it
+    before a drain, which would retract what it has to name."""
+    if not any(tx.branches.own_branch(key.author) is not None for key in tx.me.keys):
+        return  # this database has signed nothing
+    sharing = Sharing(tx)
+    with using_indexes(tx.connection):
+        leaks = _find_leaks(tx, sharing)
+        for did, _ in list(withdrawn.listing(tx.connection)):
+            _complete_withdrawal(tx, did, sharing.scopes)
+    audit.request(tx.connection, audit.UPGRADED)
     cases = [(leak.cause, leak.did.names, leak.collection.names, leak.attached_at) for leak in sorted(leaks)]
-    named_values.write(tx.connection, _STORED, json.dumps(cases).encode())
+    named_values.write(tx.connection, STORED, json.dumps(cases).encode())
 
 
 def _find_leaks(tx: RucioTransaction, sharing: Sharing) -> list[Leak]:
@@ -126,7 +115,7 @@ def _with_dates(tx: RucioTransaction, links: Collection[Attachment]) -> list[Lea
     return leaks
 
 
-def _complete_withdrawal(tx: RucioTransaction, top: Did, shared_scopes: set[str], links_max: int) -> None:
+def _complete_withdrawal(tx: RucioTransaction, top: Did, shared_scopes: set[str]) -> None:
     """Lets the content of `top` leave that is shared although no record or scope holds it."""
     if tx.catalogue.entries([top]):
         LOG.warning("%s is withdrawn and was still shared; it leaves now", top)
@@ -143,7 +132,7 @@ def _complete_withdrawal(tx: RucioTransaction, top: Did, shared_scopes: set[str]
                 [did for did in shared if shared[did].state is None and did.scope not in shared_scopes]
             )
             proven = {did for did in sorted(orphans) if _has_ignored_withdrawal(tx, did, top, retracted_ms)}
-            for part in chunks([link for link in links if link.child in proven], links_max):
+            for part in chunks([link for link in links if link.child in proven], audit.ROOTS_MAX):
                 withdrawal_parts.add(tx.connection, withdrawal_parts.LEAVES, set(map(did_of, part)), part)
         seen |= level
 
@@ -163,7 +152,7 @@ def _has_ignored_withdrawal(tx: RucioTransaction, did: Did, top: Did, retracted_
 
 def stored_leaks(connection: Connection) -> list[Leak]:
     """Returns the cases that `repair` has found."""
-    cases = json.loads(named_values.read(connection, _STORED) or b"[]")
+    cases = json.loads(named_values.read(connection, STORED) or b"[]")
     return [Leak(Cause(cause), Did(*did), Did(*collection), date) for cause, did, collection, date in cases]
 
 

@@ -7,7 +7,7 @@ tried again, and the parts of its withdrawals would be taken for audits.
 
 from __future__ import annotations
 
-from sqlalchemy import Connection, exists, select, update
+from sqlalchemy import select, update
 
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.capture import audit
@@ -28,17 +28,9 @@ _LACKS_CHANGESET = _PARKED.changeset == ""
 _LACKS_KIND = (_MARK.kind == audit.AuditKind.MISSED.value) & _MARK.reason.in_(list(_PART_KINDS))
 
 
-def exist(connection: Connection) -> bool:
-    """Tells whether there are such rows."""
-    return bool(connection.execute(select(exists().where(_LACKS_CHANGESET) | exists().where(_LACKS_KIND))).scalar())
-
-
-def complete(tx: RucioTransaction) -> bool:
-    """Fills the columns. Returns False, since no row of Rucio changes by that."""
+def complete(tx: RucioTransaction) -> None:
+    """Fills the columns."""
     connection = tx.connection
-    if not exist(connection):
-        return False
-
     batches = connection.execute(select(_PARKED.batch, _PARKED.kind).where(_LACKS_CHANGESET).distinct()).all()
     for name, kind in batches:
         changeset = Batch.named(name, BatchKind(kind)).changeset
@@ -49,4 +41,3 @@ def complete(tx: RucioTransaction) -> bool:
 
     for reason, kind in _PART_KINDS.items():
         connection.execute(update(schema.audit).where(_LACKS_KIND, _MARK.reason == reason).values(kind=kind.value))
-    return False

@@ -1,0 +1,18 @@
+"""Applies the checks that release 0.8.0 did not have to what it has stored."""
+
+from __future__ import annotations
+
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_bridge.capture import audit, stale
+
+
+def compare_again(tx: RucioTransaction) -> None:
+    """Makes all comparisons due. 0.8.0 called a container complete although a part of another home
+    was not, and could send advice to the wrong member."""
+    stale.mark_all_comparisons(tx)
+
+
+def look_for_slips(tx: RucioTransaction) -> None:
+    """Lets an audit look for slips among the stored patterns of private keys (R7.28)."""
+    if tx.doubts.unmatched:
+        audit.request(tx.connection, "[nsync] private_metadata is checked for slips")

@@ -1,0 +1,31 @@
+"""Tests that a change of the shared RSE attributes reaches the rows, in any order of upgrades."""
+
+from __future__ import annotations
+
+from nsync.rucio_access.tables import rse_rows
+from nsync.rucio_bridge.storage import attribute_list, foreign_rses
+from tests.support.bridge.storage import restart, set_attribute
+from tests.support.databases.instances import settle
+
+TODAY = rse_rows.SHARED_ATTRIBUTES
+WITH_REGION = (*TODAY, "region")
+
+
+def test_a_peer_that_upgrades_after_the_home_follows_the_list(federation, monkeypatch):
+    atlas, cms, _ = federation
+
+    def run(at, attributes):
+        for module in (rse_rows, foreign_rses, attribute_list):
+            monkeypatch.setattr(module, "SHARED_ATTRIBUTES", attributes)
+        restart(at)
+        return at.query("SELECT value FROM rse_attr_map WHERE key = 'region'")
+
+    atlas.publish_dataset("atlas", "d", files=1)
+    set_attribute(atlas, "region", "EU", "DISK")
+    settle([atlas, cms])
+    run(atlas, WITH_REGION)
+    cms.fetch(atlas)
+    assert run(cms, TODAY) == []
+    assert run(cms, WITH_REGION) == [("EU",)]
+    assert run(cms, TODAY) == []
+    assert run(atlas, TODAY) == [("EU",)], "an own RSE keeps it"
