@@ -58,6 +58,7 @@ nav:
       - started/curator.md
       - Publish:
           - user/uploading.md
+          - user/releasing.md
           - operator/grants.md
           - operator/completeness.md
           - operator/taking_back.md

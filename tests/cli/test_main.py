@@ -116,7 +116,8 @@ def test_a_bug_shows_where_it_is(bug: Exception, monkeypatch: pytest.MonkeyPatch
         ("charter kegen", "Did you mean 'keygen'?"),
         ("conflict publsh", "Did you mean 'publish'?"),
         ("search muons", "run: nsync query --text"),
-        ("publsh", "run: nsync upload --publish"),
+        ("publsh", "Did you mean 'publish'?"),
+        ("release a:b", "run: nsync publish"),
         ("did suspend a:b", "run: rucio opendata did update --state suspended"),
     ],
 )

@@ -83,6 +83,8 @@ BODIES: dict[tuple[str, str], Any] = {
     ("PUT", "/nsync/uploads"): UPLOAD,
     ("POST", "/nsync/uploads/record"): AS_RECORD,
     ("PUT", "/nsync/uploads/record"): AS_RECORD,
+    ("POST", "/nsync/release"): {"names": [f"{SHARED}:new.*"]},
+    ("PUT", "/nsync/release"): {"digests": {f"{SHARED}:new.record": "0" * 64}},
     ("POST", "/replicas/list"): {
         **{"dids": [FILE], "rse_expression": "DISK", "schemes": ["file"], "all_states": True},
         **{"resolve_parents": True, "sort": "random", "ignore_availability": True, "domain": "wan"},

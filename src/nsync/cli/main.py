@@ -61,6 +61,7 @@ GROUPS = {
         "cite": _client("cite:cite", "Print how to cite open data: text, BibTeX or DataCite."),
         "files": _client("files:files", "Print the URLs of files, for streaming."),
         "upload": _client("upload:upload", "Add files to a dataset, or publish a folder as a record."),
+        "publish": _client("publish:publish", "Make many drafts PUBLIC at once."),
         "login": _client("login:login", "Work at another instance with the command 'rucio'."),
     },
     "For operators: membership in the federation": {
@@ -107,7 +108,7 @@ COMMANDS = {name: row for group in GROUPS.values() for name, row in group.items(
 
 TASKS = {
     "search": "nsync query --text WORDS",
-    "publish": "nsync upload --publish --rse RSE SCOPE:NAME FOLDER",
+    "release": "nsync publish SCOPE:NAME...",
     "suspend": "rucio opendata did update --state suspended SCOPE:NAME",
     "withdraw": "nsync did withdraw SCOPE:NAME",
     "hide": "nsync did hide SCOPE:NAME",

@@ -17,6 +17,10 @@ if TYPE_CHECKING:
 
 FILES_SHOWN = 20
 """Limits the files that are named if nobody is asked."""
+FOR_EVER = (
+    "Anybody can then read the files. Their names and checksums, the dataset's metadata, the document and the DOI stay"
+    " in the logs of all members for ever."
+)
 _STATES = {"DRAFT": "is a draft", "PUBLIC": "becomes public", "SUSPENDED": "stays SUSPENDED"}
 
 
@@ -43,7 +47,7 @@ def confirm_draft(record: UploadedRecord, yes: bool) -> None:
     """Warns of what matters for a draft. One that is shared is shown whole, and a terminal
     asked."""
     if not _is_shared_draft(record):
-        show_warnings(_warnings(record))
+        show_warnings(warnings_of(record))
         return
     show(record, yes)
     if Terminal(yes).offer(f"Share the files of {record.did}?") is False:
@@ -70,16 +74,13 @@ def show(record: UploadedRecord, yes: bool = False) -> None:
     if record.metadata:
         _print(["Its metadata, which fill the gaps:", f"  {json.dumps(record.metadata, ensure_ascii=False)}"])
     _print(["Its citation:", f"  {as_text(record.citation)}"])
-    show_warnings(_warnings(record))
+    show_warnings(warnings_of(record))
     if is_public:
-        click.echo(
-            "Anybody can then read the files. Their names and checksums, the dataset's metadata, the document and the"
-            " DOI stay in the logs of all members for ever.",
-            err=True,
-        )
+        click.echo(FOR_EVER, err=True)
 
 
-def _warnings(record: UploadedRecord) -> Iterator[str]:
+def warnings_of(record: UploadedRecord) -> Iterator[str]:
+    """Yields all that a curator should know of a record."""
     is_public, citation = record.state == "PUBLIC", record.citation
     if is_public and citation.missing:
         yield f"the citation has no {', '.join(citation.missing)}; see --document and --doi"

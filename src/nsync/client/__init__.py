@@ -31,15 +31,18 @@ if TYPE_CHECKING:
     from nsync.client.client import Found, NsyncClient
     from nsync.client.upload.files import OnSkipped
     from nsync.client.upload.record import OnPublish, UploadedRecord
+    from nsync.client.upload.release import OnRelease, Release
     from nsync.client.upload.steps import OnStored, OnUploadStep
 
 _MODULE_OF = {
     "Found": "client",
     "NsyncClient": "client",
     "OnPublish": "upload.record",
+    "OnRelease": "upload.release",
     "OnSkipped": "upload.files",
     "OnStored": "upload.steps",
     "OnUploadStep": "upload.steps",
+    "Release": "upload.release",
     "UploadedRecord": "upload.record",
 }
 
@@ -56,10 +59,12 @@ __all__ = [
     "Json",
     "NsyncClient",
     "OnPublish",
+    "OnRelease",
     "OnSkipped",
     "OnStored",
     "OnUploadStep",
     "Reader",
+    "Release",
     "UploadedRecord",
     "WrongRequest",
     "as_bibtex",

@@ -99,4 +99,6 @@ def blueprint() -> Blueprint:
     made.add_url_rule("/uploads", methods=["PUT"], view_func=uploads.register)
     made.add_url_rule("/uploads/record", methods=["POST"], view_func=uploads.try_record)
     made.add_url_rule("/uploads/record", methods=["PUT"], view_func=uploads.write_record)
+    made.add_url_rule("/release", methods=["POST"], view_func=uploads.review_release)
+    made.add_url_rule("/release", methods=["PUT"], view_func=uploads.publish_release)
     return made

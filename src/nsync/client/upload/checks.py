@@ -31,7 +31,7 @@ from nsync.records.doubts import (
 
 _SKIP = "To upload the rest without these files, add --skip"
 _SKIP_STORED = "To take these files out of the draft, add --rse, its folder and its patterns, and --skip --replace"
-_INCLUDE = "If you have read a file and anybody may have it, name it with --include PATH"
+INCLUDE = "If you have read a file and anybody may have it, name it with --include PATH"
 """Names no file, since the advice of a refusal must be safe to paste."""
 
 
@@ -132,7 +132,7 @@ class UploadChecks:
             sentences.insert(0, f"Rucio cannot store {some_of(paths, LISTED_MAX)}")
         if sentences:
             advice = self._advice if are_files or self._unfit else []
-            raise Doubted(refusal(self._did, sentences, [*advice, _INCLUDE] if are_files else advice), found)
+            raise Doubted(refusal(self._did, sentences, [*advice, INCLUDE] if are_files else advice), found)
 
 
 def doubt_about_file(file: FileToUpload, choice: FileChoice) -> Optional[Doubt]:

@@ -75,11 +75,8 @@ class UploadRequests:
     def register(self) -> None:
         """Registers all files that were reserved, in one transaction."""
         if self._parts:
-            last = _last_line(self._send("PUT", parts=self._parts).content)
-            if "ExceptionClass" in last:
-                raise getattr(exception, last["ExceptionClass"], exception.RucioException)(last["ExceptionMessage"])
-            if not last.get("done"):
-                raise TransportError("the server has not confirmed the files; run the upload again to resume it")
+            answer = self._send("PUT", parts=self._parts)
+            steps_in(answer.content, "the server has not confirmed the files; run the upload again to resume it")
 
     def try_record(self, record: Mapping[str, Any]) -> dict[str, Any]:
         """Raises what the server would refuse of a record. Returns what it would be."""
@@ -97,8 +94,15 @@ def _missing(answer: Mapping[str, Any]) -> set[str]:
     return {f"{file['scope']}:{file['name']}" for file in answer.get("missing", ())}
 
 
-def _last_line(content: bytes) -> dict[str, Any]:
+def steps_in(content: bytes, if_cut: str) -> list[dict[str, Any]]:
+    """Returns the lines of a streamed answer before its result. Raises the error that it ends with,
+    or TransportError if it has no result."""
     try:
-        return dict(json.loads(content.splitlines()[-1]))
-    except (IndexError, ValueError):  # the answer was cut
-        return {}
+        *steps, result = map(json.loads, content.splitlines())
+    except ValueError:
+        raise TransportError(if_cut) from None
+    if "ExceptionClass" in result:
+        raise getattr(exception, result["ExceptionClass"], exception.RucioException)(result["ExceptionMessage"])
+    if not result.get("done"):
+        raise TransportError(if_cut)
+    return steps

@@ -2,6 +2,7 @@
 
 An import writes many rows at once, as the bridge does for the data of other instances, so it uses
 the same writers. It also obeys the publish limit, and withdraws the files that a source corrects.
+A release asks here what the node would do with its records.
 """
 
 from nsync.rucio_bridge.capture.outbox import capture_again
@@ -10,7 +11,8 @@ from nsync.rucio_bridge.incoming.inserts import Inserts
 from nsync.rucio_bridge.incoming.keeping.keeper import Keeper
 from nsync.rucio_bridge.incoming.removals import Removal
 from nsync.rucio_bridge.outgoing.corrections import still_in_use, undo_corrections, withdraw_corrected
-from nsync.rucio_bridge.outgoing.publish_limit import PublishLimit, as_paused
+from nsync.rucio_bridge.outgoing.forecast import forecast
+from nsync.rucio_bridge.outgoing.publish_limit import PublishLimit, as_paused, limit_of_node
 
 __all__ = [
     "CollectionWriter",
@@ -20,6 +22,8 @@ __all__ = [
     "Removal",
     "as_paused",
     "capture_again",
+    "forecast",
+    "limit_of_node",
     "still_in_use",
     "undo_corrections",
     "withdraw_corrected",

@@ -16,7 +16,7 @@ import logging
 from collections import Counter
 from collections.abc import Collection, Iterable
 from functools import cached_property
-from typing import Union
+from typing import Optional, Union
 
 from sqlalchemy import Connection, select, text
 
@@ -41,7 +41,7 @@ LOG = logging.getLogger(__name__)
 _ALLOWED = "allowed above publish_max"
 """The name of the stored list of what the operator has allowed: [SCOPE] or [SCOPE, NAME] each."""
 _LAST_LIMIT = "publish_max of held DIDs"
-"""The name of the stored limit under which DIDs were last paused."""
+"""The name of the stored limit under which the node last worked."""
 _ROOTS = BoundRows("scope", "name")
 _WITH_MANY_LINKS = text(
     f"SELECT a, b FROM nsync_outbox WHERE kind IN ('{ATTACHMENT}', '{CONSTITUENT}')"
@@ -303,11 +303,18 @@ def allow(tx: RucioTransaction, fact: Union[Scope, Did]) -> bool:
 
 
 def follow_option(tx: RucioTransaction, files_max: int) -> None:
-    """Resumes the DIDs that are within the limit, if the operator has raised or removed it."""
-    limit = PublishLimit(tx, files_max)
-    if limit.paused and (not files_max or files_max > int(named_values.read(tx.connection, _LAST_LIMIT) or 0)):
+    """Stores the limit. Resumes the DIDs within it, if the operator has raised or removed it."""
+    limit, before = PublishLimit(tx, files_max), limit_of_node(tx.connection)
+    if limit.paused and (not files_max or files_max > (before or 0)):
         _resume(tx, limit.paused - limit.above_limit(limit.paused))
+    if files_max != before:
         named_values.write(tx.connection, _LAST_LIMIT, b"%d" % files_max)
+
+
+def limit_of_node(connection: Connection) -> Optional[int]:
+    """Returns the node's `publish_max`, for hosts with another rucio.cfg; None before its start."""
+    stored = named_values.read(connection, _LAST_LIMIT)
+    return None if stored is None else int(stored)
 
 
 def _list_as_paused(connection: Connection, facts: Iterable[Fact], files_max: int) -> None:

@@ -10,12 +10,17 @@ For a record it adds two requests (`record`):
     POST /record  before it reads the files: the document and the DOI. Changes nothing
     PUT  /record  when they are registered: writes these, and closes and publishes the dataset
 
+`/nsync/release` makes many drafts PUBLIC at once (`release`):
+
+    POST          reviews the drafts that names and patterns select. Changes nothing
+    PUT           publishes the reviewed ones, unless one of them has changed
+
 A POST does all that the PUT will do, and undoes it. So what would be refused at the end is refused
 at the start. If everything is registered already, both answer `{"done": true}`. So a client that
 lost an answer sends the request again.
 
-Each transaction waits for the row of the dataset first. After that it gives way to Rucio's other
-work, and is repeated (`store.sql.lock_waits`).
+The transaction of an upload waits for the row of its dataset first. After that each one gives way
+to Rucio's other work, and is repeated (`store.sql.lock_waits`).
 """
 
 from __future__ import annotations
@@ -24,7 +29,7 @@ import json
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Callable, TypeVar
+from typing import Any, Callable, Optional, TypeVar
 
 import flask
 from rucio.common.exception import (
@@ -47,9 +52,10 @@ from nsync.records.doubts import Doubt
 from nsync.rucio_access.host.engine import upload_engine
 from nsync.store.sql import lock_waits
 from nsync.store.sql.queries import using_indexes
+from nsync.web.guests import tokens
 from nsync.web.guests.request_filter import refusal
 from nsync.web.guests.rights import DidName
-from nsync.web.uploads import checks, record, request, reservations
+from nsync.web.uploads import checks, record, release, request, reservations
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.record_content import RecordContent
 from nsync.web.uploads.registration import UploadRegistration
@@ -63,6 +69,8 @@ _STATUS = {
     DataIdentifierNotFound: 404,
     RSENotFound: 404,
 }
+
+_NOT_FOR_GUESTS = "users of other instances publish one record at a time, with 'nsync upload --publish'"
 
 _DID = models.DataIdentifier
 
@@ -96,6 +104,27 @@ def try_record() -> flask.Response:
 def write_record() -> flask.Response:
     """Makes a dataset whose files are registered a record."""
     return _answered(partial(_record, is_trial=False))
+
+
+def review_release() -> flask.Response:
+    """Describes the drafts of a release, each with what would be refused."""
+    return _for_own_users(lambda: _release(release.wanted(), None))
+
+
+def publish_release() -> flask.Response:
+    """Makes the reviewed drafts PUBLIC."""
+
+    def publish() -> flask.Response:
+        digests = release.reviewed()
+        return _release(list(digests), digests)
+
+    return _for_own_users(publish)
+
+
+def _for_own_users(work: Callable[[], Any]) -> flask.Response:
+    if tokens.is_from_elsewhere(flask.request.headers.get("X-Rucio-Auth-Token", "")):
+        return refusal(403, AccessDenied(_NOT_FOR_GUESTS))
+    return _answered(work)
 
 
 def _answered(work: Callable[[], Any]) -> flask.Response:
@@ -172,20 +201,37 @@ def _record(is_trial: bool) -> dict[str, Any]:
     return answer
 
 
+def _release(names: Sequence[DidName], digests: Optional[dict[DidName, str]]) -> flask.Response:
+    """Publishes the records with these digests. Without any, it reviews what `names` select."""
+    issuer = str(flask.request.environ["issuer"])
+
+    def publish(session: Session) -> Iterator[dict[str, Any]]:
+        if digests is None:
+            yield from release.Release(session, issuer, release.matching(session, names)).run()
+            raise _Undo
+        yield from release.Release(session, issuer, names).run(digests)
+
+    return _streamed(_giving_way(None, publish))
+
+
 def _register() -> Any:
     if "parts" not in request.body():
         list(_write(request.upload(request.files(request.DESCRIBED)), ()))
         return _DONE
-    lines = (f"{json.dumps(line)}\n" for line in _progress(request.upload([]), request.parts()))
+    return _streamed({"files": count} for count in _write(request.upload([]), request.parts()))
+
+
+def _streamed(steps: Iterator[dict[str, Any]]) -> flask.Response:
+    """Sends a line after each step, so that no proxy ends the request as idle."""
+    lines = (f"{json.dumps(line)}\n" for line in _with_result(steps))
     headers = {"X-Accel-Buffering": "no"}
     return flask.Response(flask.stream_with_context(lines), content_type="application/x-json-stream", headers=headers)
 
 
-def _progress(upload: Upload, parts: Sequence[str]) -> Iterator[dict[str, Any]]:
-    """Yields a line after each part, so that no proxy ends the request as idle. The last line is
-    the result."""
+def _with_result(steps: Iterator[dict[str, Any]]) -> Iterator[dict[str, Any]]:
+    """Yields the steps, and then how their transaction has ended."""
     try:
-        yield from ({"files": count} for count in _write(upload, parts))
+        yield from steps
     except RucioException as error:
         yield {"ExceptionClass": type(error).__name__, "ExceptionMessage": str(error.args[0] if error.args else error)}
     else:
@@ -214,7 +260,7 @@ def _write(upload: Upload, parts: Sequence[str]) -> Iterator[int]:
         counted.add(number)
 
 
-def _giving_way(upload: Upload, work: Callable[[Session], Iterator[T]]) -> Iterator[T]:
+def _giving_way(upload: Optional[Upload], work: Callable[[Session], Iterator[T]]) -> Iterator[T]:
     """Runs `work` in a transaction, and again while it does not get a lock. Yields what each try
     yields."""
     tries = lock_waits.Tries()
@@ -227,18 +273,19 @@ def _giving_way(upload: Upload, work: Callable[[Session], Iterator[T]]) -> Itera
             if not lock_waits.is_lock_timeout(error):
                 raise
             if not tries.pause(error):
-                raise DatabaseException("others keep these files or their RSE locked; run the upload again") from error
+                raise DatabaseException("others keep these files or their RSE locked; run the command again") from error
 
 
 @contextmanager
-def _writing(upload: Upload, wait_ms: int) -> Iterator[Session]:
+def _writing(upload: Optional[Upload], wait_ms: int) -> Iterator[Session]:
     """Begins a transaction. As in Rucio's own, an error of the database is a DatabaseException."""
     try:
         with Session(upload_engine()) as session, session.begin():
             connection = session.connection()
             if connection.dialect.name == "postgresql":
-                is_dataset = (_DID.scope == InternalScope(upload.scope)) & (_DID.name == upload.dataset)
-                session.execute(select(_DID.name).where(is_dataset).with_for_update())
+                if upload is not None:
+                    is_dataset = (_DID.scope == InternalScope(upload.scope)) & (_DID.name == upload.dataset)
+                    session.execute(select(_DID.name).where(is_dataset).with_for_update())
                 # JIT takes a plan that is avoided for a costly one.
                 connection.exec_driver_sql(f"SET LOCAL jit = off; {lock_waits.limit(wait_ms)}")
             with using_indexes(connection):
