@@ -38,6 +38,7 @@ class Recipe(Deferred):
         return self.make(tx, me, *self.arguments)
 
     def __repr__(self) -> str:
+        # This is part of `repeats.fingerprint`, which is stored.
         return f"Deferred({self.make.__name__.lstrip('_')}{self.arguments!r})"
 
 

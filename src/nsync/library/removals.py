@@ -26,12 +26,17 @@ _Item = TypeVar("_Item")
 
 
 def removal_of(roots: Collection[Did], recursive: Optional[bool]) -> Recipe:
+    """Returns the recipe of `statements.remove`, for one DID or several."""
     return Recipe(_removal, (recursive, *roots), reads=None if recursive else tuple(roots))
 
 
 def joined_removals(said: Iterable[_Item]) -> Iterator[Union[_Item, Recipe]]:
     """Joins removals, so that their DIDs are looked up together. For that, one that is not
-    recursive moves behind the following statements about other DIDs."""
+    recursive moves behind the following statements about other DIDs.
+
+    A loop of atlas removes an old file and states a new one, a thousand times. That becomes the new
+    files, and then one removal of all the old ones.
+    """
     roots: dict[Did, None] = {}
     recursive: Optional[bool] = None
     for item in said:
@@ -52,7 +57,8 @@ def joined_removals(said: Iterable[_Item]) -> Iterator[Union[_Item, Recipe]]:
 
 
 def _is_about_others(item: object, dids: Collection[Did]) -> bool:
-    """A DOI or a record id may be that of a removed DID."""
+    """Tells whether a removal of `dids` can move behind `item`. It cannot pass a DOI or a record
+    id, which may be that of a removed DID."""
     if not isinstance(item, (Assert, Retract)) or getattr(item.key, "field", "") in UNIQUE_FIELDS:
         return False
     fact = fact_of(item.key)

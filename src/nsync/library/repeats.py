@@ -29,13 +29,18 @@ from nsync.store.sql.queries import CHUNK, chunks
 from nsync.store.transaction import Transaction
 
 _LAST = "last publication"
+"""Names the stored fingerprint and outcome of the last call of `publish`."""
 
 
 # ---- a whole call, with nothing in between
 
 
 def fingerprint(tx: Transaction, me: Instance, packed: Sequence[Packed]) -> bytes:
-    """Returns a digest of what is said, and of all that others have said so far."""
+    """Returns a digest of what is said, and of all that others have said so far.
+
+    So if atlas makes the same call twice, that is a retry. If a change of cms has arrived in
+    between, the second call is a new one, which may be meant to overrule it.
+    """
     own = tx.branches.own_branch(me.author)
     heads = sorted(branch.head for branch in tx.branches.by_id.values() if branch.id != own and branch.head)
     digest = blake2b(codec.pack((tx.charter.hash, me.author, heads)), digest_size=16)
@@ -52,8 +57,11 @@ def last_outcome(tx: Transaction, digest: bytes) -> Optional[WithoutEffect]:
     last_digest, count, waiting, reasons = codec.load(stored)
     if last_digest != digest:
         return None
-    # Releases up to 0.8.0 have stored each reason as one text.
-    return WithoutEffect(count, waiting, [Reason(told) if isinstance(told, str) else Reason(*told) for told in reasons])
+    outcome = WithoutEffect(count, waiting)
+    for reason in reasons:
+        # Releases up to 0.8.0 have stored each reason as one text.
+        outcome.reasons.append(Reason(reason) if isinstance(reason, str) else Reason(*reason))
+    return outcome
 
 
 def note_outcome(tx: Transaction, digest: bytes, outcome: WithoutEffect) -> None:
@@ -80,8 +88,9 @@ def without_harmful(tx: Transaction, me: Instance, ops: Sequence[bytes], is_retr
     """Returns `ops` without the repeated statements that are known to do harm, here or where a
     concurrent statement meets them. `is_retry` says that the whole call is repeated.
 
-    These are two: an attachment to a closed collection, which would now come after the close, and
-    the claim of a DOI or record id, which would now be younger than a rival's.
+    There are two kinds. If atlas attaches f again to a dataset that it has closed since, the
+    attachment would now come after the close, and f would vanish. If atlas states its DOI again
+    after cms has claimed it too, its claim would now be the younger one, and would lose.
     """
     stated = _survey(ops)
     closed = _closed_among(tx, me, stated.parents, stated.closed_or_reopened, is_retry)
@@ -98,7 +107,7 @@ def without_harmful(tx: Transaction, me: Instance, ops: Sequence[bytes], is_retr
 
 
 def _survey(ops: Sequence[bytes]) -> _Stated:
-    stated = _Stated(set(), set(), set(), {})
+    stated = _Stated(parents=set(), closed_or_reopened=set(), changed=set(), claims={})
     for op in ops:
         stated.parents.update(_parents(op))
         if is_sheet(op):  # it only adds files, and would be slow to take apart
@@ -107,7 +116,8 @@ def _survey(ops: Sequence[bytes]) -> _Stated:
             if value is None:
                 stated.changed.add(key)
             elif claimed_name(key, value) is not None:
-                if stated.claims.setdefault(key, value) != value:
+                first_value = stated.claims.setdefault(key, value)
+                if value != first_value:
                     stated.changed.add(key)
             elif isinstance(key, Attribute) and key.field == fields.CLOSED:
                 stated.closed_or_reopened.add(did_of(key.fact))
@@ -138,9 +148,11 @@ def shown_for_good(tx: Transaction, me: Instance, facts: Collection[Fact]) -> se
 
 
 def without_reattachments(tx: Transaction, me: Instance, ops: list[bytes], is_retry: bool) -> list[bytes]:
-    """Returns `ops` without the shown attachments that a grantee removes and then states again, as
-    when it replaces a closed dataset. Only the removal would take effect, since the home's close
-    outlasts it."""
+    """Returns `ops` without the shown attachments that a grantee removes and then states again.
+
+    With a grant, cms replaces a closed dataset of atlas: it detaches f, and attaches it again. Only
+    the detachment would take effect, since the close of atlas does not accept the new attachment.
+    """
     links = _retracted_foreign_attachments(tx, me, ops)
     if not links:
         return ops
@@ -167,7 +179,12 @@ def _retracted_foreign_attachments(tx: Transaction, me: Instance, ops: Sequence[
 
 def _last_values(ops: Sequence[bytes], keys: Collection[Key]) -> dict[Key, object]:
     """Returns what `ops` say last about each of `keys`; None stands for a Retract."""
-    return {key: value for op in ops for key, value in packing.stated_in(op) if key in keys}
+    last = {}
+    for op in ops:
+        for key, value in packing.stated_in(op):
+            if key in keys:
+                last[key] = value
+    return last
 
 
 def _batches(ops: Sequence[bytes]) -> Iterator[list[bytes]]:
@@ -186,7 +203,11 @@ def _closed_among(
     tx: Transaction, me: Instance, parents: set[Did], closed_or_reopened: set[Did], is_retry: bool
 ) -> set[Did]:
     """Returns the collections in which a new Assert of a shown attachment would come too late
-    (R6.2)."""
+    (R6.2).
+
+    If atlas attaches f again and closes its dataset in the same call, that close accepts f. A close
+    by the grantee cms accepts nothing, so for cms the dataset counts as closed.
+    """
     foreign = {parent for parent in parents if not tx.charter.is_home(me, parent.scope)}
     # The home accepts attachments by closing or reopening, and may state those of a grantee itself.
     entries = tx.catalogue.tables.entries(foreign | (parents - closed_or_reopened))
@@ -203,10 +224,9 @@ def _own_claims(tx: Transaction, me: Instance, claims: dict[Key, object]) -> set
     that claim one, the older claim wins (R6.6)."""
     last = tx.catalogue.statements.last_statements(me, claims)
     entries = tx.catalogue.entries({fact_of(key) for key in last})
-    return {
-        key
-        for key, slot in last.items()
-        if slot.value == claims[key]
-        and tx.catalogue.rulings.ruling(key, slot).effective
-        and shows(key, slot.value, entries.get(fact_of(key)))
-    }
+    shown = set()
+    for key, slot in last.items():
+        is_repeated = slot.value == claims[key] and tx.catalogue.rulings.ruling(key, slot).effective
+        if is_repeated and shows(key, slot.value, entries.get(fact_of(key))):
+            shown.add(key)
+    return shown
