@@ -14,7 +14,7 @@ REPEATED_BY_THE_CALLER = {
     "preservation/verify/repair.py": {"_decide"},
     "rucio_bridge/outgoing/grants/upkeep.py": {"step"},
     "rucio_bridge/withdrawal/withdrawing.py": {"first_part", "next_part"},
-    "rucio_bridge/outgoing/publisher.py": {"merge"},
+    "rucio_bridge/outgoing/publisher.py": {"without_overwriting"},
     "rucio_bridge/node/worker.py": {"_report_failures"},  # after the next try of the changeset
 }
 REPEATED_AS_A_JOB = "node"

@@ -127,7 +127,7 @@ def _allow(what: str, agreed: Mapping[Withheld, object]) -> tuple[bool, list[Wit
     scope, colon, name = what.partition(":")
     database = RucioDatabase(get_engine(), settings.charter, settings.me)
     with database.writing_known_rucio("nothing is allowed", snapshot=False) as tx:
-        if released := operations.release(tx, Did(scope, name) if colon else Scope(scope)):
+        if released := operations.allow_withheld(tx, Did(scope, name) if colon else Scope(scope)):
             if (values := _redacted_values(tx, released)) and values != agreed:
                 raise _NotAgreedError(values)
             return True, released
@@ -190,15 +190,15 @@ def allow_metadata(pattern: str, dialogue: Dialogue) -> Leaving:
         f"Publish {values} of {pattern} now, and all later ones? Guests can read them, and they stay in the logs of"
         " all members for ever."
     )
-    _release_pattern(database, pattern, [key.key for key in leaving.keys])
+    _end_pattern(database, pattern, [key.key for key in leaving.keys])
     return leaving
 
 
 @retried
-def _release_pattern(database: RucioDatabase, pattern: str, keys: list[str]) -> None:
+def _end_pattern(database: RucioDatabase, pattern: str, keys: list[str]) -> None:
     with database.writing_known_rucio("nothing is released", snapshot=False) as tx:
         _require_releasable(database, tx, pattern)
-        operations.release_pattern(tx, pattern, keys)
+        operations.end_pattern(tx, pattern, keys)
 
 
 def _require_releasable(database: RucioDatabase, tx: RucioTransaction, pattern: str) -> None:

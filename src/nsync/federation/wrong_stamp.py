@@ -80,4 +80,4 @@ def go_back(
         stale.mark_not_complete(tx)
         return count
 
-    return retry_conflicts(lambda: bridge.publisher.merge(restate, now_ms, []))
+    return retry_conflicts(lambda: bridge.publisher.without_overwriting(restate, now_ms, []))

@@ -52,8 +52,9 @@ _BEGIN_UNLOCKED = "SET LOCAL jit = off; SET LOCAL plan_cache_mode = force_custom
 _WAIT_FOR_IMPORTS = "SET LOCAL lock_timeout = 0; LOCK TABLE nsync_imported IN SHARE ROW EXCLUSIVE MODE"
 
 
-class Merging(NamedTuple):
-    """What a transaction needs in order to overwrite no unpublished change (`Publisher.merge`)."""
+class OverwriteGuard(NamedTuple):
+    """What a transaction needs in order to overwrite no unpublished change
+    (`Publisher.without_overwriting`)."""
 
     has_triggers: bool
     examined: Mapping[Fact, Optional[Entry]]
@@ -75,7 +76,7 @@ class RucioTransaction(Transaction):
         self._doubts: Optional[Doubts] = None
         self.has_snapshot = True
         """Whether Rucio's rows stay as they were when the transaction began."""
-        self.merging: Optional[Merging] = None
+        self.overwrite_guard: Optional[OverwriteGuard] = None
         self.is_dry_run = False
         """Whether it shows what its snapshot would publish, and so waits for nobody."""
         self.note_read_dids: Callable[[int], None] = lambda _: None

@@ -24,7 +24,7 @@ GRANTEE_FAULTS = [
     ),
     Fault(
         "a grant publishes the past",
-        function(new_grants.keep_past_local, lambda *_: None),
+        function(new_grants.withhold_past, lambda *_: None),
         f"{_REPLAYS}[grants]",
     ),
     Fault(

@@ -169,7 +169,7 @@ def test_nothing_that_the_home_says_costs_a_copy(either: list[Instance]) -> None
     with pytest.raises(ConfigError, match=r"last copy of 1 file, such as atlas:lost\.f0.*--last-copies"):
         remove(cms, second_too=True)
 
-    atlas.bridge.withdraw(atlas.now_ms + 1000)
+    atlas.bridge.retract_everything(atlas.now_ms + 1000)
     cms.fetch(atlas)
     run_node(cms)
     daemons.judge_evaluator(cms)

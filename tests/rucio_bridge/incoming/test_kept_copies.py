@@ -65,7 +65,7 @@ def erases(atlas):
 def leaves(atlas):
     with writing(atlas.engine) as connection:
         triggers.remove(connection)
-    atlas.bridge.withdraw(atlas.now_ms)
+    atlas.bridge.retract_everything(atlas.now_ms)
 
 
 WAYS = {loses: {"d.f0"}, reaps: FILES, detaches: {"d.f0"}, erases: FILES, leaves: FILES}

@@ -45,7 +45,7 @@ def grant(pair, verbs=ALL, prefix="", **more):
 
 def release(pair, what):
     with pair[1].bridge.database.writing_rucio() as tx:
-        operations.release(tx, what)
+        operations.allow_withheld(tx, what)
     settle(pair)
 
 

@@ -81,7 +81,7 @@ def test_the_operator_confirms_a_detachment_whose_traces_an_erasure_has_wiped_ou
     assert f"nsync bridge allow {file}" in said
 
     with cms.bridge.database.writing_rucio() as tx:
-        operations.release(tx, file)
+        operations.allow_withheld(tx, file)
     settle(pair)
     assert atlas.children(*RECORD.names) == {"other"}
     assert file not in atlas.catalogue()

@@ -12,10 +12,10 @@ from tests.support.bridge.curating import (
     PUBLIC,
     causes,
     columns_of,
+    end_pattern,
     keep_private,
     keys_of,
     record_of,
-    release_pattern,
     set_meta,
     set_open_data,
     settle_and_compare,
@@ -101,7 +101,7 @@ def test_private_keys_never_leave_and_are_no_fault(pair):
     before = keys_of(atlas, D), record_of(atlas, D)
     keep_private(atlas, "energy", "title")
     for pattern in ("internal_*", "phys_group"):
-        release_pattern(atlas, pattern)
+        end_pattern(atlas, pattern)
     assert causes(pair, D) == ["", ""]
     assert keys_of(cms, D) == {"internal_note": "SECRET"}
     assert record_of(cms, D)["meta"] == {"internal_mail": "SECRET"}

@@ -16,7 +16,7 @@ from nsync.rucio_bridge.node import dry_run as dry_runs
 from nsync.rucio_bridge.node.dry_run import dry_run
 from nsync.store.sql import giving_way, transactions
 from tests.models.reference.bridge import below, names, records
-from tests.support.bridge.curating import authors, causes, keep_private, release_pattern, set_meta, set_open_data
+from tests.support.bridge.curating import authors, causes, end_pattern, keep_private, set_meta, set_open_data
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.databases.polled import ask_for_audit
 from tests.support.histories import facts
@@ -83,7 +83,7 @@ def test_it_names_each_key_with_the_value_that_looks_personal_and_no_private_one
     set_meta(atlas, record, {"k" * 300: "its key is too long"})
     set_meta(atlas, record, {"contact": "bob@example.org"})
     for released in ("campaign", "shift"):
-        release_pattern(atlas, released)
+        end_pattern(atlas, released)
     found = tried(atlas)
     keys = {(key.kind, key.key): key[2:6] for key in found.preview.metadata()}
     assert keys == {

@@ -59,7 +59,7 @@ def test_withdrawing_leaves_the_rows_of_the_home(pair):
     atlas.publish_dataset("atlas", "d")
     settle(pair)
     before = rucio_rows(atlas)
-    atlas.bridge.withdraw(atlas.now_ms)
+    atlas.bridge.retract_everything(atlas.now_ms)
     settle(pair)
     assert rucio_rows(atlas) == before
     assert cms.names("atlas") == set()

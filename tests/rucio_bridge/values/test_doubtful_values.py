@@ -17,10 +17,10 @@ from tests.support.bridge.curating import (
     causes,
     columns_of,
     delete_meta,
+    end_pattern,
     keep_private,
     keys_of,
     record_of,
-    release_pattern,
     set_meta,
     set_open_data,
     signed,
@@ -71,7 +71,7 @@ def decide(at, problem):
     assert "allow" not in problem.command, "the command that stands alone is safe to paste"
     pattern = key_in(problem)
     with at.bridge.database.writing_rucio(snapshot=False) as tx:
-        operations.release_pattern(tx, pattern, [key.key for key in operations.leaving_with(tx, pattern).keys])
+        operations.end_pattern(tx, pattern, [key.key for key in operations.leaving_with(tx, pattern).keys])
 
 
 def test_personal_values_wait_for_the_operator_and_the_rest_is_complete(pair):
@@ -303,7 +303,7 @@ def test_a_pattern_that_matches_an_existing_key_is_no_slip(pair, where):
 def test_a_release_does_not_cover_a_later_slip(pair):
     atlas, cms = pair
     atlas.publish_dataset(*D.names, files=1)
-    release_pattern(atlas, "contact")
+    end_pattern(atlas, "contact")
     keep_private(atlas, "Contact")
     set_meta(atlas, D, {"contact": MAIL})
     assert_at_rest(pair)

@@ -15,10 +15,10 @@ from tests.support.bridge.curating import (
     causes,
     columns_of,
     delete_meta,
+    end_pattern,
     keep_private,
     keys_of,
     record_of,
-    release_pattern,
     set_meta,
     set_open_data,
     signed,
@@ -95,7 +95,7 @@ def test_sheets_and_runs_write_no_private_key_and_a_release_takes_nothing_from_o
 
     keep_private(atlas)
     for pattern in ("campaign", "phone"):
-        release_pattern(atlas, pattern)
+        end_pattern(atlas, pattern)
     assert causes(pair, D) == ["", ""]
     for member in pair:
         assert member.query(by_value) == [("SECRET", "p", 1), ("theirs", "p", 2 * FILES_MIN - 1)]
@@ -202,7 +202,7 @@ def test_a_pattern_that_leaves_the_option_stays_in_effect_until_it_is_released(p
             [("document", "phone", 1, '"SECRET"', str(D)), ("json", "phone", 1, '"SECRET"', str(D))],
             True,
         )
-    release_pattern(atlas, "ph*")
+    end_pattern(atlas, "ph*")
     keep_private(atlas, "campaign", "campagin", "photo")
     assert causes(pair, D) == ["", ""]
     assert values_of(cms) == (None, {"phone": "SECRET"}, {"title": "t", "phone": "SECRET"})

@@ -20,10 +20,10 @@ from nsync.rucio_bridge.withdrawal import redacted_rows
 from tests.support.bridge.curating import (
     PUBLIC,
     delete_meta,
+    end_pattern,
     keep_private,
     keys_of,
     record_of,
-    release_pattern,
     set_meta,
     set_open_data,
     status,
@@ -122,7 +122,7 @@ def test_a_release_passes_no_other_value_and_a_correction_that_is_shown_again_is
     set_meta(atlas, RECORD, {"contact": "second"})
     settle(pair)
     with atlas.bridge.database.writing_rucio() as tx:
-        operations.release(tx, RECORD)
+        operations.allow_withheld(tx, RECORD)
     set_meta(atlas, RECORD, {"contact": ADDRESS})
     settle(pair)
     assert (keys_of(cms, RECORD), report(atlas).withheld) == ({}, ["json.contact"])
@@ -362,7 +362,7 @@ def test_a_key_that_became_private_is_named_and_does_not_return_with_its_release
 
     keep_private(atlas)
     for pattern in ("contact", "title"):
-        release_pattern(atlas, pattern)
+        end_pattern(atlas, pattern)
     settle(pair)
     assert tables_with_address(cms) == set()
     assert len(withheld_at(atlas)) == 2 + len(FILES)

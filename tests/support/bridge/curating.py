@@ -176,7 +176,7 @@ def keep_private(at, *keys, misread=None):
     at.bridge.share(["atlas.shared", at.name])
 
 
-def release_pattern(at, pattern):
+def end_pattern(at, pattern):
     """Does what `nsync bridge allow --metadata` does after its question."""
     with at.bridge.database.writing_rucio(snapshot=False) as tx:
-        operations.release_pattern(tx, pattern)
+        operations.end_pattern(tx, pattern)

@@ -234,7 +234,7 @@ class Play:
         curating.keep_private(self.atlas, *([PRIVATE] if self.is_private else []))
         adopt([self.atlas], self._known().text())
         if not self.is_private:
-            curating.release_pattern(self.atlas, PRIVATE)
+            curating.end_pattern(self.atlas, PRIVATE)
 
     def leave(self, who) -> None:
         self.away = self.away or {who}  # the others are a majority
@@ -275,7 +275,7 @@ class Play:
 
     def allow(self, did) -> None:
         with self.atlas.bridge.database.writing_rucio() as tx:
-            operations.release(tx, DIDS[did])
+            operations.allow_withheld(tx, DIDS[did])
         allowed = {value for value in self._values_at(self.atlas) if value.did == DIDS[did]}
         for order in self.orders if DIDS[did] in self.logs.dids else ():
             order.barred_at["atlas"] -= allowed.union(*(value.pieces() for value in allowed))

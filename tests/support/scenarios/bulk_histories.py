@@ -22,7 +22,7 @@ from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.completeness.digests import RowDigester
 from nsync.rucio_bridge.sums.summing import Sums
 from nsync.store.sql import query_cache
-from tests.support.bridge.curating import keep_private, release_pattern, withheld_at
+from tests.support.bridge.curating import end_pattern, keep_private, withheld_at
 from tests.support.bridge.drift import diff, repair_all
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import Instance, settle
@@ -218,7 +218,7 @@ class BulkHistory:
             patterns = self.rng.choice(((), ("datatype",)))
             keep_private(self.atlas, *patterns)
             if not patterns:
-                release_pattern(self.atlas, "datatype")
+                end_pattern(self.atlas, "datatype")
 
     def mend(self) -> None:
         at, what = self.rng.choice(self.instances), self.rng.randrange(3)

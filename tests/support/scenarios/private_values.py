@@ -20,9 +20,9 @@ from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
 from tests.support.bridge.curating import (
     causes,
     delete_meta,
+    end_pattern,
     keep_private,
     record_of,
-    release_pattern,
     set_meta,
     set_open_data,
     signed,
@@ -218,7 +218,7 @@ class History:
             self.patterns.remove(pattern)
             self.private.watch_keys(self.patterns)
             self.released.update(mark for mark, key in self.keys_by_mark.items() if not self.private.has_key(key))
-            release_pattern(self.atlas, pattern)
+            end_pattern(self.atlas, pattern)
             self.atlas.work()
 
     def repair(self) -> None:

@@ -83,7 +83,7 @@ class Ownership:
         row, tx = schema.parked.c, self._tx
         is_left = (row.kind == BatchKind.LEFTOVER.value) & (row.code == ReasonCode.LOCAL.value)
         if left := set(parked.coded_reasons(tx.connection, list(facts), is_left)):
-            parked.release(self._session, left)
+            parked.unpark(self._session, left)
             links = tx.rows.links_of([fact for fact in left if isinstance(fact, Did)])
             capture_again(tx.connection, left | links, tx.me.name)
             replicas = replica_marks.by_row(tx.rows, [link for link in links if isinstance(link, Replica)])

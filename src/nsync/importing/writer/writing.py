@@ -227,7 +227,7 @@ class ImportWriter:
         metadata.write(session, changes.desired, changes.actual)
         opendata.add_drafts(session, changes.drafts)
         # DOIs and record ids are unique, so old owners give them up before new ones get them.
-        opendata.release_names(session, changes.desired, changes.actual, is_home=lambda _: False)
+        opendata.free_names(session, changes.desired, changes.actual, is_home=lambda _: False)
         opendata.write(session, changes.desired, changes.actual)
         self._write_replicas(changes.replicas)
         # Last, since a file may only have moved to another RSE.

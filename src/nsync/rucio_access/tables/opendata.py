@@ -116,7 +116,7 @@ def changed(
     ]
 
 
-def release_names(
+def free_names(
     session: Session,
     desired: Mapping[Fact, Optional[Entry]],
     actual: Mapping[Fact, Entry],
@@ -174,7 +174,7 @@ def _put_states(session: Session, shown: _EntriesWithRows) -> None:
 
 
 def _put_names(session: Session, column: UniqueColumn, shown: _EntriesWithRows) -> None:
-    """Writes the DOIs or record ids that are new. `release_names` deletes those that have gone."""
+    """Writes the DOIs or record ids that are new. `free_names` deletes those that have gone."""
     new_names = {}
     for did, entry, row in shown:
         name = getattr(entry, column.field)

@@ -191,7 +191,7 @@ def store(connection: Connection, patterns: Collection[str], is_misread: bool = 
     return _write(connection, _STORED, in_effect)
 
 
-def release(connection: Connection, pattern: str) -> None:
+def end_pattern(connection: Connection, pattern: str) -> None:
     """Ends the effect of a pattern. The caller must request an audit."""
     for name in (_STORED, _UNLISTED):
         _write(connection, name, set(_read(connection, name)) - {pattern})

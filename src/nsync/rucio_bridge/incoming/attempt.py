@@ -164,7 +164,7 @@ class Attempt:
             dids = _of(Did, part)
             if not self.is_captured:
                 dataset_replicas.remove(self.tx, dids)
-            records = self.removal.keep_records(dids)
+            records = self.removal.spare_records(dids)
             leaving = self.removal.removable(dids) - records.keys()
             if self.is_captured:  # the home retains the rows of what it retracts (R7.10)
                 leaving -= self.removal.retracted(dids)
@@ -206,7 +206,7 @@ class Attempt:
 
         waiting = self._park_harmful_changes(desired, actual) if kind == fields.RSE else ()
         # What is gone is released by its writer, which alone knows whether the row stays.
-        self.parking.release_part(part, actual, but=[*gone, *waiting])
+        self.parking.unpark_part(part, actual, but=[*gone, *waiting])
         if kind == fields.DID:
             new_but_with_rows = (desired.keys() & actual.keys()) - part.before.keys()
             LocalChanges(self.tx).require_not_new(new_but_with_rows)
@@ -242,7 +242,7 @@ class Attempt:
             actual = self._read(part.keys() - private.keys())
             targets = self.changed.targets(part, actual)
             if kind == fields.DID and not self.is_captured and not self.changed.is_repair:
-                targets = local_values.keep(self.tx, targets, actual)
+                targets = local_values.preserve(self.tx, targets, actual)
         if kind == fields.DID and (rowless := (targets.keys() & part.before.keys()) - actual.keys()):
             # An erased collection is shown until its content has left, and gets no row again.
             erased = rowless & withdrawal_parts.waiting_for(self.tx.connection, withdrawal_parts.EMPTIED)
@@ -258,7 +258,7 @@ class Attempt:
     ) -> None:
         """Writes scopes or RSEs. Those that left the namespace stay in Rucio."""
         self._create(desired, actual)
-        self.parking.release(gone)
+        self.parking.unpark(gone)
 
     def _create(self, desired: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> None:
         """Makes scopes and RSEs. An RSE that Rucio does not take is refused by itself, so that it
@@ -410,7 +410,7 @@ class Attempt:
         if self.parking.reasons:
             return False
         self._create(entries, {})
-        self.parking.release(missing)
+        self.parking.unpark(missing)
         return not self.parking.reasons
 
     def _close(self) -> None:
@@ -453,7 +453,7 @@ class Attempt:
         # All DOIs and record ids that change are released first, so that two DIDs can swap theirs.
         for part in self._later_parts(_Later.OPEN_DATA):
             rows = self._rows_of(part)
-            opendata.release_names(self.session, self.changed.later(part, rows), rows, self.removal.is_own)
+            opendata.free_names(self.session, self.changed.later(part, rows), rows, self.removal.is_own)
 
         for part in self._later_parts(_Later.OPEN_DATA):
             rows = self._rows_of(part)

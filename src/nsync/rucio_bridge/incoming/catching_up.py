@@ -60,7 +60,7 @@ class CatchingUp(LagWatch):
         self._due_ms = self.patient_until_ms
         self.can_release = bool(tx.backlog.free_scopes(tx.catalogue))
 
-    def release(self, tx: RucioTransaction, now_ms: int) -> None:
+    def write_postponed(self, tx: RucioTransaction, now_ms: int) -> None:
         """Writes some of the states that need not wait any more, in a transaction of its own.
 
         They come from unrelated changesets, so none may be parked for another. If they cannot all
@@ -101,12 +101,12 @@ class CatchingUp(LagWatch):
         """Ends the wait of the next DIDs, adds them to the changes, and returns them."""
         dids, finished = list[Did](), set()
         for scope in sorted(tx.backlog.free_scopes(tx.catalogue)):
-            dids += waiting_states.release(tx.connection, scope, self._most - len(dids))
+            dids += waiting_states.end_wait(tx.connection, scope, self._most - len(dids))
             if len(dids) == self._most:
                 break
             finished.add(scope)
         tx.catalogue.changes.add(dids)
-        evaluate_attached(tx.session, waiting_rules.release(tx.connection, finished))
+        evaluate_attached(tx.session, waiting_rules.end_wait(tx.connection, finished))
         tx.backlog = tx.backlog._replace(waiting_scopes=tx.backlog.waiting_scopes - finished)
         backlog.save(tx.connection, tx.backlog)
         return dids

@@ -5,9 +5,9 @@ compares values, so it works with triggers, with polling and during an audit. Co
 shared, such as access times, play no part. Nor do fields that the batch leaves alone, or scopes in
 which this instance may not write.
 
-A row may also differ for good, as when its value is withheld. So `Publisher.merge` lets a drain
-examine the rows that were found, and tries again. Those that have not changed since are written.
-If users go on changing them, the batch is parked.
+A row may also differ for good, as when its value is withheld. So `Publisher.without_overwriting`
+lets a drain examine the rows that were found, and tries again. Those that have not changed since
+are written. If users go on changing them, the batch is parked.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class LocalChanges:
 
     def __init__(self, tx: RucioTransaction) -> None:
         self._tx = tx
-        self._examined = {} if tx.merging is None else tx.merging.examined
+        self._examined = {} if tx.overwrite_guard is None else tx.overwrite_guard.examined
         self._may_write_in = cache(tx.may_write_in)
 
     def require_published(self) -> None:
@@ -65,10 +65,10 @@ class LocalChanges:
     def _can_exist(self) -> bool:
         """Tells whether anything may be unpublished. A trigger reports a change, or requests an
         audit, in the transaction that makes the change."""
-        merging = self._tx.merging
-        if merging is None:
+        guard = self._tx.overwrite_guard
+        if guard is None:
             return False
-        return not merging.has_triggers or direct.scalars(self._tx.connection, _IS_ANY_WAITING)[0]
+        return not guard.has_triggers or direct.scalars(self._tx.connection, _IS_ANY_WAITING)[0]
 
     def _may_state(self, fact: Fact) -> bool:
         """Tells whether this instance could publish a change of `fact`."""

@@ -42,7 +42,7 @@ def of_equal_files(tx: RucioTransaction, dids: Collection[Did]) -> LocalValues:
     return found
 
 
-def keep(tx: RucioTransaction, targets: RowTargets, rows: Mapping[Fact, Entry]) -> RowTargets:
+def preserve(tx: RucioTransaction, targets: RowTargets, rows: Mapping[Fact, Entry]) -> RowTargets:
     """Returns `targets` with the local values that their rows have now."""
     at_stake: dict[Did, DidEntry] = {}
     for did, row in rows.items():

@@ -119,7 +119,7 @@ class Materialise:
                 self._take_rows()  # before each try, since one that fails may list more facts
                 is_settled = self._try(attempt)
             except UnpublishedChanges as unpublished:
-                if self.tx.merging is None or not self.tx.merging.is_last_try:
+                if self.tx.overwrite_guard is None or not self.tx.overwrite_guard.is_last_try:
                     raise
                 self.changed.unpublished = unpublished.facts
                 break

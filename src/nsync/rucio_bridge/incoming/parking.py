@@ -72,7 +72,7 @@ class Parking:
         self._removal = Removal(tx, Stage(tx.session))
         self._of_users: set[Fact] = set()
         """The facts that left, and whose rows local users made. A fact may be listed again
-        after it was released."""
+        after it was unparked."""
         self._waiting_alone: dict[Fact, Reason] = {}
         """The facts that wait alone, with their reasons."""
         self._twins: dict[Fact, twins.Twin] = {}
@@ -91,7 +91,7 @@ class Parking:
         """The collections whose rows were parked or postponed, or were here before their
         entries."""
         self.unstated: set[Fact] = set()
-        """The own replicas of released files, and the released DIDs with further fields. No drain
+        """The own replicas of unparked files, and the unparked DIDs with further fields. No drain
         has stated what users have added meanwhile."""
         self.begin()
 
@@ -194,7 +194,7 @@ class Parking:
     def note_leftovers(self, leftovers: Mapping[Any, Reason], gone: Collection[Fact]) -> None:
         """Records the `leftovers`, whose rows stay although their facts left the namespace (R5.7).
         The other facts of `gone` are no longer parked."""
-        self.release([fact for fact in gone if fact not in leftovers])
+        self.unpark([fact for fact in gone if fact not in leftovers])
         if leftovers:
             self._has_rest = True
             self._park(leftovers, leftovers, self.batch.as_kind(BatchKind.LEFTOVER), had_row=leftovers)
@@ -254,7 +254,7 @@ class Parking:
         # A dependant whose row is here already has nothing to wait for.
         waiting = {fact: why for fact, why in taken_out.items() if fact in self._waiting_alone or fact not in actual}
         had_row = {fact for fact in waiting if is_row_of(actual.get(fact), part[fact])}
-        self.release(taken_out.keys() - waiting.keys())
+        self.unpark(taken_out.keys() - waiting.keys())
         self.changed.note_waiting(part, actual, waiting)
         self._suspend_alone(part, actual, had_row)
         self._park_each(waiting, had_row)
@@ -341,22 +341,22 @@ class Parking:
     def _is_dependant(self, fact: Fact) -> bool:
         return fact in self._dependants or self._end_without_row(fact) is not None
 
-    def release(self, facts: Collection[Fact]) -> None:
+    def unpark(self, facts: Collection[Fact]) -> None:
         """Removes `facts` from the parked ones."""
-        released = parked.release(self.session, facts) if self._has_parked else ()
-        if released and (touched := self._joining.touched):
-            dids = {did_of(fact) for fact in released if isinstance(fact, (Did, Attachment))}
+        unparked = parked.unpark(self.session, facts) if self._has_parked else ()
+        if unparked and (touched := self._joining.touched):
+            dids = {did_of(fact) for fact in unparked if isinstance(fact, (Did, Attachment))}
             if self.rows.read(dids):
                 self._to_list_anew |= touched
             else:  # they have outdated nothing but themselves
-                outdated.forget(self._tx.connection, dids.intersection(released), touched)
+                outdated.forget(self._tx.connection, dids.intersection(unparked), touched)
 
-    def release_part(self, part: ChangedEntries, actual: Mapping[Fact, Entry], but: Collection[Fact]) -> None:
-        """Releases the other facts of `part`, and notes `resumed` and `unstated`."""
-        released = part.keys() - set(but)
-        collections = {did_of(did) for did in released if getattr(actual.get(did), "closed", None) is not None}
+    def unpark_part(self, part: ChangedEntries, actual: Mapping[Fact, Entry], but: Collection[Fact]) -> None:
+        """Unparks the other facts of `part`, and notes `resumed` and `unstated`."""
+        unparked = part.keys() - set(but)
+        collections = {did_of(did) for did in unparked if getattr(actual.get(did), "closed", None) is not None}
         if self._has_parked:
-            dids = {did for did in released if isinstance(did, Did) and did in actual and part[did] is not None}
+            dids = {did for did in unparked if isinstance(did, Did) and did in actual and part[did] is not None}
             dids &= parked.among(self.session, dids)
             self.resumed |= dids & collections
             self.unstated.update(did for did in dids if _fields(actual[did]) - _fields(part[did]))
@@ -364,7 +364,7 @@ class Parking:
             self.unstated.update(replica for replica in replicas if replica.rse.instance == self._instance)
         if not self._is_captured:
             self.resumed |= collections - part.before.keys()
-        self.release(released)
+        self.unpark(unparked)
 
     def park_failed(self, why: Reason) -> None:
         """Parks all that differs, because of the error that is being handled. The log gets its
@@ -402,7 +402,7 @@ class Parking:
         return next(min(part, key=key_bytes) for kind in kinds for part in self.catalogue.changes.parts(kind) if part)
 
     def park_all(self, why: Optional[Reason] = None) -> None:
-        """Parks what differs from its row, with the reasons. What agrees is released, and what
+        """Parks what differs from its row, with the reasons. What agrees is unparked, and what
         waits alone goes on waiting alone. If no fact was refused, the first one that waits gets
         the reason `why`."""
         self.rows.forget_rses()  # the failed try may have made some, which are undone now
@@ -449,7 +449,7 @@ class Parking:
         self.changed.note_waiting(part, actual, waiting)
         agreeing = actual.keys() - waiting
         self.changed.note_written(agreeing & parked.among(self.session, agreeing))
-        self.release_part(part, actual, but=waiting)
+        self.unpark_part(part, actual, but=waiting)
         alone = parked.waiting_alone(self.session, waiting) if self._has_parked else set()
         self._park_each({fact: self.reasons[fact] for fact in alone & self.reasons.keys()}, had_row)
         lacks_reason = all(isinstance(fact, Rse) for fact in self.reasons)  # see `_first_fact`

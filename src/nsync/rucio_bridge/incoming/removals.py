@@ -192,7 +192,7 @@ class Removal:
                 reasons[fact] = Reason(ReasonCode.LOCAL, f"{text}; 'nsync conflict publish' shares it again{or_else}")
         return reasons
 
-    def keep_records(self, gone: Collection[Did]) -> dict[Fact, Reason]:
+    def spare_records(self, gone: Collection[Did]) -> dict[Fact, Reason]:
         """Returns the own records and drafts that grantees have erased, each with the reason why
         its rows stay. Suspends the PUBLIC ones."""
         authors = erased_records(self._tx, gone)

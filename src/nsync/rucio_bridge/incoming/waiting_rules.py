@@ -41,13 +41,13 @@ def postpone(tx: RucioTransaction, stage: Stage) -> None:
         backlog.save(tx.connection, tx.backlog)
 
 
-def release(connection: Connection, scopes: set[str]) -> set[Did]:
+def end_wait(connection: Connection, scopes: set[str]) -> set[Did]:
     """Ends the wait in these scopes, and returns the collections that the judge must evaluate."""
     waiting = _load(connection)
-    released = {did for did in waiting if did.scope in scopes}
-    if released:
-        _save(connection, waiting - released)
-    return released
+    ended = {did for did in waiting if did.scope in scopes}
+    if ended:
+        _save(connection, waiting - ended)
+    return ended
 
 
 def _under_rules(tx: RucioTransaction, dids: set[Did]) -> set[Did]:

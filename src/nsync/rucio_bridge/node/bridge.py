@@ -162,10 +162,10 @@ class Bridge:
             return self.publisher.publish_ops(tx, ops, now_ms)
 
         before: list[Applied] = []
-        published = self.publisher.merge(sign, now_ms, before)
+        published = self.publisher.without_overwriting(sign, now_ms, before)
         return WorkReport(count_ops([published, *before]), (published, *before), 0.0)
 
-    def withdraw(self, now_ms: int) -> int:
+    def retract_everything(self, now_ms: int) -> int:
         """Retracts everything that this instance has published, part by part. Its rows in Rucio
         stay. Returns how many ops that took. The triggers must have been removed before."""
         count = 0
@@ -178,7 +178,7 @@ class Bridge:
     @retried
     def _withdraw_part(self, after: tuple[str, str], now_ms: int) -> tuple[int, Optional[tuple[str, str]]]:
         with self.database.writing_known_rucio("nothing is retracted") as tx:
-            return self.publisher.withdraw(tx, after, now_ms)
+            return self.publisher.retract_next_part(tx, after, now_ms)
 
     @retried
     def map_scopes(self, scope_map: Mapping[str, str]) -> None:
@@ -210,7 +210,7 @@ class Bridge:
                 feed.add_facts(tx.connection, "no longer held", released)
             self._writer.write(tx, parked.Batch(WAITED_BATCH), now_ms)
 
-        self.publisher.merge(write, now_ms, [])
+        self.publisher.without_overwriting(write, now_ms, [])
 
     # ---- documents
 

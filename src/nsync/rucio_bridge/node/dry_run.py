@@ -187,7 +187,7 @@ class _Rehearsal:
                         result.applied += kinds_in(ops)
                 if tx.me.name in result.changesets:
                     result.incomplete = "this database is getting its own log back, and may have to correct it"
-                new_grants.keep_past_local(tx, theirs, self._shared_scopes)
+                new_grants.withhold_past(tx, theirs, self._shared_scopes)
                 for batch in batches:
                     if RetrySchedule(lambda tx, batch: False).is_due(tx, batch, self._now_ms):
                         self._commands.retry(tx, batch, self._now_ms)

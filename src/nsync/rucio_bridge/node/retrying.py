@@ -72,14 +72,14 @@ class Retrying:
         spent_ms, released = 0.0, 0
         mine: list[Applied] = []
         while self._left and spent_ms <= ms_max:
-            batch, began_s, is_released = self._left.pop(0), time.monotonic(), False
+            batch, began_s, is_unparked = self._left.pop(0), time.monotonic(), False
             if self._in_vain_ms < IN_VAIN_MS_MAX:
                 self._last_name = batch.name
             with suppress(RowsInUse, StillLocked):
-                is_released = self._retry(batch, now_ms, mine)
+                is_unparked = self._retry(batch, now_ms, mine)
             took_ms = (time.monotonic() - began_s) * 1000
             spent_ms += took_ms
-            if is_released:
+            if is_unparked:
                 released += 1
             else:
                 self._in_vain_ms += took_ms
@@ -95,8 +95,10 @@ class Retrying:
                 return False
             published, _ = self._publisher.publish_next(tx, now_ms)
         mine += published
-        is_released = self._publisher.merge(lambda tx: self._commands.retry(tx, batch, now_ms), now_ms, mine)
-        if not is_released and batch.name not in (KEEPINGS, RECORD_IDS):
+        is_unparked = self._publisher.without_overwriting(
+            lambda tx: self._commands.retry(tx, batch, now_ms), now_ms, mine
+        )
+        if not is_unparked and batch.name not in (KEEPINGS, RECORD_IDS):
             with self._database.writing_rucio() as tx:
                 self._schedule.note_try(tx, batch, now_ms)
-        return is_released
+        return is_unparked

@@ -308,14 +308,14 @@ class Worker:
         mine, began = list(publishing.applied), time.monotonic()
         write = partial(self._apply_some, now_ms=now_ms, turn=turn)
         try:
-            done = retry_conflicts(lambda: self.publisher.merge(write, now_ms, mine))
+            done = retry_conflicts(lambda: self.publisher.without_overwriting(write, now_ms, mine))
         finally:
             self._report_failures()
         failpoint("work-after-commit")
         self.catching_up.committed()
         if self.catching_up.can_release and self.database.unknown_schema is None:
-            release = partial(self.catching_up.release, now_ms=now_ms)
-            retry_conflicts(lambda: self.publisher.merge(release, now_ms, mine))
+            write_postponed = partial(self.catching_up.write_postponed, now_ms=now_ms)
+            retry_conflicts(lambda: self.publisher.without_overwriting(write_postponed, now_ms, mine))
             done = done._replace(held_ms=_ms_since(began), audited=True, is_behind=turn is not Turn.SHORT)
         if not done.applied and self.database.unknown_schema is None:
             self._stuck = _Stuck(newest, now_ms + STUCK_MS)
@@ -342,7 +342,7 @@ class Worker:
         failpoint("work-locked")
         self.catching_up.begin(tx, now_ms, self._applier.is_failing)
         theirs, is_behind = self._apply_changesets(tx, now_ms, turn, began)
-        new_grants.keep_past_local(tx, theirs, self.publisher.shared_scopes)
+        new_grants.withhold_past(tx, theirs, self.publisher.shared_scopes)
         # After them, so that one acknowledgement has them all in its past.
         mine = self._acknowledge(tx, now_ms, has_applied=bool(theirs))
         self.catching_up.end(tx, now_ms, is_behind)
@@ -386,7 +386,7 @@ class Worker:
     def apply_documents(self, now_ms: int) -> bool:
         """Lets all known documents take effect. Returns False while Rucio's schema is
         unknown."""
-        return self.publisher.merge(partial(self.adopt, now_ms=now_ms), now_ms, [], changes_charter=True)
+        return self.publisher.without_overwriting(partial(self.adopt, now_ms=now_ms), now_ms, [], changes_charter=True)
 
     def adopt(self, tx: RucioTransaction, now_ms: int) -> bool:
         """Puts the newest documents in effect, and writes the rows of the entries that change by
@@ -399,7 +399,7 @@ class Worker:
         if previous is None or previous.hash == charter.hash:
             return True
         if not self._can_publish_before(previous, charter):
-            tx.merging = None  # a revocation must not wait
+            tx.overwrite_guard = None  # a revocation must not wait
         tx.branches.use_charter(previous)  # as the rows were written
         tx.adopt(charter)
         self._writer.write(tx, Batch(f"charter version {charter.version}"), now_ms)

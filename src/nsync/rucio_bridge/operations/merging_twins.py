@@ -87,7 +87,7 @@ def merge_twin(database: RucioDatabase, commands: Commands, confirmed: MergePlan
         publisher.publish(tx, now_ms)  # publishes local changes before rows are written
         if plan_merge(tx, twin.did) != confirmed:
             raise ConfigError(f"nothing is merged, since {twin.did} has changed meanwhile; run the command again")
-        before_grant.release(tx, _made_before_grant(tx, [twin.did, *confirmed.content]))
+        before_grant.allow(tx, _made_before_grant(tx, [twin.did, *confirmed.content]))
         if claim := StatementMaker(tx, ()).claim(twin.did, twin.row):
             publisher.publish_ops(tx, list(ops_of(barred.without(tx.catalogue, claim))), now_ms)
         else:

@@ -83,7 +83,7 @@ def missed_by(tx: RucioTransaction, pattern: str) -> list[str]:
     return list(filter(PrivateKeys((pattern,)).has, tx.doubts.missed()))
 
 
-def release_pattern(tx: RucioTransaction, pattern: str, keys: Collection[str] = ()) -> None:
+def end_pattern(tx: RucioTransaction, pattern: str, keys: Collection[str] = ()) -> None:
     """Lets the node publish the values of `pattern`. Raises RowsInUse.
 
     It ends the doubts about the key of that name, and about the `keys` that the operator has seen.
@@ -109,7 +109,7 @@ def _end_pattern(tx: RucioTransaction, pattern: str) -> None:
             desired = _with_values_of_others(tx, tx.rows.read_dids([did for did in rows if did in lacking]), pattern)
             metadata.write(tx.session, desired, actual)
             opendata.write(tx.session, desired, actual)
-    private_values.release(tx.connection, pattern)
+    private_values.end_pattern(tx.connection, pattern)
     audit.request(tx.connection, "a pattern of [nsync] private_metadata was released")
 
 

@@ -37,7 +37,7 @@ def list_again(tx: RucioTransaction, is_polled: bool) -> bool:
     caller must write. Tells whether the release is another one."""
     if not rows_release.is_another(tx.connection):
         return False
-    shared_rses.keep_disabled_protocols(tx.rows)  # while the mark is set
+    shared_rses.mark_disabled_protocols(tx.rows)  # while the mark is set
     # Early, since each row counts as having the shared record id as long as the mark is set.
     rows_release.note_adapted(tx.connection)
     tx.catalogue.changes.add(

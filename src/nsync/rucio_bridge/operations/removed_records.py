@@ -64,7 +64,7 @@ def restore_record(
         were_public = [did for did, row in rows.items() if row.opendata == SUSPENDED and _was_public(tx, did)]
 
         # A drain states the DIDs that have rows, since it knows which of their values are private.
-        parked.release(tx.session, rows)
+        parked.unpark(tx.session, rows)
         outbox.capture_again(tx.connection, rows, tx.me.name)
         publisher.publish(tx, now_ms, plan=PartPlan(shared_anyway=set(rows), without_content=set(rows)))
 

@@ -104,7 +104,7 @@ def as_before_grant(statement: Statement, is_shown: bool) -> Withheld:
     return row._replace(digest=digest)
 
 
-def release(tx: RucioTransaction, rows: Sequence[Withheld]) -> None:
+def allow(tx: RucioTransaction, rows: Sequence[Withheld]) -> None:
     """Takes the facts of `rows` off the list, so that the next drain publishes them."""
     for facts in chunks(sorted({row.fact for row in rows})):
         withheld.forget(tx.connection, facts)
@@ -114,11 +114,11 @@ def release(tx: RucioTransaction, rows: Sequence[Withheld]) -> None:
         outbox.capture_again(tx.connection, {*facts, *content}, tx.me.name)
 
 
-def release_made_in(tx: RucioTransaction, scopes: Collection[str]) -> None:
-    """Releases the DIDs that were made here in scopes which the operator shares as a whole."""
+def allow_made_in(tx: RucioTransaction, scopes: Collection[str]) -> None:
+    """Allows the DIDs that were made here in scopes which the operator shares as a whole."""
     if BeforeGrant(tx).has_any:
         made = (row for row in withheld.listing(tx.connection, [BEFORE_GRANT]) if row.digest == _MADE)
-        release(tx, [row for row in made if isinstance(row.fact, Did) and row.fact.scope in scopes])
+        allow(tx, [row for row in made if isinstance(row.fact, Did) and row.fact.scope in scopes])
 
 
 def _digest(statement: Statement, is_shown: bool) -> bytes:

@@ -175,8 +175,8 @@ class Drain:
         for facts in (list(some) for part in shared.parts() for some in sizes.in_parts(part, *sources)):
             of_files, rest = self._statements(facts)
             self.tx.note_read_dids(len([fact for fact in facts if isinstance(fact, Did)]))
-            file_ops.append(spool.keep_ops(ops_of(of_files)))
-            other_statements.update((statement.key, spool.keep(statement)) for statement in rest)
+            file_ops.append(spool.store_ops(ops_of(of_files)))
+            other_statements.update((statement.key, spool.store(statement)) for statement in rest)
         return chain.from_iterable(file_ops), other_statements
 
     def _context(self, statements: Sequence[Statement]) -> list[Statement]:

@@ -21,7 +21,7 @@ DIDS_MAX = 5000
 BEGINNING = ("", "")
 
 
-class Withdrawal(NamedTuple):
+class Retractions(NamedTuple):
     """Holds a part of what is retracted."""
 
     ops: list[bytes]
@@ -29,7 +29,7 @@ class Withdrawal(NamedTuple):
     """The scope and name after which the next part begins; None at the end."""
 
 
-def next_withdrawal(tx: RucioTransaction, after: tuple[str, str]) -> Withdrawal:
+def next_retractions(tx: RucioTransaction, after: tuple[str, str]) -> Retractions:
     """Returns the ops that retract the next facts of this instance: the DIDs that it published in
     the scopes of its organisation, and at the end its RSEs and these scopes, if it is the last
     instance there. Attachments and replicas disappear with what they belong to."""
@@ -47,7 +47,7 @@ def next_withdrawal(tx: RucioTransaction, after: tuple[str, str]) -> Withdrawal:
         ]
     shown = tx.catalogue.entries(facts)
     statements = [Retract(fact) for fact in facts if fact in shown and _is_own(tx, fact, shown[fact])]
-    return Withdrawal(list(ops_of(statements)), (rows[-1].scope, rows[-1].name) if rows else None)
+    return Retractions(list(ops_of(statements)), (rows[-1].scope, rows[-1].name) if rows else None)
 
 
 def _is_own(tx: RucioTransaction, fact: Fact, entry: Entry) -> bool:

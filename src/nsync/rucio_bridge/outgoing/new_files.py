@@ -204,7 +204,7 @@ class NewFiles:
         for sheet in rows_of_packed:
             count = len(unchanged.intersection(sheet.names))
             self._unchanged.update({parent.did: count for parent in sheet.parents})
-        part.keep_only(published | unchanged)
+        part.narrow_to(published | unchanged)
         return published
 
     def _like_new(self, sheets: Sequence[Sheet], known: set[str]) -> Iterator[Sheet]:

@@ -64,17 +64,17 @@ class Spool:
         self.file = SpooledTemporaryFile(MEMORY_BYTES)  # noqa: SIM115 - it lives as long as the spool
         weakref.finalize(self, self.file.close)
 
-    def keep_ops(self, ops: Iterable[bytes]) -> Iterator[bytes]:
+    def store_ops(self, ops: Iterable[bytes]) -> Iterator[bytes]:
         """Returns the same ops, which are read when the first is needed."""
-        return chain.from_iterable(map(_Spooled.read, [self._keep(tuple(ops))]))
+        return chain.from_iterable(map(_Spooled.read, [self._store(tuple(ops))]))
 
-    def keep(self, statement: Statement) -> Statement:
+    def store(self, statement: Statement) -> Statement:
         """Returns a statement that `ops_of` encodes like this one."""
         if isinstance(statement, Assert) and isinstance(statement.value, str) and len(statement.value) > SMALL_BYTES:
-            return Assert(statement.key, self._keep(statement.value))
+            return Assert(statement.key, self._store(statement.value))
         return statement
 
-    def _keep(self, value: Any) -> _Spooled:
+    def _store(self, value: Any) -> _Spooled:
         packed = zstandard.compress(codec.pack(value), 1)
         return _Spooled(self, self.file.seek(0, os.SEEK_END), self.file.write(packed))
 

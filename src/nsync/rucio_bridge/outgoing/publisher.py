@@ -21,7 +21,7 @@ from nsync.core.log.segment import Sign
 from nsync.core.namespace.keys import Attachment, Did, Fact, did_of
 from nsync.core.namespace.ops import ACKNOWLEDGE, Grant, Retract, decode_op, encode_op
 from nsync.errors import ConfigError, some_of
-from nsync.rucio_access.database import Merging, RucioDatabase, RucioTransaction
+from nsync.rucio_access.database import OverwriteGuard, RucioDatabase, RucioTransaction
 from nsync.rucio_access.failures import UnpublishedChanges
 from nsync.rucio_access.tables import istape, private_values
 from nsync.rucio_bridge.capture import audit, granted_scopes, outbox, shared_rses, stale, triggers
@@ -33,7 +33,7 @@ from nsync.rucio_bridge.incoming.checks import EntryChecks
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
 from nsync.rucio_bridge.outgoing import backlog, before_grant, missed_suspensions, predecessors, publish_limit
 from nsync.rucio_bridge.outgoing.drain import Drain, NamedBy, outbox_is_empty
-from nsync.rucio_bridge.outgoing.forgetting import next_withdrawal
+from nsync.rucio_bridge.outgoing.forgetting import next_retractions
 from nsync.rucio_bridge.outgoing.ordering import ops_of
 from nsync.rucio_bridge.outgoing.publish_limit import PublishLimit
 from nsync.rucio_bridge.outgoing.sharing import stale_links
@@ -53,8 +53,9 @@ from nsync.store.transaction import Applied
 
 LOG = logging.getLogger(__name__)
 
-MERGE_TRIES = 3
-"""How often `merge` tries at once. Each try repeats all its work, and all else waits meanwhile."""
+WRITE_TRIES = 3
+"""How often `without_overwriting` tries at once. Each try repeats all its work, and all else waits
+meanwhile."""
 REST_TIMES, REST_LINKS_MIN = 3, 100
 """How many times as long as a part of a withdrawal took a process rests, and from how many links
 on. Peers apply a log in its order: if they fell behind, a suspension would wait for all parts
@@ -66,7 +67,7 @@ T = TypeVar("T")
 class Publisher:
     """Signs changesets for one instance.
 
-    Every method but `merge` works within a transaction that the bridge has begun.
+    Every method but `without_overwriting` works within a transaction that the bridge has begun.
     """
 
     def __init__(
@@ -159,13 +160,13 @@ class Publisher:
             audit.request(tx.connection, audit.PUBLISH_GRANTED, scope)  # the grantee's links now pass PUBLIC on
         return self._publish(tx, ops, now_ms)[0]
 
-    def withdraw(
+    def retract_next_part(
         self, tx: RucioTransaction, after: tuple[str, str], now_ms: int
     ) -> tuple[int, Optional[tuple[str, str]]]:
         """Retracts the next part of what this instance has published. Its rows in Rucio stay.
         Returns how many ops that took, and where the next part begins."""
         self._require_may_sign()
-        part = next_withdrawal(tx, after)
+        part = next_retractions(tx, after)
         self._publish(tx, part.ops, now_ms, is_captured=True)
         return len(part.ops), part.until
 
@@ -194,7 +195,7 @@ class Publisher:
     def share(self, tx: RucioTransaction, shared_scopes: Sequence[str]) -> None:
         """Puts the options in effect that say what is shared (`Bridge.share`)."""
         self.share_scopes(tx, shared_scopes)
-        self.keep_private(tx)
+        self.apply_private_keys(tx)
         is_known = self._database.is_known(tx)
         if is_known:
             twins.begin(tx, EntryChecks(tx).in_private_scopes)
@@ -210,7 +211,7 @@ class Publisher:
         if not self.misread:
             passing = publish_limit.passing_scopes(tx, shared_scopes, self.publish_max)
             triggers.share(tx.connection, passing | granted_scopes.shared(tx))
-            before_grant.release_made_in(tx, passing)
+            before_grant.allow_made_in(tx, passing)
             self.shared_scopes = sorted(passing)
 
     def map_scopes(self, tx: RucioTransaction, scope_map: Mapping[str, str]) -> None:
@@ -297,7 +298,7 @@ class Publisher:
 
     def _apply_settings(self, tx: RucioTransaction, now_ms: int) -> None:
         """Applies the private metadata keys, and selects the shared RSEs anew if any changed."""
-        self.keep_private(tx)
+        self.apply_private_keys(tx)
         if shared_rses.is_renewal_requested(tx.connection):
             self.renew_shared_rses(tx)
             self._close_foreign_rses(tx, now_ms)
@@ -310,7 +311,7 @@ class Publisher:
         is_by_triggers = self.poll is None and named_by is NamedBy.CAPTURE
         return PublishLimit(tx, files_max, sees_whole_changes=is_by_triggers)
 
-    def merge(
+    def without_overwriting(
         self, write: Callable[[RucioTransaction], T], now_ms: int, mine: list[Applied], changes_charter: bool = False
     ) -> T:
         """Lets `write` change the catalogue and Rucio's rows, in a transaction without a snapshot.
@@ -321,10 +322,10 @@ class Publisher:
         """
         examined: dict[Fact, Optional[Entry]] = {}
         is_last_try = False
-        for tries_left in reversed(range(MERGE_TRIES)):
+        for tries_left in reversed(range(WRITE_TRIES)):
             try:
                 with self._database.writing_rucio(changes_charter, snapshot=False) as tx:
-                    tx.merging = Merging(self.poll is None and not self.misread, examined, is_last_try)
+                    tx.overwrite_guard = OverwriteGuard(self.poll is None and not self.misread, examined, is_last_try)
                     return write(tx)
             except UnpublishedChanges as unpublished:
                 facts = {*unpublished.facts, *examined}
@@ -379,7 +380,7 @@ class Publisher:
             tx.catalogue.changes.add(rses)
             self._writer.write(tx, Batch("the option derive_istape"), now_ms)
 
-    def keep_private(self, tx: RucioTransaction) -> None:
+    def apply_private_keys(self, tx: RucioTransaction) -> None:
         """Applies the operator's list of private metadata keys. An audit takes back what was shared
         of them, and publishes what is not private any more, or has waited for a misread option."""
         if misread_options.store(tx.connection, self.misread) and not self.misread:

@@ -48,7 +48,7 @@ def _as_withheld(key: Key, value: object) -> Withheld:
     return withheld_for(key, REDACTED, barred.REASON)._replace(digest=fingerprints.of(key, value))
 
 
-def release(tx: RucioTransaction, did: Did) -> list[Withheld]:
+def allow(tx: RucioTransaction, did: Did) -> list[Withheld]:
     """Lets the next drain publish the barred values of a DID that are withheld. Returns them."""
     if rows := [row for row in withheld.of(tx.connection, [did]) if row.code == REDACTED]:
         granted_removals.confirm(tx, rows)

@@ -217,7 +217,7 @@ class FilePart:
         selected = ", ".join((f"{file}name", *columns)) if columns else f"DISTINCT {file}name"
         return self._all(f"SELECT {selected} FROM {source} AND {where}")
 
-    def keep_only(self, done: Collection[str]) -> None:
+    def narrow_to(self, done: Collection[str]) -> None:
         """Removes the files of this part from the table that are not in `done`."""
         if others := [(name,) for name in self.positions if name not in done]:
             statement = direct.prepared(_REMOVE.format(_texts_query(self._connection)))

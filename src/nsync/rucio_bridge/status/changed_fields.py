@@ -89,7 +89,7 @@ class ChangedFields:
                 self._before[did] = was
         kept = self._with_private_values(targets, rows)
         self._log_private(part, targets, kept)
-        written = istape.as_written(self._tx.rows, doubtful_rows.keep(self._tx, kept, rows, part.before))
+        written = istape.as_written(self._tx.rows, doubtful_rows.preserve(self._tx, kept, rows, part.before))
         return {fact: target for fact, target in written.items() if not matches(target, rows.get(fact))}
 
     def _with_only_changed_fields(
@@ -117,7 +117,7 @@ class ChangedFields:
         else:
             existed = (did for did in part if did in self._later and did in rows and part[did] is not None)
             targets = {**part, **{did: _target(part[did], rows[did], self._later[did]) for did in existed}}
-        return doubtful_rows.keep(self._tx, self._with_private_values(targets, rows), rows, self._before)
+        return doubtful_rows.preserve(self._tx, self._with_private_values(targets, rows), rows, self._before)
 
     def _with_private_values(self, targets: RowTargets, rows: Mapping[Fact, Entry]) -> RowTargets:
         """Returns `targets` with the private values that their rows have now."""

@@ -51,7 +51,7 @@ def new_in(
     return doubts_of
 
 
-def keep(
+def preserve(
     tx: RucioTransaction,
     targets: Mapping[Fact, Optional[Entry]],
     rows: Mapping[Fact, Entry],

@@ -545,7 +545,7 @@ def _put(
     had_row: Collection[Fact],
     causes: Collection[Fact],
 ) -> None:
-    release(session, reason_of.keys())
+    unpark(session, reason_of.keys())
     rows: list[dict[str, object]] = [
         {
             **dict(zip(("key", "whole"), key_columns(fact))),
@@ -580,16 +580,16 @@ def note_without_row(session: Session, facts: Collection[Fact]) -> None:
         session.execute(schema.parked.update().where(_among(session, chunk), ~_IS_LEFTOVER).values(had_row=False))
 
 
-def release(session: Session, facts: Collection[Fact]) -> list[Fact]:
+def unpark(session: Session, facts: Collection[Fact]) -> list[Fact]:
     """Removes `facts` from the parked ones, and returns those that were. What the operator hides
     stays hidden."""
     rows = rows_about(session.connection(), schema.parked, facts, "key kind is_cause")
-    released = [fact for fact, row in rows if not (row.is_cause and row.kind == BatchKind.HIDDEN.value)]
-    for chunk in chunks(list(map(key_column, released))):
+    unparked = [fact for fact, row in rows if not (row.is_cause and row.kind == BatchKind.HIDDEN.value)]
+    for chunk in chunks(list(map(key_column, unparked))):
         session.execute(delete(schema.parked).where(_among(session, chunk)))
-    if released:
-        feed.add_facts(session.connection(), "no longer parked", released)
-    return released
+    if unparked:
+        feed.add_facts(session.connection(), "no longer parked", unparked)
+    return unparked
 
 
 def _is_empty(session: Session) -> bool:

@@ -100,7 +100,7 @@ def among(connection: Connection, facts: Collection[Fact]) -> dict[Fact, list[st
     return {did: noted[did] for did in waiting}
 
 
-def release(connection: Connection, scope: str, most: int) -> list[Did]:
+def end_wait(connection: Connection, scope: str, most: int) -> list[Did]:
     """Ends the wait of some DIDs of a scope, and returns them. Their fields stay noted until the
     caller has written or parked their rows."""
     prefix = bytes([0x93, fields.DID]) + codec.pack(scope)  # a key is msgpack's array (kind, scope, name)

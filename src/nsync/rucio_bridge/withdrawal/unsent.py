@@ -44,7 +44,7 @@ def hold_back(database: RucioDatabase, roots: Collection[Did], content: Collecti
         _hold(database, dids, withdrawn.WITH_COLLECTION_MS)
 
 
-def release_content(database: RucioDatabase, root: Did) -> None:
+def share_content(database: RucioDatabase, root: Did) -> None:
     """Lets the next drain share what `hold_back` has listed with `root`."""
     with database.reading() as tx:
         if not withdrawn.among(tx.connection, [root]) or not withdrawn.has_unsent_content(tx.connection):
@@ -52,7 +52,7 @@ def release_content(database: RucioDatabase, root: Did) -> None:
         own, needed = own_content(tx, [root])
         held = withdrawn.unsent_content(tx.connection, [*own, *needed])
     for dids in chunks(sorted(held)):
-        _release(database, dids)
+        _share_again(database, dids)
 
 
 @retried
@@ -65,7 +65,7 @@ def _hold(database: RucioDatabase, dids: Collection[Did], since_ms: int) -> None
 
 
 @retried
-def _release(database: RucioDatabase, dids: Collection[Did]) -> None:
+def _share_again(database: RucioDatabase, dids: Collection[Did]) -> None:
     with database.writing_known_rucio("nothing further is shared again") as tx:
         for did in withdrawn.unsent_content(tx.connection, dids):
             withdrawn.remove(tx.connection, did)

@@ -28,7 +28,7 @@ from nsync.rucio_bridge.status import parked, withdrawal_parts
 from nsync.rucio_bridge.status.withdrawal_parts import PartPlan
 from nsync.rucio_bridge.withdrawal import redacted_rows, undone_state
 from nsync.rucio_bridge.withdrawal.own_content import shared_among
-from nsync.rucio_bridge.withdrawal.unsent import hold_back, is_withdrawable, release_content
+from nsync.rucio_bridge.withdrawal.unsent import hold_back, is_withdrawable, share_content
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import children_by_parent, reached_from
@@ -189,7 +189,7 @@ def _undo_content(database: RucioDatabase, publisher: Publisher, root: Did, now_
     """Ends the withdrawals of the content that has left with `root`."""
 
     def begin(dids: Collection[Did], tx: RucioTransaction) -> None:
-        _release_restored_rows(tx, dids)
+        _unpark_restored_rows(tx, dids)
         for did in dids:
             withdrawn.remove(tx.connection, did)
         outbox.capture_again(tx.connection, {*dids, *tx.rows.links_to(dids)}, tx.me.name)
@@ -223,7 +223,7 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
         statements = []
         if withdrawals.of(tx.catalogue, [did]):
             statements.append(Retract(withdrawals.key(did)))
-            _release_restored_rows(tx, [did])
+            _unpark_restored_rows(tx, [did])
         shared_anyway = [did] if undone_state.restore(tx, did, _is_inherited(tx, did), notes.append) else []
         withdrawn.remove(tx.connection, did)
         _capture(tx, [did])
@@ -243,7 +243,7 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
     if is_leaving:  # what is being emptied must have left before it can return
         _run(database, publisher, did, now_ms, lambda _: None, tell)
-    release_content(database, did)
+    share_content(database, did)
     _undo_content(database, publisher, did, now_ms, tell)  # first, so that it is whole when it is PUBLIC
     _run(database, publisher, did, now_ms, begin, tell)
     for note in notes:
@@ -291,7 +291,7 @@ def _new_statements(tx: RucioTransaction, did: Did, reason: str, links_max: int)
     return [withdrawals.statement(did, reason, is_finished=not (is_large or is_erased or is_emptying))]
 
 
-def _release_restored_rows(tx: RucioTransaction, dids: Collection[Did]) -> None:
+def _unpark_restored_rows(tx: RucioTransaction, dids: Collection[Did]) -> None:
     """Lets the rows be shared again that were parked when these withdrawals came from a log. What
     had left the namespace before stays out."""
     since_ms = {did: withdrawn.since_ms(tx.connection, did) for did in withdrawn.among(tx.connection, dids)}
@@ -304,7 +304,7 @@ def _release_restored_rows(tx: RucioTransaction, dids: Collection[Did]) -> None:
                 continue
             if fact == withdrawal.did or any(slot.stamp.ms >= since_ms[withdrawal.did] for slot in slots.get(fact, ())):
                 released.append(fact)
-        parked.release(tx.session, released)
+        parked.unpark(tx.session, released)
 
 
 def _capture(tx: RucioTransaction, dids: Collection[Did]) -> None:

@@ -33,7 +33,7 @@ from nsync.store.transaction import Applied
 LOG = logging.getLogger(__name__)
 
 
-def keep_past_local(tx: RucioTransaction, applied: Sequence[Applied], shared_scopes: Collection[str]) -> None:
+def withhold_past(tx: RucioTransaction, applied: Sequence[Applied], shared_scopes: Collection[str]) -> None:
     """Compares each scope in which the `applied` changesets let this instance write more than
     before. In the operator's `shared_scopes`, the DIDs that were made here are not listed."""
     if not tx.branches.has_new_grants:

@@ -290,7 +290,7 @@ class Repair:
         """Returns those whose rows are right now, and records the others in `left`."""
         entries, rows = istape.as_written(self.tx.rows, self.tx.catalogue.entries(facts)), self.tx.rows.read(facts)
         targets = {fact: self._comparison.target(entries.get(fact), rows.get(fact)) for fact in facts}
-        kept = doubtful_rows.keep(self.tx, targets, rows, {})
+        kept = doubtful_rows.preserve(self.tx, targets, rows, {})
         right = {fact for fact in facts if matches(kept[fact], rows.get(fact))}
         reasons = parked.reasons(self.session.connection(), facts)
         self.left.update(

@@ -196,7 +196,7 @@ class GrantUpkeep:
         if not self._publisher.may_sign():
             return None
         mine: list[Applied] = []
-        published = self._publisher.merge(lambda tx: self._sign(tx, scopes, now_ms), now_ms, mine)
+        published = self._publisher.without_overwriting(lambda tx: self._sign(tx, scopes, now_ms), now_ms, mine)
         return None if published is None else (*mine, *published)
 
     def _sign(self, tx: RucioTransaction, scopes: Collection[str], now_ms: int) -> Optional[tuple[Applied, ...]]:
