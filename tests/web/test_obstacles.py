@@ -16,6 +16,7 @@ from nsync.store.sql import lock_waits
 from tests.support.bridge.curating import set_meta, set_open_data
 from tests.support.bridge.foreign_links import collection, container, make_public, suspend
 from tests.support.bridge.parking import left_by_a_pilot
+from tests.support.bridge.storage import FORGET_REPAIRS, restart
 from tests.support.bridge.taking_back import change, withdraw
 from tests.support.databases.crossing import never_free_together
 from tests.support.databases.instances import settle
@@ -246,13 +247,13 @@ def test_a_user_of_the_peer_cannot_publish_a_suspended_record_again(members):
         assert "other" not in client.get("/opendata/public/dids").text
 
 
-def test_the_first_retry_lists_what_an_earlier_release_has_parked(members):
+def test_an_upgraded_node_lists_what_an_earlier_release_has_parked(members):
     atlas, cms = members
     with serving(cms) as client, clash(atlas, cms):
         change(atlas, OTHER, detach=[file_of(OTHER)])
         settle(members)
-        cms.edit("DELETE FROM nsync_outdated")
-        cms.bridge.retry_parked(cms.now_ms)
+        cms.edit("DELETE FROM nsync_outdated", FORGET_REPAIRS)
+        restart(cms)
         assert doors.codes(client, OTHER) == {503}
 
 

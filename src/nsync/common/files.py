@@ -134,8 +134,8 @@ def write_key(path: Path, data: bytes, mode: int = 0o600) -> None:
 
 
 def with_home(folder: Path, state: str = "") -> Path:
-    """Expands the `~` of a folder. Releases up to 0.7.0 have taken it for a name, so it stays one
-    if that folder exists, with the file `state`."""
+    """Expands the `~` of a folder. It stays a name if a folder of that name exists, with the
+    file `state`."""
     if (folder / state).exists():
         return folder
     return Path(os.path.expanduser(folder))  # noqa: PTH111 - that of Path raises for an unknown user

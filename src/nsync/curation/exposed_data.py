@@ -1,7 +1,7 @@
 """Finds data that another member's collection has exposed against the will of their home (R5.9).
 
-    leaked    Own DIDs that a node up to 0.4.0 has shared, or has left shared, only because such a
-              collection contained them. They stay shared until the operator withdraws them.
+    leaked    Own DIDs that the log has shared, or has left shared, only because such a collection
+              contained them. They stay shared until the operator withdraws them.
     listed    DIDs that are not public, and lie in a public collection of another home. Rucio's own
               public route lists them, unless nsync is loaded in its server.
 

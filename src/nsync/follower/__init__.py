@@ -17,7 +17,7 @@ site's Rucio. It is also the model of a daemon that imports nsync. Read it in th
     collections.py  closes collections and makes them PUBLIC, once they are whole
     content.py   checks whether a collection is whole
     tokens.py    finds the RSEs at which Rucio would make storage tokens for foreign paths
-    upgrade.py   takes over the rows of release 0.5.0
+    upgrade.py   repairs what an earlier follower has stored, once
 
 Three rules hold everywhere:
 

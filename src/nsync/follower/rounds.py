@@ -300,10 +300,7 @@ class _Round:
         self._replace_all(Kind.SCOPE, commit_scopes(self._namespace, site.vo, self._organisation, site.scopes))
         self._replace_all(Kind.RSE, RseWriter(site, storage).write())
         tokens.check(site.session, site.vo, self._state)
-        if not self._position.has_marks:
-            upgrade.mark_suspensions(site, self._state)
-            upgrade.mark_transfers(site, storage)
-            self._position.has_marks = True
+        upgrade.repair(site, self._state, storage)
         fts = storage.fts if site.scopes.choice.patterns else None
         self._state.update_connections(partial(foreign.connect_rses, site.session, fts, storage.distance, vo=site.vo))
 

@@ -84,7 +84,7 @@ class Position:
     retry_at_s: float = 0
     compared_at_s: float = 0
     choice: Optional[str] = None
-    """The digest of the option `scopes`. Release 0.5.0 has stored none."""
+    """The digest of the option `scopes`."""
     has_warned: bool = False
     """Whether an earlier run with `scopes = none` has named the collections that it endangers."""
     has_marks: bool = False
@@ -165,7 +165,9 @@ class State:
         self._connections: dict[str, str] = {}
         query = select(Config.value).where(Config.section == self._section, Config.opt == "position")
         self._stored_position = session.execute(query.with_for_update() if lock else query).scalar()
-        self.position = Position() if self._stored_position is None else _read_position(self._stored_position)
+        self.position = Position(has_marks=True)  # a first run has nothing to repair
+        if self._stored_position is not None:
+            self.position = _read_position(self._stored_position)
         self.has_run = self._stored_position is not None
         if lock and not self.has_run:  # the new row is the lock
             self._stored_position = _written_position(self.position)

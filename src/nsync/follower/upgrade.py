@@ -1,6 +1,7 @@
 """Marks the rows that release 0.5.0 has written as the follower's own, once.
 
-Without the mark, a suspension or a distance counts as the operator's, and stays.
+Without the mark, a suspension or a distance counts as the operator's, and stays. This is no step of
+`rucio_bridge.upgrades`, since the follower's database has no nsync tables and no node.
 """
 
 from __future__ import annotations
@@ -16,7 +17,15 @@ from nsync.follower.site import UNTOUCHED, Site, pages
 from nsync.follower.state import Kind, State
 
 
-def mark_suspensions(site: Site, state: State) -> None:
+def repair(site: Site, state: State, options: StorageOptions) -> None:
+    """Sets the marks, unless the stored position says that they are set."""
+    if not state.position.has_marks:
+        _mark_suspensions(site, state)
+        _mark_transfers(site, options)
+        state.position.has_marks = True
+
+
+def _mark_suspensions(site: Site, state: State) -> None:
     """Leaves out those that the follower had no reason for: the DID is PUBLIC at its home, fits
     here, and has no change that waits."""
     explained = {Did(misfit.scope, misfit.name) for misfit in state.misfits(Kind.COLLECTION)}
@@ -30,7 +39,7 @@ def mark_suspensions(site: Site, state: State) -> None:
         opendata.mark_suspended(site, followed - (public - explained), is_suspended)
 
 
-def mark_transfers(site: Site, options: StorageOptions) -> None:
+def _mark_transfers(site: Site, options: StorageOptions) -> None:
     """Marks those that have the values of the options."""
     if options.fts is None:
         return

@@ -55,7 +55,7 @@ _FOR_STORAGE = (
 a unit."""
 
 _START = (("daemon-reload",), ("reenable", NAME), ("restart", NAME))
-"""`reenable` also removes the links that nsync 0.2.0 has made."""
+"""`reenable` also removes the links that a former unit has left."""
 
 
 def user_of(key: Path) -> str:

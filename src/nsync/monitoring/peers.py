@@ -17,15 +17,13 @@ from nsync.instance import config
 from nsync.instance.config import PublicSettings, Settings
 from nsync.rucio_access.host.engine import get_engine
 from nsync.store.peers import peer_table
-from nsync.store.peers.peer_record import PeerRecord
+from nsync.store.peers.peer_record import UNNAMED_RELEASE, PeerRecord
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from nsync.transport.http.client import PeerClient, open_session
 from nsync.transport.peer_state import Meter
 from nsync.transport.protocol import sync_plan
 
-UNNAMED_RELEASE = "0.2.0"
-"""Names the release of a peer that answers without naming one."""
 RESET_S_MAX = 30
 """Limits how long a running node takes to notice a reset."""
 

@@ -172,12 +172,3 @@ def test_a_row_whose_removal_waits_with_the_record_is_suspended_again(pair, look
     cms.edit("UPDATE dids_opendata SET state = 'P'", unheard=True)
     assert looked_at(cms)
     assert cms.query("SELECT state FROM dids_opendata") == [("S",)]
-
-
-def test_what_an_earlier_release_has_parked_is_listed_as_outdated_first(pair, looked_at):
-    atlas, cms = pair
-    atlas.publish_dataset(S, "d")
-    settle(pair)
-    cms.edit("DELETE FROM nsync_outdated")
-    assert looked_at(cms)
-    assert not looked_at(cms)

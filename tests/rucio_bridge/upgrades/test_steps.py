@@ -87,10 +87,10 @@ def test_a_step_runs_once_and_not_after_a_release_that_has_left_its_marker(feder
 @pytest.mark.parametrize(
     ("release", "needed"),
     [
-        (released.RELEASE_0_5, [1, 3, 5, 6, 7]),
-        (released.RELEASE_0_6, [1, 5, 6, 7]),
-        (released.RELEASE_0_7, [1, 6, 7]),
-        (released.RELEASE_0_8, [1, 6, 7]),
+        (released.RELEASE_0_5, [1, 3, 5, 6, 7, 8]),
+        (released.RELEASE_0_6, [1, 5, 6, 7, 8]),
+        (released.RELEASE_0_7, [1, 6, 7, 8]),
+        (released.RELEASE_0_8, [1, 6, 7, 8]),
     ],
 )
 def test_a_database_runs_once_what_its_release_has_not_done(release, needed, template_database, tmp_path, ran):

@@ -16,8 +16,8 @@ They apply in this order, each only to what the rules before it have left: both 
   same dataset hide nothing, and nobody else can add anything. An open-data state closes a
   collection too, but does not decide what it contains.
 - **Mixed** (R6.1): the attachment with the smallest key decides whether a container has datasets
-  or containers. It shows both once its home has stated the field `mixed`. Nodes up to 0.5.0 have
-  left hidden attachments standing that users had detached, and the home retracts these first.
+  or containers. It shows both once its home has stated the field `mixed`. Logs up to 0.5.0 have
+  hidden attachments standing that users had detached, and the home retracts these first.
 - **Monotonic** hides nothing, as in Rucio's own core. It does not change who may withdraw an
   attachment.
 

@@ -133,7 +133,7 @@ class PeerStatusReport(NamedTuple):
     withdrawn: Optional[WithdrawnHoldings] = None
     reached: tuple[tuple[str, int], ...] = ()
     """The authors of valid keys in hex, each with the seq up to which its log is applied. A caller
-    is told only of its own logs. Programs, and nodes up to 0.5.0, send none."""
+    is told only of its own logs. Programs send none."""
     unwritten: bool = False
     """Whether any applied change is parked or postponed, also one that `parked` does not name."""
     redacted: str = ""

@@ -108,8 +108,7 @@ class RseWriter:
         return [] if former == list(current.values()) else former
 
     def store_stated(self) -> None:
-        """Stores what the source has stated. Call it just before the commit: from then on, a writer
-        of release 0.4.0 or older waits for this transaction."""
+        """Stores what the source has stated. Call it just before the commit."""
         for kind, by_id in self._stated.items():
             if by_id != self._stored[kind]:
                 named_values.write(self._tx.connection, kind, json.dumps(by_id).encode())

@@ -21,7 +21,7 @@ from nsync.store import documents, join_requests, own_keys
 from nsync.store.logs import stamps
 from nsync.store.logs.revoked_keys import not_in_effect
 from nsync.store.peers import peer_table, running_nodes
-from nsync.store.peers.peer_record import OLDEST_SERVED
+from nsync.store.peers.peer_record import OLDEST_SERVED, UNNAMED_RELEASE
 
 # ---- the node
 
@@ -110,10 +110,10 @@ def older_peers(subject: Subject) -> Iterator[Fault]:
         return
     for peer in peer_table.of_members(subject.connection, subject.settings.charter, subject.settings.me.name):
         if peer.is_older:
-            runs = f"runs nsync {peer.version}" if peer.version else "runs nsync 0.2.0, or a proxy hides its release"
+            release = peer.version or f"{UNNAMED_RELEASE}, or a proxy hides its release"
             yield Fault(
-                f"{peer.name} {runs}, and must be upgraded to {OLDEST_SERVED} or later. It gets the logs while it"
-                " understands them, but cannot confirm a withdrawal, and no redaction can be signed",
+                f"{peer.name} runs nsync {release}, and must be upgraded to {OLDEST_SERVED} or later. It gets the logs"
+                " while it understands them, but cannot confirm a withdrawal, and no redaction can be signed",
                 who=peer.name,
             )
 

@@ -63,7 +63,7 @@ class CheckProgress(NamedTuple):
     by_checksum: bool = False
     left_out: tuple[LeftOut, ...] = ()
     is_opened: bool = False
-    """Tells whether each right file was opened. In a check that nsync 0.3.0 began, it was not."""
+    """Tells whether each right file was opened."""
     right_file: Optional[Did] = None
     """One file that was right. Later verifications judge the storage by it."""
 

@@ -7,7 +7,7 @@ round: it tries the batch when it is applied (`materialise.joining`).
 
 from __future__ import annotations
 
-from sqlalchemy import exists, select, text
+from sqlalchemy import select, text
 
 from nsync.core.namespace.keys import Scope
 from nsync.rucio_access.database import RucioTransaction
@@ -42,9 +42,7 @@ def blocked_batches(tx: RucioTransaction) -> set[str]:
         other_scopes = [scope.scope for scope in scopes if scope not in private]
         batches = select(_ROW.batch)
         causes = batches.where(_ROW.is_cause, _ROW.kind.in_([BatchKind.WHOLE.value, BatchKind.PARTIAL.value]))
-        # If an earlier release has parked a batch, its first try lists what it outdates.
-        is_listed = exists().where(schema.outdated.c.cause == _ROW.changeset)
-        blocked = causes.where(is_private, is_listed).except_(
+        blocked = causes.where(is_private).except_(
             causes.where(~is_private),
             # What waits alone may fit by now, and a DID with a row may have to be suspended.
             batches.where(~_ROW.is_cause, _ROW.kind == BatchKind.PARTIAL.value),

@@ -24,7 +24,7 @@ from nsync.rucio_bridge.incoming.checks import EntryChecks
 from nsync.rucio_bridge.incoming.joining import IsLocked
 from nsync.rucio_bridge.incoming.parking import REASONS_MAX
 from nsync.rucio_bridge.incoming.removals import Removal
-from nsync.rucio_bridge.status import outdated, parked
+from nsync.rucio_bridge.status import parked
 from nsync.rucio_bridge.status.parked import Batch
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
@@ -89,9 +89,8 @@ class RetrySchedule:
 
         state = _state(tx, batch, causes)
         if can_be_checked and state.obstacles == causes:
-            if last is None:  # an earlier release has not listed what the batch outdates
-                is_listed = batch.kind is BatchKind.PARTIAL or outdated.is_listed(tx.connection, batch.changeset)
-                return bool(state.to_suspend) or not is_listed
+            if last is None:
+                return bool(state.to_suspend)
             return not state.to_suspend <= last.state.to_suspend
         return last is None or has_paused or state != last.state
 

@@ -52,7 +52,7 @@ def among(connection: Connection, dids: Collection[Did]) -> set[Did]:
 
 
 def is_listed(connection: Connection, changeset: str) -> bool:
-    """Tells whether a parked changeset has its DIDs here. An earlier release has listed none."""
+    """Tells whether a parked changeset has its DIDs here."""
     return connection.execute(select(_ROW.cause).where(_ROW.cause == changeset).limit(1)).first() is not None
 
 

@@ -12,6 +12,7 @@ from nsync.rucio_bridge.upgrades import (
     earlier_removals,
     late_rows,
     new_checks,
+    outdated_dids,
     released_rows,
 )
 from nsync.rucio_bridge.upgrades.runner import Moment, Step
@@ -23,4 +24,5 @@ STEPS = (
     Step(5, earlier_removals.search_logs, Moment.LAST, marker="searched for removals"),
     Step(6, new_checks.compare_again, Moment.LAST),
     Step(7, new_checks.look_for_slips, Moment.LAST),
+    Step(8, outdated_dids.list_for_parked, Moment.LAST),
 )
