@@ -158,6 +158,37 @@ def test_a_key_that_becomes_private_is_taken_back_although_a_grantee_has_repeate
     assert record_of(cms, D)["meta"] == {"title": "Muons", **rest}
 
 
+def test_a_private_key_that_a_grantee_brings_back_is_taken_back_at_once(pair):
+    atlas, cms = pair
+    atlas.publish_dataset(*D.names, files=1)
+    set_open_data(atlas, D, meta={"title": "Muosn", "phone": "555"})
+    settle(pair)
+    keep_private(atlas, "phone")
+    settle(pair)
+    set_open_data(cms, D, meta={"title": "Muons", "phone": "555"})
+    settle(pair)
+    assert record_of(cms, D)["meta"] == {"title": "Muons"}
+    assert record_of(atlas, D)["meta"] == {"title": "Muons", "phone": "555"}
+    assert_at_rest(pair)
+
+
+def test_what_a_grantee_sets_while_the_home_takes_its_private_values_back_stays(pair):
+    atlas, cms = pair
+    atlas.publish_dataset(*D.names, files=1)
+    set_meta(atlas, D, {"phone": "555"})
+    set_open_data(atlas, D, meta={"title": "t", "phone": "555"})
+    settle(pair)
+    keep_private(atlas, "phone")
+    atlas.work()
+    set_meta(cms, D, {"phone": "theirs"})
+    set_open_data(cms, D, meta={"title": "t", "phone": "theirs"})
+    cms.now_ms = atlas.now_ms + 1000  # so its statements are the shown ones
+    cms.work()
+    settle(pair)
+    assert_at_rest(pair)
+    assert values_of(cms) == (None, {"phone": "theirs"}, {"title": "t", "phone": "theirs"})
+
+
 def test_private_values_in_a_foreign_did_outlast_edits_and_repairs_unless_they_came_from_a_log(pair):
     atlas, cms = pair
     did = Did("atlas", "d")

@@ -211,7 +211,7 @@ class Attempt:
             new_but_with_rows = (desired.keys() & actual.keys()) - part.before.keys()
             LocalChanges(self.tx).require_not_new(new_but_with_rows)
             self.changed.note_written(part)
-            self.to_read_again |= self.changed.unpublished_suspensions
+            self.to_read_again |= self.changed.to_read_again
         _WRITERS[kind](self, desired, gone, actual)
 
     def _park_harmful_changes(self, desired: dict[Fact, Entry], actual: Mapping[Fact, Entry]) -> Collection[Fact]:

@@ -129,7 +129,7 @@ class Materialise:
             if is_settled:
                 return attempt, to_read_again
         self._park_in_use()
-        return attempt, {*to_read_again, *self.changed.unpublished, *self.changed.unpublished_suspensions}
+        return attempt, {*to_read_again, *self.changed.unpublished, *self.changed.to_read_again}
 
     def _take_rows(self) -> None:
         """Raises unless the rows may be written. The locks come first, so that no user changes a

@@ -188,12 +188,16 @@ class StatementMaker:
         slots = self.catalogue.values(shown_keys)
         for key in shown_keys:
             values, shown_value = replacements[key.fact], shown_values[key.fact][key.field]
-            if any(reader.own_statement(name, slots.get(key, ())) for name in self._own_names):
-                continue
-            # Of a document, only some keys may be private.
-            if values[key.field] is None or self._is_document_of_others(
-                did_of(key.fact), values[key.field], shown_value
-            ):
+            # An own statement without a private value leaves nothing to take back.
+            own = filter(None, (reader.own_statement(name, slots.get(key, ())) for name in self._own_names))
+            own_values = [slot.value for slot in own if not slot.retract]
+            if values[key.field] is None:
+                is_of_others = not own_values
+            else:  # of a document, only some keys are private
+                is_of_others = not any(map(self.tx.private.in_document, own_values)) and self._is_document_of_others(
+                    did_of(key.fact), values[key.field], shown_value
+                )
+            if is_of_others:
                 values[key.field] = shown_value
 
     def _is_document_of_others(self, did: Did, public: str, shown_document: str) -> bool:

@@ -71,8 +71,9 @@ class ChangedFields:
         self._before: dict[Fact, DidEntry] = {}
         """The replaced entries whose documents have private or suspect keys. Their statements may
         have become void."""
-        self.unpublished_suspensions: set[Did] = set()
-        """The DIDs that stay SUSPENDED, and whose rows the next drain must read."""
+        self.to_read_again: set[Fact] = set()
+        """The DIDs whose rows the next drain must read, since it may have to take something back:
+        those that stay SUSPENDED, and those whose shared documents have private keys."""
         self.unpublished: Collection[Fact] = ()
         """The facts whose rows users have changed, if the batch is parked for that."""
 
@@ -88,7 +89,7 @@ class ChangedFields:
             if self._tx.private.in_document(was.opendata_meta) or self._tx.doubts.in_row(was):
                 self._before[did] = was
         kept = self._with_private_values(targets, rows)
-        self._log_private(part, targets, kept)
+        self._note_private(part, targets, kept)
         written = istape.as_written(self._tx.rows, doubtful_rows.preserve(self._tx, kept, rows, part.before))
         return {fact: target for fact, target in written.items() if not matches(target, rows.get(fact))}
 
@@ -149,18 +150,18 @@ class ChangedFields:
             if (key, value) not in before.items() and not stated.statements_of(row.opendata_meta, key).certain
         }
 
-    def _log_private(self, part: ChangedEntries, targets: RowTargets, kept: RowTargets) -> None:
-        """Logs that other instances have set private keys, which the rows do not get."""
+    def _note_private(self, part: ChangedEntries, targets: RowTargets, kept: RowTargets) -> None:
+        """Logs that other instances have set private keys, which the rows do not get. A document
+        may repeat a value of this instance in such a key, so the next drain judges it."""
         if kept is targets or self.is_captured or self._tx.is_applying_own_log:
             return
-        dids = [
-            did
+        private = {
+            did: self._tx.private_in(did_of(did).scope).values_in(entry)
             for did, entry in part.items()
             if isinstance(entry, DidEntry)
-            and targets.get(did) != kept.get(did)
-            and self._tx.private_in(did_of(did).scope).values_in(entry)
-        ]
-        if dids:
+        }
+        self.to_read_again.update(did for did in private if fields.OPENDATA_META in private[did])
+        if dids := [did for did in private if private[did] and targets.get(did) != kept.get(did)]:
             LOG.warning(
                 "values that others have stated for %s are not written here, since their keys are private",
                 some_of(list(map(str, dids))),
@@ -180,7 +181,7 @@ class ChangedFields:
             to_write[key.fact].remove(key.field)
         for did in self._suspended_without_nsync(part, pairs):
             to_write[did].discard(fields.OPENDATA)
-            self.unpublished_suspensions.add(did)
+            self.to_read_again.add(did)
         return to_write
 
     def _suspended_without_nsync(self, part: ChangedEntries, pairs: _EntriesWithRows) -> list[Did]:
