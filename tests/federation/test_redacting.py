@@ -217,6 +217,17 @@ def test_done_speaks_of_the_fields_that_the_operator_chose(members):
     assert codes(atlas)["unredacted"]["command"] == f"nsync did redact {RUN1} --key json.contact"
 
 
+def test_an_order_is_cancelled_with_an_offline_key(members, tmp_path):
+    atlas, file = members.atlas, tmp_path / "cancel.json"
+    members.says(atlas, "did", "redact", str(RUN1))
+    members.says(atlas, "did", "redact", "--cancel", "--export", file)
+    assert answer(atlas, "did status", str(RUN1))["redaction"]["waiting"] == 1
+    assert "remove nothing" in members.says(atlas, "charter", "sign", file, "--root", root_of(atlas))
+    members.says(atlas, "did", "redact", "--cancel", "--import", file)
+    assert answer(atlas, "did status", str(RUN1))["redaction"] is None
+    assert "has no pending request" in members.says(members.cms, "approve", "atlas", code=1)
+
+
 def test_an_order_is_replaced_and_cancelled_and_late_votes_are_reported(members):
     atlas, cms = members.atlas, members.cms
     members.says(atlas, "did", "redact", str(RUN1))

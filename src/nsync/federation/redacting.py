@@ -168,8 +168,8 @@ def plan_of(
     for did in named:
         _require_own(tx, did)
     dids = _with_content(tx, named) if with_content else set(named)
-    _require_published(tx, dids)
     chosen = _fields_named(catalogue, dids, keys)
+    _require_published(tx, dids, chosen)
     old = values = list(old_values.of(catalogue, dids))
     if chosen:
         by_field = old_values.by_field(old, (Attribute(did, field) for did in dids for field in chosen))
@@ -254,12 +254,12 @@ def _require_own(tx: RucioTransaction, did: Did) -> None:
         )
 
 
-def _require_published(tx: RucioTransaction, dids: Collection[Did]) -> None:
+def _require_published(tx: RucioTransaction, dids: Collection[Did], chosen: Collection[str]) -> None:
     """Raises ConfigError for a correction that is only in the rows. Its value is not old yet, and
-    would stay behind unnoticed."""
+    would stay behind unnoticed. If fields are `chosen`, no other one delays the order."""
     for some in chunks(sorted(dids)):
         for difference in Comparison(tx).differences_of(some):
-            is_value = blanks.is_json(difference.field)
+            is_value = difference.field in chosen if chosen else blanks.is_json(difference.field)
             waits = difference.standing in (UNHEARD, UNPUBLISHED) and (is_value or not difference.field)
             is_withheld = difference.standing == WITHHELD and is_value and difference.catalogue is not None
             if waits or is_withheld:

@@ -6,8 +6,10 @@ from unittest.mock import Mock, patch
 
 import pytest
 
+from nsync.core.charter.verbs import WRITING_VERBS
 from nsync.core.namespace import runs
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace.keys import Attachment, Did
+from nsync.core.namespace.ops import Retract
 from nsync.curation import did_report, provenance
 from nsync.errors import ConfigError
 from nsync.federation import installation, redacting
@@ -29,7 +31,7 @@ from tests.support.bridge.curating import (
     status,
     withheld_at,
 )
-from tests.support.bridge.foreign_links import grant
+from tests.support.bridge.foreign_links import collection, container, grant, make_public
 from tests.support.bridge.importing import EOS, ImportSite
 from tests.support.bridge.kept_copies import mirror
 from tests.support.bridge.redacting import plan, with_order
@@ -83,9 +85,9 @@ def report(at, did=RECORD):
         return redacting.report_of(tx, did)
 
 
-def documents_in_log(at):
+def documents_in_log(at, did=RECORD):
     with at.bridge.database.reading() as tx:
-        statements = provenance.statement_reports(tx.catalogue, provenance.did_history(tx.catalogue, RECORD, 200))
+        statements = provenance.statement_reports(tx.catalogue, provenance.did_history(tx.catalogue, did, 200))
     return [statement.value for statement in statements if str(statement.about).startswith("opendata_meta ")]
 
 
@@ -111,6 +113,74 @@ def test_nobody_is_done_while_the_shown_document_repeats_a_redacted_key(pair):
     show(title="right")
     adopt(pair, with_order(atlas, RECORD))
     assert report(atlas).instances["atlas"].state == "done"
+
+
+def test_a_withdrawal_makes_no_problem_of_the_correction_but_of_a_value_that_has_returned(pair):
+    atlas, _ = pair
+    correct(atlas)
+    set_meta(atlas, FILES[0], {"contact": "desk"})
+    settle(pair)
+    adopt(pair, with_order(atlas, RECORD))
+
+    def unredacted():
+        withdraw(atlas, RECORD)
+        settle(pair)
+        return [problem.command for problem in status(atlas, pair).problems if problem.code == "unredacted"]
+
+    assert unredacted() == []
+    assert report(atlas).remaining == ["opendata_meta"]
+
+    withdraw(atlas, RECORD, undo=True)
+    set_open_data(atlas, RECORD, meta={"title": f"by {ADDRESS}", "year": 1}, state=PUBLIC)
+    settle(pair)
+    allow(atlas, RECORD, Mock())
+    settle(pair)
+    adopt(pair, with_order(atlas, RECORD))  # which takes only the correction
+    (command,) = unredacted()
+    assert {str(RECORD), "opendata_meta"} <= set(command.split())
+
+
+def test_a_restore_of_a_record_states_no_barred_value(either):
+    atlas, cms = pair = either[:2]
+    top, part = Did("atlas.shared", "top"), Did("atlas.shared", "part")
+    adopt(pair, charter_document())
+    grant(atlas, "cms", top.scope, WRITING_VERBS)
+    settle(pair)
+    make_public(cms, container(cms, top, [collection(cms, part, [])]))
+    settle(pair)
+    set_meta(atlas, part, {"contact": ADDRESS + "y" * 70_000})
+    settle(pair)
+    cms.publish(Retract(Attachment(top, part)), Retract(part))
+    atlas.fetch(cms)
+    atlas.work()
+    assert part.name not in atlas.names(part.scope)  # so its values can only come from the logs
+    adopt(pair, with_order(atlas, top, ["atlas"]))
+
+    with atlas.bridge.database.reading() as tx:
+        missing = operations.restorable(tx, top)
+    operations.restore_record(atlas.bridge.database, atlas.bridge.publisher, top, missing, atlas.now_ms)
+    assert (atlas.children(*top.names), keys_of(atlas, part)) == ({part.name}, {})
+
+
+def test_a_merge_of_twins_states_no_barred_value(pair):
+    atlas, cms = pair
+    twin = Did(RECORD.scope, "twin")
+    cms.add_did(*twin.names)
+    cms.work()
+    atlas.publish_dataset(*twin.names, files=1)
+    set_open_data(atlas, twin, meta={"title": ADDRESS, "abstract": "y " * 40_000})
+    grant(atlas, "cms", twin.scope, WRITING_VERBS)
+    settle(pair)
+    set_open_data(atlas, twin, meta={"title": "right"})
+    atlas.work()  # cms learns of the order before the correction
+    adopt(pair, with_order(atlas, twin, ["atlas"]))
+
+    with cms.bridge.database.reading() as tx:
+        merge = operations.plan_merge(tx, twin)
+    cms.bridge.merge_twin(merge, cms.now_ms)
+    settle(pair)
+    assert sum(ADDRESS in text for text in documents_in_log(atlas, twin) if text) == 1
+    assert record_of(cms, twin)["meta"] == {"title": "right"}
 
 
 def test_a_release_passes_no_other_value_and_a_correction_that_is_shown_again_is_not_old(pair):
@@ -195,9 +265,12 @@ def test_a_restored_home_does_not_publish_again_what_its_backup_had_signed(pair,
 def test_a_correction_that_is_withheld_is_not_passed_over(pair):
     atlas, _ = pair
     set_meta(atlas, RECORD, {"contact": "y" * (2 << 20)})
+    set_open_data(atlas, RECORD, meta={"title": "right"})
     settle(pair)
-    with pytest.raises(ConfigError, match="not published yet"):
-        plan(atlas, RECORD)
+    for keys in ([], ["contact"]):
+        with pytest.raises(ConfigError, match="not published yet"):
+            plan(atlas, RECORD, keys)
+    assert [old.field for old in plan(atlas, RECORD, ["opendata_meta"]).fields] == ["opendata_meta"]
 
 
 def test_a_member_that_has_parked_the_record_loses_the_value_too(pair):

@@ -9,10 +9,11 @@ from tests.support.charters import signed
 from tests.support.fixed_keys import ROOTS, known
 
 
-def plan(at, did):
+def plan(at, did, keys=()):
     with at.bridge.database.reading() as tx:
         before = documents.known(tx.connection)
-        return redacting.plan_of(tx, redaction_votes.catalogue_of(tx.connection, before), before, [did], True)
+        catalogue = redaction_votes.catalogue_of(tx.connection, before)
+        return redacting.plan_of(tx, catalogue, before, [did], True, keys)
 
 
 def with_order(at, did, voters=("atlas", "cms")):
