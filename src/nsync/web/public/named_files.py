@@ -21,7 +21,8 @@ from nsync.web.public.files import PAGE_MAX, Cursor, page_of
 from nsync.web.public.view import PublicView
 
 FILES_MAX = 100_000
-"""The size of the largest collection that may be searched. Its names take about a second."""
+"""The size of the largest collection that may be searched. Each page of a search reads all names,
+at 9 to 17 CPU microseconds for each."""
 
 
 def page(view: PublicView, located: Located, text: str, cursor: Cursor, limit: int) -> dict[str, Any]:
