@@ -13,7 +13,7 @@ from nsync.cli.options import examples, from_option, json_option
 from nsync.cli.output import as_json, warn
 from nsync.client.reader.suspensions import suspended_sentence
 from nsync.records.bibtex import as_bibtex
-from nsync.records.citation import Citation, as_text
+from nsync.records.citation import Citation, as_text, draft_sentence
 from nsync.records.datacite import as_datacite
 
 FORMATS: dict[str, Callable[[Citation], str]] = {
@@ -43,13 +43,16 @@ FORMATS: dict[str, Callable[[Citation], str]] = {
 def cite(wanted: tuple[str, ...], form: str, url: Optional[str], json_: bool) -> None:
     """Print how to cite open data. For a file or a dataset within a record, the record is cited.
 
-    Fields that the record lacks are omitted, with a warning.
+    Fields that the record lacks are omitted, with a warning. With an account, you can also cite a
+    draft that you may review; each format then says DRAFT.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
     with client.Reader(url) as reader:
         citations = {citation.did: citation for what in wanted for citation in client.cite(what, reader)}.values()
     for citation in citations:
+        if citation.is_draft:
+            warn(draft_sentence(citation.did))
         if citation.is_suspended:
             warn(suspended_sentence(citation.did, citation.tombstone, citation.related))
         if citation.missing:
@@ -65,6 +68,7 @@ def _all_formats(citation: Citation) -> dict[str, Any]:
         "did": citation.did,
         "doi": citation.doi or None,
         "is_suspended": citation.is_suspended,
+        "is_draft": citation.is_draft,
         "missing": citation.missing,
     }
     return {**summary, "text": as_text(citation), "bibtex": as_bibtex(citation), "datacite": as_datacite(citation)}

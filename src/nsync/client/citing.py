@@ -10,10 +10,13 @@ from nsync.common.wording import printable
 from nsync.records.citation import Citation
 from nsync.records.tombstones import citation_in
 
+_NO_RECORD = "is in no record; a draft is cited only for those whom the server shows its document"
+
 
 def cite(what: Union[str, int], reader: Optional[Reader] = None) -> list[Citation]:
     """Returns the citation of each record that `what` names: a DID, a pattern, a DOI or a record
-    id. For a file or a dataset within records, it returns those of the nearest ones.
+    id. For a file or a dataset within records, it returns those of the nearest ones. A draft
+    is cited as such, if the user may review it.
 
     Raises DataNotFound for data that are not open data, and the errors of `Reader`.
     """
@@ -32,8 +35,8 @@ def _citations(what: Union[str, int], reader: Reader) -> list[Citation]:
     by_did: dict[str, Citation] = {}
     for record in reader.records(what):
         if record["state"] is None:
-            raise DataNotFound(printable(f"{did_of(record)} is not open data, and is in no record; cite one that is"))
-        for cited in record["within"] or [record]:
+            raise DataNotFound(printable(f"{did_of(record)} is not open data, and {_NO_RECORD}"))
+        for cited in [record] if record.get("is_draft") else record["within"] or [record]:
             if did_of(cited) not in by_did:
                 by_did[did_of(cited)] = Citation.of(reader.record(cited))
     return list(by_did.values())

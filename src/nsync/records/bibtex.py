@@ -9,7 +9,7 @@ import unicodedata
 
 from nsync.records import doi, formulas
 from nsync.records.authors import Creator
-from nsync.records.citation import Citation, suspension_remark
+from nsync.records.citation import DRAFT, Citation, suspension_remark
 
 BIBTEX_AUTHORS_MAX = 100
 """Limits the authors before "and others". Some styles print them all."""
@@ -52,6 +52,8 @@ def as_bibtex(citation: Citation) -> str:
     if len(citation.creators) > len(names):
         names.append("others")
     notes = [citation.version and f"Version {citation.version}", f"Rucio DID {citation.did}"]
+    if citation.is_draft:
+        notes.append(DRAFT)
     if citation.is_suspended:
         notes.append(suspension_remark(citation))
     fields = {

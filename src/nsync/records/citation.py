@@ -20,6 +20,8 @@ TEXT_AUTHORS_MAX = 10
 """Limits the authors in a line of text. A longer list becomes its first author and "et al."."""
 SUSPENDED = "SUSPENDED: its publisher has suspended this record"
 """Marks the citation of a record that is no longer public."""
+DRAFT = "DRAFT: this record is not published yet, and can still change"
+"""Marks the citation of a draft."""
 
 CITED_KEYS = forms.sources_of(
     {
@@ -90,14 +92,18 @@ class Citation:
     related_details: tuple[tuple[tuple[str, str], ...], ...] = ()
     """For each of `related` the further keys of DataCite that the document has, with their
     values."""
+    is_draft: bool = False
+    """Whether the record is a DRAFT."""
 
     @classmethod
     def of(cls, record: Mapping[str, Any]) -> Citation:
         """Returns the citation of a record, as `Reader.record` gives it.
 
         The DOI is that of the open-data entry. One in the document does not count, because the
-        federation decides who bears a DOI (R6.6).
+        federation decides who bears a DOI (R6.6). The private keys of a draft do not count either,
+        because its citation is registered in public.
         """
+        record = _without_private_keys(record)
         keys = RecordKeys(record.get("document"), record.get("metadata"))
         description = describe(record.get("document"), record.get("metadata") or {})
         bare, (licence, licence_url) = markup.line(record.get("doi")), _licence(keys)
@@ -125,6 +131,7 @@ class Citation:
             tombstone=tombstone_reason(record.get("document")) if is_suspended else "",
             funders=funders_of(keys),
             related_details=tuple(related.values()),
+            is_draft=bool(record.get("is_draft")),
         )
 
     @property
@@ -149,6 +156,8 @@ def as_text(citation: Citation) -> str:
         sentences.append(doi.url(citation.doi))
     elif citation.title:  # otherwise the DID is the title already
         sentences.append(f"Rucio DID {citation.did}")
+    if citation.is_draft:
+        sentences.append(f"[{DRAFT}]")
     if citation.is_suspended:
         sentences.append(f"[{suspension_remark(citation)}]")
     return " ".join(sentences)
@@ -157,6 +166,20 @@ def as_text(citation: Citation) -> str:
 def suspension_remark(citation: Citation) -> str:
     """Returns what each form of a citation says of a SUSPENDED record."""
     return leading_on(SUSPENDED, successors_in(citation.related))
+
+
+def draft_sentence(did: str) -> str:
+    """Returns the warning for somebody who uses a draft."""
+    return f"{did} is a DRAFT: it is not published yet, and can still change"
+
+
+def _without_private_keys(record: Mapping[str, Any]) -> Mapping[str, Any]:
+    if not (private := record.get("private_keys")):
+        return record
+    public = dict(record)
+    for part in ("document", "metadata"):
+        public[part] = {key: value for key, value in record[part].items() if key not in private}
+    return public
 
 
 def _licence(keys: RecordKeys) -> tuple[str, str]:

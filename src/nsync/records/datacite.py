@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from nsync.records.authors import Creator
-from nsync.records.citation import SUSPENDED, Citation
+from nsync.records.citation import DRAFT, SUSPENDED, Citation
 from nsync.records.forms import UNAVAILABLE, UNKNOWN_YEAR
 from nsync.records.funding import Funder
 from nsync.records.relations import IDENTIFIER_TYPES, RELATION_TYPES
@@ -62,8 +62,8 @@ def _descriptions(citation: Citation, other_relations: list[str]) -> list[dict[s
     descriptions = []
     if citation.abstract:
         descriptions.append({"description": citation.abstract, "descriptionType": "Abstract"})
-    remarks = [SUSPENDED, *other_relations] if citation.is_suspended else other_relations
-    for remark in remarks:
+    marks = {DRAFT: citation.is_draft, SUSPENDED: citation.is_suspended}
+    for remark in [*(mark for mark, applies in marks.items() if applies), *other_relations]:
         descriptions.append({"description": remark, "descriptionType": "Other"})
     return descriptions
 

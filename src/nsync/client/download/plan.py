@@ -18,7 +18,8 @@ from nsync.client.reader.selection import Selection
 from nsync.client.reader.shapes import Json
 from nsync.common.wording import printable
 from nsync.errors import NsyncError, some_of
-from nsync.records.true_names import paths_of
+from nsync.records.true_names import is_named_after, paths_of
+from nsync.wording import printable
 
 log = logging.getLogger("nsync.client")
 
@@ -99,7 +100,9 @@ class DownloadPlan:
         collection = None if record["did_type"] == "FILE" else did_of(record)
         has_wanted, is_suspended = False, record["state"] == "SUSPENDED"
         unwanted: list[str] = []
+        lacks_names = False
         for file in files:
+            lacks_names |= file["path"] == file["name"] and is_named_after(file["name"], record["name"])
             did, names = did_of(file), paths_of(file) if self._true_names else [""]
             self._files += [WantedFile(did, collection, name) for name in names]
             if not is_wanted(file):
@@ -117,6 +120,9 @@ class DownloadPlan:
                 self._paths[did] = ()
                 self.bytes += file["bytes"]
                 self._spool.write(f"{json.dumps([file, collection])}\n")
+        if self._true_names and lacks_names:
+            why = "they are in its document, and that of a draft is shown only to its reviewers"
+            log.warning(printable(f"the true names in {did_of(record)} are not known here: {why}"))
         if not has_wanted:
             self.empty.append(printable(_why_empty(record, unwanted)))
 

@@ -26,6 +26,7 @@ from nsync.client.reader.name_filter import IsWanted, NameFilter, every_name
 from nsync.client.reader.shapes import Json, did_of
 from nsync.common.wording import counted, printable
 from nsync.errors import some_of
+from nsync.records.citation import draft_sentence
 from nsync.records.file_lists import object_in, shortfall
 from nsync.records.relations import NEWER, parts_of, related_of
 
@@ -53,6 +54,12 @@ def require_whole(
             on_incomplete(gap)
     elif gaps:
         raise DataIncomplete(f"{some_of(gaps)}. To take only what can be listed, add {how}", gaps)
+
+
+def warn_of_draft(record: Json) -> None:
+    """Logs a warning if the files of a draft are listed."""
+    if record.get("is_draft"):
+        log.warning(printable(draft_sentence(did_of(record))))
 
 
 def gaps_in(reader: Reader, record: Json, is_of_files: bool) -> list[str]:
@@ -109,6 +116,7 @@ class Selection:
                 seen.add(did_of(record))
                 self.named_for.setdefault(did_of(record), did_of(first))
                 parts = self._examine(record)
+                warn_of_draft(record)
                 if newer := [other for other in related_of(record) if other["relation"] == NEWER]:
                     log.warning(printable(f"{did_of(record)} has a newer version: {_labels(newer)}"))
                 if self._with_parts:

@@ -2,6 +2,7 @@
 
     see     what everybody in the federation may see, what users of the same instance have
             made here, and what a grant with `query` covers
+    review  the drafts that users of the same instance have made here, and those that `read` covers
     do      what this organisation has granted to the user's instance, in its own scopes only
 
 Use `Rights` in the transaction that reads or writes, so that a revoked grant is never used. A
@@ -31,7 +32,7 @@ from rucio.common.exception import (
 from rucio.common.types import InternalScope
 from rucio.core.rse_expression_parser import parse_expression
 from rucio.db.sqla import models
-from sqlalchemy import ColumnElement, Row, exists, or_, select
+from sqlalchemy import ColumnElement, Row, and_, exists, false, or_, select
 from sqlalchemy.orm import Session
 
 from nsync.core.charter.verbs import VERB_SETS
@@ -132,6 +133,15 @@ class Rights:
         granted = [_DIDS.name.startswith(grant.prefix, autoescape=True) for grant in queries if grant.scope == scope]
         return or_(_DIDS.account == self.guest.account, shared, *granted)
 
+    def may_review(self) -> ColumnElement[bool]:
+        """Returns the SQL condition that selects the DIDs whose drafts the guest gets. It is not
+        enough that she sees a DID, its files or its parent."""
+
+        def has(verb: str) -> ColumnElement[bool]:
+            return or_(false(), *(_covered_by(grant, _DIDS) for grant in self._grants if verb in grant.verbs))
+
+        return or_(_DIDS.account == self.guest.account, and_(*map(has, VERB_SETS["read"])))
+
     @cached_property
     def totals(self) -> Totals:
         """Returns what counts the files that the guest may see in collections."""
@@ -140,10 +150,7 @@ class Rights:
     def _sees(self, dids: Any) -> ColumnElement[bool]:
         """Returns the same condition as `is_seen`, for an alias of `dids` with any scopes."""
         shared = is_shared(self.session, common_scope_of(dids.c.scope, self._swaps), dids.c.name)
-        granted = [
-            (dids.c.scope == InternalScope(grant.scope)) & dids.c.name.startswith(grant.prefix, autoescape=True)
-            for grant in self.queries
-        ]
+        granted = [_covered_by(grant, dids.c) for grant in self.queries]
         return or_(dids.c.account == self.guest.account, shared, *granted)
 
     def scopes(self) -> list[str]:
@@ -197,6 +204,10 @@ class Rights:
 
     def _covers(self, scope: str, name: str) -> bool:
         return any(grant.scope == scope and name.startswith(grant.prefix) for grant in self.queries)
+
+
+def _covered_by(grant: Grant, columns: Any) -> ColumnElement[bool]:
+    return and_(columns.scope == InternalScope(grant.scope), columns.name.startswith(grant.prefix, autoescape=True))
 
 
 # ---- a request

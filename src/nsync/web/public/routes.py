@@ -11,20 +11,23 @@ import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Callable
+from typing import Any, Callable, Optional
 
 import flask
 from rucio.common.exception import InvalidObject, RucioException
 
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
+from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.web.guests import accounts
-from nsync.web.guests.rights import DidName
+from nsync.web.guests.accounts import Guest
+from nsync.web.guests.rights import DidName, Rights
 from nsync.web.public import access, files, instances, lookup, pages, records, small_records, totals
 from nsync.web.public.hits import mark_incomplete
 from nsync.web.public.view import PublicView
 from nsync.web.query import views
+from nsync.web.query.drafts import Drafts
 
 NAME = "public"
 """Names the blueprint of the paths that need no login."""
@@ -41,8 +44,8 @@ def blueprint() -> flask.Blueprint:
     paths: dict[str, access.View] = {
         "instances": _instances,
         "records": partial(_records, Audience.READER),
-        "record": partial(_record, Audience.READER),
-        "lookup": partial(_looked_up, Audience.READER),
+        "record": lambda: _json(_record(Audience.READER)),
+        "lookup": lambda: _json(_looked_up(Audience.READER)),
         "small_records": partial(_of_several, small_records.listed),
         "sums": partial(_of_several, totals.sums_of),
         "files": partial(_listed, files.page),
@@ -57,19 +60,26 @@ def blueprint() -> flask.Blueprint:
 @views.answered
 def find_records() -> flask.Response:
     """Searches records for a user with an account."""
-    return _records(_audience())
+    return _records(_audience(_guest()))
 
 
 @views.answered
 def show_record() -> flask.Response:
-    """Describes a DID of the shared namespace to a user with an account."""
-    return _record(_audience())
+    """Describes a DID of the shared namespace to a user with an account. Its `state` is never
+    DRAFT, since a client of 0.8.0 would cite the draft as if it were published."""
+    guest = _guest()
+    record = _record(_audience(guest))
+    return _json({**record, "is_draft": True} if _is_draft(record, guest) else record)
 
 
 @views.answered
 def look_up() -> flask.Response:
-    """Gives a user with an account a record together with its files."""
-    return _looked_up(_audience())
+    """Gives a user with an account a record together with its files. A draft is left to the client,
+    which takes the true names from its document."""
+    guest = _guest()
+    answer = _looked_up(_audience(guest))
+    is_collection = answer and answer["record"]["did_type"] != "FILE"
+    return _json({} if is_collection and _is_draft(answer["record"], guest) else answer)
 
 
 @views.answered
@@ -80,24 +90,39 @@ def show_did() -> flask.Response:
     is_listing = args.get("part") in ("dids", "files", "replicas") and "common_names" not in args
     if is_listing and answer.status_code == 200:
         with suppress(RucioException, ConfigError):  # the client asks for the record, and gets the error
-            if lookup.is_whole(_audience(), DidName(args["scope"], args["name"])):
+            if lookup.is_whole(_audience(_guest()), DidName(args["scope"], args["name"])):
                 answer.headers[WHOLE] = "true"
     return answer
 
 
-def _looked_up(audience: Audience) -> flask.Response:
+def _looked_up(audience: Audience) -> dict[str, Any]:
     args = _arguments("scope", "name", "doi", "record_id", "limit", "site")
     files_max = records.limit_in(args, files.PAGE_MAX)
     identifiers = {key: args[key] for key in ("doi", "record_id") if args.get(key)}
     did = lookup.identified(audience, identifiers) if identifiers else DidName(*_did(args))
     record = did and lookup.record_with_files(audience, did, files_max, args.get("site"))
-    return _json({"record": record} if record else {})
+    return {"record": record} if record else {}
 
 
-def _audience() -> Audience:
+def _guest() -> Optional[Guest]:
+    """Checks the login. Returns None for an own user."""
     _, guest = accounts.logged_in(flask.request.headers.get(views.TOKEN, ""))
     access.check_values()
+    return guest
+
+
+def _audience(guest: Optional[Guest]) -> Audience:
     return Audience.OWN_USER if guest is None else Audience.GUEST
+
+
+def _is_draft(record: Mapping[str, Any], guest: Optional[Guest]) -> bool:
+    """Tells whether a shared DID is a draft that the user gets."""
+    if record["state"] is not None and not record["within"]:  # it is a record itself
+        return False
+    with accounts.reading() as session:
+        swaps = stored_swaps(session.connection())
+        common = DidName(swaps.get(record["scope"], record["scope"]), record["name"])
+        return bool(Drafts(session, guest and Rights(session, guest), swaps).among([common]))
 
 
 def _instances() -> flask.Response:
@@ -114,14 +139,14 @@ def _records(audience: Audience) -> flask.Response:
         return _json(page)
 
 
-def _record(audience: Audience) -> flask.Response:
+def _record(audience: Audience) -> dict[str, Any]:
     did = _did(_arguments("scope", "name"))
     with access.viewing(audience) as view:
         record = records.record(view, *did)
         if audience is Audience.READER and record["did_type"] == "FILE":  # one request opens a file
             for file in files.page(view, *did)["files"]:
                 record["file"] = file
-        return _json(record)
+        return record
 
 
 def _of_several(answer: Callable[[PublicView, list[Did]], dict[str, Any]]) -> flask.Response:

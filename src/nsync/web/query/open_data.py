@@ -37,7 +37,7 @@ from nsync.web.query.replies import Line, did_in
 _RECORD = schema.record.c
 _IS_SHOWN = ~is_parked(_RECORD.scope, _RECORD.name)
 _MARKS = select(_RECORD.name, _RECORD.state, _RECORD.title, _RECORD.doi, _RECORD.record_id).where(_IS_SHOWN)
-_DRAFT = select(DOIS.c.scope, DOIS.c.name).where(func.upper(DOIS.c.doi) == bindparam("key")).order_by(DOIS.c.doi)
+_UNSIGNED = select(DOIS.c.scope, DOIS.c.name).where(func.upper(DOIS.c.doi) == bindparam("key")).order_by(DOIS.c.doi)
 
 
 class OpenData:
@@ -101,13 +101,14 @@ class OpenData:
         hidden = HiddenValues(self._session).in_metadata(self._swaps.get(did.scope, did.scope), did.name, values)
         return {key: value for key, value in values.items() if key not in hidden}
 
-    def with_doi(self, pasted: str, with_drafts: bool) -> Optional[DidName]:
-        """Returns the DID that has a DOI, in whichever form it is written."""
+    def with_doi(self, pasted: str, with_unsigned: bool) -> Optional[DidName]:
+        """Returns the DID that has a DOI, in whichever form it is written. `with_unsigned` adds the
+        DOIs that only Rucio's rows have."""
         for key in doi.keys(pasted):
             shared = select(_RECORD.scope, _RECORD.name).where(_RECORD.doi_key == key, _IS_SHOWN)
             if row := self._session.execute(shared.order_by(_RECORD.scope, _RECORD.name)).first():
                 return DidName(*row)
-            if with_drafts and (row := self._session.execute(_DRAFT, {"key": key}).first()):
+            if with_unsigned and (row := self._session.execute(_UNSIGNED, {"key": key}).first()):
                 return DidName(self._common(row.scope), row.name)
         return None
 

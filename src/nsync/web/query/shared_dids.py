@@ -42,6 +42,8 @@ class DidSearch(NamedTuple):
     after: Optional[DidName] = None
     """The last DID of the page before."""
     limit: int = DIDS_MAX
+    is_draft: bool = False
+    """Whether the name is that of a draft which the user gets, so that it need not be shared."""
 
 
 def page(session: Session, search: DidSearch, names: Mapping[str, str], guest: Optional[Rights] = None) -> list[Line]:
@@ -73,7 +75,8 @@ def page(session: Session, search: DidSearch, names: Mapping[str, str], guest: O
             "limit": search.limit - len(lines),
         }
         rows = set(session.execute(_shared(is_postgresql, search.type).where(meets), values).all())
-        for prefix in {grant.prefix for grant in grants if grant.scope == scope}:
+        prefixes = {search.name} if search.is_draft else {grant.prefix for grant in grants if grant.scope == scope}
+        for prefix in prefixes:
             low, high = prefix_range(prefix)
             private = _private(is_postgresql, search.type).where(meets)
             rows.update(session.execute(private, {**values, "low": low, "high": high}).all())
@@ -112,7 +115,7 @@ def _shared(is_postgresql: bool, type_: str) -> Select[Any]:
 
 @lru_cache(maxsize=100)
 def _private(is_postgresql: bool, type_: str) -> Select[Any]:
-    """Returns the query for the DIDs of a scope that a grant shows."""
+    """Returns the query for the DIDs of a scope that have a prefix, also private ones."""
     name = DIDS.c.name.collate("C") if is_postgresql else DIDS.c.name
     covered = and_(name >= bindparam("low"), name < bindparam("high"))
     is_of_type = DIDS.c.did_type.in_(TYPES[type_])

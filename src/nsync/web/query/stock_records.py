@@ -1,7 +1,7 @@
 """Shows open data to users of other instances, in place of Rucio's own paths below `/opendata`
 (`rucio opendata did list` and `show`).
 
-Rucio would also show drafts, withdrawn DIDs, private keys, and replicas at private RSEs.
+Rucio would also show all drafts, withdrawn DIDs, private keys, and replicas at private RSEs.
 """
 
 from __future__ import annotations
@@ -22,7 +22,6 @@ from rucio.core.did import list_files
 from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.gateway.replica import list_replicas
 from sqlalchemy import Select, func, select
-from sqlalchemy.orm import Session
 
 from nsync.rucio_access.tables.opendata import OPEN
 from nsync.rucio_access.tables.scope_names import stored_swaps
@@ -31,13 +30,14 @@ from nsync.web.did_paths import did_in
 from nsync.web.guests.accounts import Guest, reading
 from nsync.web.guests.response_filter import LINES
 from nsync.web.guests.rights import Call, DidName, NotSeen, Rights
+from nsync.web.query.drafts import Drafts
 from nsync.web.query.open_data import OpenData
 
 
 def list_records(call: Call) -> None:
-    """Answers with the records of the shared namespace."""
+    """Answers with the records of the shared namespace, and the guest's drafts."""
     session = call.rights.session
-    shown = _shown(session)
+    shown = _shown(call.rights)
     offset, limit = _count("offset") or 0, _count("limit")
     total = session.execute(select(func.count()).select_from(shown.subquery())).scalar_one()
     page = shown.order_by(OPEN.c.updated_at, OPEN.c.scope, OPEN.c.name).offset(offset).limit(limit)
@@ -54,16 +54,20 @@ def show_record(call: Call) -> None:
     session, arguments = call.rights.session, flask.request.args
     did = DidName(*did_in(f"{call.args['scope']}/{call.args['name']}"))
     row = session.execute(
-        _shown(session).where(OPEN.c.scope == InternalScope(did.scope), OPEN.c.name == did.name)
+        _shown(call.rights).where(OPEN.c.scope == InternalScope(did.scope), OPEN.c.name == did.name)
     ).first()
     if row is None:
         raise NotSeen(OpenDataDataIdentifierNotFound(f"OpenData DID {did} not found."))
     swaps = stored_swaps(session.connection())
     data, common = OpenData(session, call.rights.charter, swaps), did._replace(scope=swaps.get(did.scope, did.scope))
-    marks = data.marks([common]).get(common, {})
+    if row.state is OpenDataDIDState.DRAFT:
+        drafts = Drafts(session, call.rights, swaps)
+        marks, document = drafts.marked([common._asdict()])[0], drafts.details(common).get("document", {})
+    else:
+        marks, document = data.marks([common]).get(common, {}), data.without_private(data.document(common))
     record = {**row._mapping, **{key: marks.get(key) for key in ("doi", "record_id") if arguments.get(key, "1") == "1"}}
     if arguments.get("meta") == "1":
-        record["meta"] = data.without_private(data.document(common))
+        record["meta"] = document
     if arguments.get("files") != "1":
         call.answer = flask.Response(render_json(**record), mimetype="application/json")
         return
@@ -77,17 +81,19 @@ def show_record(call: Call) -> None:
     call.answer = _streamed(record, "files", _summed(_files(call.rights.guest, did, expression), summary))
 
 
-def _shown(session: Session) -> Select[Any]:
+def _shown(rights: Rights) -> Select[Any]:
     """Returns the query for the records that the request may see, in the state that it asks for."""
-    states = [OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED]
+    session, swaps = rights.session, stored_swaps(rights.session.connection())
+    is_record = OPEN.c.state.in_([OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED])
+    is_record &= is_shared(session, common_scope_of(OPEN.c.scope, swaps), OPEN.c.name)
+    columns = (OPEN.c[name] for name in ("scope", "name", "state", "created_at", "updated_at"))
+    shown = select(*columns).where(is_record | Drafts(session, rights, swaps).is_shown())
     asked_state = "public" if flask.request.path.startswith("/opendata/public/") else flask.request.args.get("state")
     if asked_state is not None:
         if asked_state.upper() not in OpenDataDIDState.__members__:
-            raise InvalidObject(f"{asked_state[:20]!r} is not a valid state; use public or suspended")
-        states = [state for state in states if state.name == asked_state.upper()]
-    common = common_scope_of(OPEN.c.scope, stored_swaps(session.connection()))
-    columns = (OPEN.c[name] for name in ("scope", "name", "state", "created_at", "updated_at"))
-    return select(*columns).where(OPEN.c.state.in_(states), is_shared(session, common, OPEN.c.name))
+            raise InvalidObject(f"{asked_state[:20]!r} is not a valid state; use public, suspended or draft")
+        shown = shown.where(OPEN.c.state == OpenDataDIDState[asked_state.upper()])
+    return shown
 
 
 def _count(parameter: str) -> Optional[int]:
