@@ -24,9 +24,9 @@ from tests.support.web.requested_server import FOREIGN, PRIVATE, SHARED, World, 
 __all__ = ["world"]  # a fixture
 
 
-SECRETS = ("secret", "deadbeef", "VAULT", "carol", PRIVATE)
-"""Texts that are only in private rows: the names of a DID, an RSE, an account and a scope, and a
-checksum."""
+SECRETS = ("secret", "deadbeef", "VAULT", "carol", PRIVATE, "unreviewed", "DRAFT", "is_draft")
+"""Texts that are only in private rows: the names of a DID, an RSE, an account and a scope, a
+checksum, and the DOI and the marks of a draft."""
 NAMES = [
     (SHARED, "open"),
     (SHARED, "open.f0"),
@@ -86,7 +86,19 @@ def with_none(values: dict[str, st.SearchStrategy[Any]]) -> st.SearchStrategy[di
     return st.fixed_dictionaries({}, optional=values)
 
 
+OF_DRAFTS = [
+    Request("GET", path, None)
+    for scope, name in ((SHARED, "open"), (PRIVATE, "secret"))
+    for path in (
+        *(f"/nsync/{route}?scope={scope}&name={name}" for route in ("dids", "did", "record", "lookup")),
+        f"/nsync/dids/{scope}/{name}/meta",
+        f"/nsync/dids?doi=10.5072/unreviewed.{name}",
+        f"/opendata/dids/{scope}/{name}?meta=1",
+        "/opendata/dids?state=draft",
+    )
+]
 READS = st.one_of(
+    st.sampled_from(OF_DRAFTS),
     st.builds(
         lambda p, part: Request("GET", f"/dids/{p}{part}", None),
         SEEN,
@@ -204,6 +216,7 @@ def named_dids(request: Request, answer: str) -> str:
 @example(request=Request("GET", f"/dids/{SHARED}/hers", None), home="cms", is_metalink=False)
 @example(request=WITH_PARENTS, home="cms", is_metalink=False)
 @example(request=WITH_PARENTS, home="cms", is_metalink=True)
+@example(request=Request("GET", f"/nsync/dids/{SHARED}/open/meta", None), home="belle2", is_metalink=False)
 @given(request=READS, home=st.sampled_from(["cms", "belle2"]), is_metalink=st.booleans())
 def test_no_answer_tells_anything_private(world: World, request: Request, home: str, is_metalink: bool) -> None:
     accept = {"Accept": "application/metalink4+xml"} if is_metalink and request.path == "/replicas/list" else {}

@@ -49,6 +49,9 @@ def world(template_database: Path, tmp_path_factory: pytest.TempPathFactory) -> 
     atlas.add_did(SHARED, "open")
     atlas.attach(SHARED, "open", [(SHARED, "open.f0"), (SHARED, "open.f1"), (PRIVATE, "secret.f")])
     atlas.attach(PRIVATE, "secret", [(SHARED, "open.f0")])
+    for scope, name in ((SHARED, "open"), (PRIVATE, "secret")):
+        atlas.add_open_data(scope, name)
+        atlas.set_open_data(scope, name, doi=f"10.5072/unreviewed.{name}")
     atlas.bridge.publish_ops(GRANTS[:1], atlas.now_ms)  # to cms
     atlas.work()
     with serving(atlas) as client:

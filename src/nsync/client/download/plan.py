@@ -19,7 +19,6 @@ from nsync.client.reader.shapes import Json
 from nsync.common.wording import printable
 from nsync.errors import NsyncError, some_of
 from nsync.records.true_names import is_named_after, paths_of
-from nsync.wording import printable
 
 log = logging.getLogger("nsync.client")
 
