@@ -42,6 +42,7 @@ paths:
             One DID on each line. A record also has `state`, `title`, `home`, `doi` and `record_id`, and a DID in
             SUSPENDED records has `state`. With `common_names`, these keys come only if the request has the header
             `Nsync-Open-Data`. A leftover row of withdrawn data has the state SUSPENDED and `withdrawn: true`.
+            A draft that the user may review has `is_draft: true`, `title`, `doi`, `record_id`, and the state DRAFT.
           headers:
             Nsync-Instances: {$ref: '#/components/headers/instances'}
             Link: {schema: {type: string}, description: 'The next page, with `rel="next"`. Without it, this is the last one.'}
@@ -588,6 +589,7 @@ components:
         - type: object
           required: [document, metadata, copies, holders, incomplete, within, suspended]
           properties:
+            is_draft: {type: boolean, description: 'Only for a user who may review this draft. `/did` with `part=meta` has its document.'}
             document: {type: object, description: The open-data document.}
             metadata: {type: object, description: The shared columns and JSON keys.}
             copies:

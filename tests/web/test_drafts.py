@@ -145,7 +145,6 @@ NOT_ENOUGH = {
     "no grant": ("private", (), ""),
     "a shared scope": ("shared", (), ""),
     "other grants": ("shared", (*VERB_SETS["write"], *VERB_SETS["publish"]), ""),
-    "half of read": ("private", ("query",), ""),
     "its files": ("private", READ, "muons-"),
     "its parent": ("within", READ, "all"),
 }

@@ -2,7 +2,7 @@
 
     see     what everybody in the federation may see, what users of the same instance have
             made here, and what a grant with `query` covers
-    review  the drafts that users of the same instance have made here, and those that `read` covers
+    review  the drafts among the last two, but not those that are only shared
     do      what this organisation has granted to the user's instance, in its own scopes only
 
 Use `Rights` in the transaction that reads or writes, so that a revoked grant is never used. A
@@ -32,7 +32,7 @@ from rucio.common.exception import (
 from rucio.common.types import InternalScope
 from rucio.core.rse_expression_parser import parse_expression
 from rucio.db.sqla import models
-from sqlalchemy import ColumnElement, Row, and_, exists, false, or_, select
+from sqlalchemy import ColumnElement, Row, and_, exists, or_, select
 from sqlalchemy.orm import Session
 
 from nsync.core.charter.verbs import VERB_SETS
@@ -136,11 +136,7 @@ class Rights:
     def may_review(self) -> ColumnElement[bool]:
         """Returns the SQL condition that selects the DIDs whose drafts the guest gets. It is not
         enough that she sees a DID, its files or its parent."""
-
-        def has(verb: str) -> ColumnElement[bool]:
-            return or_(false(), *(_covered_by(grant, _DIDS) for grant in self._grants if verb in grant.verbs))
-
-        return or_(_DIDS.account == self.guest.account, and_(*map(has, VERB_SETS["read"])))
+        return or_(_DIDS.account == self.guest.account, *(_covered_by(grant, _DIDS) for grant in self.queries))
 
     @cached_property
     def totals(self) -> Totals:
