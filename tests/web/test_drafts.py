@@ -122,6 +122,7 @@ def test_a_reviewer_gets_document_true_names_and_citation(atlas: Site, review: s
     assert schema45.validate(cited["datacite"])
 
 
+@pytest.mark.long
 def test_a_shared_draft_has_its_true_names_in_the_file_system(atlas: Site) -> None:
     files = fsspec.filesystem("nsync", skip_instance_cache=True)
     assert files.cat(f"{SCOPE}:jets/raw/a b.root") == b"a"
@@ -186,6 +187,7 @@ def test_the_instance_that_has_made_a_draft_needs_no_grant(atlas: Site) -> None:
     atlas.atlas.edit("UPDATE dids SET account = 'root' WHERE name LIKE 'theirs%'")
 
 
+@pytest.mark.long
 def test_a_guest_is_told_of_the_files_and_the_names_that_she_does_not_get(atlas: Site, tmp_path: Path) -> None:
     atlas.log_in(BELLE2, "guest-belle2")
     fetched = run(download, f"{SCOPE}:jets", "--true-names", "--dry-run")

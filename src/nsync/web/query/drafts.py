@@ -47,7 +47,7 @@ class Drafts:
         """Returns the condition that a row of `dids_opendata` is a draft that the user gets."""
         if "opendata" not in flask.current_app.blueprints:  # then Rucio shows no draft either
             return false()
-        is_draft = OPEN.c.state == OpenDataDIDState.DRAFT
+        is_draft: ColumnElement[bool] = OPEN.c.state == OpenDataDIDState.DRAFT
         if self._guest is None:
             return is_draft
         return is_draft & exists().where(
