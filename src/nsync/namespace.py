@@ -73,8 +73,9 @@ class Namespace:
     @classmethod
     def _on(cls, database: LibraryDatabase) -> Namespace:
         """Returns the namespace of a database that is open already."""
-        namespace = cls.__new__(cls)
-        namespace.log, namespace._database = database.log, database
+        namespace = cls(database.log)  # by the constructor, which a subclass may extend
+        namespace._database = database
+        database.guard_log()
         return namespace
 
     @classmethod

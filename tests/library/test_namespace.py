@@ -72,6 +72,18 @@ def test_what_cannot_be_done_says_why(stores: tuple[Namespace, Namespace]) -> No
         reader.publish(dataset("atlas:d1"))
 
 
+def test_a_subclass_is_opened_by_its_constructor() -> None:
+    class Counting(Namespace):
+        def __init__(self, *arguments, **options):
+            super().__init__(*arguments, **options)
+            self.calls = 0
+
+    with Counting.open("sqlite://", CHARTER) as opened:
+        assert opened.calls == 0
+    with pytest.raises(ValueError, match="the namespace is closed"):
+        opened.log.heads()
+
+
 def test_another_federation_is_refused(stores: tuple[Namespace, Namespace]) -> None:
     atlas, _ = stores
     key = SigningKey(b"\x09" * 32)
