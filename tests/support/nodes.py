@@ -327,6 +327,7 @@ _NODE_VALUES = (
     "lent RSEs",
     "readable RSEs",
     "twins since",
+    "publish_max of held DIDs",
     "collation of the sums",
     "repairs done",
     "shared RSE attributes",
