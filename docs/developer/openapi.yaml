@@ -440,6 +440,44 @@ paths:
       responses:
         '200': {description: The record is written., content: {application/json: {schema: {type: object}}}}
         default: {$ref: '#/components/responses/error'}
+  /nsync/release:
+    post:
+      operationId: review_release
+      summary: Checks the drafts of a release, and changes nothing. It is not for guests.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [names]
+              properties:
+                names: {type: array, minItems: 1, maxItems: 1000, items: {type: string}, description: 'Each is SCOPE:NAME. A name with `*` matches drafts.'}
+      responses:
+        '200':
+          description: >-
+            Lines of progress, then `{"records": [...]}`, and last `{"done": true}` or an error. Each record has its
+            `did` and its `refusals`. Without any, it has a `digest` and `is_published`, and a draft also has the
+            `files`, `document`, `doi`, `metadata`, `warnings` and `doubts` of `POST /nsync/uploads/record`.
+          content: {application/x-json-stream: {}}
+        default: {$ref: '#/components/responses/error'}
+    put:
+      operationId: publish_release
+      summary: Makes the reviewed drafts PUBLIC in one transaction, unless one of them has changed or is refused.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [digests]
+              properties:
+                digests: {type: object, minProperties: 1, maxProperties: 1000, additionalProperties: {type: string}, description: The digest of each reviewed DID.}
+      responses:
+        '200':
+          description: 'Lines of progress, and last `{"done": true}`, or an error, after which nothing is published.'
+          content: {application/x-json-stream: {}}
+        default: {$ref: '#/components/responses/error'}
   /nsync/instances:
     get:
       operationId: list_instances
