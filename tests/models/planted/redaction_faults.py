@@ -33,7 +33,7 @@ def _only_after_the_vote(original):
 
 
 def _nothing_remains(original):
-    return lambda *arguments: original(*arguments)._replace(remaining={})
+    return lambda *arguments: original(*arguments)._replace(remaining=[])
 
 
 REDACTION_FAULTS = [

@@ -115,31 +115,6 @@ def test_nobody_is_done_while_the_shown_document_repeats_a_redacted_key(pair):
     assert report(atlas).instances["atlas"].state == "done"
 
 
-def test_a_withdrawal_makes_no_problem_of_the_correction_but_of_a_value_that_has_returned(pair):
-    atlas, _ = pair
-    correct(atlas)
-    set_meta(atlas, FILES[0], {"contact": "desk"})
-    settle(pair)
-    adopt(pair, with_order(atlas, RECORD))
-
-    def unredacted():
-        withdraw(atlas, RECORD)
-        settle(pair)
-        return [problem.command for problem in status(atlas, pair).problems if problem.code == "unredacted"]
-
-    assert unredacted() == []
-    assert report(atlas).remaining == ["opendata_meta"]
-
-    withdraw(atlas, RECORD, undo=True)
-    set_open_data(atlas, RECORD, meta={"title": f"by {ADDRESS}", "year": 1}, state=PUBLIC)
-    settle(pair)
-    allow(atlas, RECORD, Mock())
-    settle(pair)
-    adopt(pair, with_order(atlas, RECORD))  # which takes only the correction
-    (command,) = unredacted()
-    assert {str(RECORD), "opendata_meta"} <= set(command.split())
-
-
 def test_a_restore_of_a_record_states_no_barred_value(either):
     atlas, cms = pair = either[:2]
     top, part = Did("atlas.shared", "top"), Did("atlas.shared", "part")

@@ -15,7 +15,7 @@ from nsync.federation.redaction_votes import catalogue_of
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.store import documents, withheld
 from nsync.store.catalogue import withdrawals
-from nsync.store.redaction import blanking, coverage, orders, returned_values
+from nsync.store.redaction import blanking, coverage, orders
 
 STATEMENTS_READ_MAX = 1000
 """How many redacted statements the node reads to find their DIDs, the newest orders first. It
@@ -36,8 +36,7 @@ def unfinished(subject: Subject) -> Iterator[Fault]:
 
 
 def remaining_values(subject: Subject) -> Iterator[Fault]:
-    """Finds the own withdrawn DIDs with a further old value in a field that an order covers. The
-    correction is none, although the withdrawal has made it old."""
+    """Finds the own withdrawn DIDs with a further old value in a field that an order covers."""
     known, home = documents.known(subject.connection), subject.settings.me.organisation
     if subject.has_left or not any(document.order for document in known):
         return
@@ -47,10 +46,7 @@ def remaining_values(subject: Subject) -> Iterator[Fault]:
     named = (at for order in own for at in orders.named_by(catalogue, order.redactions))
     dids = {at.did for at in islice(named, None if subject.reads_config else STATEMENTS_READ_MAX)}
     withdrawn = withdrawals.covering(catalogue, dids - catalogue.entries(dids).keys())
-    if not withdrawn:
-        return
-    further = coverage.of(catalogue, known, withdrawn.keys()).remaining
-    if remaining := sorted(further.keys() - returned_values.corrections(catalogue, known, further)):
+    if withdrawn and (remaining := coverage.of(catalogue, known, withdrawn.keys()).remaining):
         text = (
             "a further old value of a withdrawn DID stays in the logs, and may repeat the redacted one:"
             f" {some_of(list(map(str, remaining)), NAMED_MAX)}"

@@ -16,7 +16,6 @@ from nsync.core.namespace.keys import Attribute, Did
 from nsync.store import withheld
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.redaction import old_values, orders, returned_values
-from nsync.store.redaction.old_values import OldValue
 
 
 class Coverage(NamedTuple):
@@ -27,8 +26,8 @@ class Coverage(NamedTuple):
     waiting: int
     """Of how many only an order that waits for votes does."""
     covered: set[Attribute]
-    remaining: dict[Attribute, list[OldValue]]
-    """The old values of covered fields that no order names, and that are not the shown ones."""
+    remaining: list[Attribute]
+    """The covered fields with an old value that no order names, and that is not the shown one."""
     others: list[Attribute]
     """The fields with old values that no order covers."""
 
@@ -48,7 +47,7 @@ def of(catalogue: Catalogue, known: KnownDocuments, dids: Collection[Did]) -> Co
         approved=sum(1 for field in approved.values() if field),
         waiting=sum(1 for at, field in named.items() if field and at not in approved),
         covered=covered,
-        remaining=dict(sorted(old_values.by_field(unnamed, covered).items())),
+        remaining=sorted(old_values.by_field(unnamed, covered)),
         others=sorted({Attribute(value.at.did, value.field) for value in unnamed if value.field} - covered),
     )
 

@@ -8,8 +8,8 @@ a top-level key of a document, or a whole JSON value.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, Optional
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter import open_orders
@@ -20,8 +20,7 @@ from nsync.core.namespace.keys import Attribute, Did, did_of
 from nsync.crdt import Slot
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.redaction import fingerprints, orders
-from nsync.store.redaction.old_values import OldValue
-from nsync.store.redaction.stated_values import StatedValues, valid_slots, with_large_values
+from nsync.store.redaction.stated_values import StatedValues
 
 
 def shown(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, Mapping[str, Any]]:
@@ -37,54 +36,22 @@ def shown_fingerprints(catalogue: Catalogue, dids: Collection[Did]) -> set[bytes
 
 def among(catalogue: Catalogue, known: KnownDocuments, keys: Collection[Attribute]) -> list[Attribute]:
     """Returns those of `keys` whose shown value repeats what an order has taken out."""
-    values = shown(catalogue, {did_of(key.fact) for key in keys})
-    texts = {key: values.get(did_of(key.fact), {}).get(key.field) for key in keys}
-    return _repeating(catalogue, known, {key: text for key, text in texts.items() if text is not None})
-
-
-def corrections(
-    catalogue: Catalogue, known: KnownDocuments, further: Mapping[Attribute, Sequence[OldValue]]
-) -> set[Attribute]:
-    """Returns the fields of withdrawn DIDs whose only `further` old value is the correction: the
-    home's last statement before the DID left, if it repeats nothing that was redacted."""
-    charter, texts = catalogue.charter, {}
-    removed = fingerprints.removed(catalogue.connection, {did_of(key.fact) for key in further})
-    for key, values in further.items():
-        did, wholes = did_of(key.fact), {value.fingerprint for value in values if value.field}
-        if len(wholes) != 1 or not wholes.isdisjoint(removed.get(did, ())):
-            continue
-        last = _last_before_leaving(catalogue, key)
-        if last is None or LogPosition(last.dot.branch, last.dot.seq) not in {value.at.position for value in values}:
-            continue
-        if (author := charter.by_author(last.dot.author)) is not None and charter.is_home(author, did.scope):
-            texts[key] = last.value
-    return texts.keys() - _repeating(catalogue, known, texts)
-
-
-def _last_before_leaving(catalogue: Catalogue, key: Attribute) -> Optional[Slot]:
-    """Returns the last statement about a field before its DID left, unless it is a retraction."""
-    leavings = [slot.order for slot in valid_slots(catalogue, key.fact) if slot.retract]
-    before = [slot for slot in with_large_values(catalogue, key) if leavings and slot.order < leavings[-1]]
-    return before[-1] if before and not before[-1].retract else None
-
-
-def _repeating(catalogue: Catalogue, known: KnownDocuments, texts: Mapping[Attribute, str]) -> list[Attribute]:
-    """Returns the fields whose value in `texts` repeats what an order has taken out."""
-    dids = {did_of(key.fact) for key in texts}
+    dids = {did_of(key.fact) for key in keys}
     approved = filter(None, (known.document(version).order for version in known.charter_chain()))
     by_order: dict[Attribute, list[set[LogPosition]]] = defaultdict(list)
     for order in (*approved, *open_orders.waiting(known)):
         named = defaultdict(set)
         for at, field in orders.naming(catalogue, order.redactions, dids).items():
             named[Attribute(at.did, field)].add(at.position)
-        for key in named.keys() & texts.keys():
+        for key in named.keys() & keys:
             by_order[key].append(named[key])
 
-    return [
-        key
-        for key in sorted(by_order)
-        if not _taken_out(catalogue, key, by_order[key]).isdisjoint(_pieces_of_text(key, texts[key]))
-    ]
+    shown_values, found = shown(catalogue, {did_of(key.fact) for key in by_order}), []
+    for key in sorted(by_order):
+        text = shown_values.get(did_of(key.fact), {}).get(key.field)
+        if text is not None and not _taken_out(catalogue, key, by_order[key]).isdisjoint(_pieces_of_text(key, text)):
+            found.append(key)
+    return found
 
 
 def _taken_out(catalogue: Catalogue, key: Attribute, by_order: Iterable[Collection[LogPosition]]) -> set[bytes]:
