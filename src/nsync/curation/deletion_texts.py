@@ -229,7 +229,7 @@ def _detaching(tx: RucioTransaction, choice: DeletionChoice, whole: DeletionChoi
         }
         if state.closed:
             yield _command("rucio did update --open", [parent])
-        if members := members - withdrawn.among(tx.connection, members) - twins.now_or_before(tx, members):
+        if members := members - withdrawn.among(tx.connection, members) - twins.among(tx, members):
             yield _command(_command("rucio did content add --to-did", [parent]), members)
         yield _command(_command("rucio did content remove --from-did", [parent]), children[parent])
         if state.closed:

@@ -17,6 +17,7 @@ from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import internal
 from nsync.rucio_bridge.status import twins
+from nsync.rucio_bridge.status.shared_rows import SharedRows
 from nsync.rucio_bridge.withdrawal import own_content, stored_files
 from nsync.rucio_bridge.withdrawal.deletion_plan import TWIN
 from nsync.store import schema, withdrawn
@@ -90,7 +91,7 @@ def still_shown(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> Ite
 
 
 def _is_suspended(tx: RucioTransaction, record: Did) -> bool:
-    return any(state.opendata == fields.SUSPENDED for state in tx.rows.read_states([record]).values())
+    return any(state.opendata == fields.SUSPENDED for state in SharedRows(tx).read_states([record]).values())
 
 
 def same_bytes(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
@@ -137,7 +138,7 @@ def still_detached(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]
     """Says how DIDs return to the own collections from which they were detached. A twin never lay
     there, and would be published by an attachment (R7.27)."""
     stated = {key for about in tx.catalogue.about(dids).values() for key in about.slots if isinstance(key, Attachment)}
-    private = twins.now_or_before(tx, {*dids, *(link.parent for link in stated)})
+    private = twins.among(tx, {*dids, *(link.parent for link in stated)})
     for did in sorted(private.intersection(dids)):
         yield (
             f"{did} {TWIN}. The undo does not bring back the shared one; attaching this one to open data would publish"

@@ -21,7 +21,7 @@ TWIN_FAULTS = [
     ),
     Fault(
         "a deletion takes the twin for the withdrawn DID",
-        function(twins.now_or_before, lambda *_: set()),
+        function(twins.among, lambda *_: set()),
         f"{_TESTS}test_the_home_withdraws_the_shared_did_and_leaves_the_twin",
     ),
 ]

@@ -6,8 +6,10 @@ import shutil
 from pathlib import Path
 
 import pytest
+from rucio.core.did import attach_dids
 
 from nsync.core.namespace.keys import Attachment, Did
+from nsync.core.namespace.ops import Retract
 from nsync.curation import withdrawn_data
 from nsync.errors import ConfigError
 from nsync.instance.dialogue import Dialogue
@@ -16,10 +18,10 @@ from nsync.rucio_bridge.diagnosis.drift import Comparison
 from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
 from tests.support import released
 from tests.support.bridge import foreign_links
-from tests.support.bridge.curating import keys_of, set_meta, signed, status, verdict, withheld_at
+from tests.support.bridge.curating import key, keys_of, set_meta, signed, status, verdict, withheld_at
 from tests.support.bridge.taking_back import taking
 from tests.support.cli_process import run
-from tests.support.databases.instances import engine_of, everything, settle
+from tests.support.databases.instances import ROOT, engine_of, everything, settle
 from tests.support.databases.polled import ask_for_audit
 from tests.support.fixed_keys import KEYS, URLS, learn_documents
 from tests.support.histories.acts import SCOPE, SECOND
@@ -30,7 +32,7 @@ from tests.support.histories.with_twins import plant, twin_world, walk
 from tests.support.histories.worlds import World
 from tests.support.plugins.repetitions import seeds, times
 
-D1, D2, F1 = (Did(SCOPE, name) for name in ("d1", "d2", "f1"))
+D1, D2, F1, F2 = (Did(SCOPE, name) for name in ("d1", "d2", "f1", "f2"))
 OF_CMS = "cms: create d1 + cms: create f1 + cms: attach d1 f1 + cms: set d1 + cms: close d1 + cms: publish d1"
 FORGET_THE_UPGRADE = "DELETE FROM nsync_kept WHERE name = 'twins since'"
 OF_ATLAS = OF_CMS.replace("cms: ", "")
@@ -60,6 +62,8 @@ class Told(Dialogue):
     def warn(self, text):
         self.text += f"{text}\n"
 
+    note = warn
+
 
 def differences(at):
     with at.bridge.database.reading() as tx:
@@ -76,6 +80,12 @@ def run_nodes(instances):
 @pytest.mark.parametrize("seed", seeds(1, 200))
 def test_random_histories_leave_twins_private_and_whole(world, seed):
     walk(world, seed, times(4, 12))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(2000, 2020))
+def test_so_they_do_in_a_database_of_the_last_release(world, seed):
+    walk(world, seed, 6, released.RELEASE_0_8)
 
 
 @pytest.mark.long
@@ -293,6 +303,61 @@ def test_an_undo_advises_no_attachment_of_a_twin_or_to_one(world, twin, did):
     taking(world.instances["atlas"], did, dialogue=told).undo()
     assert "rucio did" not in told.text
     assert (f"{did} is a private DID here" in told.text) == twin.endswith(did.name)
+
+
+def test_an_undo_does_not_advise_to_publish_a_suspended_twin(world):
+    atlas, told = world.instances["atlas"], Told()
+    world.play(f"twin d1 + grant + {OF_CMS}, withdraw d1")
+    foreign_links.make_public(atlas, D1)
+    foreign_links.suspend(atlas, D1)
+    taking(atlas, D1, dialogue=told).undo()
+    assert "--state public" not in told.text
+    assert mark("") not in signed(atlas)
+
+
+@pytest.mark.long
+def test_an_undo_ends_no_withdrawal_of_a_file_that_only_the_twin_contains(world):
+    atlas = world.instances["atlas"]
+    world.play(f"twin d1 + grant + {OF_CMS} + {OF_ATLAS.replace('1', '2')}")
+    set_meta(atlas, F2, {"campaign": "waiting"})  # so that f2 gets a withdrawal of its own
+    for record in (D2, D1):
+        taking(atlas, record).withdraw("", with_content=True)
+    atlas.attach(*D1.names, [F2.names])
+    taking(atlas, D1).undo()
+    assert atlas.query("SELECT name FROM nsync_withdrawn ORDER BY name") == [("d2",), ("f2",)]
+
+
+def test_the_restoration_of_a_record_does_not_publish_the_twin_of_an_erased_file(world):
+    atlas, cms, _ = instances = list(world.instances.values())
+    world.play(f"twin f1 + grant + {OF_CMS}")
+    cms.publish(Retract(Attachment(D1, F1)), Retract(F1))
+    run_nodes(instances)
+    with atlas.bridge.database.reading() as tx:
+        missing = operations.restorable(tx, D1)
+    assert F1 in missing
+    with pytest.raises(ConfigError, match=f"{F1} is a private DID here"):
+        operations.restore_record(atlas.bridge.database, atlas.bridge.publisher, D1, missing, atlas.now_ms)
+    assert mark("") not in signed(atlas)
+
+
+@pytest.mark.long
+def test_an_archive_with_a_twin_is_not_said_to_offer_the_withdrawn_file(world):
+    atlas, told = world.instances["atlas"], Told()
+    world.play(f"twin f1 + grant + {OF_CMS}")
+    atlas.add_files(SCOPE, ["private.zip"])
+    with atlas.session() as session:
+        member = {**key(F1), "bytes": 77, "adler32": "0000004d"}
+        attach_dids(**key(Did(SCOPE, "private.zip")), dids=[member], account=ROOT, session=session)
+    taking(atlas, F1, dialogue=told).withdraw("", with_content=False)
+    assert "private.zip" not in told.text
+
+
+def test_a_deletion_spares_a_shared_file_that_a_twin_contains(world):
+    """So a deletion must read the rows of twins too."""
+    atlas = world.instances["atlas"]
+    world.play(f"twin d1 + grant + {OF_CMS} + create d2 + create f2 + attach d2 f2 + close d2 + publish d2, suspend d2")
+    atlas.attach(*D1.names, [F2.names])
+    assert taking(atlas, D2).confirm_deletion().choice.going == {D2}
 
 
 @pytest.mark.parametrize("files", [1, FILES_MIN], ids=["singly", "in sheets and runs"])

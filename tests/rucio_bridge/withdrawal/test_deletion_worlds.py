@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import json
 import shlex
+from contextlib import nullcontext
 
 import pytest
 
+from tests.support import released
 from tests.support.bridge.deleting import advice_in, below, delete, did_of, follow, rows_of, when_idle
 from tests.support.bridge.deletion_worlds import FOREIGN, OWN, build, is_made_at_cms, parse, worlds
+from tests.support.histories.old_node import worked_by
 from tests.support.plugins.repetitions import seeds
 
 BATCHES = 120
@@ -39,11 +42,19 @@ def test_so_it_is_in_all_small_worlds(federation, batch):
     play(federation, worlds()[batch::BATCHES])
 
 
-def play(instances, texts):
+@pytest.mark.long
+@pytest.mark.parametrize("batch", ["directed", *range(0, BATCHES, 20)])
+def test_so_it_is_in_a_database_of_the_last_release_before_the_node_has_run(federation, batch):
+    texts = list(DIRECTED.values()) if batch == "directed" else worlds()[batch::BATCHES]
+    play(federation, texts, worked_by(released.RELEASE_0_8, federation))
+
+
+def play(instances, texts, first_nodes=None):
     atlas, cms, _ = instances
     nodes = {text: parse(text, f"_{number}") for number, text in enumerate(texts)}
-    build(atlas, cms, [node for its in nodes.values() for node in its])
-    before = when_idle(atlas)
+    with first_nodes or nullcontext():
+        build(atlas, cms, [node for its in nodes.values() for node in its])
+        before = when_idle(atlas)
 
     answers, last_steps, shared = {}, {}, set(atlas.catalogue())
     for text in nodes:

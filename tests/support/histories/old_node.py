@@ -6,8 +6,10 @@ import json
 import pickle
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from unittest.mock import patch
 
 from tests.support import released
 from tests.support.databases.instances import Instance
@@ -68,3 +70,12 @@ def old_node(commit: str) -> Iterator[OldNode]:
             instance.now_ms = int(process.stdout.readline())
 
         yield ask
+
+
+@contextmanager
+def worked_by(commit: str, instances: Iterable[Instance]) -> Iterator[OldNode]:
+    """Lets an older release do the `work` of these instances."""
+    with old_node(commit) as old, ExitStack() as patches:
+        for instance in instances:
+            patches.enter_context(patch.object(instance, "work", partial(old, instance, "run")))
+        yield old

@@ -29,11 +29,12 @@ from tests.models.reference.bridge import DID, LINK
 from tests.support.bridge import foreign_links
 from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare
 from tests.support.bridge.taking_back import taking
-from tests.support.databases.instances import REFUSALS
+from tests.support.databases.instances import REFUSALS, settle
 from tests.support.databases.polled import ask_for_audit
 from tests.support.databases.prepared import copied
 from tests.support.histories import acts, facts, twins
 from tests.support.histories.acts import HOME, OTHER, PEER, SCOPE, USER_ACTS
+from tests.support.histories.old_node import worked_by
 from tests.support.histories.twins import PrivatePart, mark
 from tests.support.histories.worlds import each
 from tests.support.scenarios import daemons
@@ -283,8 +284,9 @@ def _run_daemons(at):
     daemons.run(at, "judge-evaluator", "judge-cleaner", "undertaker", "reaper")
 
 
-def walk(world, seed, steps):
-    """Plays a random history. It begins with twins, and with something to publish."""
+def walk(world, seed, steps, release=None):
+    """Plays a random history. It begins with twins, and with something to publish. The nodes of an
+    older `release` may do the first work."""
     rng = random.Random(seed)
     authors = {name: rng.choice((HOME, OTHER, OTHER)) for name in NAMES}
     of_twins = [
@@ -312,8 +314,10 @@ def walk(world, seed, steps):
     start = [*rng.sample(of_twins, 7), "grant", *making, *rng.sample(linking, 4), *publishing[rng.choice((0, 2)) :]]
     try:
         for words in start:
-            if world.do(words) and rng.random() < 0.15:
+            if world.do(words) and rng.random() < 0.15 and release is None:
                 _check(world)
+        if release is not None:
+            _begin_with(release, world, rng)
         _check(world)
         for _ in range(steps):
             while not world.do(rng.choice(rng.choice(groups))):
@@ -321,6 +325,21 @@ def walk(world, seed, steps):
             _check(world)
     except AssertionError as error:
         raise AssertionError(f"{error}\nafter: {' + '.join(world.done).replace(' + , +', ',')}") from error
+
+
+def _begin_with(release, world, rng):
+    """The release parks the twins, and withdraws a DID. After the upgrade, the operator tries to
+    delete each twin before any node has run."""
+    atlas, instances = world.instances[HOME], list(world.instances.values())
+    with worked_by(release, instances) as old:
+        settle(instances)
+        if shared := [name for name in NAMES if Did(SCOPE, name) in atlas.catalogue()]:
+            name = rng.choice([name for name in shared if name in world.twins[HOME]] or shared)
+            old(atlas, "withdraw", SCOPE, name)
+            settle(instances)
+            world.done.append(f"({release}: withdraw {name})")
+    for name in sorted(world.twins[HOME].keys() & set(shared)):
+        world.do(f"delete-files {name}")
 
 
 def _check(world):

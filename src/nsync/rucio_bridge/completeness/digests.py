@@ -22,7 +22,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.doubtful_values import with_values_of
 from nsync.rucio_access.tables.metadata import NoJsonEntry, agree
 from nsync.rucio_bridge.completeness.causes import Causes, Troubles
-from nsync.rucio_bridge.status import parked
+from nsync.rucio_bridge.status import twins
 from nsync.rucio_bridge.sums.content import ChildDid
 from nsync.rucio_bridge.sums.values import PRIVATE, Digest, Placement
 from nsync.store import schema
@@ -59,7 +59,7 @@ class _Known(NamedTuple):
     """The link and the DID of each."""
     entries: Mapping[Fact, Entry]
     troubles: Troubles
-    twins: Set[Fact]
+    twins: Set[Did]
 
 
 class RowDigester:
@@ -75,10 +75,6 @@ class RowDigester:
     def _tables_of_troubles(self) -> list[Table]:
         tables = (schema.withheld, schema.conflict, schema.parked, schema.unwritten)
         return [table for table in tables if has_rows(self._tx.connection, table)]
-
-    @cached_property
-    def _has_twins(self) -> bool:
-        return schema.parked in self._tables_of_troubles and parked.has_twins(self._tx.connection)
 
     def _suspects(self, members: Iterable[Member]) -> set[Fact]:
         """Returns the rows and links that are withheld, overruled, parked or not written."""
@@ -158,9 +154,10 @@ class RowDigester:
 
     def _read_known(self, way: str, members: Sequence[Member]) -> _Known:
         facts, dids = _facts_of(members), [member.did for member in members]
-        twins = parked.twins_among(self._tx.connection, dids) if way == AS_AUTHOR and self._has_twins else set()
+        may_have_twins = way == AS_AUTHOR and schema.parked in self._tables_of_troubles
+        private = set(twins.parked_among(self._tx, dids)) if may_have_twins else set()
         keys = {(member.link, member.did) for member in members}
-        return _Known(keys, self._tx.catalogue.entries(facts), Troubles(self._tx, facts), twins)
+        return _Known(keys, self._tx.catalogue.entries(facts), Troubles(self._tx, facts), private)
 
     def _as_shared(self, way: str, member: Member, known: _Known, causes: Causes) -> Optional[_SharedPart]:
         """Returns the identity and the shared values of a row; None if it has no entry. Where they

@@ -104,7 +104,7 @@ class EntryChecks:
         reasons |= self.taken_names(desired, fields.DOI, by_parked=False)
         for kind in {fact.tag for fact in desired}:
             reasons |= self.reasons(kind, {fact: entry for fact, entry in desired.items() if fact.tag == kind}, rows)
-        of_twins = twins.among(self._tx, [fact for fact in entries if isinstance(fact, Did)])
+        of_twins = twins.parked_among(self._tx, [fact for fact in entries if isinstance(fact, Did)])
         reasons.update((did, twin.reason) for did, twin in of_twins.items())
         return reasons | self.in_private_scopes(entries)
 

@@ -11,7 +11,8 @@ import logging
 from nsync.core.namespace.keys import Did, did_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
-from nsync.rucio_bridge.status import parked, twins
+from nsync.rucio_bridge.status import parked
+from nsync.rucio_bridge.status.shared_rows import SharedRows
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import Reason, ReasonCode
@@ -36,7 +37,7 @@ def follow_logs(tx: RucioTransaction) -> None:
     for did in learnt:
         withdrawn.add(tx.connection, did, stated[did].stated_ms)
         LOG.warning("%s, so it is withdrawn at this instance too", stated[did])
-    rows = tx.rows.read_states(set(learnt) - twins.now_or_before(tx, learnt))
+    rows = SharedRows(tx).read_states(learnt)
     opendata.suspend_unlocked(tx.session, [did for did, row in rows.items() if row.opendata is not None])
 
     for did in withdrawn_here - stated.keys():

@@ -110,7 +110,7 @@ class SheetRows:
         """Tells whether all rows can be added, as far as that can be known before."""
         needed_types = {(parent.did, _PARENT_TYPES[parent.kind]) for sheet in sheets for parent in sheet.parents}
         parents = {did for did, _ in needed_types}
-        if self.checks.in_private_scopes([*samples, *parents]) or twins.among(self._tx, parents):
+        if self.checks.in_private_scopes([*samples, *parents]) or twins.parked_among(self._tx, parents):
             return False
         if self.checks.reasons(fields.DID, samples, {}):
             return False

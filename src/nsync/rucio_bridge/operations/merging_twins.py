@@ -50,7 +50,7 @@ class MergePlan(NamedTuple):
 
 def plan_merge(tx: RucioTransaction, did: Did) -> MergePlan:
     """Reads what a merge would do. Raises ConfigError if there can be none."""
-    twin = twins.among(tx, [did]).get(did)
+    twin = twins.parked_among(tx, [did]).get(did)
     if twin is None or parked.hidden(tx.session, [did]):
         raise ConfigError(f"{did} is not parked for a private DID of its name; 'nsync conflict list' lists what is")
     if not twin.row.agrees(twin.shared.identity):
@@ -61,7 +61,7 @@ def plan_merge(tx: RucioTransaction, did: Did) -> MergePlan:
     content: list[Did] = []
     rses: set[str] = set()
     for dids in chunks(sorted(tx.rows.with_content(did))):
-        shown = tx.catalogue.entries(dids).keys() - twins.among(tx, dids).keys()
+        shown = tx.catalogue.entries(dids).keys() - twins.parked_among(tx, dids).keys()
         private = [one for one in dids if one not in shown]
         content += [one for one in private if one != did]
         replicas = (link for link in tx.rows.links_of(private) if isinstance(link, Replica))

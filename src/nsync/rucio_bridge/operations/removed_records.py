@@ -25,6 +25,7 @@ from nsync.rucio_bridge.outgoing.ordering import ops_of
 from nsync.rucio_bridge.outgoing.publisher import Publisher
 from nsync.rucio_bridge.outgoing.sharing import links_among, named_dids
 from nsync.rucio_bridge.status import parked
+from nsync.rucio_bridge.status.shared_rows import SharedRows
 from nsync.rucio_bridge.status.withdrawal_parts import PartPlan
 from nsync.store.redaction import barred
 from nsync.store.sql.transactions import retried
@@ -60,7 +61,14 @@ def restore_record(
         dids = {fact for fact in confirmed if isinstance(fact, Did)}
         if namesakes := parked.among(tx.session, dids, had_row=(False,)):
             raise ConfigError(f"nothing is restored, since {min(namesakes)} is parked; 'nsync conflict list' says why")
-        rows = tx.rows.read_states(dids)
+        shared_rows = SharedRows(tx)
+        if private := dids - shared_rows.without_twins(dids):  # to state such a DID would publish the private row
+            raise ConfigError(
+                f"nothing is restored, since {min(private)} is a private DID here, which only has the name of the"
+                " removed one. Let its owner move it to another name first, or accept the removal; 'nsync status'"
+                " prints that command"
+            )
+        rows = shared_rows.read_states(dids)
         were_public = [did for did, row in rows.items() if row.opendata == SUSPENDED and _was_public(tx, did)]
 
         # A drain states the DIDs that have rows, since it knows which of their values are private.

@@ -48,7 +48,7 @@ class BeforeGrant:
             return {}
         changed = {fact for fact, _ in stored}
         rows, shown = tx.rows.read(changed), tx.catalogue.entries(changed)
-        for twin in twins.among(tx, [fact for fact in shown if isinstance(fact, Did)]):
+        for twin in twins.parked_among(tx, [fact for fact in shown if isinstance(fact, Did)]):
             del shown[twin]
         listed = {}
         for fact in changed:

@@ -542,7 +542,7 @@ class Sharing:
         return set(facts).intersection(parked.among(self._tx.session, facts)) if facts and self._has_parked else set()
 
     def _twins(self, dids: set[Did]) -> dict[Did, twins.Twin]:
-        return twins.among(self._tx, dids) if self._has_parked else {}
+        return twins.parked_among(self._tx, dids) if self._has_parked else {}
 
     def _is_own(self, did: Did) -> bool:
         return self._tx.charter.is_home(self._tx.me, did.scope)

@@ -3,6 +3,7 @@
 parked            the facts that do not fit this Rucio, each with its reason
 outdated          the DIDs whose rows are known to be outdated for that reason
 twins             the private rows that only have the name of another instance's DID
+shared_rows       the rows of shared DIDs, without those twins
 waiting_states    the PUBLIC states that are postponed while the node is behind
 changed_fields    the fields of a row that have yet to be written
 doubtful_rows     the values that stay here until the operator decides

@@ -352,11 +352,6 @@ def has_twins(connection: Connection) -> bool:
     return connection.execute(select(_PARKED.key).where(_IS_TWIN).limit(1)).first() is not None
 
 
-def twins_among(connection: Connection, dids: Collection[Did]) -> set[Fact]:
-    """Returns those of `dids` that are parked for private rows of their names."""
-    return set(coded_reasons(connection, dids, _IS_TWIN)) if dids and has_twins(connection) else set()
-
-
 def twins_in(connection: Connection, scope: str) -> list[Fact]:
     """Returns the DIDs of a scope that are parked for private rows of their names."""
     query = select(_PARKED.key, _PARKED.whole).where(_PARKED.scope == scope, _PARKED.name.is_not(None), _IS_TWIN)

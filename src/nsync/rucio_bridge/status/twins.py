@@ -16,6 +16,9 @@ DID when local users publish it.
 
 The question arises when a DID arrives, while it is parked without a row, and when its row has been
 made anew. So the rows that releases up to 0.7.0 have merged stay shared.
+
+Only this module decides what is a twin, from the present rows and logs (ADR 73). Ask `among`, or
+read through `SharedRows`. `find` and `parked_among` read less, and are for drains and parking.
 """
 
 from __future__ import annotations
@@ -161,7 +164,34 @@ def find(
     return {did: twin for did, twin in twins.items() if did not in sources}
 
 
-def among(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, Twin]:
+def among(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
+    """Returns all twins among `dids`: those whose shared DIDs are parked, those that users have
+    made since the last drain, and those whose shared DIDs have left the namespace."""
+    if not dids:
+        return set()
+    shown = tx.catalogue.entries(dids)
+    of_shown = find(tx, shown, waiting=without_row(tx, [did for did in dids if did in shown]))
+    return of_shown.keys() | _of_departed(tx, [did for did in dids if did not in shown])
+
+
+def _of_departed(tx: RucioTransaction, unshown: Collection[Did]) -> set[Did]:
+    """Returns the local rows under names that only other organisations have ever shared.
+
+    cms has erased its d1. A private d1 at atlas is a twin, whether it is older than that or newer.
+    """
+    local = _local_rows(tx, unshown)
+    departed = {did_of(did) for did in tx.catalogue.names.without_new(local)}
+    if not departed:
+        return set()
+    found = set()
+    for did, about in tx.catalogue.about(departed).items():
+        claimants = {organisation_of(tx.charter.name_of(claim.dot.author)) for claim in about.claims}
+        if claimants and tx.me.organisation not in claimants:
+            found.add(did)
+    return found
+
+
+def parked_among(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, Twin]:
     """Returns the twins of those `dids` that are parked. It reads little while nothing is."""
     waiting = without_row(tx, dids)
     return find(tx, tx.catalogue.entries(waiting), waiting=waiting) if waiting else {}
@@ -173,7 +203,7 @@ def with_content(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
         return set()
     unshown = dids.difference(tx.catalogue.entries(dids))
     children = children_by_parent(tx.rows.links_above(unshown))
-    found = among(tx, {*dids, *children}).keys()
+    found = parked_among(tx, {*dids, *children}).keys()
     return (found & dids) | (reached_from(found, children) & unshown)
 
 
@@ -182,22 +212,6 @@ def without_row(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
     if not dids or not parked.has_any(tx.session):
         return set()
     return set(dids).intersection(parked.among(tx.session, dids, had_row=(False,)))
-
-
-def now_or_before(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
-    """Returns the twins, and the local rows under names that only other instances have shared and
-    that have left the namespace. No stored entry tells whether these were twins."""
-    local = _local_rows(tx, dids)
-    if not local:
-        return set()
-    shown = tx.catalogue.entries(local)
-    found = set(find(tx, shown, waiting=without_row(tx, local)))
-    left = {did_of(did) for did in tx.catalogue.names.without_new(local.keys() - shown.keys())}
-    for did, about in tx.catalogue.about(left).items() if left else ():
-        claimants = {organisation_of(tx.charter.name_of(claim.dot.author)) for claim in about.claims}
-        if claimants and tx.me.organisation not in claimants:
-            found.add(did)
-    return found
 
 
 def park(tx: RucioTransaction, twins: Iterable[Twin], now_ms: int) -> None:
@@ -218,6 +232,8 @@ def with_local_rows(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
 
 def _local_rows(tx: RucioTransaction, dids: Collection[Did]) -> dict[Did, _LocalRow]:
     """Returns the rows that no installation of nsync has written."""
+    if not dids:
+        return {}
     proxies = {InternalAccount(name).internal for name in accounts.proxy_accounts(tx.charter)}
     columns, names = "d.scope, d.name, d.account, d.created_at, d.expired_at", list(map(names_of, dids))
     with using_indexes(tx.connection):

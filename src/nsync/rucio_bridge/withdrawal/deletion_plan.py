@@ -88,7 +88,7 @@ class DeletionPlan(NamedTuple):
 def plan(tx: RucioTransaction, named: Collection[Did]) -> DeletionPlan:
     """Plans the deletion of some DIDs. It reads only their content, and what lies above that.
     Raises ConfigError if one of them is a twin (R7.27)."""
-    if private := sorted(twins.now_or_before(tx, named)):
+    if private := sorted(twins.among(tx, named)):
         raise ConfigError(
             f"nothing is changed: {private[0]} {TWIN}, and nsync never deletes that. Leave out --delete-files to"
             " withdraw the shared DID"
@@ -136,7 +136,7 @@ def choose(tx: RucioTransaction, dids: Collection[Did]) -> DeletionChoice:
     spared = dict.fromkeys(stored_files.safely_stored(tx, members - attached - named), "is stored outside its archive")
     spared.update({did: "is open data itself" for did in content if states[did].opendata})
     spared.update({did: NOT_OWN for did in content if not tx.charter.is_home(tx.me, did.scope)})
-    spared.update(dict.fromkeys(twins.now_or_before(tx, content), TWIN))
+    spared.update(dict.fromkeys(twins.among(tx, content), TWIN))
     needs = _needs(tx, links, inside)
     spared = _with_needed(spared, needs, named, content)
 
@@ -145,7 +145,7 @@ def choose(tx: RucioTransaction, dids: Collection[Did]) -> DeletionChoice:
     return DeletionChoice(
         named,
         going,
-        spared=spared | left | dict.fromkeys(twins.now_or_before(tx, left), TWIN),
+        spared=spared | left | dict.fromkeys(twins.among(tx, left), TWIN),
         obstacles=_unmet(needs, going),
         public=sorted(did for did in named & states.keys() if states[did].opendata == fields.PUBLIC),
         links=links,

@@ -13,7 +13,8 @@ from nsync.records.true_names import datasets_in, is_named_after, mark_in, may_h
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_bridge.outgoing.sharing import shown_records
-from nsync.rucio_bridge.status import outdated, parked, twins
+from nsync.rucio_bridge.status import outdated, parked
+from nsync.rucio_bridge.status.shared_rows import SharedRows
 from nsync.store import schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.sql.queries import chunks
@@ -33,17 +34,17 @@ def own_content(tx: RucioTransaction, roots: Collection[Did], deleted: Collectio
     member that may publish a DID does not hold back what is to be `deleted`."""
     content: dict[Did, Did] = {}
     former: set[Attachment] = set()
+    rows = SharedRows(tx)
     for root in sorted(roots, reverse=True):
         ever = links_ever(tx, [root])
-        content.update(dict.fromkeys(_with_content(tx, root).union(_uploaded(ever)).difference(roots), root))
+        content.update(dict.fromkeys(_with_content(tx, rows, root).union(_uploaded(ever)).difference(roots), root))
         former |= ever
     needed, links = {}, set()
     for dids in chunks(sorted(content)):
-        private = twins.now_or_before(tx, dids)
-        with_rows = set(dids) - private
-        links |= tx.inheritance.passing(tx.rows.links_above(with_rows) | _waiting_links_above(tx, set(dids)))
-        records = {did for did, row in tx.rows.read_states(with_rows).items() if row.opendata}
-        needed.update(dict.fromkeys(records | shown_records(tx, private), "is open data itself"))
+        links |= tx.inheritance.passing(rows.links_above(dids) | _waiting_links_above(tx, set(dids)))
+        records = {did for did, row in rows.read_states(dids).items() if row.opendata}
+        records |= shown_records(tx, set(dids) - rows.without_twins(dids))
+        needed.update(dict.fromkeys(records, "is open data itself"))
         needed.update({did: "belongs to another home" for did in dids if not tx.charter.is_home(tx.me, did.scope)})
     links -= tx.inheritance.of_other_members(link for link in links if link.child in deleted)
     children = children_by_parent(links)
@@ -58,14 +59,13 @@ def own_content(tx: RucioTransaction, roots: Collection[Did], deleted: Collectio
     return OwnContent({did: root for did, root in content.items() if did not in needed}, needed)
 
 
-def _with_content(tx: RucioTransaction, root: Did) -> set[Did]:
+def _with_content(tx: RucioTransaction, rows: SharedRows, root: Did) -> set[Did]:
     """Returns `root` with all that lies in it. The row of a twin is not the shared DID (R7.27), so
     the catalogue says what that contains, and in which collections it lies."""
     reached, level = {root}, {root}
     while level:
-        private = twins.now_or_before(tx, level)
-        links = {*tx.rows.links_in(level - private)}
-        if stated := level if parked.has_twins(tx.connection) else private:
+        links = set(rows.links_in(level))
+        if stated := level if parked.has_twins(tx.connection) else level - rows.without_twins(level):
             shown = tx.catalogue.entries(list(tx.catalogue.links_to(stated)))
             links.update(link for link in shown if isinstance(link, (Attachment, Constituent)))
         level = {link.child for link in links} - reached
@@ -106,7 +106,7 @@ def shared_among(tx: RucioTransaction, dids: Collection[Did]) -> list[Did]:
 
 def links_ever(tx: RucioTransaction, roots: Collection[Did]) -> set[Attachment]:
     """Returns the links that Rucio's history or the logs have in `roots` and their collections."""
-    collections = tx.rows.collections_below(roots, lambda dids: dids - twins.now_or_before(tx, dids))
+    collections = SharedRows(tx).collections_below(roots)
     stated = (link for link in tx.catalogue.links_to(collections) if isinstance(link, Attachment))
     return {*_history(tx, collections), *stated}
 
@@ -130,11 +130,11 @@ def content_since(tx: RucioTransaction, root: Did, since_ms: int) -> set[Did]:
     """Returns `root` with all that it has contained at some time since then, except twins."""
     since = datetime.fromtimestamp(since_ms // 1000, timezone.utc).replace(tzinfo=None)
     reached: set[Did] = set()
-    level = {root}
-    while level := level - twins.now_or_before(tx, level):
+    rows, level = SharedRows(tx), {root}
+    while level := rows.without_twins(level):
         reached |= level
-        present = tx.rows.links_in(level)
-        files = {did for did, state in tx.rows.read_states(level).items() if state.closed is None}
+        present = rows.links_in(level)
+        files = {did for did, state in rows.read_states(level).items() if state.closed is None}
         level = {link.child for link in (*present, *_history(tx, level - files, since))} - reached
     return reached
 
@@ -165,7 +165,7 @@ def attachments_ever(tx: RucioTransaction, dids: Collection[Did]) -> set[Attachm
     records = look_up(tx.session, "scope, name", "dids_opendata", ("scope",), scopes)
     datasets.update(Did(external(scope), name) for scope, name in records)
     former = {link for link in _history(tx, datasets) if link.child in files}
-    return former.union(link for link in tx.rows.links_of(dids) if isinstance(link, Attachment))
+    return former.union(link for link in SharedRows(tx).links_of(dids) if isinstance(link, Attachment))
 
 
 def _first_version(did: Did) -> Did:

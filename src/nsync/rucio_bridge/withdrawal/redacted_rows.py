@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from nsync.core.catalogue.entries import DidEntry
@@ -45,7 +45,7 @@ def imported(tx: RucioTransaction, dids: Collection[Did], values: set[bytes]) ->
                 yield Attribute(did, field)
 
 
-def _rows(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[dict[Did, DidEntry]]:
+def _rows(tx: RucioTransaction, dids: Iterable[Did]) -> Iterator[dict[Did, DidEntry]]:
     for some in chunks(sorted(dids)):
         yield {did_of(did): row for did, row in tx.rows.read(some).items() if isinstance(row, DidEntry)}
 
@@ -61,7 +61,7 @@ def _barred(tx: RucioTransaction, values: Mapping[Did, Mapping[str, Any]]) -> se
     return {key for key, _ in barred.among(tx.catalogue, statements) if isinstance(key, Attribute)}
 
 
-def require_corrected(tx: RucioTransaction, returning: Collection[Did]) -> None:
+def require_corrected(tx: RucioTransaction, returning: Iterable[Did]) -> None:
     """Raises ConfigError if a row that the undo of a withdrawal would publish has a barred value. A
     private value is not published."""
     known, fields = documents.known(tx.connection), set()

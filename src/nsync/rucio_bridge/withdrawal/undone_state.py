@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from shlex import quote
 
-from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import open_data_key
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
@@ -21,6 +20,7 @@ from nsync.errors import ConfigError, some_of
 from nsync.records.description import tombstone_reason
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
+from nsync.rucio_bridge.status.shared_rows import SharedRows
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.redaction.stated_values import StatedValues
@@ -30,7 +30,7 @@ from nsync.store.sql.queries import chunks
 def restore(tx: RucioTransaction, did: Did, is_inherited: bool, note: Callable[[str], None]) -> bool:
     """Lifts the suspension that the withdrawal of `did` has made. Tells whether `did` must be
     shared although it is not PUBLIC. Call it while `did` is still withdrawn. Raises ConfigError."""
-    row = tx.rows.read_states([did]).get(did)
+    row = SharedRows(tx).read_states([did]).get(did)
     is_suspended = row is not None and row.opendata == fields.SUSPENDED and not row.is_unknown
     if not is_inherited:
         returns = is_suspended and _shows_tombstone(tx, did, note)
@@ -71,12 +71,13 @@ def _was_public(tx: RucioTransaction, did: Did) -> bool:
 def _shows_tombstone(tx: RucioTransaction, did: Did, note: Callable[[str], None]) -> bool:
     """Tells whether a SUSPENDED record returns for its tombstone. It does not if that would share
     content for the first time, which only a publication may do."""
-    row = tx.rows.read([did]).get(did)
-    if not isinstance(row, DidEntry) or not tombstone_reason(row.document):
+    rows = SharedRows(tx)
+    row = rows.read_dids([did]).get(did)
+    if row is None or not tombstone_reason(row.document):
         return False
     if not withdrawals.was_shared(tx.catalogue, did):
         return False
-    for links in chunks(tx.rows.links_in(tx.rows.with_content(did))):
+    for links in chunks(rows.links_in(rows.with_content(did))):
         slots = tx.catalogue.slots(links)
         unstated = {link.child for link in links if not slots.get(link)}
         if new := unstated - withdrawn.among(tx.connection, unstated):

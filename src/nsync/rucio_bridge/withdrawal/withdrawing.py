@@ -25,6 +25,7 @@ from nsync.rucio_bridge.outgoing import backlog
 from nsync.rucio_bridge.outgoing.publisher import Publisher
 from nsync.rucio_bridge.outgoing.sharing import is_public
 from nsync.rucio_bridge.status import parked, withdrawal_parts
+from nsync.rucio_bridge.status.shared_rows import SharedRows
 from nsync.rucio_bridge.status.withdrawal_parts import PartPlan
 from nsync.rucio_bridge.withdrawal import redacted_rows, undone_state
 from nsync.rucio_bridge.withdrawal.own_content import shared_among
@@ -68,7 +69,7 @@ def check(
                 _require_right(tx, publisher, did)
                 if is_undo:
                     _require_withdrawn(tx, did)
-                    redacted_rows.require_corrected(tx, tx.rows.with_content(did).union(_returning_with(tx, did)))
+                    redacted_rows.require_corrected(tx, _all_returning(tx, did))
                 else:
                     _require_known(tx, did, even_private)
             except ConfigError as error:
@@ -174,13 +175,18 @@ def _list_content(
     return statements
 
 
+def _all_returning(tx: RucioTransaction, root: Did) -> Iterator[Did]:
+    """Yields the DIDs that an undo may share again."""
+    yield from SharedRows(tx).with_content(root).union(_returning_with(tx, root))
+
+
 def _returning_with(tx: RucioTransaction, root: Did) -> list[Did]:
     """Returns the content that was withdrawn with `root`, even if it is detached by now."""
     within = {did: stated.within for did, stated in withdrawals.in_effect(tx.catalogue).items() if stated.within}
     if not within or not withdrawn.among(tx.connection, [root]):
         return []
     # A file of two collections that were withdrawn together names only one of them.
-    its_content = tx.rows.with_content(root) - {root}
+    its_content = SharedRows(tx).with_content(root) - {root}
     own = [did for did in within if tx.charter.is_home(tx.me, did.scope)]
     return sorted(did for did in own if within[did] == root or did in its_content)
 
@@ -265,14 +271,14 @@ def _is_inherited(tx: RucioTransaction, did: Did) -> bool:
 def _hide_inherited(tx: RucioTransaction, did: Did, roots: Collection[Did]) -> None:
     """Suspends a DID that a sidecar has inherited. Raises ConfigError if an own shared collection
     contains it, other than `roots`."""
-    parents = [parent for parent, children in tx.rows.ancestors_of([did]).items() if did in children]
+    parents = [did_of(link) for link in SharedRows(tx).links_above([did]) if link.child == did]
     own = [parent for parent in parents if parent not in roots and tx.charter.is_home(tx.me, parent.scope)]
     if shared := sorted(map(str, tx.catalogue.entries(own))):
         raise ConfigError(
             f"nothing is changed: {did} is in {some_of(shared)}, and nobody could detach it on this sidecar"
             " afterwards. First let the curator detach it, or withdraw that collection (docs/operator/ending.md)"
         )
-    if is_public(tx.rows.read_states([did]).get(did)):
+    if is_public(SharedRows(tx).read_states([did]).get(did)):
         opendata.suspend(tx.session, [did])
 
 
@@ -286,7 +292,7 @@ def _new_statements(tx: RucioTransaction, did: Did, reason: str, links_max: int)
             return []
     is_large = withdrawal_parts.is_large(tx.session, [did], links_max)
     # The rows cannot tell how much is still to leave of a DID that Rucio has erased or emptied.
-    is_erased = bool(tx.catalogue.entries([did])) and not tx.rows.read_states([did])
+    is_erased = bool(tx.catalogue.entries([did])) and not SharedRows(tx).read_states([did])
     is_emptying = did in withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.EMPTIED)
     return [withdrawals.statement(did, reason, is_finished=not (is_large or is_erased or is_emptying))]
 

@@ -31,7 +31,7 @@ from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.readers.gate import CannotTell, Gate
-from nsync.rucio_bridge.status import parked
+from nsync.rucio_bridge.status import twins
 from nsync.store import comparisons, withdrawn
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.bound_rows import is_among
@@ -198,7 +198,7 @@ def _public_below(tx: RucioTransaction, root: Did, files: set[Did], links_above:
     links = tx.passing_for_readers(links_above)
     states = tx.rows.read_states({link.child for link in links})
     suspended = {did for did, state in states.items() if state.opendata == SUSPENDED}
-    hidden = suspended | withdrawn.among(tx.connection, states) | parked.twins_among(tx.connection, states)
+    hidden = suspended | withdrawn.among(tx.connection, states) | twins.parked_among(tx, states).keys()
     passing = [link for link in links if link.child not in hidden]
     readers = tx.visibility(Audience.READER)
     # A local user may have set the state of a foreign DID.

@@ -74,7 +74,7 @@ class _NewGrants:
         suspects = (fact for fact in self._suspects() if isinstance(fact, (Did, Attachment, Constituent)))
         for facts in FactSet(fact for fact in suspects if scope_of(fact) == self._scope).parts():
             shown = tx.catalogue.entries({*facts, *map(did_of, facts)})
-            private = twins.among(tx, [fact for fact in facts if isinstance(fact, Did)])
+            private = twins.parked_among(tx, [fact for fact in facts if isinstance(fact, Did)])
             # A twin must stay local also when the shared DID of its name has gone.
             changes = [*self._changes(facts, shown), *(Assert(did, twin.row) for did, twin in private.items())]
             shown = {fact: entry for fact, entry in shown.items() if fact not in private}
