@@ -42,7 +42,7 @@ DOES_NOT_FIT: ColumnElement[bool] = _PARKED.is_cause & ~_IS_LEFTOVER & ~_IN_HIDD
 
 LONG_NAME_CHARS = 100
 """From which length the name of a DID or RSE is shortened in that of its batch, which has 128
-characters. Releases up to 0.7.0 cut it here, so a stored batch of this length may have several."""
+characters. A stored batch with a name of just this length may have several."""
 
 _AFFIXES = {
     BatchKind.WHOLE: ("", ""),

@@ -15,7 +15,7 @@ file in an own scope is a twin that takes the links and replicas of others. It b
 DID when local users publish it.
 
 The question arises when a DID arrives, while it is parked without a row, and when its row has been
-made anew. So the rows that releases up to 0.7.0 have merged stay shared.
+made anew. So a row that was merged before `begin` stays shared.
 
 Only this module decides what is a twin, from the present rows and logs (ADR 73). Ask `among`, or
 read through `SharedRows`. `find` and `parked_among` read less, and are for drains and parking.
