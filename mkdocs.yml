@@ -116,6 +116,7 @@ nav:
   - Development:
       - repository/CONTRIBUTING.md
       - developer/architecture.md
+      - developer/words.md
       - developer/postgresql.md
       - developer/*.md
       - Decisions:
