@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Optional
@@ -10,6 +11,7 @@ from nsync.cli.output import TextTable
 from nsync.common.wording import age, counted, size
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
+from nsync.errors import some_of
 from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX
 
 if TYPE_CHECKING:
@@ -24,6 +26,8 @@ SCOPES_SHOWN = 3
 """Limits the scopes of one organisation in a table. --json has all."""
 WAITS_SHOWN = 5
 """Limits the reasons with one cause that a report of one DID prints. --json has more."""
+FILES_SHOWN = 20
+"""Limits the files that a report of one DID names. --json has all."""
 OPS_READ = 200
 """Limits the ops that a report of one DID reads, unless the operator asks for more."""
 
@@ -134,6 +138,8 @@ def did_lines(status: DidStatus) -> Iterator[str]:
         )
     elif status.is_outdated and status.opendata == PUBLIC:
         yield "readers without an account do not get it here, nor see it in lists, until its change is written"
+    if status.still_public:
+        yield _still_public(status)
     yield f"row in Rucio: {'yes' if status.has_row else 'no'}"
     if (verdict := status.verdict) is not None:
         is_below = verdict.cause == "parked" and status.parked and verdict.example
@@ -152,6 +158,19 @@ def did_lines(status: DidStatus) -> Iterator[str]:
         if difference.wait is None:
             what = shown(difference.field or difference.what)
             yield f"{difference.standing}: {difference.fact}: {what}\n  to resolve: {difference.resolve}"
+
+
+def _still_public(status: DidStatus) -> str:
+    files = list(map(str, status.still_public))
+    records = sorted({str(record) for within in status.still_public.values() for record in within})
+    command = f"nsync did withdraw {shlex.join(files)}"
+    if len(files) > FILES_SHOWN:
+        listing = f"nsync did status --json {shlex.quote(str(status.did))} | jq -r '.still_public[].did | @sh'"
+        command = f"{listing} | xargs nsync did withdraw"
+    return (
+        f"readers still get {len(files)} of its files through {some_of(records)}: {some_of(files, FILES_SHOWN)}"
+        f"\n  to take them back, also from there, run at their home: {command}"
+    )
 
 
 def _wait_lines(waits: Iterable[Wait]) -> Iterator[str]:

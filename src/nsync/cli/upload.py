@@ -38,6 +38,7 @@ class _Options(NamedTuple):
     record: bool
     document: Optional[Path]
     doi: Optional[str]
+    predecessor: Optional[str]
     publish: bool
     replace: bool
     take_doi: bool
@@ -47,7 +48,7 @@ class _Options(NamedTuple):
 
     @property
     def is_record(self) -> bool:
-        return self.record or self.publish or self.document is not None or self.doi is not None
+        return self.record or self.publish or (self.document, self.doi, self.predecessor) != (None, None, None)
 
     def check(self, files: Sequence[Path]) -> None:
         if not files and not self.is_record:
@@ -76,6 +77,7 @@ class _DryRun(Exception):
         "nsync upload --rse CMS_DISK atlas.common:together result.txt",
         "nsync upload --rse CMS_DISK --create cms.open:run1 /data/run1",
         "nsync upload --rse CMS_DISK --document muons.json --doi 10.5072/cms.mu --publish cms.open:muons-v1 muons/",
+        "nsync upload --rse CMS_DISK --predecessor cms.open:muons-v1 --document v2.json cms.open:muons-v2 muons/",
         "nsync upload --instance atlas --rse ATLAS_DISK atlas.common:together a.root b.root",
     )
 )
@@ -112,6 +114,11 @@ class _DryRun(Exception):
     help="A JSON file with the record's title, authors and so on. Implies --record.",
 )
 @click.option("--doi", type=param_types.TEXT, metavar="DOI", help="The record's DOI. Implies --record.")
+@click.option(
+    "--predecessor",
+    type=param_types.DID,
+    help="The older version of the record. Unchanged files are shared with it, not stored again. Implies --record.",
+)
 @click.option("--publish", is_flag=True, help="Close the record and make it PUBLIC, for ever. Implies --record.")
 @click.option("--replace", is_flag=True, help="Replace and remove files of a draft without asking.")
 @click.option("--take-doi", is_flag=True, help="Move the DOI from a withdrawn record to this one.")
@@ -130,6 +137,9 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
     created if it is missing. Uploading again updates a draft to match the folder. The DID of each
     file begins with the record's name, as in muons-v1--raw--a.root, so two versions of a folder do
     not collide, and any file name works.
+
+    With --predecessor, the record is a new version that stores only what has changed. When it
+    becomes PUBLIC, each of the two records leads to the other.
 
     Without FILES, the record keeps its files. A SUSPENDED record is corrected in that way, without
     --publish, and stays SUSPENDED. With its unchanged folder, it also gets lost true names back.
@@ -154,6 +164,8 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
             answer.update(files=len(made.files), state=made.state, doi=made.doi)
         if made is not None and (made.replaced or made.removed):
             answer.update(replaced=made.replaced, removed=made.removed)
+        if made is not None and made.unchanged:
+            answer["unchanged"] = len(made.unchanged)
         as_json({**answer, "dry_run": True} if options.dry_run else answer)
     elif options.dry_run:
         click.echo("nothing is changed, since this is a dry run")
@@ -181,6 +193,7 @@ def _upload(dataset: str, files: Sequence[Path], options: _Options, report: _Upl
         options.publish,
         replace=True,  # the review decides
         take_doi=options.take_doi,
+        predecessor=options.predecessor,
         on_review=report.review,
         on_publish=report.ask,
         **common,
@@ -254,6 +267,8 @@ def _uploaded(dataset: str, files: Sequence[Path], report: _UploadReport) -> str
 
 def _recorded(record: UploadedRecord) -> str:
     content = record_review.amount(record) + (f" and the DOI {record.doi}" if record.doi else "")
+    if record.unchanged:
+        content += f", and shares {counted(len(record.unchanged), 'file')} with its predecessor"
     if record.state == "PUBLIC":
         return f"{record.did} is PUBLIC in this Rucio, with {content}"
     if record.state == "SUSPENDED":

@@ -7,7 +7,7 @@ report.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Any, NamedTuple, Optional
 
@@ -28,6 +28,7 @@ from nsync.instance.names import no_doi, with_doi
 from nsync.instance.open import snapshot
 from nsync.records import doi
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.completeness import CurrentVerdicts, NotPublic, current_sums, not_public
 from nsync.rucio_bridge.diagnosis.drift import OUTRULED, Comparison, Difference
 from nsync.rucio_bridge.diagnosis.extent import CONTENT_LINKS, Extent, of_did
@@ -38,6 +39,8 @@ from nsync.store import withdrawn, withheld
 from nsync.store.catalogue import withdrawals
 from nsync.store.comparisons import DUE, Verdict
 from nsync.store.peers import peer_table
+from nsync.store.sql.queries import using_indexes
+from nsync.wording import hint
 
 WAITS_MAX = 200
 """Limits the reasons that a report names for each direction."""
@@ -110,6 +113,8 @@ class DidStatus(NamedTuple):
     """Tells whether readers without an account lack it, since a change of it waits here (R9.4)."""
     not_public: Optional[NotPublic] = None
     """What readers do not get of a PUBLIC collection."""
+    still_public: Mapping[Did, Sequence[Did]] = {}
+    """The files of a SUSPENDED dataset that readers still get, with the records that have them."""
 
     @property
     def parked(self) -> dict[str, str]:
@@ -135,6 +140,9 @@ class DidStatus(NamedTuple):
             "here": {"shown": self.shown, "row": self.has_row, "parked": self.parked, "differences": drift},
             "comparison": self.verdict and self.verdict.as_json(),
             "not_public": self.not_public.parts if self.not_public else 0,
+            "still_public": [
+                {"did": str(file), "within": list(map(str, records))} for file, records in self.still_public.items()
+            ],
             "withheld": [wait.row.as_json() for wait in self.waits if wait.row is not None],
             "waiting": [wait.as_json() for wait in self.waits],
             "cut": self.cut,
@@ -279,7 +287,15 @@ def _status(tx: RucioTransaction, did: Did, history: DidHistory, limit: int = 0)
         withdrawal=withdrawals.covering(tx.catalogue, [did]).get(did),
         is_outdated=bool(outdated.among(tx.connection, [did])),
         not_public=not_public(current_sums(tx, kind=ReaderSums), did) if is_summed else None,
+        still_public=_still_public(tx, did) if entry is not None and entry.opendata == SUSPENDED else {},
     )
+
+
+def _still_public(tx: RucioTransaction, dataset: Did) -> dict[Did, list[Did]]:
+    """Returns the files that stay readable through another record, such as a newer version."""
+    with using_indexes(tx.connection):
+        located = tx.visibility(Audience.READER).above_each(link.child for link in tx.rows.links_in([dataset]))
+    return {did: file.within for did, file in sorted(located.items()) if file.did_type == fields.FILE and file.within}
 
 
 def _facts(did: Did, history: DidHistory) -> set[Fact]:

@@ -1,4 +1,5 @@
-"""Keeps the true names of a record's files when a user replaces its document with Rucio's client.
+"""Keeps the true names of a record's files, and its other versions, when a user replaces its
+document with Rucio's client. If she publishes it so, its predecessor leads on to it (R9.10).
 
 They exist only in the document, so nobody could write them again. A new document that has the key
 ADDED itself is stored as it is: so a curator corrects them, and nsync's uploads state them.
@@ -6,25 +7,47 @@ ADDED itself is stored as it is: so a curator corrects them, and nsync's uploads
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Any
 
 from rucio.core import opendata
 from rucio.core.did import list_files
 from rucio.db.sqla import models
+from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import select
 
 from nsync.records.file_lists import ADDED
 from nsync.records.true_names import TrueNames
+from nsync.records.versions import predecessors_in, with_versions_of
+from nsync.rucio_access.host.engine import searching_schema
+from nsync.rucio_access.tables.metadata import supports_json
 from nsync.web import rucio_calls
+from nsync.web.guests.rights import DidName
+from nsync.web.uploads import versions
+
+LOG = logging.getLogger(__name__)
 
 _NEEDED = opendata.update_opendata_meta
 """With a Rucio that lacks this, nsync is not loaded."""
 
 
 def guard() -> None:
-    """Puts the step before Rucio's function."""
+    """Puts the steps around Rucio's functions."""
+    rucio_calls.wrap(opendata, "update_opendata_did", _leading_on, everywhere=False)
     rucio_calls.wrap(opendata, "update_opendata_meta", _with_true_names)
+
+
+def _leading_on(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
+    result, session = update(**arguments), arguments["session"]
+    did = {"scope": arguments["scope"], "name": arguments["name"]}
+    if arguments.get("state") is not OpenDataDIDState.PUBLIC or not supports_json(session):
+        return result
+    if predecessors_in(session.scalar(select(models.OpenDataMeta.meta).filter_by(**did))):
+        with searching_schema(session.connection()):
+            for warning in versions.lead_on(session, DidName(did["scope"].external, did["name"])):
+                LOG.warning("%s:%s: %s", did["scope"], did["name"], warning)  # Rucio's client would not show it
+    return result
 
 
 def _with_true_names(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
@@ -32,8 +55,9 @@ def _with_true_names(update: Callable[..., Any], arguments: dict[str, Any]) -> A
     if not isinstance(given, dict) or ADDED in given:  # Rucio refuses what is no object
         return update(**arguments)
     did = {"scope": arguments["scope"], "name": arguments["name"]}
-    stored = TrueNames(session.scalar(select(models.OpenDataMeta.meta).filter_by(**did).with_for_update()))
+    document = session.scalar(select(models.OpenDataMeta.meta).filter_by(**did).with_for_update())
+    stored, given = TrueNames(document), with_versions_of(document, given)
     if stored.folder is None and not stored.stored:
-        return update(**arguments)
+        return update(**{**arguments, "meta": given})
     added = stored.kept_in(given, [file["name"] for file in list_files(**did, session=session)])
     return update(**{**arguments, "meta": {**given, ADDED: added} if added else given})

@@ -55,6 +55,8 @@ class FileToUpload(NamedTuple):
     missed_by: Optional[str] = None
     """A pattern of --exclude that matches it except for its capitals."""
     known_checksums: Optional[dict[str, Any]] = None
+    shared: Optional[tuple[str, str]] = None
+    """If an older version of the record has this file: the scope of the file, and that version."""
 
     def checksums(self) -> dict[str, Any]:
         """Returns the checksums that Rucio keeps. Reads the whole file, once."""

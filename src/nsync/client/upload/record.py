@@ -57,6 +57,8 @@ class UploadedRecord:
     """Whether other members get the files even of a draft."""
     metadata: Mapping[str, Any] = field(default_factory=dict)
     """The dataset's metadata that can fill the gaps of the document."""
+    unchanged: tuple[str, ...] = ()
+    """The true names of the files that it shares with an older version."""
 
     @property
     def citation(self) -> Citation:
@@ -111,11 +113,13 @@ class RecordUpload:
         checks.judge(Publication(unused_excludes=unused, is_private=not self._becomes_public))
         chosen = checks.sort_out(found, on_skipped, is_private, stored.is_withdrawn, there.__contains__)
         with checks.first():
-            self._files = files = RecordFiles(chosen, stored, self._progress)
+            self._files = files = RecordFiles(chosen, stored, self._request.get("predecessor"), self._progress)
             if files.has_new and not self._is_private:
                 checks.judge(Publication(unused_excludes=unused))
             files.refuse_changes(replace)
-        self._request.update(keeps_files=False, length=len(files.named), paths=files.paths, detach=files.leaving)
+        self._request.update(keeps_files=False, length=len(files.dids), paths=files.paths, detach=files.leaving)
+        if stored.is_version:
+            self._request["folder"] = stored.folder
 
     def preview(self) -> tuple[UploadedRecord, bool]:
         """Raises Doubted, or what the server would refuse. Returns the result, and whether anything
@@ -142,9 +146,11 @@ class RecordUpload:
             if files is not None and state != "SUSPENDED":  # that has all its files, and only takes their names
                 self._check(files)
                 said.update(replaced=tuple(files.replaced), removed=tuple(files.removed), outside=files.outside)
+                said["unchanged"] = tuple(files.shared)
         checks.refuse()
         ahead = [f"--publish will be refused, since {cause}" for cause in causes(checks.postponed)]
-        warnings = (*answer["warnings"], *(ahead if state == "DRAFT" else ()))
+        unshared = () if files is None else files.unchanged.warnings()
+        warnings = (*answer["warnings"], *unshared, *(ahead if state == "DRAFT" else ()))
         return UploadedRecord(did, sizes, state=state, warnings=warnings, **said), answer["changes"]
 
     def _judge_document(self, document: Mapping[str, Any]) -> None:
@@ -170,7 +176,7 @@ class RecordUpload:
             with _as_new_version():
                 self._checks.hear(check(self._target, files.named, self._progress))
         except UnsupportedOperation as error:  # Rucio refuses a further file of a closed dataset without advice
-            if self.stored.why_fixed and len(files.named) > len(self.stored.described) > 0:
+            if self.stored.why_fixed and len(files.dids) > len(self.stored.described) > 0:
                 raise UnsupportedOperation(f"{error.args[0]}. {self.stored.why_fixed}") from error
             raise
 
@@ -178,7 +184,7 @@ class RecordUpload:
         """Writes what was shown, even if somebody has changed the document meanwhile."""
         names = self.stored.dids
         if self._files is not None and record.state != "SUSPENDED":
-            names = {self.stored.did(file.name) for file in self._files.named}
+            names = set(self._files.dids.values())
             with _as_new_version():
                 run(self._target, self._files.named, lambda count: None, self._progress)
         shown = {"document": as_text(record.document), "doi": record.doi, "digest": digest_of(names)}

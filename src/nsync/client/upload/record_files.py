@@ -2,7 +2,8 @@
 
 Its files are named as those of an import, with the name of the dataset as their base folder. So
 each version of a folder has names of its own, and its document has what else readers need for the
-true names.
+true names. A version that shares files takes over the base folder of its predecessor, so that their
+true names still follow from their DIDs.
 """
 
 from __future__ import annotations
@@ -13,12 +14,16 @@ from typing import Any, Optional
 
 from nsync.client.upload.files import FileToUpload, UploadRefused
 from nsync.client.upload.steps import OnUploadStep, with_checksums
+from nsync.client.upload.unchanged_files import UnchangedFiles
 from nsync.errors import some_of
 from nsync.records.file_lists import ADDED
-from nsync.records.true_names import MARK_CHARS, TrueNames, is_plain, name_for
+from nsync.records.true_names import MARK_CHARS, TrueNames, is_named_after, is_plain, mark_of, name_for
 
 NAME_CHARS_MAX = 240
 """Limits the name of a file. Rucio adds `.rucio.upload` at the storage, whose disks allow 255."""
+LISTED_FILES_MAX = 1000
+"""Limits a version whose document lists the true names of its own files. In a larger one they
+might not fit, so each name begins with the hash from which readers derive it."""
 
 
 class WithdrawnBytes:
@@ -57,7 +62,15 @@ class StoredFiles:
         self.dids: set[str] = set(answer["content"])
         self.is_shared: bool = answer.get("is_shared", False)
         """Whether other members get a file as soon as the dataset has it."""
-        self._withdrawn = WithdrawnBytes(answer)
+        self.is_version = "folder" in answer
+        self.folder: str = answer.get("folder", f"{dataset}/")
+        """The base folder of the true names."""
+        self.derived = TrueNames({ADDED: {"folder": self.folder}})
+        older = answer.get("predecessor", {})
+        self.older: Mapping[str, Mapping[str, Any]] = older.get("files", {})
+        """The files of the predecessor, each also with `why_not` if it cannot be shared."""
+        self.has_hashed_names = False
+        self._withdrawn = WithdrawnBytes({"withdrawn": [*answer.get("withdrawn", ()), *older.get("withdrawn", ())]})
 
     def __contains__(self, file: object) -> bool:
         """Tells whether the dataset has the bytes of a file under its true name. Reads the file
@@ -85,6 +98,10 @@ class StoredFiles:
 
     def name(self, path: str, prefix: str = "") -> str:
         """Returns the name of the DID for a true name."""
+        if self.has_hashed_names:
+            hashed = f"{mark_of(self.folder + path)}.{name_for(f'{self.dataset}/{path}')}"
+            if _fits(prefix + hashed) and self.derived.of(hashed) == path:
+                return prefix + hashed
         return name_for(f"{self.dataset}/{path}", prefix, _fits, NAME_CHARS_MAX)
 
     def name_of_content(self, path: str, content: Mapping[str, Any]) -> str:
@@ -101,29 +118,54 @@ class StoredFiles:
 
 class RecordFiles:
     """Names the files of a record, and compares them with the stored ones. Reads only those whose
-    first name is taken. Raises UploadRefused or OSError."""
+    first name is taken, or that may be shared. Raises UploadRefused or OSError."""
 
-    def __init__(self, files: Sequence[FileToUpload], stored: StoredFiles, progress: OnUploadStep) -> None:
+    def __init__(
+        self, files: Sequence[FileToUpload], stored: StoredFiles, predecessor: Optional[str], progress: OnUploadStep
+    ) -> None:
         if unfit := [ascii(file.path) for file in files if not _is_unicode(file.name)]:
             raise UploadRefused(f"the name of {some_of(unfit)} is not valid UTF-8; rename it")
         self._stored = stored
+        stored.has_hashed_names = len(files) > LISTED_FILES_MAX and stored.folder != f"{stored.dataset}/"
         self.sizes = {file.name: file.bytes for file in files}
         """The size at each true name."""
         self.outside = {file.name: file.link for file in files if file.link}
-        taken = [file for file in files if self._is_taken(file.name)]
-        read = {file.name: file for file in with_checksums(taken, progress)}
-        self.named = [self._named(read.get(file.name, file)) for file in files]
-        """The files, with the names of their DIDs."""
-        derived = TrueNames({ADDED: {"folder": f"{stored.dataset}/"}})
-        self.paths = {
-            named.name: file.name for named, file in zip(self.named, files) if derived.of(named.name) != file.name
-        }
+        sizes = {file["bytes"] for file in stored.older.values()}
+        to_read = [file for file in files if self._is_taken(file.name) or file.bytes in sizes]
+        read = {file.name: file for file in with_checksums(to_read, progress)}
+        # A draft follows the predecessor that is named. Any other version keeps what it has.
+        follows = predecessor is not None and stored.why_fixed is None
+        kept = stored.described if stored.is_version and not follows else {}
+        self.unchanged = UnchangedFiles(read, kept, stored.older)
+        self.named: list[FileToUpload] = []
+        """The files to store or to attach, with the names of their DIDs."""
+        self.dids: dict[str, str] = {}
+        """The DID at each true name."""
+        self.shared: list[str] = []
+        """The true names of the files that an older version has too."""
+        for file in files:
+            self._add(read.get(file.name, file), predecessor)
+        names = {did.partition(":")[2]: path for path, did in self.dids.items()}
+        self.paths = {name: path for name, path in names.items() if stored.derived.of(name) != path}
         """The true names that a reader could not derive."""
-        self.leaving = sorted(stored.dids - {stored.did(file.name) for file in self.named})
+        self.leaving = sorted(stored.dids.difference(self.dids.values()))
         """The DIDs to detach."""
-        self.has_new = any(stored.did(file.name) not in stored.dids for file in self.named)
+        self.has_new = not stored.dids.issuperset(self.dids.values())
         paths = {stored.described[did]["path"] if stored.described else did for did in self.leaving}
         self.replaced, self.removed = sorted(paths & self.sizes.keys()), sorted(paths - self.sizes.keys())
+
+    def _add(self, file: FileToUpload, predecessor: Optional[str]) -> None:
+        stored, own = self._stored, self._named(file)
+        self.dids[file.name] = did = self.unchanged.dids.get(file.name, stored.did(own.name))
+        if did == stored.did(own.name):
+            self.named.append(own)
+            return
+        scope, _, name = did.partition(":")
+        if scope != stored.scope or not is_named_after(name, stored.dataset):
+            self.shared.append(file.name)
+        if did not in stored.dids:
+            assert predecessor is not None
+            self.named.append(file._replace(name=name, shared=(scope, predecessor)))
 
     def _is_taken(self, path: str) -> bool:
         first = self._stored.did(self._stored.name(path))

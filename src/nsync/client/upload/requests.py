@@ -17,6 +17,7 @@ FILES_MAX = 1000
 """Limits the files of a request, as the server does."""
 RENEW_S = 6 * 3600
 """When the names are reserved again. The server keeps them for a day."""
+VERSION_PATH = "/version"
 
 DescribedFiles = Sequence[Mapping[str, Any]]
 AskUploads = Callable[[str, str, str], Any]
@@ -80,14 +81,19 @@ class UploadRequests:
 
     def try_record(self, record: Mapping[str, Any]) -> dict[str, Any]:
         """Raises what the server would refuse of a record. Returns what it would be."""
-        return dict(self._send("POST", "/record", **record).json())
+        return dict(self._send("POST", _path_for(record), **record).json())
 
     def write_record(self, record: Mapping[str, Any]) -> None:
         """Makes the dataset a record, in one transaction."""
-        self._send("PUT", "/record", **record)
+        self._send("PUT", _path_for(record), **record)
 
     def _send(self, method: str, path: str = "", **fields: object) -> Any:
         return self._ask(method, path, json.dumps({**self._about, **fields}))
+
+
+def _path_for(record: Mapping[str, Any]) -> str:
+    """A server of 0.8.0 would ignore the fields of a version, and lacks its path."""
+    return VERSION_PATH if "predecessor" in record or "folder" in record else "/record"
 
 
 def _missing(answer: Mapping[str, Any]) -> set[str]:

@@ -53,7 +53,7 @@ class UploadTarget(NamedTuple):
 def check(target: UploadTarget, local_files: Sequence[FileToUpload], progress: OnUploadStep) -> list[dict[str, Any]]:
     """Raises what would be refused by the names and sizes of the files, or by the RSE. Returns the
     server's answers, which have its doubts."""
-    named = [{"scope": target.scope, "name": file.name, "bytes": file.bytes} for file in local_files]
+    named = [_named(target, file) for file in local_files]
     answers = target.server.check(named, _step("checking", len(local_files), progress))
     with target.sender() as sender:
         best = sender.protocols("write")[0]
@@ -71,7 +71,7 @@ def run(target: UploadTarget, local_files: Sequence[FileToUpload], report: OnSto
     missing = target.server.reserve([_described(target, file) for file in files], step("reserving"))
     failpoint("upload-reserved")
     on_sent = step("sending")
-    unsent = {index for index, file in enumerate(files) if f"{target.scope}:{file.name}" in missing}
+    unsent = {index for index, file in enumerate(files) if not file.shared and f"{target.scope}:{file.name}" in missing}
 
     def count_stored(count: int) -> None:
         report(count)
@@ -147,9 +147,17 @@ def _in_threads(work: Callable[[Sequence[int]], None], indexes: Sequence[int], s
         list(pool.map(work, chunked(indexes, size)))
 
 
+def _named(target: UploadTarget, file: FileToUpload) -> dict[str, Any]:
+    """Returns a file as the server is told of it before it is read."""
+    named = {"scope": target.scope, "name": file.name, "bytes": file.bytes}
+    if file.shared is not None:
+        named["scope"], named["predecessor"] = file.shared
+    return named
+
+
 def _described(target: UploadTarget, file: FileToUpload) -> dict[str, Any]:
     """Returns a file as the server is told of it. Its checksums were read."""
-    return {"scope": target.scope, "name": file.name, "bytes": file.bytes, **(file.known_checksums or {})}
+    return {**_named(target, file), **(file.known_checksums or {})}
 
 
 def _unregistered(target: UploadTarget, files: Sequence[FileToUpload]) -> list[FileToUpload]:

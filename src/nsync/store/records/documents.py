@@ -80,14 +80,18 @@ def related_records(
         by_doi = {row.doi_key: row for row in rows}
         by_name = {row.name: row for row in rows if row.scope == did.scope}
         by_id = {str(row.record_id): row for row in rows if charter.home(row.scope) == charter.home(did.scope)}
+        by_did = {f"{row.scope}:{row.name}": row for row in rows}
         for relation in relations:
-            row = by_name.get(IMPORTED + relation.recid) or by_doi.get(_doi_key(relation)) or by_id.get(relation.recid)
+            row = by_did.get(relation.did) or by_name.get(IMPORTED + relation.recid)
+            row = row or by_doi.get(_doi_key(relation)) or by_id.get(relation.recid)
             yield relation, None if row is None else RelatedRecord(Did(row.scope, row.name), row.title, row.doi)
 
 
 def _candidates(connection: Connection, scope: str, relations: Sequence[Relation]) -> Sequence[Row[Any]]:
     numbers = (whole_number(relation.recid) for relation in relations)
+    dids = (relation.did.partition(":") for relation in relations if relation.did)
     ways = (
+        *((_ROW.scope == its_scope) & (_ROW.name == name) for its_scope, _, name in dids),
         (_ROW.scope == scope) & _ROW.name.in_([IMPORTED + relation.recid for relation in relations]),
         _ROW.doi_key.in_([_doi_key(relation) for relation in relations if relation.doi]),
         _ROW.record_id.in_([number for number in numbers if number is not None and number <= fields.NUMBER_MAX]),

@@ -88,6 +88,14 @@ def attached_by_others(session: Session, dataset: DidName, staying: Collection[s
     return of_others
 
 
+def is_foreign(session: Session, did: DidName) -> bool:
+    """Tells whether the scope of a DID belongs to another member."""
+    if (member := _member(session)) is None:
+        return False
+    home = member.catalogue.charter.home(member.common(did).scope)
+    return home is not None and home.name != member.me.organisation
+
+
 def other_origin(session: Session, dataset: DidName) -> Optional[str]:
     """Returns the instance that has made a shared dataset, unless it is this one."""
     if (member := _member(session)) is None:

@@ -15,7 +15,7 @@ from nsync.rucio_access.tables.lookup import Names, look_up
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.rucio_bridge.completeness import how_to_make_available
 from nsync.web.uploads import rse_errors
-from nsync.web.uploads.request import Upload, UploadedFiles
+from nsync.web.uploads.request import PREDECESSOR, Upload, UploadedFiles
 
 _CHECKSUM_BYTES = {"adler32": 4, "md5": 16}
 _KEY = ("scope", "name")
@@ -51,7 +51,8 @@ def find(session: Session, upload: Upload) -> Missing:
     rse_id = rse_errors.id_of(session, upload.rse)
     files: dict[Names, Mapping[str, Any]] = {(file["scope"], file["name"]): file for file in upload.files}
     existing = {(row.scope, row.name): row for row in look_up(session, _OF_DIDS, "dids", _KEY, list(files))}
-    replicas = _replicas(session, rse_id, existing)
+    shared = {name for name, file in files.items() if PREDECESSOR in file}  # these stay where they are
+    replicas = _replicas(session, rse_id, existing.keys() - shared)
     attached = _attached(session, upload, existing)
 
     for name, row in existing.items():
@@ -67,7 +68,8 @@ def find(session: Session, upload: Upload) -> Missing:
         return [file for name, file in files.items() if name not in names]
 
     unprotected = [files[name] for name, replica in replicas.items() if replica.tombstone and not replica.lock_cnt]
-    return Missing(rse_id, files_not_in(existing), files_not_in(replicas), files_not_in(attached), unprotected)
+    to_store = files_not_in(shared.union(replicas))
+    return Missing(rse_id, files_not_in(existing), to_store, files_not_in(attached), unprotected)
 
 
 def _replicas(session: Session, rse_id: str, files: Collection[Names]) -> dict[Names, Any]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import Any, NamedTuple, Optional
 
@@ -19,12 +19,14 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.instance import options
 from nsync.records.citation import CITED_KEYS
 from nsync.records.true_names import TrueNames, may_have_true_name
+from nsync.rucio_access.tables.lookup import look_up
 from nsync.rucio_access.tables.metadata import checksum, supports_json
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store import documents, schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import Inheritance
 from nsync.store.records import rows
+from nsync.store.sql.bound_rows import has_row, same
 from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
 from nsync.web.guests.record_uploads import any_is_published
@@ -57,7 +59,11 @@ class RecordContent:
 
     def common(self, did: DidName) -> Did:
         """Returns the name of a DID in the shared namespace."""
-        return Did(stored_swaps(self._session.connection()).get(did.scope, did.scope), did.name)
+        return Did(self._swaps.get(did.scope, did.scope), did.name)
+
+    @cached_property
+    def _swaps(self) -> dict[str, str]:
+        return stored_swaps(self._session.connection())
 
     def files(self, document: Any, limit: int) -> dict[str, dict[str, Any]]:
         """Returns the true name, size and checksums of each DID in the dataset."""
@@ -88,6 +94,15 @@ class RecordContent:
         query = select(*file).filter_by(**self._key).join(replica, of_file).group_by(*file)
         rows = self._session.execute(query.having(func.count(replica.tombstone) == func.count()))
         return sorted(f"{row.child_scope.external}:{row.child_name}" for row in rows)
+
+    def in_other_records(self, files: Iterable[str]) -> set[str]:
+        """Returns those of these DIDs that another record has too."""
+        is_record = has_row("dids_opendata", "o", same("o", "scope", "name", of="c"))
+        columns, child = "c.scope, c.name, c.child_scope, c.child_name", ("c.child_scope", "c.child_name")
+        keys = [tuple(file.split(":", 1)) for file in files]
+        links = look_up(self._session, f"{columns}, {is_record} AS is_record", "contents c", child, keys)
+        others = (link for link in links if link.is_record and (link.scope, link.name) != self._did)
+        return {f"{link.child_scope}:{link.child_name}" for link in others}
 
     def former(self) -> list[str]:
         """Returns the DIDs of earlier uploads that were detached."""

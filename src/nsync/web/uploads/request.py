@@ -26,6 +26,9 @@ BYTES_MAX = 2**63 - 1
 NAMED = {"scope": str, "name": str, "bytes": int}
 """What is known of a file before it is read."""
 DESCRIBED = {**NAMED, "adler32": str, "md5": str}
+PREDECESSOR = "predecessor"
+"""The field of a file that is shared with this older version of the record, and so only attached.
+A server of 0.8.0 refuses it."""
 _CHECKSUMS = re.compile(r"[0-9a-f]{8} [0-9a-f]{32}")
 _PART = re.compile(r"[0-9a-f]{32}")
 
@@ -77,18 +80,34 @@ def upload(files: UploadedFiles) -> Upload:
 
 
 def files(fields: Mapping[str, type]) -> UploadedFiles:
-    """Returns the files of the request, each with just these fields. Raises InvalidObject."""
+    """Returns the files of the request, each with just these fields, and with PREDECESSOR if it is
+    shared. Raises InvalidObject."""
     given = body().get("files")
     if not isinstance(given, list) or not 0 < len(given) <= FILES_MAX:
         raise InvalidObject(f"one request has 1 to {FILES_MAX} files")
     for file in given:
-        is_whole = isinstance(file, dict) and {name: type(value) for name, value in file.items()} == fields
+        types = {name: type(value) for name, value in file.items()} if isinstance(file, dict) else {}
+        is_whole = types == fields or (types == {**fields, PREDECESSOR: str} and is_did(file[PREDECESSOR]))
         if not is_whole or not 0 <= file["bytes"] <= BYTES_MAX or not _has_fit_checksums(file):
             raise InvalidObject(f"each file should have {', '.join(fields)}")
-    check_names(given, "FILE")
+    check_names(to_store(given), "FILE")
+    if not all(is_did(f"{file['scope']}:{file['name']}") for file in given if PREDECESSOR in file):
+        raise InvalidObject("each shared file should have the scope and name of its DID")
+    if len({file.get(PREDECESSOR) for file in given} - {None}) > 1:
+        raise InvalidObject("the shared files should have one predecessor")
     if len({(file["scope"], file["name"]) for file in given}) < len(given):
         raise InvalidObject("two files have the same name")
     return given
+
+
+def to_store(files: UploadedFiles) -> UploadedFiles:
+    """Returns the files that are not shared with a predecessor."""
+    return [file for file in files if PREDECESSOR not in file]
+
+
+def is_did(text: Any) -> bool:
+    """Tells whether a value is written SCOPE:NAME, and can be looked up."""
+    return isinstance(text, str) and text.isprintable() and re.fullmatch("[^:@]{1,255}:.{1,1024}", text) is not None
 
 
 def parts() -> Sequence[str]:

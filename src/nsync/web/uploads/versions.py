@@ -1,0 +1,235 @@
+"""Decides which files a new version of a record shares with its predecessor, and lets the
+predecessor lead on to it (R9.10)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import cached_property
+from typing import Any, Optional
+
+import flask
+from rucio.common.exception import AccessDenied, DataIdentifierNotFound, UnsupportedOperation
+from rucio.common.types import InternalAccount, InternalScope
+from rucio.core.opendata import update_opendata_meta
+from rucio.db.sqla import models
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
+from rucio.gateway.permission import has_permission
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from nsync.core.namespace import fields, large_values
+from nsync.core.namespace.canonical_json import written
+from nsync.core.namespace.keys import Attachment
+from nsync.records.file_lists import ADDED
+from nsync.records.relations import NEWER
+from nsync.records.true_names import TrueNames
+from nsync.records.versions import predecessors_in, with_version
+from nsync.rucio_access.host import open_states
+from nsync.rucio_access.host.vouching import IMPORTED, SOURCE
+from nsync.rucio_access.tables.lifetimes import has_lasting_copy_sql
+from nsync.rucio_access.tables.lookup import look_up
+from nsync.rucio_access.tables.metadata import checksum
+from nsync.store import schema, withdrawn
+from nsync.store.catalogue import withdrawals
+from nsync.store.sql.bound_rows import has_row, same
+from nsync.store.sql.queries import chunks
+from nsync.web.granted_scopes import Writer
+from nsync.web.guests.rights import DidName, Rights
+from nsync.web.hidden_values import HiddenValues
+from nsync.web.uploads import request
+from nsync.web.uploads.federation import is_foreign, require_grants
+from nsync.web.uploads.record_content import RecordContent
+
+_DID, _LINK = models.DataIdentifier, models.DataIdentifierAssociation
+PREDECESSORS_MAX = 10
+"""Limits the documents that one publication edits. An upload names one predecessor."""
+_FILES_MAX = request.FILES_MAX * request.PARTS_MAX
+
+_OF_FILE = same("x", "scope", "name", of="d")
+_HAS_REPLICA = has_row("replicas", "x", f"{_OF_FILE} AND x.state = 'A'")
+_OBSTACLES = {
+    "it is suspended": has_row("dids_opendata", "x", f"{_OF_FILE} AND {open_states.is_suspended_sql('x.state')}"),
+    "it is not available": f"d.availability = 'L' OR NOT {_HAS_REPLICA}",
+    "it has a lifetime": "d.expired_at IS NOT NULL",
+    "no rule without a lifetime keeps it here": f"NOT {has_lasting_copy_sql('d', 'q.expires_at IS NULL', 'FALSE')}",
+}
+"""The reasons not to share the file `d`, with their conditions. The first that holds is told."""
+_WHY_NOT = f"""CASE {" ".join(f"WHEN {sql} THEN '{why}'" for why, sql in _OBSTACLES.items())} END"""
+
+
+class Predecessor:
+    """Answers for the older version of the record `successor`, for the user of the present request
+    and within one transaction."""
+
+    def __init__(self, session: Session, did: DidName, successor: DidName) -> None:
+        self._session, self.did, self._successor = session, did, successor
+        self._key = {"scope": InternalScope(did.scope), "name": did.name}
+        self._content = RecordContent(session, did)
+        visit = flask.g.get("nsync_visit")
+        self._guest = None if visit is None else Rights(session, visit.guest)
+
+    @property
+    def shared_name(self) -> str:
+        """Returns its DID as a document has it, which all members read."""
+        return str(self._content.common(self.did))
+
+    def check(self) -> None:
+        """Raises an error unless the user may build on this record. Sharing publishes its files, so
+        one that is not PUBLIC needs the right to publish it."""
+        if self.did == self._successor:
+            raise UnsupportedOperation(f"{self.did} cannot be its own predecessor; give the new version another name")
+        if self._is_seen and (withdrawal := self._content.withdrawal()) is not None:
+            raise UnsupportedOperation(f"{withdrawal.cause}, so {self.did} is no predecessor; leave out --predecessor")
+        if not self._is_seen or not (self._state is OpenDataDIDState.PUBLIC or self._may_publish):
+            raise DataIdentifierNotFound(
+                f"the predecessor {self.did} is no PUBLIC record, nor one that you may publish. Check the spelling."
+            )
+        if self._value(_DID.did_type) != DIDType.DATASET:
+            raise UnsupportedOperation(f"the predecessor {self.did} is no dataset; name the dataset that has the files")
+
+    def doi(self) -> Optional[str]:
+        doi: Optional[str] = self._value(models.OpenDataDOI.doi)
+        return doi
+
+    def described(self) -> dict[str, Any]:
+        """Returns what the client needs to compare its folder with this record."""
+        document = self._content.document() or {}
+        if self._guest is not None:
+            hidden = HiddenValues(self._session).in_document(*self.did, document) - {ADDED}
+            document = {key: value for key, value in document.items() if key not in hidden}
+        files, described = self._content.files(document, _FILES_MAX), {}
+        for dids in chunks(files):
+            for did, why_not in self._judged([DidName(*did.split(":", 1)) for did in dids]).items():
+                described[str(did)] = {**files[str(did)], "why_not": why_not}
+        knows_withdrawn = self._guest is None or self._may_publish
+        return {
+            "folder": TrueNames(document).folder,
+            "files": described,
+            "withdrawn": self._content.withdrawn_content() if knows_withdrawn else [],
+        }
+
+    def check_shared(self, files: request.UploadedFiles) -> None:
+        """Raises an error unless the new version can share all these files."""
+        self.check()
+        dids = [DidName(file["scope"], file["name"]) for file in files]
+        judged = self._judged(dids)
+        for did in dids:
+            if (why_not := judged.get(did, "it is not in that record")) is not None:
+                raise UnsupportedOperation(
+                    f"{did} cannot be shared with {self.did}, since {why_not}; run the upload again"
+                )
+
+    def _judged(self, dids: Collection[DidName]) -> dict[DidName, Optional[str]]:
+        """Returns those of `dids` that the user sees in this record, each with the reason why it
+        cannot be shared; None if it can."""
+        catalogue, common = self._content.catalogue, self._content.common
+        if self._guest is not None:
+            dids = self._guest.seen(dids, by_grants=False)
+        link = "x.scope = :record_scope AND x.name = :record AND x.child_scope = d.scope AND x.child_name = d.name"
+        columns = f"d.scope, d.name, d.md5, {has_row('contents', 'x', link)} AS is_in, {_WHY_NOT} AS why_not"
+        values: dict[str, Any] = {"record_scope": self.did.scope, "record": self.did.name}
+        judged: dict[DidName, Optional[str]] = {}
+        for row in look_up(self._session, columns, "dids d", ("d.scope", "d.name"), dids, **values):
+            if row.is_in:
+                has_md5 = checksum(row.md5, 16) is not None
+                judged[DidName(row.scope, row.name)] = row.why_not or (None if has_md5 else "it has no MD5")
+        if catalogue is None:
+            return judged
+
+        shared = {common(did): did for did in judged}
+        if is_foreign(self._session, self.did):  # a local user may have put a private file into its rows
+            parent = common(self.did)
+            links = {Attachment(parent, child): did for child, did in shared.items()}
+            for unshown in links.keys() - catalogue.entries(list(links)).keys():
+                judged[links[unshown]] = "its home does not have it in that record"
+        home = catalogue.charter.home(common(self._successor).scope)
+        for name, did in shared.items():
+            if catalogue.charter.home(name.scope) != home:  # the new version could not keep it public (R5.9)
+                judged[did] = "it belongs to another member"
+            elif self._guest is not None and not self._guest.may("publish", did):
+                judged[did] = "your instance has no grant to publish it"
+        for name in {*withdrawn.among(catalogue.connection, shared), *withdrawals.of(catalogue, shared)}:
+            judged[shared[name]] = "it is withdrawn"
+        return judged
+
+    def lead_on(self, doi: Optional[str]) -> Optional[str]:
+        """Adds the successor, which has this DOI, to the document. Returns why it did not."""
+        if not self._is_seen or not self._may_publish:
+            return "you may not edit it; its curator can add the relation IsPreviousVersionOf"
+        if self._content.withdrawal() is not None:
+            return "it is withdrawn"
+        if self._is_imported():
+            return "it is imported; add the relation IsPreviousVersionOf at its source"
+        # The lock keeps a correction that somebody writes meanwhile.
+        stored = self._session.scalar(select(models.OpenDataMeta.meta).filter_by(**self._key).with_for_update())
+        document = with_version(stored or {}, NEWER, str(self._content.common(self._successor)), doi)
+        if (problem := large_values.value_problem(fields.OPENDATA_META, written(document))) is not None:
+            return f"its document could not be shared then: {problem}"
+        if document == stored:
+            return None
+        if not self._is_allowed(meta=document):
+            return "the policy of this Rucio forbids that change"
+        update_opendata_meta(**self._key, meta=document, session=self._session)
+        return None
+
+    @cached_property
+    def _state(self) -> Optional[OpenDataDIDState]:
+        state: Optional[OpenDataDIDState] = self._value(models.OpenDataDid.state)
+        return state
+
+    @cached_property
+    def _is_seen(self) -> bool:
+        return self._guest is None or bool(self._guest.seen([self.did], by_grants=False))
+
+    @cached_property
+    def _may_publish(self) -> bool:
+        """Tells whether it is a record, and the user could publish it by an upload."""
+        if self._state is None:
+            return False
+        if self._guest is not None:
+            return self._guest.may("publish", self.did) and self._value(_DID.account) == self._guest.guest.account
+        if Writer(self._session, InternalAccount(flask.request.environ["issuer"])).is_barred(self.did.scope):
+            return False
+        try:
+            require_grants(self._session, [(self.did, "publish")])
+        except AccessDenied:
+            return False
+        return self._is_allowed(state="PUBLIC")
+
+    def _is_allowed(self, **changes: Any) -> bool:
+        """Asks the site's policy, as Rucio's own path does."""
+        asked = {**self.did._asdict(), **dict.fromkeys(("state", "meta", "doi", "record_id")), **changes}
+        issuer = flask.request.environ["issuer"]
+        return bool(has_permission(issuer, "update_opendata_did", asked, session=self._session).allowed)
+
+    def _is_imported(self) -> bool:
+        """Of an import at another instance, only the RSEs of the files tell."""
+        replica, attribute = models.RSEFileAssociation, models.RSEAttrAssociation
+        name = self._content.common(self.did)
+        queries = [
+            select(table.c.name).where(table.c.scope == name.scope, table.c.name == name.name)
+            for table in (schema.imported, schema.imported_part)
+        ]
+        at_imported_rse = (
+            select(_LINK.name)
+            .filter_by(**self._key)
+            .join(replica, (replica.scope == _LINK.child_scope) & (replica.name == _LINK.child_name))
+            .join(attribute, (attribute.rse_id == replica.rse_id) & attribute.key.in_((SOURCE, IMPORTED)))
+        )
+        if not predecessors_in(self._content.document()):  # an uploaded version can share the files of an import
+            queries.append(at_imported_rse)
+        return any(self._session.scalar(query.limit(1)) is not None for query in queries)
+
+    def _value(self, column: Any) -> Any:
+        return self._session.scalar(select(column).filter_by(**self._key))
+
+
+def lead_on(session: Session, record: DidName) -> list[str]:
+    """Lets the predecessors of a PUBLIC record name it. Warns of each that does not."""
+    content, warnings = RecordContent(session, record), []
+    doi = session.scalar(select(models.OpenDataDOI.doi).filter_by(scope=InternalScope(record.scope), name=record.name))
+    for named in filter(request.is_did, predecessors_in(content.document())[:PREDECESSORS_MAX]):
+        did = DidName(*content.common(DidName(*named.split(":", 1))))  # a swap of scopes works both ways
+        if did != record and (why_not := Predecessor(session, did, record).lead_on(doi)) is not None:
+            warnings.append(f"{did} does not lead its readers on to this version, since {why_not}")
+    return warnings
