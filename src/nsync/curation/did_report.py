@@ -40,7 +40,6 @@ from nsync.store.catalogue import withdrawals
 from nsync.store.comparisons import DUE, Verdict
 from nsync.store.peers import peer_table
 from nsync.store.sql.queries import using_indexes
-from nsync.wording import hint
 
 WAITS_MAX = 200
 """Limits the reasons that a report names for each direction."""

@@ -229,7 +229,7 @@ def lead_on(session: Session, record: DidName) -> list[str]:
     content, warnings = RecordContent(session, record), []
     doi = session.scalar(select(models.OpenDataDOI.doi).filter_by(scope=InternalScope(record.scope), name=record.name))
     for named in filter(request.is_did, predecessors_in(content.document())[:PREDECESSORS_MAX]):
-        did = DidName(*content.common(DidName(*named.split(":", 1))))  # a swap of scopes works both ways
+        did = DidName(*content.common(DidName(*named.split(":", 1))).names)  # a swap of scopes works both ways
         if did != record and (why_not := Predecessor(session, did, record).lead_on(doi)) is not None:
             warnings.append(f"{did} does not lead its readers on to this version, since {why_not}")
     return warnings

@@ -1,0 +1,400 @@
+"""Tests new versions of a record that share its unchanged files (R9.10), against Rucio's server on
+PostgreSQL and the bytes at a WebDAV storage."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from contextlib import closing
+from hashlib import md5
+from itertools import count
+from zlib import adler32
+
+import pytest
+from rucio.client import Client
+from rucio.common.config import config_get
+from rucio.common.exception import DataIdentifierNotFound, UnsupportedOperation
+from rucio.common.types import InternalAccount
+from rucio.core import permission
+from rucio.core.account import add_account_attribute
+from rucio.core.account_limit import set_local_account_limit
+from rucio.core.rse import get_rse_id
+from rucio.db.sqla.constants import OpenDataDIDState
+
+from nsync.cli import texts
+from nsync.client import NsyncClient, Reader
+from nsync.client.upload import record_files
+from nsync.client.upload.requests import UploadRequests
+from nsync.client.upload.sender import Sender
+from nsync.common.clocks import wall_ms
+from nsync.core.namespace.keys import Did
+from nsync.curation import did_report, provenance
+from nsync.records.true_names import TrueNames
+from nsync.web.guests.rights import DidName
+from tests.support import released
+from tests.support.bridge.taking_back import taking, withdraw
+from tests.support.databases.instances import settle
+from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.web.guest_server import application, ask, guest_token
+from tests.support.web.storage_site import SCOPE, SESSION
+from tests.support.web.uploaded_records import PRIVATE, RSE, planted, run, site
+
+__all__ = ["site"]  # a fixture
+pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
+
+NUMBERS = count()
+NEWER, OLDER = "IsPreviousVersionOf", "IsNewVersionOf"
+
+
+class Versions:
+    """The versions of one record. Their files have other bytes than those of any other test."""
+
+    def __init__(self, site, folder, scope=SCOPE):
+        self.site, self.atlas, self.folder, self.scope = site, site.atlas, folder, scope
+        self.name, self.folders = f"r{next(NUMBERS)}", count()
+
+    def __getitem__(self, number):
+        return DidName(self.scope, f"{self.name}-v{number}")
+
+    def file(self, number, path):
+        return DidName(self.scope, f"{self[number].name}--{path}")
+
+    def planted(self, files):
+        return planted(self.folder / str(next(self.folders)), {path: self.name + text for path, text in files.items()})
+
+    def upload(self, number, files, after=None, publish=True, **more):
+        paths = None if files is None else [self.planted(files)]
+        older = str(self[after]) if isinstance(after, int) else after
+        return NsyncClient().upload_record(RSE, *self[number], paths, publish=publish, predecessor=older, **more)
+
+    def stored(self, number):
+        """Returns the true names of the files that this version has put on the disk."""
+        names, start = TrueNames(self.document(number)), f"{self[number].name}--"
+        return {names.of(path.name) for path in (self.site.dav.directory / RSE / self.scope).glob(f"*{start}*")}
+
+    def read(self, number):
+        """Returns the content at each true name that a reader gets."""
+        self.atlas.work()
+        with Reader() as reader:
+            files = list(reader.files(str(self[number])))
+        disk = self.site.dav.directory / RSE
+        return {
+            file["path"]: (disk / file["scope"] / file["name"]).read_text().removeprefix(self.name) for file in files
+        }
+
+    def document(self, number):
+        rows = self.atlas.query("SELECT meta FROM dids_opendata_meta WHERE name = :name", name=self[number].name)
+        return rows[0][0]
+
+    def related(self, number):
+        return [(entry["type"], entry["did"]) for entry in self.document(number).get("relations", ())]
+
+    def state(self, number):
+        return Client().get_opendata_did(scope=self.scope, name=self[number].name)["state"]
+
+
+@pytest.fixture
+def versions(site, tmp_path):
+    yield Versions(site, tmp_path)
+    site.log_in(SESSION)
+
+
+def test_a_version_stores_only_what_has_changed_and_both_lead_to_each_other(versions):
+    first = {"same": "1", "raw/changed": "2", "old name": "3", "removed": "4"}
+    second = {"same": "1", "raw/changed": "5", "raw/new name": "3", "added": "6", "copy": "1"}
+    versions.upload(1, first, document={"title": "First"}, doi=f"10.5072/{versions.name}")
+    for _ in range(2):
+        done = run("--predecessor", versions[1], "--publish", "--yes", "--json", versions[2], versions.planted(second))
+        assert (json.loads(done.stdout)["files"], json.loads(done.stdout)["unchanged"]) == (5, 2), done.exception
+    assert versions.stored(2) == {"raw/changed", "added", "copy"}
+    assert (versions.read(1), versions.read(2)) == (first, second)
+    assert (versions.related(1), versions.related(2)) == ([(NEWER, str(versions[2]))], [(OLDER, str(versions[1]))])
+    with Reader() as reader:
+        (newer,), (older,) = (reader.record(str(versions[number]))["related"] for number in (1, 2))
+    assert (newer["name"], older["name"], older["title"]) == (versions[2].name, versions[1].name, "First")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("listed_max", [1000, 0], ids=["small", "large"])
+def test_a_third_version_shares_with_both_and_a_large_one_lists_no_names(versions, monkeypatch, listed_max):
+    monkeypatch.setattr(record_files, "LISTED_FILES_MAX", listed_max)
+    third = {"a": "1", "b/b": "4", "c": "5"}
+    versions.upload(1, {"a": "1", "b/b": "2", "c": "3"})
+    versions.upload(2, {"a": "1", "b/b": "4", "c": "3"}, after=1)
+    versions.upload(3, {**third, "c": "typo"}, after=2, publish=False)
+    assert versions.upload(3, third, after=2, replace=True).replaced == ("c",)
+    assert versions.read(3) == third
+    assert len(versions.atlas.children(*versions[3]) & versions.atlas.children(*versions[2])) == 2
+    assert len(versions.document(3)["_nsync"]["paths"]) == (2 if listed_max else 1)  # the corrected one is listed
+    assert versions.related(2) == [(OLDER, str(versions[1])), (NEWER, str(versions[3]))]
+
+
+UNFIT = {
+    "no-md5": ("UPDATE dids SET md5 = NULL WHERE name = :name", "has no MD5"),
+    "bad": ("UPDATE replicas SET state = 'B' WHERE name = :name", "not available"),
+    "lost": ("UPDATE dids SET availability = 'L' WHERE name = :name", "not available"),
+    "ending": ("UPDATE dids SET expired_at = '2999-01-01' WHERE name = :name", "has a lifetime"),
+    "ending-rule": ("UPDATE rules SET expires_at = '2999-01-01' WHERE name = :name", "no rule without a lifetime"),
+    "no-rule": ("DELETE FROM locks WHERE name = :name", "no rule without a lifetime"),
+}
+
+
+def described(versions, number, path, text):
+    data = (versions.name + text).encode()
+    content = {"bytes": len(data), "adler32": f"{adler32(data):08x}", "md5": md5(data).hexdigest()}
+    return {**versions.file(number, path)._asdict(), **content, "predecessor": str(versions[1])}
+
+
+def reserve(versions, file, token=SESSION, number=2):
+    body = {"rse": RSE, "dataset": versions[number]._asdict(), "create": True, "files": [file]}
+    answer = ask(application().test_client(), token, "POST", "/nsync/uploads", body)
+    return answer.status_code, json.loads(answer.text).get("ExceptionMessage", "")
+
+
+def test_a_file_that_may_not_last_is_stored_again_and_the_server_attaches_none(versions):
+    files, atlas = {path: path for path in (*UNFIT, "suspended", "fit")}, versions.atlas
+    versions.upload(1, files)
+    for path, (statement, _) in UNFIT.items():
+        atlas.edit(statement, name=versions.file(1, path).name)
+    atlas.add_open_data(*versions.file(1, "suspended"))
+    for state in (OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED):
+        atlas.set_open_data(*versions.file(1, "suspended"), state=state)
+    reasons = {"suspended": "is suspended", **{path: why for path, (_, why) in UNFIT.items()}}
+    for path, why in reasons.items():
+        assert why in reserve(versions, described(versions, 1, path, path))[1]
+    assert "other content" in reserve(versions, {**described(versions, 1, "fit", "fit"), "md5": "0" * 32})[1]
+    assert "not in that record" in reserve(versions, {**described(versions, 1, "fit", "fit"), "name": "cited--a"})[1]
+
+    record = versions.upload(2, files, after=1)
+    assert (record.unchanged, versions.stored(2)) == (("fit",), reasons.keys())
+    for path, why in reasons.items():
+        assert any(why in warning and path in warning for warning in record.warnings)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("step", ["register", "write_record"])
+def test_an_interrupted_upload_continues_and_is_judged_again(versions, monkeypatch, step):
+    files = {"a": "1", "b": "2", "c": "4"}
+    versions.upload(1, {**files, "c": "3"})
+    with monkeypatch.context() as patch:
+        patch.setattr(UploadRequests, step, lambda *arguments: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            versions.upload(2, files, after=1)
+    assert versions.related(1) == []
+    versions.atlas.edit(UNFIT["ending-rule"][0], name=versions.file(1, "b").name)
+    versions.upload(2, files, after=1, replace=True)
+    assert (versions.read(2), versions.stored(2)) == (files, {"b", "c"})
+
+
+@pytest.mark.long
+def test_a_rule_that_ends_while_the_files_are_sent_stops_the_registration(versions, monkeypatch):
+    register = UploadRequests.register
+
+    def late(self):
+        versions.atlas.edit(UNFIT["ending-rule"][0], name=versions.file(1, "a").name)
+        register(self)
+
+    versions.upload(1, {"a": "1"})
+    monkeypatch.setattr(UploadRequests, "register", late)
+    with pytest.raises(UnsupportedOperation, match="no rule without a lifetime"):
+        versions.upload(2, {"a": "1", "b": "2"}, after=1)
+    assert versions[2].name not in versions.atlas.names(SCOPE)
+
+
+@pytest.mark.parametrize(
+    "door", ["rucio", *(pytest.param(door, marks=pytest.mark.long) for door in ("folder", "no folder"))]
+)
+def test_each_door_links_a_draft_when_it_becomes_public_and_a_correction_keeps_the_links(versions, door):
+    files, rucio = {"a": "1", "b": "3"}, Client()
+    versions.upload(1, {"a": "1", "b": "2"}, document={"title": "First"})
+    rucio.update_opendata_did(**versions[1]._asdict(), state="SUSPENDED")
+    versions.upload(2, files, after=1, publish=False)
+    assert versions.related(1) == []
+    if door == "rucio":
+        rucio.close(*versions[2])
+        rucio.update_opendata_did(**versions[2]._asdict(), state="PUBLIC", meta={"title": "Second"})
+        rucio.update_opendata_did(**versions[1]._asdict(), meta={"title": "First", "tombstone": "Wrong"})
+    else:
+        versions.upload(2, files if door == "folder" else None, document={"title": "Second"})
+        versions.upload(1, None, publish=False, document={"title": "First", "tombstone": "Wrong"})
+    assert (versions.state(1), versions.read(2), versions.stored(2)) == ("SUSPENDED", files, {"b"})
+    assert (versions.related(1), versions.related(2)) == ([(NEWER, str(versions[2]))], [(OLDER, str(versions[1]))])
+    gone = application().test_client().get("/nsync/public/records/" + "/".join(versions[1]))
+    assert (gone.status_code, versions[2].name in gone.text) == (410, True)
+
+
+def status_of(atlas, did):
+    with atlas.bridge.database.reading() as tx:
+        return did_report._status(tx, did, provenance.did_history(tx.catalogue, did, 200))
+
+
+def test_a_suspended_version_names_its_readable_files_and_only_naming_them_takes_them_back(versions):
+    atlas, shared = versions.atlas, versions.file(1, "a")
+    versions.upload(1, {"a": "1", "b": "2"})
+    versions.upload(2, {"a": "1", "b": "3"}, after=1)
+    atlas.set_open_data(*versions[1], state=OpenDataDIDState.SUSPENDED)
+    assert versions.read(2) == {"a": "1", "b": "3"}
+    status = status_of(atlas, Did(*versions[1]))
+    assert status.as_json()["still_public"] == [{"did": str(shared), "within": [str(versions[2])]}]
+    (line,) = (line for line in texts.did_lines(status) if "readers still get" in line)
+    assert shlex.split(line.partition("at their home: ")[2]) == ["nsync", "did", "withdraw", str(shared)]
+
+    taking_back = taking(atlas, Did(*versions[1]))
+    plan = taking_back.confirm_deletion()
+    taking_back.withdraw("", with_content=True)
+    taking_back.delete_files(plan)
+    doomed = atlas.query(
+        "SELECT name FROM replicas WHERE tombstone IS NOT NULL AND name LIKE :like", like=f"{versions.name}-%"
+    )
+    assert (doomed, versions.read(2)) == ([(versions.file(1, "b").name,)], {"a": "1", "b": "3"})
+    with pytest.raises(UnsupportedOperation, match="has withdrawn"):
+        versions.upload(3, {"a": "1"}, after=1)
+
+    withdraw(atlas, Did(*shared))
+    atlas.work()
+    assert Did(*shared) not in atlas.catalogue()
+    assert "withdrawn file" in str(
+        run("--predecessor", versions[2], versions[3], versions.planted({"a": "1"})).exception
+    )
+    again = {**described(versions, 1, "a", "1"), "predecessor": str(versions[2])}
+    assert "is withdrawn" in reserve(versions, again, number=3)[1]
+
+
+@pytest.mark.long
+def test_a_file_that_leaves_a_shared_draft_is_not_advised_for_withdrawal_from_the_predecessor(versions):
+    versions.upload(1, {"a": "1", "b": "2"})
+    versions.upload(2, {"a": "1", "b": "2", "c": "3"}, after=1, publish=False)
+    record = versions.upload(2, {"a": "1"}, after=1, publish=False, replace=True)
+    (advice,) = (warning for warning in record.warnings if "nsync did withdraw" in warning)
+    assert (record.removed, advice.partition("did withdraw ")[2]) == (("b", "c"), str(versions.file(2, "c")))
+
+
+@pytest.mark.long
+def test_a_version_in_another_scope_of_the_home_shares_too(versions):
+    versions.upload(1, {"a": "1", "b": "2"})
+    older, versions.scope = str(versions[1]), PRIVATE
+    versions.upload(2, {"a": "1", "b": "3"}, after=older)
+    assert (versions.read(2), versions.stored(2)) == ({"a": "1", "b": "3"}, {"b"})
+
+
+@pytest.mark.long
+def test_without_the_right_nobody_edits_a_record_or_builds_on_one_that_is_not_public(versions, monkeypatch):
+    versions.upload(1, {"a": "1"})
+    versions.upload(5, {"a": "private"}, publish=False)
+    policy = permission.permission_modules["def"]
+    allows = policy.has_permission
+
+    def only_second(issuer, action, kwargs, session):
+        is_barred = action == "update_opendata_did" and kwargs["name"] != versions[2].name
+        return not is_barred and allows(issuer, action, kwargs, session=session)
+
+    monkeypatch.setattr(policy, "has_permission", only_second)
+    for older in (str(versions[5]), str(versions[6]), f"{SCOPE}:d"):
+        with pytest.raises(DataIdentifierNotFound, match="no PUBLIC record"):
+            versions.upload(2, {"a": "private"}, after=older)
+    private = {**described(versions, 5, "a", "private"), "predecessor": str(versions[5])}
+    assert reserve(versions, private)[0] == 404
+    record = versions.upload(2, {"a": "1"}, after=1)
+    assert (record.unchanged, versions.related(1)) == (("a",), [])
+    assert any("you may not edit it" in warning for warning in record.warnings)
+
+
+@pytest.mark.long
+def test_an_imported_record_is_not_edited(versions):
+    versions.upload(1, {"a": "1"})
+    versions.atlas.edit(
+        "INSERT INTO nsync_imported (source, scope, name, type) VALUES ('portal', :scope, :name, 'D')",
+        **versions[1]._asdict(),
+    )
+    record = versions.upload(2, {"a": "1"}, after=1)
+    assert (versions.related(1), versions.related(2)) == ([], [(OLDER, str(versions[1]))])
+    assert any("it is imported" in warning for warning in record.warnings)
+
+
+@pytest.mark.long
+def test_the_record_of_another_member_is_named_but_its_files_are_stored_again(
+    versions, postgres_server, rucio_on_postgres
+):
+    atlas, content = versions.atlas, described(versions, 1, "a", "1")
+    with (
+        postgres_server.database(template=rucio_on_postgres) as url,
+        closing(PostgresInstance(url, "cms", ["cms"])) as cms,
+    ):
+        cms.move_disk()
+        cms.add_scope("cms")
+        cms.add_files("cms", ["a"], content["bytes"], content["adler32"])
+        cms.edit("UPDATE dids SET md5 = :md5 WHERE name = 'a'", md5=content["md5"])
+        cms.add_did("cms", "theirs")
+        cms.attach("cms", "theirs", [("cms", "a")])
+        cms.set_open("cms", "theirs", False)
+        cms.add_open_data("cms", "theirs")
+        cms.set_open_data("cms", "theirs", state=OpenDataDIDState.PUBLIC)
+        atlas.now_ms = cms.now_ms = wall_ms()
+        settle([atlas, cms])
+    record = versions.upload(2, {"a": "1"}, after="cms:theirs")
+    assert (versions.stored(2), versions.related(2)) == ({"a"}, [(OLDER, "cms:theirs")])
+    assert not atlas.query("SELECT 1 FROM dids_opendata_meta WHERE name = 'theirs'")
+    for why in ("belongs to another member", "you may not edit it"):
+        assert any(why in warning for warning in record.warnings)
+
+
+def as_guest(versions, predecessor):
+    body = {"rse": RSE, "dataset": versions[9]._asdict(), "create": True, "length": 100_000, "predecessor": predecessor}
+    answer = ask(application().test_client(), guest_token("cms", "atlas"), "POST", "/nsync/uploads/version", body)
+    return answer.status_code, answer.text.replace(predecessor, "")
+
+
+def test_a_guest_learns_of_no_private_file_and_edits_only_what_her_instance_has_made(versions, site):
+    atlas, account = versions.atlas, InternalAccount("guest-cms")
+    assert as_guest(versions, str(versions[1]))[0] == 403  # the first visit makes the account
+    with atlas.session() as session:
+        add_account_attribute(account, "nsync_publish", "True", session=session)
+        set_local_account_limit(account, get_rse_id(RSE, session=session), 1000, session=session)
+    private = Versions(site, versions.folder / "private", PRIVATE)
+    private.upload(1, {"secret": "1"}, publish=False)
+    versions.upload(1, {"a": "1"})
+    versions.upload(5, {"a": "draft"}, publish=False)
+    atlas.work()
+    atlas.set_open(*versions[1], True)
+    atlas.attach(*versions[1], [private.file(1, "secret")])  # the node has not published it yet
+
+    assert "secret" not in as_guest(versions, str(versions[1]))[1]
+    answers = {as_guest(versions, str(did)) for did in (private[1], private[2], versions[5])}
+    assert [status for status, _ in answers] == [404]
+    secret = {**described(private, 1, "secret", "1"), "predecessor": str(versions[1])}
+    assert reserve(versions, secret, guest_token("cms", "atlas"))[0] == 404
+
+    site.log_in(guest_token("cms", "atlas"), "guest-cms")
+    assert versions.upload(2, {"a": "1", "b": "2"}, after=1).unchanged == ("a",)
+    assert versions.upload(3, {"a": "1", "b": "2", "c": "3"}, after=2).unchanged == ("a", "b")
+    assert (versions.related(1), versions.related(2)[1:]) == ([], [(NEWER, str(versions[3]))])
+
+
+RELEASED_CLIENT = """
+import json, sys
+from nsync.client import Reader
+from nsync.records.true_names import TrueNames
+
+with Reader(sys.argv[1]) as reader:
+    names, files = TrueNames(reader.record(sys.argv[2])["document"]), list(reader.files(sys.argv[2]))
+print(json.dumps([[file["md5"], file["path"], names.of(file["name"])] for file in files]))
+"""
+"""Prints each true name as the server lists it, and as the released code derives it for a user with
+an account, and at a member that has not upgraded."""
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
+def test_the_released_client_gets_all_true_names_of_70000_files(versions, monkeypatch):
+    monkeypatch.setattr(Sender, "send", lambda *arguments: None)  # only names and checksums matter
+    first = {f"Run2012B/DoubleMuParked/AOD/22Jan2013-v1/{n // 1000}/events-{n}.root": f"{n}" for n in range(70_000)}
+    second = {path: f"corrected {text}" if int(text) % 2 else text for path, text in first.items()}
+    versions.upload(1, first)
+    assert len(versions.upload(2, second, after=1).unchanged) == 35_000
+    versions.atlas.work()
+    listed = json.loads(
+        released.python(released.RELEASE_0_8, RELEASED_CLIENT, config_get("client", "rucio_host"), versions[2])
+    )
+    assert sorted(listed) == sorted(
+        [md5((versions.name + text).encode()).hexdigest(), path, path] for path, text in second.items()
+    )
