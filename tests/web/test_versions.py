@@ -35,6 +35,7 @@ from tests.support import released
 from tests.support.bridge.taking_back import taking, withdraw
 from tests.support.databases.instances import settle
 from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.plugins.repetitions import sampled
 from tests.support.web.guest_server import application, ask, guest_token
 from tests.support.web.storage_site import SCOPE, SESSION
 from tests.support.web.uploaded_records import PRIVATE, RSE, planted, run, site
@@ -201,12 +202,11 @@ def test_a_rule_that_ends_while_the_files_are_sent_stops_the_registration(versio
     assert versions[2].name not in versions.atlas.names(SCOPE)
 
 
-@pytest.mark.parametrize(
-    "door", ["rucio", *(pytest.param(door, marks=pytest.mark.long) for door in ("folder", "no folder"))]
-)
+@pytest.mark.parametrize("door", sampled(["rucio"], ["rucio", "folder", "no folder"]))
 def test_each_door_links_a_draft_when_it_becomes_public_and_a_correction_keeps_the_links(versions, door):
     files, rucio = {"a": "1", "b": "3"}, Client()
     versions.upload(1, {"a": "1", "b": "2"}, document={"title": "First"})
+    versions.atlas.work()
     rucio.update_opendata_did(**versions[1]._asdict(), state="SUSPENDED")
     versions.upload(2, files, after=1, publish=False)
     assert versions.related(1) == []
@@ -219,7 +219,7 @@ def test_each_door_links_a_draft_when_it_becomes_public_and_a_correction_keeps_t
         versions.upload(1, None, publish=False, document={"title": "First", "tombstone": "Wrong"})
     assert (versions.state(1), versions.read(2), versions.stored(2)) == ("SUSPENDED", files, {"b"})
     assert (versions.related(1), versions.related(2)) == ([(NEWER, str(versions[2]))], [(OLDER, str(versions[1]))])
-    gone = application().test_client().get("/nsync/public/records/" + "/".join(versions[1]))
+    gone = application().test_client().get("/nsync/public/record", query_string=versions[1]._asdict())
     assert (gone.status_code, versions[2].name in gone.text) == (410, True)
 
 
@@ -228,6 +228,7 @@ def status_of(atlas, did):
         return did_report._status(tx, did, provenance.did_history(tx.catalogue, did, 200))
 
 
+@pytest.mark.long
 def test_a_suspended_version_names_its_readable_files_and_only_naming_them_takes_them_back(versions):
     atlas, shared = versions.atlas, versions.file(1, "a")
     versions.upload(1, {"a": "1", "b": "2"})
@@ -344,6 +345,7 @@ def as_guest(versions, predecessor):
     return answer.status_code, answer.text.replace(predecessor, "")
 
 
+@pytest.mark.long
 def test_a_guest_learns_of_no_private_file_and_edits_only_what_her_instance_has_made(versions, site):
     atlas, account = versions.atlas, InternalAccount("guest-cms")
     assert as_guest(versions, str(versions[1]))[0] == 403  # the first visit makes the account

@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Callable
-from functools import wraps
+from functools import partial, wraps
 from types import ModuleType
 from typing import Any
 
@@ -24,9 +24,10 @@ _MARK = "_nsync_wrapper"
 
 def wrap(module: ModuleType, name: str, wrapper: Wrapper, everywhere: bool = True) -> None:
     """Lets `wrapper` get the calls of a function during requests. With `everywhere`, that includes
-    the calls by modules which have imported its name. A second call changes nothing."""
-    original = getattr(module, name)
-    if getattr(original, _MARK, None) is not None:
+    the calls by modules which have imported its name. A function can have several wrappers, and a
+    second call with the same one changes nothing."""
+    original, step = getattr(module, name), wrapper.func if isinstance(wrapper, partial) else wrapper
+    if step in (steps := getattr(original, _MARK, ())):
         return
     positional = list(inspect.signature(original).parameters)
 
@@ -36,7 +37,7 @@ def wrap(module: ModuleType, name: str, wrapper: Wrapper, everywhere: bool = Tru
             return original(*args, **kwargs)
         return wrapper(original, {**dict(zip(positional, args)), **kwargs})
 
-    setattr(wrapped, _MARK, wrapper)
+    setattr(wrapped, _MARK, (*steps, step))
     loaded = [user for path, user in list(sys.modules.items()) if path.startswith(("rucio.", "nsync.web."))]
     for user in loaded if everywhere else [module]:
         if vars(user).get(name) is original:

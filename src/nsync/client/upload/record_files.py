@@ -172,9 +172,9 @@ class RecordFiles:
         return first in self._stored.described or first in self._stored.former or path in self._stored.sizes
 
     def _named(self, file: FileToUpload) -> FileToUpload:
-        if file.known_checksums is None:
+        if not self._is_taken(file.name):
             return file._replace(name=self._stored.name(file.name))
-        content = {**file.known_checksums, "bytes": file.bytes}
+        content = {**file.checksums(), "bytes": file.bytes}
         return file._replace(name=self._stored.name_of_content(file.name, content))
 
     def refuse_changes(self, replace: bool) -> None:
