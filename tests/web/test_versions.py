@@ -31,6 +31,9 @@ from nsync.core.namespace.keys import Did
 from nsync.curation import did_report, provenance
 from nsync.records.true_names import TrueNames
 from nsync.web.guests.rights import DidName
+from nsync.web.uploads.missing import Missing
+from nsync.web.uploads.request import Upload
+from nsync.web.uploads.rows import UploadRows
 from tests.support import released
 from tests.support.bridge.taking_back import taking, withdraw
 from tests.support.databases.instances import settle
@@ -372,6 +375,21 @@ def test_a_guest_learns_of_no_private_file_and_edits_only_what_her_instance_has_
     assert (versions.related(1), versions.related(2)[1:]) == ([], [(NEWER, str(versions[3]))])
 
 
+def registered(versions, contents):
+    """Writes the rows of a first version as its upload does, without the requests."""
+    atlas, did, files = versions.atlas, versions[1], []
+    for path, text in contents.items():
+        files.append(described(versions, 1, path.replace("/", "--"), text))
+    atlas.add_did(*did)
+    with atlas.session() as session:
+        rows = UploadRows(session, Upload(RSE, *did, False, files, "root", "root"))
+        rows.store(Missing(get_rse_id(RSE, session=session), files, files, files, []), is_trial=False)
+        rows.attach(files)
+    atlas.set_open(*did, False)
+    atlas.add_open_data(*did)
+    Client().update_opendata_did(**did._asdict(), meta={"_nsync": {"folder": f"{did.name}/"}})
+
+
 RELEASED_CLIENT = """
 import json, sys
 from nsync.client import Reader
@@ -390,9 +408,10 @@ an account, and at a member that has not upgraded."""
 def test_the_released_client_gets_all_true_names_of_70000_files(versions, monkeypatch):
     monkeypatch.setattr(Sender, "send", lambda *arguments: None)  # only names and checksums matter
     first = {f"Run2012B/DoubleMuParked/AOD/22Jan2013-v1/{n // 1000}/events-{n}.root": f"{n}" for n in range(70_000)}
-    second = {path: f"corrected {text}" if int(text) % 2 else text for path, text in first.items()}
-    versions.upload(1, first)
-    assert len(versions.upload(2, second, after=1).unchanged) == 35_000
+    second = {path: text if int(text) % 70 else f"corrected {text}" for path, text in first.items()}
+    registered(versions, first)
+    assert len(versions.upload(2, second, after=1).unchanged) == 69_000
+    assert versions.document(2)["_nsync"] == {"folder": f"{versions[1].name}/"}  # so any number may change
     versions.atlas.work()
     listed = json.loads(
         released.python(released.RELEASE_0_8, RELEASED_CLIENT, config_get("client", "rucio_host"), versions[2])
