@@ -1,4 +1,4 @@
-"""Tests new versions of a record that share its unchanged files (R9.10), against Rucio's server on
+"""Tests new versions of a record that share its unchanged files (R9.11), against Rucio's server on
 PostgreSQL and the bytes at a WebDAV storage."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Writes the relations by which the versions of a record lead to each other (R9.10).
+"""Writes the relations by which the versions of a record lead to each other (R9.11).
 
 nsync's entries name the other version by its DID, so they need no DOI. A curator's file does not
 have them, so they stay when it replaces the document.

@@ -1,5 +1,5 @@
 """Keeps the true names of a record's files, and its other versions, when a user replaces its
-document with Rucio's client. If she publishes it so, its predecessor leads on to it (R9.10).
+document with Rucio's client. If she publishes it so, its predecessor leads on to it (R9.11).
 
 They exist only in the document, so nobody could write them again. A new document that has the key
 ADDED itself is stored as it is: so a curator corrects them, and nsync's uploads state them.

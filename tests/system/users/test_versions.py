@@ -1,4 +1,4 @@
-"""Tests an erratum with real servers, storages and daemons, and with the last release (R9.10)."""
+"""Tests an erratum with real servers, storages and daemons, and with the last release (R9.11)."""
 
 from __future__ import annotations
 

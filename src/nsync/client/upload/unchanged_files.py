@@ -1,4 +1,4 @@
-"""Finds the files of a new version that are stored already (R9.10)."""
+"""Finds the files of a new version that are stored already (R9.11)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """Decides which files a new version of a record shares with its predecessor, and lets the
-predecessor lead on to it (R9.10)."""
+predecessor lead on to it (R9.11)."""
 
 from __future__ import annotations
 
