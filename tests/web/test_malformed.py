@@ -76,6 +76,10 @@ AS_RECORD = {
     **{"rse": "DISK", "dataset": {"scope": SHARED, "name": "new.record"}, "create": True, "length": 1},
     **{"document": "{}", "doi": "10.5072/new", "paths": {"a": "b"}, "publish": True},
 }
+AS_VERSION = {
+    **{key: AS_RECORD[key] for key in ("rse", "dataset", "create", "length")},
+    **{"predecessor": f"{SHARED}:old.record", "folder": "old.record/"},
+}
 DELETE_QUERIES = {("DELETE", "/dids/<path:scope_name>/meta"): {"key": "colour"}}
 BODIES: dict[tuple[str, str], Any] = {
     ("POST", "/nsync/uploads/check"): {**UPLOAD, "files": [{**FILE, "name": "new.f", "bytes": 3}], "bytes_before": 0},
@@ -83,6 +87,8 @@ BODIES: dict[tuple[str, str], Any] = {
     ("PUT", "/nsync/uploads"): UPLOAD,
     ("POST", "/nsync/uploads/record"): AS_RECORD,
     ("PUT", "/nsync/uploads/record"): AS_RECORD,
+    ("POST", "/nsync/uploads/version"): AS_VERSION,
+    ("PUT", "/nsync/uploads/version"): AS_VERSION,
     ("POST", "/nsync/release"): {"names": [f"{SHARED}:new.*"]},
     ("PUT", "/nsync/release"): {"digests": {f"{SHARED}:new.record": "0" * 64}},
     ("POST", "/replicas/list"): {

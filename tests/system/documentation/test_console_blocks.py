@@ -35,7 +35,9 @@ OTHERS = [path for path in DOCUMENTS if path != FIRST and steps(path)]
 
 REST_S_MAX = 180
 """A repair takes several rounds of Rucio's daemons."""
-REPORTS = re.compile(r"nsync (status|doctor|copies|query|peer ping|conflict list|did (list|withheld|withdrawn))\b")
+REPORTS = re.compile(
+    r"nsync (status|doctor|copies|query|peer ping|conflict list|did (list|status|withheld|withdrawn))\b"
+)
 """The commands that change nothing, and show what the background jobs of a node find out later."""
 ANSWERS = (0, 3, 4, 5)
 """The exit codes with which a command has done what it should (docs/reference/codes.md)."""
