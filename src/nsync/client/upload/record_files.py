@@ -136,15 +136,16 @@ class RecordFiles:
         # A draft follows the predecessor that is named. Any other version keeps what it has.
         follows = predecessor is not None and stored.why_fixed is None
         kept = stored.described if stored.is_version and not follows else {}
-        self.unchanged = UnchangedFiles(read, kept, stored.older)
+        own = {file.name: self._named(read.get(file.name, file)) for file in files}
+        self.unchanged = UnchangedFiles(read, kept, stored.older, {file.name: path for path, file in own.items()})
         self.named: list[FileToUpload] = []
         """The files to store or to attach, with the names of their DIDs."""
         self.dids: dict[str, str] = {}
         """The DID at each true name."""
         self.shared: list[str] = []
         """The true names of the files that an older version has too."""
-        for file in files:
-            self._add(read.get(file.name, file), predecessor)
+        for path, file in own.items():
+            self._add(path, file, predecessor)
         names = {did.partition(":")[2]: path for path, did in self.dids.items()}
         self.paths = {name: path for name, path in names.items() if stored.derived.of(name) != path}
         """The true names that a reader could not derive."""
@@ -154,18 +155,18 @@ class RecordFiles:
         paths = {stored.described[did]["path"] if stored.described else did for did in self.leaving}
         self.replaced, self.removed = sorted(paths & self.sizes.keys()), sorted(paths - self.sizes.keys())
 
-    def _add(self, file: FileToUpload, predecessor: Optional[str]) -> None:
-        stored, own = self._stored, self._named(file)
-        self.dids[file.name] = did = self.unchanged.dids.get(file.name, stored.did(own.name))
+    def _add(self, path: str, own: FileToUpload, predecessor: Optional[str]) -> None:
+        stored = self._stored
+        self.dids[path] = did = self.unchanged.dids.get(path, stored.did(own.name))
         if did == stored.did(own.name):
             self.named.append(own)
             return
         scope, _, name = did.partition(":")
         if scope != stored.scope or not is_named_after(name, stored.dataset):
-            self.shared.append(file.name)
+            self.shared.append(path)
         if did not in stored.dids:
             assert predecessor is not None
-            self.named.append(file._replace(name=name, shared=(scope, predecessor)))
+            self.named.append(own._replace(name=name, shared=(scope, predecessor)))
 
     def _is_taken(self, path: str) -> bool:
         first = self._stored.did(self._stored.name(path))

@@ -18,8 +18,12 @@ class UnchangedFiles:
     """Matches local files, by their true names, with those that the record keeps and those of its
     predecessor. A DID has one true name in a record, so it stands for one local file."""
 
-    def __init__(self, local: Mapping[str, FileToUpload], kept: Described, older: Described) -> None:
-        self._local, self._older = local, older
+    def __init__(
+        self, local: Mapping[str, FileToUpload], kept: Described, older: Described, own_names: Mapping[str, str]
+    ) -> None:
+        """`own_names` has each true name by the name that a new DID would get. A predecessor in
+        another scope can have the same names."""
+        self._local, self._older, self._own_names = local, older, own_names
         self.dids: dict[str, str] = {}
         """The DID at each true name that needs no new file."""
         self._used_names: set[str] = set()
@@ -46,7 +50,7 @@ class UnchangedFiles:
 
     def _take(self, path: str, did: str, file: Mapping[str, Any]) -> bool:
         name = did.partition(":")[2]
-        is_free = path not in self.dids and name not in self._used_names
+        is_free = path not in self.dids and name not in self._used_names and self._own_names.get(name, path) == path
         can_have_path = name == path or may_have_true_name(name)  # readers look up no other
         if not (is_free and can_have_path and file["md5"] is not None and self._seems_same(path, file)):
             return False
