@@ -440,6 +440,26 @@ paths:
       responses:
         '200': {description: The record is written., content: {application/json: {schema: {type: object}}}}
         default: {$ref: '#/components/responses/error'}
+  /nsync/uploads/version:
+    post:
+      operationId: try_version
+      summary: Validates a record that has a `predecessor` or a `folder`, and changes nothing.
+      description: A server of 0.8.0 lacks this path, and would ignore these fields at `/nsync/uploads/record`.
+      requestBody: *record_upload
+      responses:
+        '200':
+          description: >-
+            The same as for a record. With the `length` 100000, also the base `folder` of the true names, and the
+            `predecessor` with the `withdrawn` content and its `files`. Each of these has `why_not`, which is null if it can be shared.
+          content: {application/json: {schema: {type: object}}}
+        default: {$ref: '#/components/responses/error'}
+    put:
+      operationId: write_version
+      summary: Writes such a record. If it becomes PUBLIC, its predecessor leads on to it.
+      requestBody: *record_upload
+      responses:
+        '200': {description: The record is written., content: {application/json: {schema: {type: object}}}}
+        default: {$ref: '#/components/responses/error'}
   /nsync/release:
     post:
       operationId: review_release
@@ -714,6 +734,8 @@ components:
         digest: {type: string, description: 'The first 16 digits of the SHA-256 of the DIDs that the dataset must have at the PUT, sorted and joined by spaces.'}
         detach: {type: array, items: {type: string}, description: The DIDs that leave a draft.}
         keeps_files: {type: boolean, description: 'Keeps the stored true names, and ignores `paths`.'}
+        predecessor: {type: string, description: 'The older version, as SCOPE:NAME. Without it, the stored one stays.'}
+        folder: {type: string, description: 'The base folder of the true names, if it is not the name of the dataset.'}
         take_doi: {type: boolean, description: Takes the DOI from a withdrawn record.}
         publish: {type: boolean, description: Closes the dataset and makes it PUBLIC.}
         bytes: {type: integer, minimum: 0, description: The size of all files that the dataset will have.}
@@ -744,6 +766,7 @@ components:
               bytes: {type: integer, minimum: 0}
               adler32: {type: string, pattern: '^[0-9a-f]{8}$'}
               md5: {type: string, pattern: '^[0-9a-f]{32}$'}
+              predecessor: {type: string, description: 'The record, as SCOPE:NAME, with which the file is shared. It is then only attached.'}
   headers:
     instances:
       schema: {type: string}
