@@ -1,5 +1,8 @@
-"""Runs audits: puts all that may be shared into the outbox, part by part, whether or not a trigger
-has reported it (R7.1).
+"""Runs *audits*: scans of Rucio's tables for changes that no trigger has reported (R7.1).
+
+An audit *names* rows: it puts their keys into the outbox, part by part, and the drain then
+publishes what differs. For example, atlas begins to share a scope with a million old files. No
+trigger fires for them, so an audit finds them.
 
 A row of nsync_audit, called a mark, requests an audit: after an installation, for a newly shared
 scope, after a trigger has failed, after another branch of the own log, when an operator wants it,
@@ -17,8 +20,8 @@ audit names the replicas of shared DIDs at these RSEs. When a grant of `replica`
 names the own replicas in its scope. When a shared RSE gets another name or other paths, a full
 audit follows, which also finds the replicas under the former name.
 
-An audit only names rows. What agrees with the catalogue makes no op, so a needless audit only costs
-reading. Each part passes at most ROWS_MAX rows of a table (or `--bulk`), and no private one
+An audit only names rows. What agrees with the catalogue is not published, so a needless audit only
+costs reading. Each part passes at most ROWS_MAX rows of a table (or `--bulk`), and no private one
 (R7.14). The mark's cursor (the column `place`) says where the next part begins, so an audit
 survives a restart. The node applies the changesets of others between the parts. The marks of
 `withdrawal_parts` are in the same table, and come before all audits.
@@ -26,6 +29,16 @@ survives a restart. The node applies the changesets of others between the parts.
 On PostgreSQL, a transaction may have changed rows before its triggers knew the reason for the mark.
 Others see these changes only after its commit. So an audit begins when all transactions of this
 database have ended that were running when the mark was first seen.
+
+Words:
+
+    outbox     the table that names the changed rows which the node has yet to publish
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    grant      a home's permission for another instance, the *grantee*, to write in its scope
+    changeset  changes that an instance has signed together, and that take effect as a whole
 """
 
 from __future__ import annotations
@@ -85,7 +98,7 @@ class AuditKind(str, Enum):
 
 
 class AuditReason(NamedTuple):
-    """The kind of an audit, with what operators read."""
+    """Holds the kind of an audit, and its reason as a text for operators."""
 
     kind: AuditKind
     text: str
@@ -378,8 +391,9 @@ def _without_content(tx: RucioTransaction, dids: set[Did]) -> list[OutboxRow]:
 
 
 def _gather_roots(connection: Connection, mark: Row[Any]) -> list[list[str]]:
-    """Returns the DIDs of a mark. When it is first seen, it takes over those of later marks that
-    fit. Else they would pile up where each step makes data public."""
+    """Returns the DIDs of a mark. When the mark is first seen, it takes over the DIDs of later
+    marks, as many as fit. Otherwise marks would pile up where users make data public all the
+    time."""
     roots: list[list[str]] = json.loads(mark.roots)
     if mark.place is not None or len(roots) >= ROOTS_MAX:
         return roots

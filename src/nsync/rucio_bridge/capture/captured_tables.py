@@ -1,5 +1,6 @@
-"""Lists what nsync captures of Rucio's tables. Triggers (`triggers`), audits (`audit`) and polls
-(`polling`) all use this list.
+"""Lists the tables and columns of Rucio whose changes nsync *captures*, which means that it notes
+the changed rows in the outbox. Triggers (`triggers`), audits (`audit`) and polls (`polling`) all
+use this list.
 
 Only the names of rows are captured. The drain reads the rows again, so the order of changes does
 not matter, and a change that is undone before the drain has no effect.
@@ -8,6 +9,15 @@ Rows are captured if they may be shared: those in shared scopes, and those of DI
 catalogue shows. Open-data rows are all captured, since PUBLIC shares what was private. So are all
 RSEs. An update is captured only if it changes a listed column, or whether a replica is protected.
 In the end the drain decides what is shared.
+
+Words:
+
+    outbox     the table that names the changed rows which the node has yet to publish
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    audit      a scan of Rucio's tables for changes that no trigger has reported
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
 """
 
 from __future__ import annotations

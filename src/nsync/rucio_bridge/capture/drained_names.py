@@ -1,8 +1,23 @@
-"""Lists what a drain has compared with the catalogue, whether it differed or not.
+"""Lists the rows that a drain has compared with the catalogue, whether they differed or not.
+
+`stale` uses the list to find the stored sums and comparisons that must be renewed.
 
 A row can change without a statement, as when a replica gets a tombstone or a value is withheld. So
 the changes of the catalogue do not tell all that users have changed, and this list does. The names
 wait compressed, since there can be millions.
+
+Words:
+
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    outbox     the table that names the changed rows which the node has yet to publish
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    fact       a scope, DID, attachment, archive member, RSE or replica
+    statement  one signed change, which sets a value or *retracts* it
+    sheet      many new files that are published together, encoded by column
+    run        the same kind of change to many files, published together
+    packed     said of a file that sheets and runs describe fully, so that it has no stored entry
 """
 
 from __future__ import annotations

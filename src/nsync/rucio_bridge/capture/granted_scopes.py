@@ -1,5 +1,8 @@
-"""Follows the grants that concern this instance, and finds the grants of its organisation whose
-time is over (R5.2).
+"""Decides what this instance shares in the scopes of other organisations in which it has a grant
+(R5.2).
+
+For example, atlas lets cms write in one of its scopes. From then on cms publishes what its users do
+in that scope. A grant of only `replica` lets cms publish just its own replicas of the files there.
 
 A scope in which this instance may write is shared automatically if nsync made it in this Rucio. A
 scope that was here before may hold private data, so its operator must add it to `[nsync]
@@ -7,6 +10,12 @@ shared_scopes`.
 
 A grant of only `replica` shares no scope. The triggers report the replicas of shown DIDs anyway.
 Whenever such a grant comes or goes, an audit reads those that are older.
+
+Words:
+
+    home   the organisation that owns a scope; for all others its DIDs are *foreign*
+    grant  a home's permission for another instance, the *grantee*, to write in its scope
+    audit  a scan of Rucio's tables for changes that no trigger has reported
 """
 
 from __future__ import annotations

@@ -1,7 +1,19 @@
 """Writes and reads the outbox: the table that names the rows which the next drain compares with the
 catalogue (R7.1).
 
+For example, a user attaches a file to a shared dataset. In the same transaction a trigger puts the
+names of both into the outbox. The node later reads that row of Rucio, and publishes it.
+
 Triggers, polls and audits fill it by their own SQL. `captured_tables` describes its columns.
+
+Words:
+
+    fact       a scope, DID, attachment, archive member, RSE or replica
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    audit      a scan of Rucio's tables for changes that no trigger has reported
 """
 
 from __future__ import annotations
@@ -87,7 +99,7 @@ def facts_in(tx: RucioTransaction, captured: Iterable[Sequence[Optional[str]]]) 
 
 
 def named_among(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
-    """Returns those of `dids` whose rows, content or replicas have changes that wait."""
+    """Returns the DIDs among `dids` whose rows, content or replicas have changes in the outbox."""
     if not dids:
         return set()
     row = schema.outbox.c
@@ -97,7 +109,7 @@ def named_among(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
 
 
 def changed_twice(connection: Connection, dids: Collection[Did]) -> set[Did]:
-    """Returns those of `dids` that the outbox names more than once, as after an erasure and a
+    """Returns the DIDs among `dids` that the outbox names more than once, as after an erasure and a
     new DID of that name."""
     if not dids:
         return set()

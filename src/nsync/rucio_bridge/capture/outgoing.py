@@ -1,5 +1,8 @@
-"""Counts what leaves this Rucio because it is public: for people who decide about it, and for
-`nsync doctor`."""
+"""Counts the PUBLIC data of this Rucio, which nsync shares with the other instances.
+
+An operator sees the numbers before deciding to share. `nsync doctor` uses them to warn of public
+files that are only at RSEs which are not shared, so that nobody else can read them.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ class NotShared(NamedTuple):
 
 
 class Outgoing(NamedTuple):
-    """Says what is public in the scopes of one organisation."""
+    """Counts the public data in the scopes of one organisation."""
 
     collections: int
     files: int

@@ -1,10 +1,10 @@
 """Captures changes where triggers are not allowed: finds changed rows by their `updated_at` (R7.1).
 
-A sweep reads the tables in `captured_tables.CAPTURED` and puts the names of newly stamped rows into
-the outbox. The drain does the rest, as with triggers. "Newly" means since the last sweep began,
-less an *overlap*: Rucio stamps a row at its INSERT or UPDATE, but the row becomes visible at the
-commit. So the overlap must be longer than Rucio's longest transaction, and than the clocks of its
-servers differ.
+A *sweep* reads the tables in `captured_tables.CAPTURED` and puts the names of newly stamped rows
+into the outbox. The drain does the rest, as with triggers. "Newly" means since the last sweep
+began, less an *overlap*: Rucio stamps a row at its INSERT or UPDATE, but the row becomes visible at
+the commit. So the overlap must be longer than Rucio's longest transaction, and than the clocks of
+its servers differ.
 
 Polling promises less than triggers do:
 
@@ -15,7 +15,7 @@ Polling promises less than triggers do:
   applied in between.
 
 Others' changesets still never overwrite a change that is not noticed yet
-(`materialise.local_changes`).
+(`incoming.local_changes`).
 
 A sweep also finds the rows that the bridge wrote, once for each sweep within the overlap. They
 agree with the catalogue, so nothing is published.
@@ -23,6 +23,15 @@ agree with the catalogue, so nothing is published.
 A sweep puts at most ROWS_MAX rows into one changeset, and goes on in the next transaction. Its
 mark, which says how far it has come, is stored in the transaction that fills the outbox. Rucio has
 no index on `updated_at`, except for open data, so a sweep reads all shared rows (`ScopeRows`).
+
+Words:
+
+    outbox     the table that names the changed rows which the node has yet to publish
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    audit      a scan of Rucio's tables for changes that no trigger has reported
+    changeset  changes that an instance has signed together, and that take effect as a whole
+    bridge     the part of nsync that reads and writes Rucio's tables
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Marks the sums (R7.15), comparisons (R7.9) and counts (R7.13) that a change makes stale.
+"""Marks stored results as *stale* when a change makes them outdated, so that the node computes them
+again.
+
+There are three kinds of results: sums (R7.15), the comparisons that say whether a collection is
+complete (R7.9), and counts of copies (R7.13). If atlas attaches a file to a PUBLIC dataset, all
+three are marked for that dataset.
 
 The node derives all three from Rucio's rows, and renews what is marked. Code that reads or writes
 rows knows nothing of them. The marks follow from two lists, each of which has single facts, sheets
@@ -9,6 +14,19 @@ and runs:
 
 The other functions are for causes that are in neither list. All marks are written in the
 transaction of their cause.
+
+Words:
+
+    sums       stored totals of the files in a collection, one for each *range* of names
+    fact       a scope, DID, attachment, archive member, RSE or replica
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    outbox     the table that names the changed rows which the node has yet to publish
+    sheet      many new files that are published together, encoded by column
+    run        the same kind of change to many files, published together
+    parked     received, but not written, because it does not fit this Rucio
 """
 
 from __future__ import annotations
@@ -42,7 +60,8 @@ _KINDS = (fields.SCOPE, fields.RSE, fields.DID, fields.ATTACHMENT, fields.CONSTI
 
 
 def mark_changes(tx: RucioTransaction) -> None:
-    """Marks what the changes of the catalogue concern. Call it after their rows are written."""
+    """Marks the results that the changes of the catalogue concern. Call it after their rows are
+    written."""
     changes, marks = tx.catalogue.changes, _Marks(tx)
     for files in changes.sheets:
         sheet, _ = tx.catalogue.packed.read_sheet(files)
@@ -60,8 +79,8 @@ def mark_changes(tx: RucioTransaction) -> None:
 
 
 def mark_drained(tx: RucioTransaction, drained: DrainedNames) -> None:
-    """Marks what the names of a drain concern. Call it before its changeset is applied, which may
-    remove the links by which the collections are found."""
+    """Marks the results that the rows read by a drain concern. Call it before its changeset is
+    applied, which may remove the links by which the collections are found."""
     marks = _Marks(tx)
     for scope, parents, names in drained.sheets():
         marks.add_sheet(scope, parents, names)
@@ -147,15 +166,16 @@ class _Marks:
 
 
 def mark_facts(tx: RucioTransaction, facts: Collection[Fact]) -> None:
-    """Marks what these facts concern, although their entries are as before and no drain has read
-    them."""
+    """Marks the results that these facts concern, although their entries are as before and no drain
+    has read them."""
     marks = _Marks(tx)
     marks.add_facts(facts)
     marks.write()
 
 
 def mark_hidden(tx: RucioTransaction, did: Did) -> None:
-    """Marks what concerns a DID that the operator hides. Call it before its rows are removed."""
+    """Marks the results that concern a DID which the operator hides. Call it before its rows are
+    removed."""
     marks = _Marks(tx)
     marks.add_facts([did])
     marks.ranges.add_whole([did])

@@ -1,4 +1,5 @@
-"""Makes the triggers of `triggers` for PostgreSQL: one for each statement, not for each row (R7.1).
+"""Makes the PostgreSQL triggers that report changed rows of Rucio to nsync: one for each SQL
+statement, not for each row (R7.1). `triggers` installs them.
 
 Such a trigger sees all changed rows as a table. So a bulk load costs one INSERT … SELECT into the
 outbox. `SET LOCAL nsync.origin = 'bridge'` excludes what the bridge writes itself. The triggers
@@ -8,6 +9,12 @@ A broken nsync never makes a write of Rucio fail. Each function catches its own 
 warning, and requests a full audit in nsync_audit if it can. Names include their schema, and the
 functions have their own search_path and the rights of the user who installed them. So it does not
 matter who writes into Rucio's tables.
+
+Words:
+
+    outbox  the table that names the changed rows which the node has yet to publish
+    audit   a scan of Rucio's tables for changes that no trigger has reported
+    bridge  the part of nsync that reads and writes Rucio's tables
 """
 
 from __future__ import annotations

@@ -2,7 +2,12 @@
 
 A collection may hold DIDs of other homes. So "the home" is that of the DID at fault, which need not
 be the home of the collection. It is never the instance that has made the DID under a grant, nor one
-that an heir has succeeded.
+whose organisation has ended and has been taken over by an heir.
+
+Words:
+
+    home   the organisation that owns a scope; for all others its DIDs are *foreign*
+    grant  a home's permission for another instance, the *grantee*, to write in its scope
 """
 
 from __future__ import annotations
@@ -103,7 +108,7 @@ def home_of(tx: RucioTransaction, did: Did) -> str:
 
 
 def how_to_refill(home: str, container: Did, taken: Did, exists: bool) -> str:
-    """Says what ends the report that a daemon has taken a collection out of a container."""
+    """Returns the advice for a container out of which a daemon has taken a collection."""
     accept = f"{home} accepts the loss by reopening and closing {container}"
     if exists:
         return f"{home} reopens {container}, attaches {taken} again, and closes it. To do without {taken}, {accept}"
@@ -114,7 +119,8 @@ def how_to_refill(home: str, container: Did, taken: Did, exists: bool) -> str:
 
 
 def how_to_close(tx: RucioTransaction, root: Did, at_fault: Did) -> str:
-    """Says what ends the report that the public DID `root` has lost the files of `at_fault`."""
+    """Returns the advice for the public DID `root`, which has lost the files of `at_fault` for
+    good."""
     home, other = tx.charter.home(root.scope), tx.charter.home(at_fault.scope)
     if home is None:
         return _CLOSING.format(root=root)

@@ -1,4 +1,22 @@
-"""Finds out why a collection is incomplete, and which DID is at fault."""
+"""Collects the reasons for which a collection is incomplete, and turns them into a verdict with
+advice.
+
+Each kind of reason is a *cause*, such as "unreadable", and each occurrence is a *case*. If 50 files
+of a dataset of atlas have no readable replica at cms, that is one cause with 50 cases. The verdict
+names the first case, counts the others, and says who must act. `inspection` and `digests` find the
+cases.
+
+Words:
+
+    home       the organisation that owns a scope; for all others its DIDs are *foreign*
+    inventory  the number of files and the hashes that a home publishes for a PUBLIC collection, so
+               that others can check their rows
+    verdict    the result of a comparison: complete, incomplete or not compared
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    withheld   present in this Rucio, but not published
+    parked     received, but not written, because it does not fit this Rucio
+"""
 
 from __future__ import annotations
 
@@ -126,8 +144,9 @@ class Causes:
             self._at_fault[cause] = did
 
     def add_of_home(self, cause: str, home: str, did: Did, is_container: bool, is_part: bool = False) -> None:
-        """Adds what the inventory of `did` names. A later version may know other causes. With
-        `is_part`, `did` is not the collection that is compared."""
+        """Adds the cause that the home of `did` names in its inventory. A cause that only a later
+        version knows counts as withheld. With `is_part`, `did` is not the collection that is
+        compared."""
         if cause == codes.PARKED:
             self.add(cause, f"some of it is parked at {home}", f"'nsync conflict list' at {home} says why", who=home)
             return
@@ -231,8 +250,8 @@ class Troubles:
         return self._tx.catalogue.conflicts(self._facts)
 
     def add_withheld(self, causes: Causes, *facts: Fact) -> bool:
-        """Adds to `causes` what is withheld of the first of `facts` that has anything withheld.
-        Tells whether there is such a fact."""
+        """Adds to `causes` the withheld values of the first of `facts` that has any. Tells whether
+        there is such a fact."""
         values = next((self._withheld[fact] for fact in facts if fact in self._withheld), [])
         for withheld_value in values:
             causes.add(codes.WITHHELD, str(withheld_value), withheld_value.fix)

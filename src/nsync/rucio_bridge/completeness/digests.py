@@ -1,7 +1,22 @@
-"""Computes the share of some rows in an inventory, and why they differ from the catalogue (R7.9).
+"""Computes *digests*: the share of a group of rows in the inventory of their collection (R7.9).
+
+A digest has the number of files, and hashes of their content and metadata. Digests can be added, so
+after a change only the group around it is read again. A digest also names the reasons for which its
+rows differ from the catalogue.
 
 The digests come from Rucio's rows. The catalogue is read only for rows that may have more, or
 something else, than what is shared.
+
+Words:
+
+    inventory  the number of files and the hashes that a home publishes for a PUBLIC collection, so
+               that others can check their rows
+    home       the organisation that owns a scope; for all others its DIDs are *foreign*
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    withheld   present in this Rucio, but not published
+    parked     received, but not written, because it does not fit this Rucio
+    twin       a private row that only has the name of another instance's DID
 """
 
 from __future__ import annotations
@@ -53,7 +68,7 @@ class Member(NamedTuple):
 
 
 class _Known(NamedTuple):
-    """What nsync's tables say of the members that are compared with the catalogue."""
+    """Holds the contents of nsync's tables for the members that are compared with the catalogue."""
 
     members: Set[tuple[Optional[Fact], Did]]
     """The link and the DID of each."""

@@ -1,4 +1,7 @@
-"""Notes the own records that a grantee has erased or shrunk, until the operator decides (R5.7).
+"""Reports the own records that a grantee has erased or shrunk, until the operator decides (R5.7).
+
+For example, cms has added files to a record of atlas, and later removes them. atlas stores a *note*
+about that record. Its operator then restores the files, or accepts the removal.
 
 A grantee may retract what it has made (R3.4). Its home cannot tell whether a user has meant that,
 or whether a daemon has deleted a row there. So the removal takes effect, and is reported.
@@ -6,6 +9,14 @@ or whether a daemon has deleted a row there. So the removal takes effect, and is
 It takes effect with whatever changeset of the home has seen it first (R5.6), so only the statements
 tell its author. A note says since when they count, and `Retractions.missing` reads the rest from
 the logs. A *record* is here an own DID that is open data, or a draft.
+
+Words:
+
+    home       the organisation that owns a scope; for all others its DIDs are *foreign*
+    grant      a home's permission for another instance, the *grantee*, to write in its scope
+    changeset  changes that an instance has signed together, and that take effect as a whole
+    statement  one signed change, which sets a value or *retracts* it
+    log        the signed changes of one instance
 """
 
 from __future__ import annotations
@@ -75,8 +86,8 @@ class Retractions:
         self._reader = SlotReader(tx.catalogue.rulings)
 
     def of(self, gone: Collection[Fact]) -> Removals:
-        """Returns those of some facts that are not shown which others have retracted. A link also
-        goes with one of its ends."""
+        """Returns the facts that other organisations have retracted, among the given facts that the
+        catalogue does not show. A link also goes with one of its ends."""
         own = [fact for fact in gone if self._is_own(fact)]
         named = {*own, *(end for fact in own for end in ends_of(fact))}
         slots = self._catalogue.slots(named) if named else {}
@@ -99,7 +110,7 @@ class Retractions:
         return removals
 
     def missing(self, note: RemovalNote) -> Removals:
-        """Returns what the record of `note` still lacks. It reads all its links."""
+        """Returns the facts that the record of `note` still lacks. It reads all its links."""
 
         def is_noted(slot: Slot) -> bool:
             since = note.since.get(self._reader.name(slot.dot.author))
@@ -108,7 +119,7 @@ class Retractions:
         return self._below(note.record, is_noted)
 
     def since_publication(self, record: Did) -> Removals:
-        """Returns what `record` has lost since it first became open data."""
+        """Returns the facts that `record` has lost since it first became open data."""
         history = self._catalogue.history(open_data_key(record))
         first = next(statement.slot for statement, ruling in history if ruling and ruling.effective)
         return self._below(record, lambda slot: not self._reader.saw(first, slot))

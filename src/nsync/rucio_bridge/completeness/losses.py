@@ -1,12 +1,23 @@
-"""Finds what daemons have taken out of closed collections. A curator's detach is no loss (R7.9).
+"""Finds the DIDs that Rucio's daemons have taken out of closed collections (R7.9).
 
-Each daemon leaves another trace. The reaper leaves the length of the dataset as it was. With a file
-it also takes the whole dataset out of its containers, and these out of theirs. In the history it
-dates the collection by the link, where a user's detach has the collection's own date. The
+For example, the reaper at atlas deletes the last replica of a file in a closed PUBLIC dataset, and
+Rucio detaches the file. The dataset must then count as incomplete. If a curator detaches the file,
+that is no loss. So this module tells the two apart.
+
+Each daemon leaves a different trace. The reaper leaves the length of the dataset as it was. With a
+file it also takes the whole dataset out of its containers, and these out of theirs. In the history
+it dates the collection by the link, where a user's detach has the collection's own date. The
 necromancer marks the file as lost. The undertaker detaches as a user does, and its next round
 removes the lifetime or the row of the DID. So the drain notes these links in `nsync_expired`.
 
 A collection that is erased leaves no row to judge by. So the last public ones are stored by name.
+
+Words:
+
+    link    an attachment, archive member or replica
+    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
+            the differences
+    outbox  the table that names the changed rows which the node has yet to publish
 """
 
 from __future__ import annotations

@@ -1,7 +1,20 @@
-"""Finds what is known of the collections in a container, whoever their homes are (R7.9).
+"""Reads the inventories and the sizes of the *parts* of a container: the collections in it, whoever
+their homes are (R7.9).
 
-The inventory of a container is made from the rows of its home. These follow each loss of another
-home, so only the inventories of that other home can tell that something is missing.
+For example, a container of atlas holds a dataset of cms. If cms loses a file, only the inventory of
+cms says so.
+
+The inventory of a container is made from the rows of its home. These rows follow each loss of
+another home, so only the inventories of that other home can tell that something is missing.
+
+Words:
+
+    home       the organisation that owns a scope; for all others its DIDs are *foreign*
+    inventory  the number of files and the hashes that a home publishes for a PUBLIC collection, so
+               that others can check their rows
+    record     a DID that has an open-data state of its own. Its *document* describes it
+    sums       stored totals of the files in a collection, one for each *range* of names
+    reader     somebody who reads PUBLIC data without an account
 """
 
 from __future__ import annotations
@@ -28,7 +41,7 @@ ENTRIES_AT_ONCE = 100
 
 
 class Stated(NamedTuple):
-    """What the home of a PUBLIC collection has stated last."""
+    """Holds the last inventory that the home of a PUBLIC collection has published."""
 
     inventory: Optional[fields.Inventory]
     is_current: bool
@@ -36,7 +49,7 @@ class Stated(NamedTuple):
 
 
 def inventories(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, Stated]:
-    """Returns the last inventories of those of `dids` that are PUBLIC collections."""
+    """Returns the last inventories of the PUBLIC collections among `dids`."""
     found = {}
     for some in chunks(sorted(dids), ENTRIES_AT_ONCE):
         entries = catalogue.outlines(some)
@@ -70,7 +83,8 @@ def ranges_below(below: Mapping[Did, Sequence[RangeSums]], did: Did) -> dict[Did
 def container_shortfalls(
     catalogue: Catalogue, below: Mapping[Did, Sequence[RangeSums]], types: Mapping[Did, str], root: Did
 ) -> Iterator[tuple[Did, str]]:
-    """Yields what the containers in `root` lack of what their documents state (R7.19)."""
+    """Yields the containers in `root` that have less than their documents state, each with a text
+    that says how much (R7.19)."""
     containers = sorted(did for did in below if types.get(did) == fields.CONTAINER and did != root)
     for did, document in published_documents(catalogue, containers):
         inside = ranges_below(below, did)
@@ -89,7 +103,7 @@ class NotPublic(NamedTuple):
 
 
 def not_public(sums: Sums, did: Did) -> Optional[NotPublic]:
-    """Returns what readers do not get of a collection; None if they get all. It needs
+    """Counts the content of a collection that readers do not get; None if they get all. It needs
     `ReaderSums`."""
     shown = sums.tx.visibility(Audience.READER).collections_in(did)
     ranges = sums.of(shown)

@@ -1,10 +1,22 @@
-"""Follows up what an applied changeset says about replicas without changing their rows (R7.17).
+"""Handles received changes that matter for replicas, although they change no row in Rucio (R7.17).
+
+The node usually notices a change when it writes the row. In these three cases it writes none:
 
 - A holder's retraction changes no entry until the home has acknowledged it, but it ends the copy.
 - Own rows are never deleted. But if this instance's own log comes back from its peers and says
   that a replica has gone or was bad, the row is one from a backup.
 - That log may also say what is written into no own row, such as the address of an RSE. An audit
   then states the rows again.
+
+Words:
+
+    changeset    changes that an instance has signed together, and that take effect as a whole
+    log          the signed changes of one instance
+    statement    one signed change, which sets a value or *retracts* it
+    home         the organisation that owns a scope; for all others its DIDs are *foreign*
+    holder       an instance that has a copy of the data
+    audit        a scan of Rucio's tables for changes that no trigger has reported
+    unconfirmed  said of a replica whose row came from a backup, until somebody finds its bytes
 """
 
 from __future__ import annotations
@@ -40,7 +52,8 @@ _IN_DATASET = "SELECT child_scope AS scope, child_name AS name FROM contents WHE
 
 
 def follow_up(tx: RucioTransaction, applied: Applied) -> None:
-    """Marks what a changeset concerns in these ways. Call it after its rows are written."""
+    """Marks the counts and replicas that a changeset concerns in one of the module's three cases,
+    or requests an audit. Call it after its rows are written."""
     seqs = range(applied.first, applied.last + 1)
     if tx.charter.name_of(applied.author) == tx.me.name:
         _mark_restored_replicas(tx, applied.author, seqs)

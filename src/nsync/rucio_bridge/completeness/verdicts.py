@@ -1,7 +1,15 @@
 """Tells commands how complete DIDs are at this moment. It writes nothing.
 
-For a collection this is the node's last result, unless a captured change concerns it. A file is
-compared with the catalogue when it is asked for.
+For a collection this is the node's last result, unless a user has changed the collection since. A
+file is compared with the catalogue when it is asked for.
+
+Words:
+
+    verdict    the result of a comparison: complete, incomplete or not compared
+    outbox     the table that names the changed rows which the node has yet to publish
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    sums       stored totals of the files in a collection, one for each *range* of names
 """
 
 from __future__ import annotations
@@ -37,7 +45,8 @@ UNMARKED_MAX = 1000
 
 
 class Concerned(NamedTuple):
-    """What the node will mark as due when it reads the outbox. Stored results about it are old."""
+    """Holds the things that the node will mark as changed when it reads the outbox. Stored results
+    about them are outdated."""
 
     collections: set[Did]
     """The public collections whose comparisons are concerned."""
@@ -47,7 +56,7 @@ class Concerned(NamedTuple):
 
 
 def concerned_by_outbox(tx: RucioTransaction) -> Optional[Concerned]:
-    """Returns what the captured changes concern; None if that can be anything."""
+    """Returns the things that the changes in the outbox concern; None if that can be anything."""
     box = schema.outbox.c
     rows = tx.session.execute(select(box.kind, box.a, box.b, box.c, box.d).limit(OUTBOX_MAX)).all()
     if len(rows) == OUTBOX_MAX or any(row.kind in (RSE, RANGE) for row in rows):

@@ -1,7 +1,17 @@
-"""Says which facts a report is about: some facts, or a DID with its content and its collections.
+"""Describes the *extent* of a report: single facts, or a DID with its content and the collections
+above it.
+
+`reasons` uses it to select the waiting changes that concern the DID which the operator asks about.
 
 The content of a small DID is listed. That of a large one is never read. There the few facts that
-wait are followed upwards, so a report costs by what waits, and not by the size of the record.
+wait are followed upwards to their collections, so a report costs by what waits, and not by the size
+of the record.
+
+Words:
+
+    fact  a scope, DID, attachment, archive member, RSE or replica
+    link  an attachment, archive member or replica
+    log   the signed changes of one instance
 """
 
 from __future__ import annotations
@@ -81,8 +91,8 @@ def writers_of(tx: RucioTransaction, extent: Extent) -> set[str]:
 
 
 def within(tx: RucioTransaction, extent: Extent, facts: Iterable[Fact]) -> set[Fact]:
-    """Returns those of `facts` that are about the DID of `extent` or its content, or that decide
-    whether a collection above passes its state on to it."""
+    """Returns the facts among `facts` that are about the DID of `extent` or its content, or that
+    decide whether a collection above passes its state on to it."""
     assert extent.did is not None
     of_dids = {fact for fact in facts if not isinstance(fact, (Scope, Rse))}
     subjects = set(map(did_of, of_dids))

@@ -1,7 +1,18 @@
-"""Compares the collections that are due, stores the results, and states the inventories (R7.9).
+"""Checks whether PUBLIC collections are complete here, stores the verdicts, and publishes the
+inventories of own collections (R7.9).
+
+A change of a collection *marks* it, and it is then *due* for a comparison.
+`completeness.inspection` does the comparing.
 
 The rows are read without a lock, which can take a minute for a very large new collection. A short
 transaction then stores each result, unless the collection has changed in the meantime.
+
+Words:
+
+    inventory  the number of files and the hashes that a home publishes for a PUBLIC collection, so
+               that others can check their rows
+    verdict    the result of a comparison: complete, incomplete or not compared
+    home       the organisation that owns a scope; for all others its DIDs are *foreign*
 """
 
 from __future__ import annotations
@@ -60,9 +71,12 @@ def record(
     now_ms: int,
     further_ops: Sequence[bytes] = (),
 ) -> list[Applied]:
-    """Stores results, and publishes the inventories that have changed, with `further_ops`. What
-    users have changed is published first, which marks its collections. Replicas that the node
-    gathers mark them later: each of their changesets would otherwise force out the next one."""
+    """Stores results, and publishes the inventories that have changed, with `further_ops`.
+
+    The changes of users are published first. That marks their collections, so no outdated result is
+    stored. Replicas that the node collects for a larger changeset mark them later: otherwise each
+    of their changesets would force out the next one.
+    """
     is_gathering = publisher.gathers_replicas and outbox.has_only_replicas(tx.connection)
     published, has_backlog = ([], False) if is_gathering else publisher.publish_next(tx, now_ms)
     if has_backlog:

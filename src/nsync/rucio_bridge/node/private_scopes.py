@@ -1,8 +1,17 @@
 """Finds the batches that wait only for a private scope with the name of a foreign one (R7.6).
 
-They may wait for years. So a round of retries asks once for each such scope, and leaves all its
-batches alone for as long as the answer is their stored reason. A change at their home needs no
-round: it tries the batch when it is applied (`materialise.joining`).
+For example, atlas shares the scope `data`, and cms has a private scope of that name. cms parks all
+that atlas publishes in it.
+
+Such batches may wait for years. So a round of retries asks once for each such scope, and leaves all
+its batches alone for as long as the answer is their stored reason. A change at their home needs no
+round: it tries the batch when it is applied (`incoming.joining`).
+
+Words:
+
+    parked  received, but not written, because it does not fit this Rucio
+    batch   facts that are parked together
+    round   one pass in which the node tries all parked batches again
 """
 
 from __future__ import annotations

@@ -1,5 +1,15 @@
-"""Tries the parked batches again, in rounds (R7.6). The node makes its steps between the batches of
-a round, so that no suspension waits for all of them."""
+"""Tries again to write the parked batches, in rounds (R7.6).
+
+A round is done in short pieces. Between them the node does its other work, so that the suspension
+of a record never waits for a whole round. `retry_schedule` decides whether a batch is worth a try.
+A try is *in vain* if the batch stays parked.
+
+Words:
+
+    parked  received, but not written, because it does not fit this Rucio
+    batch   facts that are parked together
+    round   one pass in which the node tries all parked batches again
+"""
 
 from __future__ import annotations
 
@@ -28,7 +38,7 @@ only those that wait for a lock, and the next round begins with the others."""
 
 
 class Retrying:
-    """Holds the rest of the present round."""
+    """Runs the rounds, and remembers the batches that the present round has yet to try."""
 
     def __init__(
         self, database: RucioDatabase, publisher: Publisher, commands: Commands, schedule: RetrySchedule
@@ -42,8 +52,8 @@ class Retrying:
         """The batch after which the next round begins, so that each one gets its turn."""
 
     def begin_round(self) -> None:
-        """Lists the batches, with the record ids that local DIDs had, and the containers that may
-        keep nothing any more."""
+        """Lists the batches of a new round. Two other checks are listed like batches: of the record
+        ids that did not fit, and of the containers of kept copies, which may be needless by now."""
         with self._database.quick_read() as tx, using_indexes(tx.connection):
             batches = parked.batches(tx.session)
             self._schedule.begin_round(batches, parked.sizes_alone(tx.session) if batches else {})
@@ -61,7 +71,8 @@ class Retrying:
     @lock_waits.hurried()
     @retried
     def _blocked_batches(self) -> set[str]:
-        """Reads Rucio's scopes and accounts, in a transaction that gives way to a migration."""
+        """Returns the names of the batches that a private scope still blocks. It reads Rucio's
+        scopes and accounts, in a transaction that gives way to a migration of Rucio."""
         with self._database.writing_rucio() as tx:
             return private_scopes.blocked_batches(tx) if self._database.is_known(tx) else set()
 
@@ -89,7 +100,8 @@ class Retrying:
 
     @retried
     def _retry(self, batch: Batch, now_ms: int, mine: list[Applied]) -> bool:
-        """Publishes what was captured, and adds that to `mine`. Then tries to write the batch."""
+        """Publishes the waiting changes of local users, and adds these changesets to `mine`. Then
+        tries to write the batch. Tells whether it is no longer parked."""
         with self._database.writing_rucio() as tx:
             if not self._database.is_known(tx) or not self._schedule.is_due(tx, batch, now_ms):
                 return False

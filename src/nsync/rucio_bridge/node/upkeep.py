@@ -1,8 +1,15 @@
-"""Adapts what is stored to the installed programs: nsync, Rucio and the database server.
+"""Adapts the stored data after an upgrade of nsync, of Rucio or of the database server.
 
-Any of them can change at any restart, so a node checks these things whenever it starts. It does the
-work in the transaction in which it publishes, so that it survives a crash. Repairs that are needed
-only once are in `upgrades`.
+Any of these can change at any restart, so a node checks these things whenever it starts. It does
+the work in the transaction in which it publishes, so that it survives a crash. Repairs that are
+needed only once are in `upgrades`.
+
+Words:
+
+    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
+            the differences
+    outbox  the table that names the changed rows which the node has yet to publish
+    log     the signed changes of one instance
 """
 
 from __future__ import annotations
@@ -49,7 +56,7 @@ class Upkeep:
             self._writer.write(tx, Batch(release_change.BATCH), now_ms)
 
     def after_drain(self, tx: RucioTransaction, now_ms: int) -> None:
-        """Does the rest, which would otherwise overwrite changes of users."""
+        """Does the upkeep that would overwrite changes of users if it ran before the drain."""
         if not self._is_starting:
             return
         if tx.upgrade() > 0 or tx.catalogue.changed_withdrawals:
@@ -66,6 +73,7 @@ class Upkeep:
 
 
 def _has_unread(connection: Connection) -> bool:
-    """Tells whether the logs have statements or redactions that these rules have not read."""
+    """Tells whether the logs have statements or redactions that the installed version has yet to
+    read."""
     is_outdated = rules_version.is_outdated(connection) or record_index.must_be_filled(connection)
     return is_outdated or blanking.is_due(connection, documents.in_effect(connection))

@@ -1,7 +1,11 @@
-"""Takes a DID of another organisation out of this Rucio, because its operator wants so.
+"""Carries out `nsync did hide`: takes a DID of another organisation out of this Rucio only.
 
-The DID is parked (`parked.hide`). So nothing brings it back before the operator says so, and
-nothing is published: what is parked is never published as removed.
+For example, the operator of cms hides a dataset of atlas. Its rows at cms are removed, and all
+other instances still have it.
+
+The DID is *parked*: listed as received, but not to be written (`parked.hide`). So nothing brings it
+back before the operator says so, and nothing is published: what is parked is never published as
+removed.
 """
 
 from __future__ import annotations
@@ -84,8 +88,8 @@ def _delete_did(
 
 
 def _links(tx: RucioTransaction, removal: Removal, did: Did) -> set[Fact]:
-    """Returns what nsync wrote about `did` besides its own row: its attachments, constituents and
-    replicas, without those that this organisation made."""
+    """Returns the attachments, archive members and replicas of `did` that nsync wrote, without
+    those that this organisation made."""
     links: set[Fact] = {link for link in tx.rows.links_to([did]) if not isinstance(link, Replica)}
     links.update(removal.foreign_replicas([did]))
     shown = tx.catalogue.entries(links)

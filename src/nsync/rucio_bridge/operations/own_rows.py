@@ -1,8 +1,15 @@
-"""Gives an import what it needs to write the rows of this instance's own data.
+"""Offers the parts of the bridge that importing and releasing records need. It has no code of its
+own.
+
+An *import* copies records from another catalogue into this Rucio, as this instance's own data.
 
 An import writes many rows at once, as the bridge does for the data of other instances, so it uses
-the same writers. It also obeys the publish limit, and withdraws the files that a source corrects.
-A release asks here what the node would do with its records.
+the same writers. It also obeys the limit `publish_max`, and withdraws the files that a source
+corrects. The release of a record asks here what the node would do with its records.
+
+Words:
+
+    bridge  the part of nsync that reads and writes Rucio's tables
 """
 
 from nsync.rucio_bridge.capture.outbox import capture_again

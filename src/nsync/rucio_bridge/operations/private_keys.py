@@ -1,7 +1,18 @@
-"""Lists the values that a pattern of `[nsync] private_metadata` or a doubt keeps here, and releases
-them (R7.2, R7.28).
+"""Lists the metadata values that stay private, and lets the node publish them when the operator
+decides so (R7.2, R7.28).
 
-Both read only the rows of shared scopes and of DIDs that the catalogue shows.
+A value stays private if its key matches a pattern of `[nsync] private_metadata`, or if it is
+doubtful. For example, atlas has the pattern `internal_*`. Before it ends that pattern, its operator
+sees each key that would then be published.
+
+Both steps read only the rows of shared scopes and of DIDs that the catalogue shows.
+
+Words:
+
+    doubtful   said of a value that may be private, and stays here until the operator decides
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    audit      a scan of Rucio's tables for changes that no trigger has reported
 """
 
 from __future__ import annotations
@@ -46,7 +57,7 @@ class LeavingKey(NamedTuple):
 
 
 class Leaving(NamedTuple):
-    """Says what the release of a pattern would publish."""
+    """Lists the values that the end of a pattern would publish."""
 
     keys: list[LeavingKey]
     is_all: bool

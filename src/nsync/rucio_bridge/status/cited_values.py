@@ -1,4 +1,9 @@
-"""Keeps a citation as it was when the home states a record again from its rows (R7.10).
+"""Prevents that a record's citation changes when its home publishes the record again from its rows,
+as after the undo of a withdrawal (R7.10).
+
+For example, cms may edit metadata in a scope of atlas, but may not publish there. It changes a
+cited value of a record, and readers still get the value of atlas. That must stay so when atlas
+publishes the record again.
 
 For the keys of a citation, readers get only the values of *publishers*: the home, and grantees with
 `publish` (`store.records.rows.as_published`). But a row has the newest value of any grantee, and
@@ -7,6 +12,17 @@ does not say who has set it. If the home signed that value, readers would get it
 So whenever a DID enters as a record, or becomes one, the logs decide about each of these keys. If
 its value has come from a grantee without `publish`, the home states the last value of a publisher
 instead, or that there is none. Its row follows, so no later drain finds a difference.
+
+Words:
+
+    home    the organisation that owns a scope; for all others its DIDs are *foreign*
+    record  a DID that has an open-data state of its own. Its *document* describes it
+    grant   a home's permission for another instance, the *grantee*, to write in its scope
+    reader  somebody who reads PUBLIC data without an account
+    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
+            the differences
+    outbox  the table that names the changed rows which the node has yet to publish
+    log     the signed changes of one instance
 """
 
 from __future__ import annotations
@@ -137,7 +153,8 @@ class _History:
         return any(self._is_grantees(slot, value) for slot in self._meant)
 
     def _add(self, slot: Slot) -> None:
-        """Takes the next statement. What only came with a statement of the DID itself is no act."""
+        """Adds the next statement to the history. A value that only came along with a statement of
+        the DID itself does not count as set by its author."""
         of_did = next((identity for identity in self._identities if self._are_together(slot, identity)), None)
         if of_did is not None and of_did.retract and slot.retract:
             self._removals.append(slot)

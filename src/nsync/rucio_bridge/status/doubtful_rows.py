@@ -1,6 +1,17 @@
-"""Lists the doubtful values of rows as withheld, and keeps them from being overwritten (R7.28).
+"""Lists the doubtful values of rows as withheld, and protects them from being overwritten (R7.28).
+
+A metadata value is *doubtful* if it may be private. It is not published until the operator has
+decided.
 
 No log has such a value, so nsync could not write it again.
+
+Words:
+
+    withheld   present in this Rucio, but not published
+    log        the signed changes of one instance
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    drift      a difference between a row and the shared state that no instance has published
 """
 
 from __future__ import annotations
@@ -25,7 +36,7 @@ def as_withheld(did: Did, doubt: Doubt) -> Withheld:
 
 
 def listed(tx: RucioTransaction, dids: Collection[Did]) -> set[tuple[Fact, str]]:
-    """Returns what is listed as doubtful of `dids`, as the facts and fields of `as_withheld`."""
+    """Returns the listed doubtful values of `dids`, as the facts and fields of `as_withheld`."""
     if DOUBTFUL not in withheld.codes(tx.connection):
         return set()
     return {(row.fact, row.field) for row in withheld.of(tx.connection, dids) if row.code == DOUBTFUL}

@@ -1,9 +1,18 @@
 """Finds where Rucio's own public route would list this site's data through a collection of another
-member, although they are not public (R9.4). `materialise.route_guard` acts on that.
+member, although they are not public (R9.4). `incoming.route_guard` acts on that.
+
+For example, a dataset of cms with a private file lies in a PUBLIC container of atlas. Rucio's route
+at cms would list that file. To prevent it, cms *holds* the container: it writes SUSPENDED in place
+of PUBLIC. Or it parks the attachment.
 
 That route lists all files below a PUBLIC row. Each such path has a *crossing*: an attachment of one
 of the site's DIDs to a collection of another member. Crossings are rare, so the search finds them
 first, and then reads only what lies above and below them.
+
+Words:
+
+    record  a DID that has an open-data state of its own. Its *document* describes it
+    parked  received, but not written, because it does not fit this Rucio
 """
 
 from __future__ import annotations
@@ -38,7 +47,7 @@ class Exposure(NamedTuple):
 
     @property
     def reason(self) -> str:
-        """Says why something waits, and what ends that."""
+        """Says why a state is held or a link is parked, and how to end that."""
         return (
             f"Rucio's public route would list {self.private}, which is not public, through {self.top}; this ends when"
             " a Rucio server that has loaded nsync answers a request (docs/operator/readers.md)"
@@ -51,7 +60,7 @@ def is_unfiltered(connection: Connection) -> bool:
 
 
 def note_unfiltered(connection: Connection, value: bool) -> None:
-    """Stores that finding for all that writes rows."""
+    """Stores whether the route may be served without nsync, for all processes that write rows."""
     named_values.write(connection, _IS_UNFILTERED, str(value).lower().encode())
 
 
@@ -70,7 +79,7 @@ def _may_suspend(tx: RucioTransaction, record: Did) -> bool:
 
 
 def still_refused(tx: RucioTransaction, facts: Collection[Fact]) -> dict[Attachment, Reason]:
-    """Returns those of `facts` that are parked crossings, and must still have no row."""
+    """Returns the parked crossings among `facts` that must still have no row."""
     if not parked.has_any(tx.session) or not is_unfiltered(tx.connection):
         return {}
     crossings = [link for link in facts if isinstance(link, Attachment) and is_crossing(tx, link)]

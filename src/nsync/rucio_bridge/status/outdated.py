@@ -1,12 +1,23 @@
 """Lists the DIDs whose values or content in this Rucio are known to be outdated (R9.4). Readers
 without an account get "cannot tell" for them (`rucio_bridge.readers.gate`).
 
+For example, atlas adds files to a dataset, and cms parks that change. The rows at cms then show too
+few files. A DID is listed for one of two reasons:
+
     parked     a DID, the parent of a link, and the collections above both
     replayed   the records and the content that a changeset has changed while a log lags, whose
                rest may change them again (R7.21)
 
-The list changes in the transaction that parks, releases or replays. So a reader needs one look-up,
+The list changes in the transaction that parks, unparks or replays. So a reader needs one look-up,
 however large the changeset is.
+
+Words:
+
+    changeset  changes that an instance has signed together, and that take effect as a whole
+    parked     received, but not written, because it does not fit this Rucio
+    batch      facts that are parked together
+    link       an attachment, archive member or replica
+    log        the signed changes of one instance
 """
 
 from __future__ import annotations
@@ -47,7 +58,7 @@ def has_any(connection: Connection) -> bool:
 
 
 def among(connection: Connection, dids: Collection[Did]) -> set[Did]:
-    """Returns those of `dids` that are outdated."""
+    """Returns the outdated DIDs among `dids`."""
     return {Did(*row) for row in _AMONG.rows(connection, [did.names for did in dids])}
 
 
@@ -57,7 +68,7 @@ def is_listed(connection: Connection, changeset: str) -> bool:
 
 
 def follow_parked(tx: RucioTransaction, changesets: Iterable[str], can_read_rows: bool = True) -> None:
-    """Lists anew what the parked facts of these changesets leave outdated."""
+    """Renews the list of DIDs that are outdated because facts of these changesets are parked."""
     for changeset in sorted(changesets):
         before = _collections_of(tx.connection, changeset)
         tx.connection.execute(delete(schema.outdated).where(_ROW.cause == changeset))
@@ -80,7 +91,7 @@ def _collections_of(connection: Connection, changeset: str) -> set[Did]:
 def add_parked(
     tx: RucioTransaction, batch: parked.Batch, had_row: Mapping[Fact, bool], can_read_rows: bool = True
 ) -> None:
-    """Lists what some facts of a batch leave outdated."""
+    """Lists the DIDs that are outdated because these facts of a batch are parked."""
     if not had_row:
         return
     dids = {fact for fact in had_row if isinstance(fact, Did)}
@@ -101,7 +112,7 @@ def forget(connection: Connection, dids: Collection[Did], batches: Collection[pa
 
 
 def add_replayed(tx: RucioTransaction) -> None:
-    """Lists what the catalogue's changes have touched in the scopes of lagging logs."""
+    """Lists the DIDs that the catalogue's changes have touched in the scopes of lagging logs."""
     if not tx.backlog.lagging(tx.branches):
         return
     changes = tx.catalogue.changes

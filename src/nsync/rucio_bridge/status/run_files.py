@@ -1,4 +1,16 @@
-"""Answers what both sides of a run ask about its files."""
+"""Finds the files that cannot take part in a run.
+
+A *run* is the same kind of change to many files, such as a new replica of each at one RSE. Its
+*topic* names the scope and that RSE. Runs are published and written in bulk, which is fast but
+knows no exceptions. So both the sender and the receiver ask here which files they must handle one
+by one.
+
+Words:
+
+    parked     received, but not written, because it does not fit this Rucio
+    withheld   present in this Rucio, but not published
+    withdrawn  taken out of the shared namespace by the operator of its home
+"""
 
 from __future__ import annotations
 
@@ -12,8 +24,8 @@ from nsync.store import withdrawn, withheld
 
 
 def special(tx: RucioTransaction, topic: RunTopic, names: Sequence[str]) -> set[str]:
-    """Returns the files that must go fact by fact: those that are parked, withheld or withdrawn, or
-    whose replica at the RSE of `topic` is."""
+    """Returns the names of the files that must be handled one by one: the file, or its replica at
+    the RSE of `topic`, is parked, withheld or withdrawn."""
     has_parked, withholds = parked.has_any(tx.session), bool(withheld.codes(tx.connection))
     if not (has_parked or withholds or withdrawn.has_any(tx.connection)):
         return set()

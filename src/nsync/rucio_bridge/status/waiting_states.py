@@ -1,12 +1,24 @@
-"""Postpones new PUBLIC states while the node is behind (R7.21).
+"""Postpones new PUBLIC states while the node has not caught up with the logs of its peers (R7.21).
 
-Such a state is not written into Rucio. It is noted in `nsync_unwritten`, like the fields of a
+For example, atlas made a record PUBLIC in March and suspended it in May. A new node at cms reads
+that log from its beginning, and must not show the record in between. The *target* of a row is the
+content that the row is about to get.
+
+A postponed state is not written into Rucio. It is noted in `nsync_unwritten`, like the fields of a
 parked DID. A DID that is no open data here yet also waits with its document, DOI and record id,
 unless it comes back in the own log. Then it waits as SUSPENDED, since its rows must be whole if a
 withdrawal follows (R4.5).
 
-A state that is *held* for Rucio's public route (`materialise.route_guard`) is noted in the same
-way, with a reason of its own.
+A state that is *held* for Rucio's public route (`incoming.route_guard`) is noted in the same way,
+with a reason of its own.
+
+Words:
+
+    log     the signed changes of one instance
+    parked  received, but not written, because it does not fit this Rucio
+    drain   one pass that compares the rows named in the outbox with the shared state, and publishes
+            the differences
+    outbox  the table that names the changed rows which the node has yet to publish
 """
 
 from __future__ import annotations
@@ -85,7 +97,7 @@ def as_if_written(connection: Connection, rows: Mapping[Fact, Entry], shown: Map
 
 
 def among(connection: Connection, facts: Collection[Fact]) -> dict[Fact, list[str]]:
-    """Returns those of `facts` whose state waits, each with all fields that wait."""
+    """Returns the DIDs among `facts` whose state waits, each with all fields that wait."""
     if not facts or query_cache.is_known_empty(connection, schema.unwritten):
         return {}
     by_key = {key_column(fact): fact for fact in facts if isinstance(fact, Did)}

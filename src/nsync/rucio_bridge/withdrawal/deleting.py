@@ -1,4 +1,14 @@
-"""Carries out the plan of a deletion: hands its replicas to Rucio's reaper, in parts (R7.22)."""
+"""Deletes the files of withdrawn data, as `deletion_plan` has planned it (R7.22).
+
+nsync deletes no bytes itself. It ends the rules on the files and marks their replicas, so that the
+reaper takes them. It works in *parts*, each a transaction of its own. A *bystander* is a DID that
+must stay, and would lose content or bytes.
+
+Words:
+
+    withdrawn  taken out of the shared namespace by the operator of its home
+    reaper     Rucio's daemon that deletes replicas
+"""
 
 from __future__ import annotations
 
@@ -30,7 +40,7 @@ _LOCK, _REPLICA = models.ReplicaLock, models.RSEFileAssociation
 
 
 class DeletedFiles(NamedTuple):
-    """Says what the reaper gets, and what it does not."""
+    """Says which files the reaper gets, and which it does not."""
 
     replicas: int
     marked: list[Did]
@@ -50,7 +60,8 @@ class DeletedFiles(NamedTuple):
 
 
 class Deletion:
-    """Ends only the rules, and marks only the replicas, that the plan has."""
+    """Carries out one plan. It ends only the rules, and marks only the replicas, that the plan
+    names."""
 
     def __init__(self, database: RucioDatabase, plan: DeletionPlan) -> None:
         self._database, self._plan, self._going = database, plan, plan.choice.going
@@ -97,7 +108,8 @@ class Deletion:
             )
 
     def _parts(self) -> list[Sequence[Did]]:
-        """A collection is a part of its own, since Rucio ends a rule with all its locks at once."""
+        """Divides the plan into parts. A collection is a part of its own, since Rucio ends a rule
+        with all its locks at once."""
         collections = self._going & {link.parent for link in self._plan.choice.links if isinstance(link, Attachment)}
         return [*chunks(sorted(collections), 1), *chunks(sorted(self._going - collections), PART_DIDS)]
 

@@ -1,14 +1,23 @@
 """Decides from Rucio's rows what `nsync did withdraw --delete-files` deletes (R7.22).
 
+For example, atlas deletes a dataset, one of whose files also lies in a dataset that stays. That
+file is *spared*, and the others go.
+
 With the last replica of a file, Rucio's reaper detaches the file from all datasets, and these from
 all containers. It erases closed ones that are then empty, and the members of an archive that have
-no other bytes. So what stays *needs* some DIDs:
+no other bytes. So a DID that stays *needs* other DIDs:
 
     a collection or archive   needs its content, unless only other members have made that link;
     a member of an archive    needs the archive, unless it is safely stored outside of it.
 
 The named DIDs go with all their content that nothing needs. If a named DID is needed, the plan has
 an *obstacle*, and must not be carried out. Who makes a DID public (R5.9) plays no part.
+
+Words:
+
+    reaper  Rucio's daemon that deletes replicas
+    link    an attachment, archive member or replica
+    twin    a private row that only has the name of another instance's DID
 """
 
 from __future__ import annotations
@@ -189,7 +198,8 @@ def above(dids: Collection[Did], links: Collection[ContentLink]) -> set[Did]:
 
 
 def _with_content(tx: RucioTransaction, dids: set[Did]) -> set[Did]:
-    """Does not enter the collections of others below `dids`, since they decide what is in them."""
+    """Returns `dids` with their content. It does not enter the collections of other organisations
+    below them, since these decide what is in them."""
     reached, level = set(dids), dids
     while level:
         children = {link.child for link in tx.rows.links_in(level)} - reached
@@ -234,14 +244,15 @@ def _unmet(needs: list[Need], going: set[Did]) -> list[Need]:
 
 
 def _leaving(tx: RucioTransaction, choice: DeletionChoice) -> set[Did]:
-    """What goes must leave, even if another member may publish it. What is spared leaves as in any
-    withdrawal."""
+    """Returns the DIDs that leave the shared namespace. A deleted DID must leave, even if another
+    member may publish it. A spared one leaves as in any withdrawal."""
     roots = sorted(did for did in choice.named if tx.charter.is_home(tx.me, did.scope))
     return own_content.leaving_with(tx, roots, choice.going)
 
 
 def _affected(tx: RucioTransaction, choice: DeletionChoice, only_leaving: set[Did]) -> list[Did]:
-    """A DID that leaves the namespace loses the links and replicas of other members here."""
+    """Returns the DIDs that stay, and lose content or bytes. A DID that leaves the namespace loses
+    the links and replicas of other members here."""
     links = choice.links | tx.rows.links_above(only_leaving)
     detaching = map(did_of, tx.inheritance.of_other_members(link for link in links if link.child in only_leaving))
     remote = {replica.did for replica in stored_files.replicas_of(tx, only_leaving) if not replica.is_own}

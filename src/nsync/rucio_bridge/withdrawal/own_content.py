@@ -1,4 +1,22 @@
-"""Finds what belongs to some collections alone, and so leaves the namespace with them (R7.10)."""
+"""Finds the *own content* of collections: the DIDs that belong to them alone, and so leave the
+shared namespace when they are withdrawn (R7.10).
+
+For example, atlas withdraws the dataset d1 with the files f1 and f2, and f2 also lies in the PUBLIC
+dataset d2. Only f1 is own content, and f2 stays shared. The collections that the operator names are
+the *roots*.
+
+Words:
+
+    withdrawn  taken out of the shared namespace by the operator of its home
+    record     a DID that has an open-data state of its own. Its *document* describes it
+    link       an attachment, archive member or replica
+    twin       a private row that only has the name of another instance's DID
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    outbox     the table that names the changed rows which the node has yet to publish
+"""
 
 from __future__ import annotations
 
@@ -21,7 +39,7 @@ from nsync.store.sql.queries import chunks
 
 
 class OwnContent(NamedTuple):
-    """Divides what lies in some collections, at any depth."""
+    """Divides the DIDs in the roots, at any depth, into those that leave and those that stay."""
 
     own: dict[Did, Did]
     """Each DID that nothing else needs, with the first of these collections that has it."""
@@ -30,8 +48,11 @@ class OwnContent(NamedTuple):
 
 
 def own_content(tx: RucioTransaction, roots: Collection[Did], deleted: Collection[Did] = ()) -> OwnContent:
-    """Follows the rule for sharing, so it must not decide a deletion: `deletion_plan` does. Another
-    member that may publish a DID does not hold back what is to be `deleted`."""
+    """Returns the content that leaves with `roots`, and the content that stays.
+
+    It follows the rule for sharing, so it must not decide a deletion: `deletion_plan` does. Another
+    member that may publish a DID does not hold back the DIDs that are to be `deleted`.
+    """
     content: dict[Did, Did] = {}
     former: set[Attachment] = set()
     rows = SharedRows(tx)
@@ -100,7 +121,7 @@ def shared_scopes(tx: RucioTransaction) -> set[str]:
 
 
 def shared_among(tx: RucioTransaction, dids: Collection[Did]) -> list[Did]:
-    """Returns those of `dids` that the shared namespace shows, sorted."""
+    """Returns the DIDs among `dids` that the shared namespace shows, sorted."""
     return [did for some in chunks(sorted(dids)) for did in sorted(map(did_of, tx.catalogue.entries(some)))]
 
 

@@ -1,4 +1,15 @@
-"""Finds the rows of this Rucio that still have a value which is redacted in the logs (R5.10)."""
+"""Finds the rows of this Rucio that still have a value which is redacted in the logs (R5.10).
+
+For example, atlas has published a private address by mistake, and has redacted it. Rucio's row
+still has the address until somebody corrects it. The logs recognise the value by its *fingerprint*,
+a hash.
+
+Words:
+
+    log       the signed changes of one instance
+    redacted  removed from the logs by the home. Such a value is *barred*: it must not be published
+              again
+"""
 
 from __future__ import annotations
 

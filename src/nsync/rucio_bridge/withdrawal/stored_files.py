@@ -1,4 +1,6 @@
-"""Reads where Rucio's rows have the bytes of some files, and whether the reaper takes them."""
+"""Reads the replicas, locks and rules of files from Rucio's tables, and tells whether Rucio's
+reaper would delete the replicas. `deletion_plan` and `deleting` use it when an operator deletes the
+files of withdrawn data (R7.22)."""
 
 from __future__ import annotations
 

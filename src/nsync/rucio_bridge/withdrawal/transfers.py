@@ -46,8 +46,8 @@ def submitted(tx: RucioTransaction, dids: Collection[Did]) -> list[Transfer]:
 
 
 def forgotten(tx: RucioTransaction, dids: Collection[Did], withdrawn_ms: int) -> list[Transfer]:
-    """Returns those that Rucio has dropped unfinished, unless FTS had given them up before the
-    files were withdrawn."""
+    """Returns the transfers that Rucio has dropped unfinished, unless FTS had given them up before
+    the files were withdrawn."""
     since = datetime.fromtimestamp(withdrawn_ms // 1000, timezone.utc).replace(tzinfo=None) - QUEUE_TIME
     unfinished = (row for row in _rows(tx, "requests_history c", dids) if row.state in _UNFINISHED)
     return sorted(_transfer(row) for row in unfinished if str(row.updated_at) >= str(since))  # SQLite gives text

@@ -1,10 +1,18 @@
 """Decides in which open-data state a DID returns when its withdrawal is undone (R7.10).
 
 An undo lifts no suspension but the one that the withdrawal has made. A DID that is not PUBLIC
-usually stays out until it is. Two kinds return as they are:
+usually stays out of the shared namespace until it is. Two kinds return as they are. A sidecar has
+*inherited* the DIDs that it has from another instance, and a *tombstone* is the public note that
+says why a record was suspended.
 
     what a sidecar has inherited    only a curator elsewhere can publish or attach it again
     a record with a tombstone       its DOI must lead to the reason again
+
+Words:
+
+    withdrawn  taken out of the shared namespace by the operator of its home
+    record     a DID that has an open-data state of its own. Its *document* describes it
+    sidecar    a small Rucio database with a node, which publishes data that are managed elsewhere
 """
 
 from __future__ import annotations

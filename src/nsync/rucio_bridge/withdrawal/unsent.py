@@ -1,7 +1,19 @@
-"""Withdraws what is bound to leave this Rucio and has not left yet, as when no node runs (R7.10).
+"""Withdraws *unsent* DIDs: they are about to be shared, but the node has not published them yet
+(R7.10).
 
-These DIDs only enter the local list, so that no log gets their names. That must happen before the
-first withdrawal is published, since its drain would share them.
+For example, a user at atlas makes a dataset PUBLIC by mistake while the node is stopped, and the
+operator withdraws it.
+
+These DIDs only enter the local list of withdrawn DIDs, so that no log gets their names. That must
+happen before the first withdrawal is published, since its drain would share them.
+
+Words:
+
+    withdrawn  taken out of the shared namespace by the operator of its home
+    log        the signed changes of one instance
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    outbox     the table that names the changed rows which the node has yet to publish
 """
 
 from __future__ import annotations
@@ -30,7 +42,7 @@ def is_withdrawable(tx: RucioTransaction, did: Did) -> bool:
 
 
 def hold_back(database: RucioDatabase, roots: Collection[Did], content: Collection[Did], now_ms: int) -> None:
-    """Lists those of `roots` as withdrawn that were never shared, and their unsent content."""
+    """Lists as withdrawn the `roots` that were never shared, and their unsent content."""
     with database.reading() as tx:
         named = [did for did in roots if not withdrawals.was_shared(tx.catalogue, did)]
         # Other content needs no entry: nothing enters through a withdrawn collection.

@@ -1,10 +1,13 @@
 """Finds where Rucio's rows differ from the catalogue, by entry and field, and tells who can resolve
 each difference (R7.5).
 
+This is the work of `nsync diff`. For example, an administrator at cms has edited the metadata of a
+dataset of atlas. No instance has published that change, so it is reported as *drift*.
+
 Both sides are read as catalogue entries (`Rows`), in parts of PART_FACTS, and compared as
-`materialise` compares them. Packed files that agree with their rows column by column are left out
-(`packed_rows`). Then follow the rows that no entry stands for (`UnexpectedRows`). Each difference
-has a standing:
+`incoming.materialise` compares them. Packed files that agree with their rows column by column are
+left out (`packed_rows`). Then follow the rows that no entry stands for (`UnexpectedRows`). Each
+difference has a standing:
 
   drift        Nobody published it: a local edit of another instance's data. `repair` writes the
                catalogue's entry back on request.
@@ -19,9 +22,22 @@ has a standing:
 
 These words, and "standing" for the kind of a difference, are part of the output of `nsync diff`.
 
-Private rows are never reported. The same rule as in `drain` decides what is private. Only what
-the catalogue has is compared, so no sizes of collections, no accounts and no dates. This instance's
-own replicas are compared if their RSE is shared.
+Private rows are never reported. The same rule as in `drain` decides what is private. Only what the
+catalogue has is compared, so no sizes of collections, no accounts and no dates. This instance's own
+replicas are compared if their RSE is shared.
+
+Words:
+
+    fact       a scope, DID, attachment, archive member, RSE or replica
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    outbox     the table that names the changed rows which the node has yet to publish
+    audit      a scan of Rucio's tables for changes that no trigger has reported
+    home       the organisation that owns a scope; for all others its DIDs are *foreign*
+    packed     said of a file that sheets and runs describe fully, so that it has no stored entry
+    twin       a private row that only has the name of another instance's DID
 """
 
 from __future__ import annotations

@@ -1,8 +1,19 @@
-"""Lists what a new grant would publish of the past (R7.25).
+"""Prevents that a new grant publishes changes which were made before it (R7.25).
+
+For example, a user at cms once edited a dataset of atlas, which had no effect elsewhere. Later
+atlas lets cms write in that scope. The old edit is listed, and stays at cms until its operator
+allows it.
 
 Rows do not say when they were changed. So the transaction that applies a grant compares its scope,
 as `nsync diff` does. What differs then, and no earlier grant has permitted, stays local
-(`drain.before_grant`).
+(`outgoing.before_grant`).
+
+Words:
+
+    grant      a home's permission for another instance, the *grantee*, to write in its scope
+    home       the organisation that owns a scope; for all others its DIDs are *foreign*
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
 """
 
 from __future__ import annotations

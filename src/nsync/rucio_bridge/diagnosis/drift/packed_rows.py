@@ -1,14 +1,22 @@
-"""Compares packed files with their rows column by column, so that no file becomes an object (R7.5).
+"""Compares files that were published in bulk with their rows in Rucio, for `nsync diff` (R7.5). It
+works column by column, which is much faster than making an object of each file.
 
 It only finds the files that agree in all that their sheets say. All others are compared fact by
-fact (`compare`), which alone decides what a difference is. So a file that is wrongly suspected
-here costs time, and changes no finding.
+fact (`compare`), which alone decides what a difference is. So a file that is wrongly suspected here
+costs time, and changes no finding.
 
 Files come in the order of the logs. In the order of their names, each sheet would be read again and
 again if the names of several datasets are mixed.
 
 A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`). Such a file is
 *packed* while nothing but the position of its op is stored for it (`store.catalogue.packed_files`).
+
+Words:
+
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    log        the signed changes of one instance
+    fact       a scope, DID, attachment, archive member, RSE or replica
 """
 
 from __future__ import annotations

@@ -1,14 +1,27 @@
 """Repairs drift on request: writes the catalogue's entries back into rows of other instances' data
 (R7.5).
 
+For example, an administrator at cms has deleted a metadata key of a dataset of atlas. A repair
+writes that key again.
+
 `find_drift` searches without a lock. The transaction that repairs checks each fact again.
 
-`materialise` would take some edited rows for local data. So these are corrected first: sizes and
-checksums of files that this bridge wrote, and open-data rows of which the catalogue has nothing.
+The usual writer (`incoming.materialise`) would take some edited rows for local data. So these are
+corrected first: sizes and checksums of files that this bridge wrote, and open-data rows of which
+the catalogue has nothing.
 
 A repair removes nothing that local rules or locks protect, or that a local account made (R5.7). It
 leaves a DID alone if local users have suspended it, or may still publish another change of it. It
 signs nothing. What does not fit is not written: it is reported, and stays drift.
+
+Words:
+
+    drift      a difference between a row and the shared state that no instance has published
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    fact       a scope, DID, attachment, archive member, RSE or replica
+    parked     received, but not written, because it does not fit this Rucio
+    bridge     the part of nsync that reads and writes Rucio's tables
 """
 
 from __future__ import annotations

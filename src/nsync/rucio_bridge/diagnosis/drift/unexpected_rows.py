@@ -4,10 +4,16 @@ that a local admin attached to a foreign dataset.
 The database counts first. If a scope or an RSE has as many rows as the catalogue has entries with a
 row, there are no others, and its rows are not read.
 
-Private rows are never read. It searches the shared scopes, foreign scopes, DIDs that the
-catalogue shows with all that is in them, foreign RSEs, and PUBLIC open data.
+Private rows are never read. It searches the shared scopes, foreign scopes, DIDs that the catalogue
+shows with all that is in them, foreign RSEs, and PUBLIC open data.
 
 A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`).
+
+Words:
+
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    fact       a scope, DID, attachment, archive member, RSE or replica
 """
 
 from __future__ import annotations
