@@ -10,6 +10,7 @@ import json
 
 from sqlalchemy import Connection
 
+from nsync.core.catalogue.entries import RseEntry
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import late
 from nsync.rucio_access.tables.rse_rows import SHARED_ATTRIBUTES
@@ -27,21 +28,28 @@ def has_changed(connection: Connection) -> bool:
 
 
 def list_again(tx: RucioTransaction) -> bool:
-    """Removes the attributes that are no longer shared, and adds the foreign RSEs to the changes of
-    the catalogue, which the caller must write. Tells whether it has added any."""
+    """Removes the attributes that are no longer shared, and adds the foreign RSEs that lack a newly
+    shared one to the changes of the catalogue, which the caller must write. The others keep what
+    the operator has changed. Tells whether it has added any."""
     if not has_changed(tx.connection):
         return False
-    dropped = _stored(tx.connection).difference(SHARED_ATTRIBUTES)
+    before = _stored(tx.connection)
+    dropped, added = before.difference(SHARED_ATTRIBUTES), set(SHARED_ATTRIBUTES) - before
     foreign = [rse for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name and not rse.deleted]
     entries = tx.catalogue.entries([rse.fact for rse in foreign])
-    stated = [rse for rse in foreign if rse.fact in entries]
-    for rse in stated:
+    lacking = []
+    for rse in foreign:
+        entry = entries.get(rse.fact)
+        if not isinstance(entry, RseEntry):
+            continue
         for key in dropped.intersection(rse.attributes):
             late.rse.del_rse_attribute(rse.id, key, session=tx.session)
+        if added.intersection(dict(entry.attributes)).difference(rse.attributes):
+            lacking.append(rse.fact)
     tx.rows.forget_rses()
-    tx.catalogue.changes.add(rse.fact for rse in stated)
+    tx.catalogue.changes.add(lacking)
     named_values.write(tx.connection, _STORED, json.dumps(sorted(SHARED_ATTRIBUTES)).encode())
-    return bool(stated)
+    return bool(lacking)
 
 
 def _stored(connection: Connection) -> set[str]:
