@@ -196,7 +196,7 @@ def test_what_the_node_would_withhold_is_refused_until_the_operator_allows_it(si
     atlas = site.atlas
 
     def limit(files_max: int) -> None:
-        atlas.bridge.publisher.publish_max = files_max
+        atlas.bridge.publisher.options.publish_max = files_max
         atlas.bridge.share([SCOPE])
 
     request.addfinalizer(lambda: limit(0))

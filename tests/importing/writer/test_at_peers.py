@@ -95,7 +95,7 @@ def test_states_follow_the_source_and_a_removal_arrives(site: ImportSite) -> Non
 
 def test_an_import_names_what_the_limit_holds_back(site: ImportSite, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("nsync.instance.config.publish_max", lambda: 2)
-    monkeypatch.setattr(site.home.bridge.publisher, "publish_max", 2)
+    monkeypatch.setattr(site.home.bridge.publisher.options, "publish_max", 2)
     items = site.dataset("large", "f1", "f2", "f3"), site.dataset("small", "f4")
     assert site.write(*items) == ["created too-many", "created"]
     settle([site.home, site.peer])

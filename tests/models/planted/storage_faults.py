@@ -7,7 +7,7 @@ from nsync.rucio_access.tables import rse_rows
 from nsync.rucio_access.tables.paths import PathRule
 from nsync.rucio_bridge.capture import audit, shared_rses
 from nsync.rucio_bridge.incoming import inserts
-from nsync.rucio_bridge.outgoing.publisher import Publisher
+from nsync.rucio_bridge.outgoing.options import SharingOptions
 from nsync.rucio_bridge.storage import dataset_replicas, foreign_rses, limits, offers, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from tests.models.planted.faults import Fault, function, method, wrapped
@@ -91,7 +91,7 @@ STORAGE_FAULTS = [
     ),
     Fault(
         "storage that comes later is not protected",
-        method(Publisher, "_close_foreign_rses", lambda *_: None),
+        method(SharingOptions, "_close_foreign_rses", lambda *_: None),
         f"{OWN}::test_a_local_rse_that_comes_later_parks_the_foreign_one",
     ),
 ]

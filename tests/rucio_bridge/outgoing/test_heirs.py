@@ -67,7 +67,7 @@ def keep_private(heir):
     private = ("campaign", "phone")
     heir.bridge = Bridge(heir.engine, charter, me, NEXT_KEY.sign, verify, EXPRESSION, private_metadata=private)
     with heir.bridge.database.writing_rucio() as tx:
-        heir.bridge.publisher.apply_private_keys(tx)
+        heir.bridge.publisher.options.apply_private_keys(tx)
 
 
 def values_at(at):

@@ -175,7 +175,7 @@ def test_files_that_are_attached_within_open_data_are_counted_whole(pair, found_
     held = [OPEN]
     if found_by == "poll":
         poll(atlas, 60)
-        atlas.bridge.publisher.publish_max = LIMIT
+        atlas.bridge.publisher.options.publish_max = LIMIT
         work(atlas)
         atlas.publish_dataset(SCOPE, "secret", files=count)
         held.append(SECRET)

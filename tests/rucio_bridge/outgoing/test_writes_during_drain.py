@@ -148,7 +148,7 @@ def by_audit(atlas, cms):
 
 
 def by_allowance(atlas, cms):
-    atlas.bridge.publisher.publish_max = 3
+    atlas.bridge.publisher.options.publish_max = 3
     by_publication(atlas, cms)()
     with atlas.bridge.database.writing_rucio() as tx:
         assert publish_limit.allow(tx, INNER)

@@ -266,7 +266,7 @@ class Player:
         if act.verb.startswith("begin-"):
             go_on = instance.bridge.publisher.continue_withdrawal
 
-            def interrupt(tx: Any, *arguments: Any) -> bool:
+            def interrupt(tx: Any, *arguments: Any) -> Any:
                 if is_undo and withdrawn.among(tx.connection, [did]):  # it first finishes the withdrawal
                     return go_on(tx, *arguments)
                 raise _Interrupted

@@ -38,6 +38,7 @@ from nsync.rucio_bridge.operations import commands, hidden_dids, merging_twins
 from nsync.rucio_bridge.operations.commands import Accepted, Commands
 from nsync.rucio_bridge.outgoing import forgetting, missed_suspensions
 from nsync.rucio_bridge.outgoing.grants.upkeep import GrantUpkeep
+from nsync.rucio_bridge.outgoing.options import SharingOptions
 from nsync.rucio_bridge.outgoing.publisher import Publisher
 from nsync.rucio_bridge.status import parked
 from nsync.rucio_bridge.storage import dataset_replicas
@@ -94,19 +95,24 @@ class Bridge:
         self.peer_log = PeerLog(engine, charter, verify)
         self.database = RucioDatabase(engine, charter, me)
         self._writer = RowWriter(is_new)
-        self.publisher = Publisher(
+        options = SharingOptions(
             self.database,
             self._writer,
-            sign,
             rse_expression,
-            audit_rows=bulk,
-            polling=polling,
-            audit_interval_s=audit_interval_s,
             private_metadata=private_metadata,
             storage=storage,
             publish_max=publish_max,
             misread=misread,
             derive_istape=derive_istape,
+        )
+        self.publisher = Publisher(
+            self.database,
+            self._writer,
+            sign,
+            options,
+            audit_rows=bulk,
+            polling=polling,
+            audit_interval_s=audit_interval_s,
         )
         self._applier = Applier(self._writer)
         self._commands = Commands(self.publisher, self._writer)
@@ -142,7 +148,7 @@ class Bridge:
         bridge install' must have made the tables and triggers before.
         """
         with self.database.writing() as tx:
-            self.publisher.share(tx, shared_scopes)
+            self.publisher.options.share(tx, shared_scopes)
 
     @lock_waits.hurried()
     @retried
@@ -185,7 +191,7 @@ class Bridge:
         """Shows foreign scopes under the local names in `scope_map`. Raises ConfigError if existing
         rows prevent it."""
         with self.database.writing() as tx:
-            self.publisher.map_scopes(tx, scope_map)
+            self.publisher.options.map_scopes(tx, scope_map)
 
     # ---- Rucio's own public route
 

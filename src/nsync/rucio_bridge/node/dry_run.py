@@ -87,8 +87,8 @@ def dry_run(
         tx.session.rollback()
     if not may_sign:
         result.incomplete = f"local changes are not listed while they cannot be signed: {publisher.why_not_signing}"
-    elif publisher.misread:
-        result.incomplete = misread_options.describe(publisher.misread)
+    elif publisher.options.misread:
+        result.incomplete = misread_options.describe(publisher.options.misread)
     return result
 
 
@@ -125,7 +125,7 @@ class _Rehearsal:
             with giving_way(connection), time_limit(connection, S_MAX if is_sqlite else math.inf):
                 outbox.use_copy(connection)
                 parked_before = self._parked()
-                self._publisher.map_scopes(tx, scope_map)
+                self._publisher.options.map_scopes(tx, scope_map)
                 with scope_names.in_effect(connection):
                     self._start()
                     self._publish()
@@ -141,15 +141,15 @@ class _Rehearsal:
     def _start(self) -> None:
         if documents.has_newer(self._tx.connection):  # a new prefix lets further records leave
             self._worker.adopt(self._tx, self._now_ms)
-        self._publisher.share(self._tx, self._shared_scopes)
+        self._publisher.options.share(self._tx, self._shared_scopes)
         audit.request_if_old(self._tx.connection, self._now_ms, self._publisher.audit_interval_ms)
         if self._sweeper is not None:  # what polls miss leaves with the next audit
             audit.request(self._tx.connection, audit.PERIODIC)
         audit.end_pauses(self._tx.connection)
         self._result.shared_scopes = sorted(self._tx.connection.execute(select(schema.shared_scope.c.scope)).scalars())
         self._result.private_keys = private_values.stored(self._tx.connection).patterns
-        if self._publisher.expression_problem:
-            self._result.warnings.append(self._publisher.expression_problem)
+        if self._publisher.options.expression_problem:
+            self._result.warnings.append(self._publisher.options.expression_problem)
         for offer in offers.stored(self._tx.connection).values():
             if offer.reason:
                 self._result.warnings.append(f"RSE {offer.name} is not shared: {offer.reason}")

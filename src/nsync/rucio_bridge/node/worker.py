@@ -286,8 +286,10 @@ class Worker:
         self._upkeep.after_drain(tx, now_ms)
         self._repairs.run(tx, Moment.LAST, now_ms)
         # The audit comes last, so that the outbox has only the names that it puts there.
-        audited = self.publisher.audit(tx, now_ms, mine)
-        return mine, audited, sweep_goes_on
+        of_audit = self.publisher.audit(tx, now_ms, has_published=bool(mine))
+        if of_audit is None:
+            return mine, False, sweep_goes_on
+        return [*mine, *of_audit], True, sweep_goes_on
 
     @retried
     def publish_suspensions(self, dids: Collection[Did], now_ms: int) -> WorkReport:
@@ -342,7 +344,7 @@ class Worker:
         failpoint("work-locked")
         self.catching_up.begin(tx, now_ms, self._applier.is_failing)
         theirs, is_behind = self._apply_changesets(tx, now_ms, turn, began)
-        new_grants.withhold_past(tx, theirs, self.publisher.shared_scopes)
+        new_grants.withhold_past(tx, theirs, self.publisher.options.shared_scopes)
         # After them, so that one acknowledgement has them all in its past.
         mine = self._acknowledge(tx, now_ms, has_applied=bool(theirs))
         self.catching_up.end(tx, now_ms, is_behind)

@@ -82,7 +82,7 @@ def plan_merge(tx: RucioTransaction, did: Did) -> MergePlan:
 def merge_twin(database: RucioDatabase, commands: Commands, confirmed: MergePlan, now_ms: int) -> None:
     """Carries out the plan that the operator has `confirmed`. Raises ConfigError."""
     publisher, twin = commands.publisher, confirmed.twin
-    publisher.require_right_options("nothing is merged")
+    publisher.options.require_none_misread("nothing is merged")
     with database.writing_known_rucio("nothing is merged") as tx:
         publisher.publish(tx, now_ms)  # publishes local changes before rows are written
         if plan_merge(tx, twin.did) != confirmed:

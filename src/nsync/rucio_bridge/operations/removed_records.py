@@ -51,7 +51,7 @@ def restore_record(
     database: RucioDatabase, publisher: Publisher, record: Did, confirmed: set[Fact], now_ms: int
 ) -> None:
     """Publishes the `restorable` facts that the operator has `confirmed`. Raises ConfigError."""
-    publisher.require_right_options("nothing is restored")
+    publisher.options.require_none_misread("nothing is restored")
     if not publisher.may_sign():
         raise ConfigError(f"nothing is restored: {publisher.why_not_signing}")
     with database.writing_known_rucio("nothing is restored") as tx:

@@ -1,12 +1,27 @@
-"""Turns the names in the outbox into ops (R7.1, R7.2).
+"""Turns the names in the outbox into the ops of one changeset (R7.1, R7.2).
 
-A drain takes all names in the outbox, reads their rows again in the same transaction, and compares
-them with the catalogue. Only differences become statements, and only those that this instance may
-make. So what the bridge wrote itself, or what changed and changed back, makes no op.
+Triggers and audits put the names of changed rows into the *outbox*. A *drain* reads these rows
+again, asks `sharing` which of them are shared, and lets `statements` compare them with the
+catalogue. The `publisher` then signs the ops. Only differences become ops, so a row that the bridge
+wrote itself, or that changed and changed back, makes none.
 
-A drain makes one changeset of what was committed at one moment
-(`store.sql.transactions.repeatable_read`). So it never publishes a part of a transaction of Rucio.
-However large this is, the rows are read and compared part by part (`FactSet`, `sizes`).
+A drain sees what was committed at one moment (`store.sql.transactions.repeatable_read`), so it
+never publishes half of a transaction of Rucio. However large that is, the rows are read and
+compared a few thousand at a time (`FactSet`, `sizes`).
+
+Throughout, `rows` has the entries that Rucio's rows amount to, and `shown` has the entries of the
+catalogue. Other words:
+
+    sheet         many new files, encoded by column (`new_files`)
+    run           the same kind of change to many files, encoded by column (`runs`)
+    link          an attachment, or a file in an archive
+    late link     a link that was added to reopened open data, and waits for the next close
+    hidden link   a link that is signed, but that the catalogue does not show
+    twin          a private row that only has the name of another instance's DID
+    part          one of the changesets in which a large collection leaves or returns
+    emptying      said of a collection whose content is leaving in parts (`leaving_parts`)
+    withheld      not shared although others would expect it; `nsync did withheld` lists it
+    inventory     the home's summary of a PUBLIC collection, against which peers check their rows
 """
 
 from __future__ import annotations
@@ -35,6 +50,7 @@ from nsync.rucio_bridge.capture.outbox import facts_in
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.outgoing import accepting, corrections, redacted_values
 from nsync.rucio_bridge.outgoing.differences import takes_back
+from nsync.rucio_bridge.outgoing.leaving_parts import SetAside
 from nsync.rucio_bridge.outgoing.new_files import NewFiles
 from nsync.rucio_bridge.outgoing.ordering import Phase, Spool, group_of, ops_of
 from nsync.rucio_bridge.outgoing.publish_limit import PublishLimit
@@ -43,6 +59,7 @@ from nsync.rucio_bridge.outgoing.sharing import Sharing, Unshared, is_public, li
 from nsync.rucio_bridge.outgoing.statements import StatementMaker
 from nsync.rucio_bridge.outgoing.withholding import WithheldList, as_forbidden, as_late, as_withdrawn
 from nsync.rucio_bridge.status.cited_values import with_citations_as_before
+from nsync.rucio_bridge.status.twins import Twin
 from nsync.rucio_bridge.status.withdrawal_parts import WHOLE, PartPlan
 from nsync.store import schema
 from nsync.store.catalogue import sizes
@@ -60,7 +77,7 @@ _PUBLISHED = delete(schema.outbox).where(schema.outbox.c.id <= bindparam("until"
 
 
 class NamedBy(Enum):
-    """What has put the names into the outbox."""
+    """The source of the names in the outbox."""
 
     CAPTURE = auto()
     AUDIT = auto()
@@ -68,17 +85,26 @@ class NamedBy(Enum):
 
 
 class Drained(NamedTuple):
-    """Holds what a drain has made and read."""
+    """The result of a drain: the ops to sign, and what the publisher must record with them."""
 
     ops: Iterable[bytes]
     until: int
-    """The last row of the outbox that the ops cover."""
+    """The id of the last row of the outbox that the ops cover."""
     has_ops: bool
     names: DrainedNames
+    """The names of all that the drain has read."""
+    new_twins: Collection[Twin]
+    """The twins that have replaced the rows of shared DIDs, and are not parked yet."""
+    erased: set[Did]
+    """The PUBLIC collections whose rows are gone."""
+    roots: FactSet
+    """The outermost DIDs that have entered the namespace with their content."""
+    adds_outside_shared_scopes: bool
+    """Whether the ops add a DID whose scope is not shared as a whole."""
 
 
 class Drain:
-    """Reads the outbox within one transaction."""
+    """Makes the ops of one changeset, within one transaction."""
 
     def __init__(
         self,
@@ -87,241 +113,333 @@ class Drain:
         limit: Optional[PublishLimit] = None,
         only_takes_back: bool = False,
     ) -> None:
-        """With `only_takes_back`, it leaves all that is new to a later audit (R7.24)."""
+        """With `only_takes_back`, the drain leaves all that is new to a later audit (R7.24)."""
         self._plan, self._only_takes_back = plan, only_takes_back
         self.tx, self.session, self.catalogue = tx, tx.session, tx.catalogue
-        self.sharing = Sharing(tx, plan, limit, admits=not only_takes_back)
-        self._maker = StatementMaker(tx, self.sharing.scopes)
+        self._sharing = Sharing(tx, plan, limit, admits=not only_takes_back)
+        self._maker = StatementMaker(tx, self._sharing.scopes)
         self._withheld = WithheldList(tx.connection)
         self._names = DrainedNames(tx.connection)
-        self._restated = PublicAncestors(tx.session, counted_too=False)
-        """The public collections whose inventory is outdated by this changeset."""
+        self._changed_collections = PublicAncestors(tx.session, counted_too=False)
+        """The public collections whose content this changeset changes, at any depth."""
         self._corrected: dict[Did, Did] = {}
         """The files whose withdrawal an import has begun or ended, each with its record."""
-        self._ended: set[Key] = set()
+        self._without_rows: set[Key] = set()
         """The hidden links and the states that are retracted because their rows have gone."""
         self._hidden_links = accepting.HiddenLinks(tx)
-        self.erased: set[Did] = set()
-        """The PUBLIC collections whose rows are gone."""
-        self.entered_scopes: set[str] = set()
-        """The scopes of the DIDs that this changeset adds."""
+        self._erased: set[Did] = set()
+        self._scopes_of_new_dids: set[str] = set()
 
     def drain(self, named_by: NamedBy = NamedBy.CAPTURE, until: Optional[int] = None) -> Optional[Drained]:
-        """Returns ops for all that has changed, or that the rows up to the id `until` name; None if
-        the outbox is empty. Call `forget` once they are in the log."""
+        """Returns the ops for all rows of the outbox, or for its rows up to the id `until`.
+
+        Returns None if the outbox is empty. The caller signs the ops, and then calls `forget`.
+        """
         ids = outbox_ids(self.session)
-        if not ids and not self._plan.hidden_links:
+        if not ids and not self._plan.leaving_links:
             return None
         if until is None:
-            until = max(ids[-1:], default=0)
-        if self._plan.links_max is not None and len(ids) > self._plan.links_max:
-            self.sharing.set_aside_erased(until, self._plan.links_max)
+            until = ids[-1] if ids else 0
 
-        # Runs and sheets take their files first. Only the rest is read fact by fact.
+        # The cheap ways come first: later parts, runs and sheets each take what they can. Only the
+        # rest is compared fact by fact.
+        set_aside = SetAside(self.tx, self._sharing.erased_with_much_content(until, outbox_rows=len(ids)))
         runs = RunFinder(self.tx, self._names)
         if not self._only_takes_back:
             # An audit names a file for its links and replicas too; a run compares only columns.
             runs.take_captured(until, with_columns=named_by is NamedBy.CAPTURE)
-        new_files = self.sharing.sheets = NewFiles(self.tx, self.sharing.shared_parents, self._names)
-        shared = self._shared_facts(until, new_files, runs, named_by)
+        sheets = NewFiles(self.tx, self._sharing.shared_parents, self._names)
+        shared = self._facts_to_compare(until, named_by, set_aside, runs, sheets)
         single_file_ops, other_statements = self._compare(shared)
 
         # Only now is it known which collections this changeset changes.
-        self._restated.add(new_files.parents | self._names.with_changed_files)
-        context = self._context([*new_files.samples.values(), *runs.samples.values()])
-        of_imports = corrections.statements(self.tx, self._corrected)
-        accepts = [] if self._only_takes_back else self._hidden_links.statements()
-        outdated = outdated_inventories(self.tx, self._restated)
-        for statement in (*context, *accepts, *outdated, *of_imports, *self._plan.statements):
+        self._changed_collections.add(sheets.parents | self._names.with_changed_files)
+        for statement in self._closing_statements([*sheets.samples.values(), *runs.samples.values()]):
             other_statements[statement.key] = statement
 
-        before_closes = accepting.needed_first(self.tx, other_statements)
-        first = ops_of(statement for statement in before_closes if statement.key not in self._ended)
-        file_ops = chain(single_file_ops, new_files.ops, runs.ops(), first)
-        ops = iter(ops_of(other_statements.values(), file_ops))
+        ops = self._in_order(chain(single_file_ops, sheets.ops, runs.ops()), other_statements)
         first_op = list(islice(ops, 1))  # to tell whether there is any; the others stay a stream
-        return Drained(chain(first_op, ops), until, bool(first_op), self._names)
+        return Drained(
+            ops=chain(first_op, ops),
+            until=until,
+            has_ops=bool(first_op),
+            names=self._names,
+            new_twins=list(self._sharing.new_twins.values()),
+            erased=self._erased,
+            roots=self._sharing.roots,
+            adds_outside_shared_scopes=not self._scopes_of_new_dids.issubset(self._sharing.scopes),
+        )
 
     def forget(self, until: int) -> None:
         """Deletes the rows of the outbox up to `until`: they are published. Rows that others have
         committed since this transaction began stay, whatever their ids are."""
         direct.run(self.tx.connection, _PUBLISHED, {"until": until})
 
-    def _shared_facts(self, until: int, new_files: NewFiles, runs: RunFinder, named_by: NamedBy) -> FactSet:
-        """Returns the facts to compare one by one: what the outbox names and is shared, and what
-        becomes shared or leaves with it."""
-        captured, with_content = FactSet(), set[Fact]()
-        open_scopes = () if self._only_takes_back else self.sharing.scopes
-        for rows in new_files.take_captured(until, open_scopes, self.sharing.sharing_attached):
-            rows = self.sharing.parts.rest_of(rows)
+    # ---- the steps of a drain
+
+    def _facts_to_compare(
+        self, until: int, named_by: NamedBy, set_aside: SetAside, runs: RunFinder, sheets: NewFiles
+    ) -> FactSet:
+        """Returns the facts to compare one by one: the shared facts that the outbox names, and all
+        that enters or leaves the namespace with them."""
+        captured = FactSet()
+        with_content: set[Fact] = set()
+        open_scopes = () if self._only_takes_back else self._sharing.scopes
+        for outbox_rows in sheets.take_captured(until, open_scopes, self._sharing.sharing_attached):
+            rows = set_aside.take_links(outbox_rows)
+            # A row of the kind CLOSURE names a DID with all that is below it.
             with_content |= facts_in(self.tx, ((DID, *names) for kind, *names in rows if kind == CLOSURE))
             captured.update(facts_in(self.tx, rows))
             self._corrected.update(corrections.files_in(rows))
-        captured.update(with_content | new_files.parents)
-        shared = self.sharing.shared(captured, named_dids(with_content))
-        self.sharing.add_leaving(shared, is_audit=named_by is not NamedBy.CAPTURE)
-        self.sharing.add_changed_content(shared, runs.changed_files())
+        captured.update(with_content | sheets.parents)
+
+        shared = self._sharing.decide(
+            captured,
+            whole=named_dids(with_content),
+            sheets=sheets,
+            set_aside=set_aside,
+            changed_in_runs=runs.changed_files(),
+            is_audit=named_by is not NamedBy.CAPTURE,
+        )
         # Runs come after what leaves: they give up each file that is compared one by one anyway.
         runs.finish(shared)
         # Last, since only now is it certain what is not shared.
         self._note_private(captured, shared)
         return shared
 
-    def _compare(self, shared: FactSet) -> tuple[Iterator[bytes], dict[Key, Statement]]:
-        """Compares rows and catalogue. Returns the ops about files, and all other statements, which
-        come before or after them. Ops and long values wait in a spool, since they can be many."""
-        spool, file_ops, other_statements = Spool(), list[Iterator[bytes]](), dict[Key, Statement]()
-        sources = self.tx.rows.sizes, self.catalogue.tables.sizes
-        for facts in (list(some) for part in shared.parts() for some in sizes.in_parts(part, *sources)):
-            of_files, rest = self._statements(facts)
-            self.tx.note_read_dids(len([fact for fact in facts if isinstance(fact, Did)]))
-            file_ops.append(spool.store_ops(ops_of(of_files)))
-            other_statements.update((statement.key, spool.store(statement)) for statement in rest)
-        return chain.from_iterable(file_ops), other_statements
-
-    def _context(self, statements: Sequence[Statement]) -> list[Statement]:
-        """Returns what must be stated with `statements`, and notes where they add DIDs."""
-        asserted = (statement.key for statement in statements if isinstance(statement, Assert))
-        self.entered_scopes.update(key.scope for key in asserted if isinstance(key, Did))
-        return self._maker.context(statements)
-
     def _note_private(self, captured: FactSet, shared: FactSet) -> None:
-        """Notes the captured facts that are not shared, such as a foreign replica that a local
-        daemon has removed. Only what was forbidden is listed as withheld."""
-        for part in captured.parts():
-            private = set(part) - shared.among(part)
-            forbidden = self.sharing.forbidden & private
-            earlier = self.sharing.before_grant.listed(private).values()
-            self._withheld.replace(private, [*earlier, *(as_forbidden(self.tx, did, PUBLISH) for did in forbidden)])
+        """Notes the captured facts that are not shared. Most of them concern nobody else, so they
+        are listed as withheld only if a permission was lacking.
+
+        The reaper of cms removes the row of a replica of atlas: that is not listed. A user of cms
+        sets a dataset of atlas to PUBLIC, and cms has no grant: that is listed.
+        """
+        for some_captured in captured.parts():
+            private = set(some_captured) - shared.among(some_captured)
+            forbidden = self._sharing.forbidden & private
+            listing = list(self._sharing.before_grant.listed(private).values())
+            listing += [as_forbidden(self.tx, did, PUBLISH) for did in forbidden]
+            self._withheld.replace(private, listing)
             self._names.add_facts(private)
             self._names.add_unstated(private)
             self._names.add_public(self.tx.rows.read(forbidden))
 
+    def _compare(self, shared: FactSet) -> tuple[Iterator[bytes], dict[Key, Statement]]:
+        """Compares rows and catalogue. Returns the ops about files, and all other statements, which
+        come before or after them. Ops and long values wait in a spool, since they can be many."""
+        spool = Spool()
+        file_ops: list[Iterator[bytes]] = []
+        other_statements: dict[Key, Statement] = {}
+        for facts in self._in_portions(shared):
+            of_files, others = self._statements(facts)
+            self.tx.note_read_dids(len([fact for fact in facts if isinstance(fact, Did)]))
+            file_ops.append(spool.store_ops(ops_of(of_files)))
+            for statement in others:
+                other_statements[statement.key] = spool.store(statement)
+        return chain.from_iterable(file_ops), other_statements
+
+    def _in_portions(self, facts: FactSet) -> Iterator[list[Fact]]:
+        """Yields `facts` in portions whose rows and entries fit into memory."""
+        for some_facts in facts.parts():
+            for portion in sizes.in_parts(some_facts, self.tx.rows.sizes, self.catalogue.tables.sizes):
+                yield list(portion)
+
+    def _closing_statements(self, bulk_samples: Sequence[Statement]) -> list[Statement]:
+        """Returns the statements that depend on the changeset as a whole. `bulk_samples` stands for
+        all that the sheets and runs state."""
+        context = self._context(bulk_samples)
+        of_imports = corrections.statements(self.tx, self._corrected)
+        showing_links = [] if self._only_takes_back else self._hidden_links.statements()
+        inventories = outdated_inventories(self.tx, self._changed_collections)
+        return [*context, *showing_links, *inventories, *of_imports, *self._plan.statements]
+
+    def _context(self, statements: Sequence[Statement]) -> list[Statement]:
+        """Returns the scopes, RSEs and closes that `statements` need. Notes where they add DIDs."""
+        asserted = (statement.key for statement in statements if isinstance(statement, Assert))
+        self._scopes_of_new_dids.update(key.scope for key in asserted if isinstance(key, Did))
+        return self._maker.context(statements)
+
+    def _in_order(self, file_ops: Iterable[bytes], other_statements: Mapping[Key, Statement]) -> Iterator[bytes]:
+        """Returns all ops in the order of the changeset, with those that its closes need first."""
+        needed = accepting.needed_first(self.tx, other_statements)
+        before_closes = ops_of(statement for statement in needed if statement.key not in self._without_rows)
+        return iter(ops_of(other_statements.values(), chain(file_ops, before_closes)))
+
+    # ---- one portion of the facts
+
     @collector_paused()
     def _statements(self, facts: Sequence[Fact]) -> tuple[list[Statement], list[Statement]]:
-        """Returns what must be stated because of `facts`: what is stated with a file, and all
-        else. Notes what is withheld of them, and what is lost."""
+        """Returns the statements that `facts` call for: first those in the ops of files, and then
+        all others. Notes what is withheld of `facts`, and what is lost."""
         rows, shown = self.tx.rows.read(facts), self.catalogue.entries(facts)
         # The drained names describe Rucio's rows as they are, so they come before `rows` is edited.
         self._names.add_facts(facts)
         self._names.add_public(rows)
 
-        unshared = self.sharing.unshared(facts, rows, shown)
-        private_rows = {fact: rows.pop(fact) for fact in rows.keys() & unshared.private}
-        unshared_rows = {
-            fact: rows.pop(fact) for fact in rows.keys() & (unshared.leaving | unshared.late | unshared.barred)
-        }
+        # 1. Take out of `rows` all that others must not get. It is compared as if it had no row.
+        unshared = self._sharing.unshared(facts, rows, shown)
+        twin_rows = _take_out(rows, unshared.of_twins)
+        unshared_rows = _take_out(rows, unshared.leaving | unshared.late | unshared.with_unknown_state)
+        still_in_rucio = {*unshared_rows, *twin_rows}
         not_yet_public = self._postpone_open_data(rows)
-        # A large collection that leaves is only suspended, until its content has left (ADR 38).
-        not_compared = self.sharing.parts.emptying | (unshared.private - unshared.leaving)
-        compared = [fact for fact in facts if fact not in not_compared]
-        decision = self._maker.about(compared, rows, shown, unshared)
-        statements = decision.statements + self._hide_emptying(shown, {*unshared_rows, *private_rows})
+
+        # 2. Turn the differences into statements.
+        decision = self._maker.about(self._comparable(facts, unshared), rows, shown, unshared)
+        statements = decision.statements + self._suspend_emptying(shown, still_in_rucio)
         if self._only_takes_back:
             statements = [statement for statement in statements if takes_back(statement, shown)]
         statements = with_citations_as_before(self.tx, statements, rows, shown)
-        # Last, so that no other step can state a barred value.
-        statements, barred = redacted_values.withhold(self.tx, statements, shown)
+        # Last, so that no other step can state a redacted value.
+        statements, redacted = redacted_values.withhold(self.tx, statements, shown)
 
-        missed = [*self._missed_by_others(unshared, unshared_rows), *self._of_twins(private_rows)]
-        self._withheld.replace(facts, [*decision.withheld, *barred, *not_yet_public, *missed])
+        # 3. Record what is withheld, what has changed, and what is lost.
+        missed = self._missed_by_others(unshared, unshared_rows)
+        of_twins = self._withheld_of_twins(twin_rows)
+        self._withheld.replace(facts, [*decision.withheld, *redacted, *not_yet_public, *missed, *of_twins])
         stated_facts = {keys.fact_of(statement.key) for statement in statements}
-        self._names.add_unstated(set(facts) - shown.keys() - stated_facts)
-        self._restated.add(fact for fact in stated_facts if not isinstance(fact, Replica))
+        self._names.add_unstated(set(facts).difference(shown, stated_facts))
+        self._changed_collections.add(fact for fact in stated_facts if not isinstance(fact, Replica))
         retracted = [statement.key for statement in statements if isinstance(statement, Retract)]
-        for key in unshared.retracted.intersection(retracted).difference(self._plan.hidden_links, unshared_rows):
-            LOG.warning("%s is retracted, since its row has gone", key)
-            self._ended.add(key)
+        self._note_gone_rows(unshared.retracted.intersection(retracted), unshared_rows)
         self._hidden_links.add(rows, shown)
-        self._note_losses(retracted, shown, {*unshared_rows, *private_rows} - self.sharing.recreated)
+        # A DID that was erased and made again has a row, but the published DID is lost.
+        self._note_losses(retracted, shown, not_lost=still_in_rucio - self._sharing.recreated)
 
-        return self._split_by_file([*statements, *self._context(statements)], {**shown, **rows})
-
-    def _missed_by_others(self, unshared: Unshared, rows: Mapping[Fact, Entry]) -> list[Withheld]:
-        """Lists the unshared `rows` that others would expect: late and barred links, and withdrawn
-        DIDs that are PUBLIC here or lie in a shared collection."""
-        withdrawn = self.sharing.withdrawn(named_dids(rows))
-        links = {link for link in links_among(rows) if link.child in withdrawn and did_of(link) not in unshared.leaving}
-        # Outside open data and shared scopes, others would lack the child without a withdrawal too.
-        parents = self.tx.visibility(Audience.GUEST).above_each(set(map(did_of, links)))
-        plain = {parent for parent, located in parents.items() if located.state is None}
-        links = {link for link in links if link.child.scope in self.sharing.scopes or did_of(link) not in plain}
-        records = [did for did in withdrawn if is_public(rows.get(did))]
-        reason = "one of them has an open-data state that nsync does not know"
-        barred = (Withheld(link, NO_FIELD, UNKNOWN_STATE, reason) for link in unshared.barred)
-        return [*map(as_withdrawn, [*records, *links]), *map(as_late, unshared.late - links), *barred]
-
-    def _of_twins(self, rows: Mapping[Fact, Entry]) -> list[Withheld]:
-        """Lists what users have published of twins, and keeps those listed that are older than a
-        grant."""
-        if not rows:
-            return []
-        reason = "another instance has shared a different DID under this name"
-        published = (Withheld(fact, NO_FIELD, TWIN, reason) for fact in self.sharing.published_twins(rows))
-        return [*published, *self.sharing.before_grant.listed(rows).values()]
-
-    def _hide_emptying(self, shown: Mapping[Fact, Entry], with_rows: Collection[Fact]) -> list[Statement]:
-        """Suspends the PUBLIC collections among `shown` whose content is leaving in parts. Erased
-        ones also give up their DOIs and record ids, which Rucio lets other DIDs take at once."""
-        statements: list[Statement] = []
-        for did in sorted(self.sharing.parts.emptying.intersection(shown)):
-            if is_public(shown[did]):
-                statements.append(Assert(Attribute(did, fields.OPENDATA), fields.SUSPENDED))
-            if did not in with_rows:
-                self._note_erased(did, shown[did])
-                names = (field for field in UNIQUE_FIELDS if getattr(shown[did], field) is not None)
-                statements += [Retract(Attribute(did, field)) for field in names]
-        return statements
-
-    def _split_by_file(
-        self, statements: Sequence[Statement], entries: Mapping[Fact, Entry]
-    ) -> tuple[list[Statement], list[Statement]]:
-        """Returns the statements that go into the op of a file, and all others. The first can be
-        encoded at once. The others must be ordered with those of all other parts (`ordering`)."""
-        file_groups = {
-            (Phase.DIDS, did)
-            for did, entry in entries.items()
-            if isinstance(entry, DidEntry) and entry.identity.type == fields.FILE
-        }
-        of_files, rest = list[Statement](), list[Statement]()
-        for statement in statements:
-            if group_of(statement.key) in file_groups:
-                of_files.append(statement)
-            else:
-                rest.append(statement)
-        return of_files, rest
+        return _split_by_file([*statements, *self._context(statements)], {**shown, **rows})
 
     def _postpone_open_data(self, rows: dict[Fact, Entry]) -> list[Withheld]:
         """Removes the open-data fields from the `rows` of collections whose content still returns
-        after a withdrawal, so that no reader gets a part of a record for the whole. Returns what
-        lists them as withheld."""
+        after a withdrawal. Returns these collections as withheld.
+
+        atlas undoes the withdrawal of a large record. If it were PUBLIC at once, a reader at cms
+        would take its first files for the whole. So only the last part states it as open data.
+        """
         postponed = []
-        for did in self.sharing.returning.difference(self._plan.public_again):
-            if isinstance(row := rows.get(did), DidEntry):
+        for did in self._sharing.returning.difference(self._plan.public_again):
+            row = rows.get(did)
+            if isinstance(row, DidEntry):
                 rows[did] = row._replace(opendata=None, doi=None, record=None, opendata_meta=None)
                 postponed.append(as_withdrawn(did))
         return postponed
 
-    def _note_losses(self, retracted: Sequence[Key], shown: Mapping[Fact, Entry], staying: Collection[Fact]) -> None:
-        """Notes what was detached, and the PUBLIC DIDs whose rows are gone. The facts in `staying`
-        are retracted although their rows stay, so they are no loss."""
-        self._names.add_retracted([key for key in retracted if isinstance(key, Did)])
-        if detached := [key for key in retracted if isinstance(key, Attachment)]:
+    def _comparable(self, facts: Sequence[Fact], unshared: Unshared) -> list[Fact]:
+        """Returns `facts` without those that must not be retracted, although they count as having
+        no row."""
+        # The row of a twin says nothing about the shared DID of that name, which stays as it is.
+        of_staying_twins = unshared.of_twins - unshared.leaving
+        # An emptying collection is only suspended, until its content has left (ADR 38).
+        not_compared = self._sharing.parts.emptying | of_staying_twins
+        return [fact for fact in facts if fact not in not_compared]
+
+    def _suspend_emptying(self, shown: Mapping[Fact, Entry], with_rows: Collection[Fact]) -> list[Statement]:
+        """Returns the statements that take the emptying collections in `shown` away from readers.
+
+        atlas erases a large PUBLIC dataset. It is suspended now, and retracted after its files. It
+        also gives up its DOI and record id now, since Rucio lets another DID take them at once. A
+        withdrawn dataset still has its row, so it is only suspended.
+        """
+        statements: list[Statement] = []
+        for did in sorted(self._sharing.parts.emptying.intersection(shown)):
+            if is_public(shown[did]):
+                statements.append(Assert(Attribute(did, fields.OPENDATA), fields.SUSPENDED))
+            if did not in with_rows:
+                self._note_erased(did, shown[did])
+                identifiers = [field for field in UNIQUE_FIELDS if getattr(shown[did], field) is not None]
+                statements += [Retract(Attribute(did, field)) for field in identifiers]
+        return statements
+
+    # ---- what is withheld
+
+    def _missed_by_others(self, unshared: Unshared, unshared_rows: Mapping[Fact, Entry]) -> list[Withheld]:
+        """Lists as withheld the unshared rows that other members would expect to get.
+
+        atlas withdraws the file f, and its PUBLIC record r still has f in Rucio. At cms, r has one
+        file less, so the link from r to f is listed. So are withdrawn DIDs whose rows are PUBLIC,
+        late links, and links with an unknown state.
+        """
+        withdrawn = self._sharing.withdrawn(named_dids(unshared_rows))
+        to_withdrawn = [link for link in links_among(unshared_rows) if link.child in withdrawn]
+        in_staying = {link for link in to_withdrawn if did_of(link) not in unshared.leaving}
+        # Outside open data and shared scopes, others would lack the child without a withdrawal too.
+        parents = self.tx.visibility(Audience.GUEST).above_each(set(map(did_of, in_staying)))
+        outside_open_data = {parent for parent, located in parents.items() if located.state is None}
+        scopes = self._sharing.scopes
+        missed = {link for link in in_staying if link.child.scope in scopes or did_of(link) not in outside_open_data}
+
+        listing = [as_withdrawn(did) for did in withdrawn if is_public(unshared_rows.get(did))]
+        listing += map(as_withdrawn, missed)
+        listing += map(as_late, unshared.late - missed)
+        reason = "one of them has an open-data state that nsync does not know"
+        listing += [Withheld(link, NO_FIELD, UNKNOWN_STATE, reason) for link in unshared.with_unknown_state]
+        return listing
+
+    def _withheld_of_twins(self, twin_rows: Mapping[Fact, Entry]) -> list[Withheld]:
+        """Lists as withheld the twins that users have tried to publish. Changes of twins that are
+        older than a grant stay listed (`before_grant`)."""
+        if not twin_rows:
+            return []
+        reason = "another instance has shared a different DID under this name"
+        published = [Withheld(fact, NO_FIELD, TWIN, reason) for fact in self._sharing.published_twins(twin_rows)]
+        return [*published, *self._sharing.before_grant.listed(twin_rows).values()]
+
+    # ---- what is lost
+
+    def _note_gone_rows(self, retracted: set[Key], unshared_rows: Collection[Fact]) -> None:
+        """Logs the `retracted` hidden links and states whose only cause is that their rows went."""
+        for key in retracted.difference(self._plan.leaving_links, unshared_rows):
+            LOG.warning("%s is retracted, since its row has gone", key)
+            self._without_rows.add(key)
+
+    def _note_losses(self, retracted: Sequence[Key], shown: Mapping[Fact, Entry], not_lost: Collection[Fact]) -> None:
+        """Notes the detachments among `retracted`, and the PUBLIC DIDs whose rows are gone. The
+        facts in `not_lost` are retracted although their rows stay."""
+        dids = [key for key in retracted if isinstance(key, Did)]
+        self._names.add_retracted(dids)
+        detached = [key for key in retracted if isinstance(key, Attachment)]
+        if detached:
             losses.note_detached(self.tx, detached)
-        for key in retracted:
-            if isinstance(key, Did) and key in shown and key not in staying:
-                self._note_erased(key, shown[key])
+        for did in dids:
+            if did in shown and did not in not_lost:
+                self._note_erased(did, shown[did])
 
     def _note_erased(self, did: Did, entry: Entry) -> None:
         if is_public(entry):
             LOG.warning("%s was PUBLIC and is gone from this Rucio, so it leaves the shared namespace", did)
             if is_compared(entry):
-                self.erased.add(did)
+                self._erased.add(did)
+
+
+def _take_out(rows: dict[Fact, Entry], facts: Iterable[Fact]) -> dict[Fact, Entry]:
+    """Removes the rows of `facts` from `rows`, and returns them."""
+    return {fact: rows.pop(fact) for fact in rows.keys() & facts}
+
+
+def _split_by_file(
+    statements: Sequence[Statement], entries: Mapping[Fact, Entry]
+) -> tuple[list[Statement], list[Statement]]:
+    """Returns the statements that go into the op of a file, and all others. The first can be
+    encoded at once. The others must be ordered with those of all other portions (`ordering`)."""
+    file_groups = {
+        (Phase.DIDS, did)
+        for did, entry in entries.items()
+        if isinstance(entry, DidEntry) and entry.identity.type == fields.FILE
+    }
+    of_files: list[Statement] = []
+    others: list[Statement] = []
+    for statement in statements:
+        if group_of(statement.key) in file_groups:
+            of_files.append(statement)
+        else:
+            others.append(statement)
+    return of_files, others
 
 
 def outdated_inventories(tx: RucioTransaction, changed: PublicAncestors) -> list[Statement]:
-    """Retracts the inventories of collections whose content a changeset changes. Otherwise peers
-    would compare the new rows with the old inventory (R7.9)."""
+    """Retracts the inventories of the collections whose content a changeset changes (R7.9).
+
+    atlas adds a file to a PUBLIC record. If the old inventory stayed, cms would compare its new
+    rows with that, and would find a difference where there is none.
+    """
     entries = tx.catalogue.outlines(changed.compared).items()
     stated = (did for did, entry in entries if isinstance(entry, DidEntry) and entry.inventory is not None)
     return tx.catalogue.allowed_statements(tx.me, (Retract(Attribute(did, fields.INVENTORY)) for did in stated))

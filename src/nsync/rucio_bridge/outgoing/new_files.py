@@ -1,29 +1,35 @@
-"""Publishes new files in sheets: their rows are read column by column, and no file becomes an
-object (R7.1).
+"""Publishes many new files at once, in sheets (R7.1).
 
-`sharing` chooses the files and their links, and this module only encodes them.
+A drain (`drain`) compares rows with the catalogue fact by fact, which is too slow for a million new
+files. So it first lets this module take the files that are alike. Their rows are read column by
+column, and no file becomes an object. `sharing` chooses the files and their links, and this module
+only encodes them. `sheet_files` lists the files that were taken, so that the drain leaves them out.
 
-A file is new if no statement has ever named it, or if it has left the namespace and returns like a
-new one (`returning`). It goes into a sheet if all that is shared of it fits there, and if its scope
-has enough new files in this drain. A sheet has the files that are alike: in the same collections,
-at the same RSEs, with the same fields. It may have only one, and no SQL statement is sent for a
-single sheet or collection. All other files, and archives, are published fact by fact (`drain`).
+A new file goes into a sheet if all that is shared of it fits there, and if its scope has enough new
+files in this drain. All other files, and archives, are published fact by fact. A sheet may have
+only one file, so no SQL statement is sent for a single sheet or collection.
 
 An audit names files that were published long ago. If they are packed, their rows are read in the
 same way, and compared with their sheets (`unchanged_files`). If they agree, there is nothing to
 publish.
 
-`sheet_files` lists all these files, so that `drain` can leave them out.
-
-A *sheet* has the ops about many new files, in columns (`core.namespace.sheets`). Such a file is
-*packed* while nothing but the position of its op is stored for it (`store.catalogue.packed_files`).
+    sheet       the ops about new files of one scope that are in the same collections, at the same
+                RSEs, and have values in the same fields, by column (`core.namespace.sheets`)
+    new         said of a file that no statement has ever named, or that has left the namespace and
+                returns like a new one (`returning`)
+    packed      said of a published file for which only the position of its op in the log is stored
+                (`store.catalogue.packed_files`)
+    unchanged   said of a packed file whose rows agree with its sheet
+    taken       said of a file that is in a new sheet, or unchanged
+    candidates  the files that this module looks at; it reads them one `FilePart` at a time
+    location    an RSE of a sheet, with the paths of its files unless Rucio's `hash` gives them
+    captured    named in the outbox, the queue of changed rows
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple, Optional
 
@@ -53,15 +59,14 @@ FILES_MIN = 32
 """How many new files of one scope a drain must have to make sheets. For fewer of them, single
 facts cost less."""
 COUNTED_FILES_MIN = 500
-"""From how many files on it is cheaper to count the content of a dataset than to look up each
-file of it."""
+"""The size of a dataset from which it is cheaper to count its content than to look up each file."""
 
 _COLUMNS = plain_files.selected_columns("c")
 _FITS_A_SHEET = plain_files.fits_a_new_sheet("c")
 
 
 class _SheetGroup(NamedTuple):
-    """Holds what the files of one sheet have in common, besides which of their fields are empty."""
+    """The properties that all files of one sheet have, apart from which fields are empty."""
 
     parents: tuple[SheetParent, ...]
     """Their shared collections and archives."""
@@ -87,8 +92,8 @@ class SharedParents(NamedTuple):
 
     surely: set[Did]
     perhaps: set[Did]
-    """These too, and those that may yet enter or leave, or may have late links. Their new files are
-    judged one by one."""
+    """The parents in `surely`, and the *undecided* ones, which may yet enter or leave, or may have
+    late links (R6.5). The new files in an undecided parent are judged one by one."""
 
 
 class NewFiles:
@@ -116,11 +121,14 @@ class NewFiles:
         self.candidates = SheetCandidates(tx.session)
 
     def take_captured(
-        self, until: int, shared_scopes: Collection[str], in_public: Callable[[set[Did]], set[Did]]
+        self, until: int, shared_scopes: Collection[str], public_among: Callable[[set[Did]], set[Did]]
     ) -> Iterator[Sequence[Any]]:
-        """Publishes the new files that the outbox names up to `until`: those in shared scopes, and
-        those attached to the collections that `in_public` returns. Compares the packed ones with
-        their sheets, in all scopes. Returns what else the outbox names, in parts."""
+        """Takes the files that the outbox names up to the id `until`. Returns its other rows.
+
+        Users of atlas upload 1000 files into a shared scope, and attach 1000 files of a private
+        scope to a PUBLIC dataset. Both go into sheets: `public_among` tells which of the datasets
+        with new attachments are public. Packed files are compared with their sheets, in all scopes.
+        """
         scopes = [named for named in self.candidates.captured_scopes(until, FILES_MIN) if self._is_own(named.scope)]
         with using_indexes(self.session.connection()):
             for named in scopes:
@@ -132,37 +140,50 @@ class NewFiles:
             for named in scopes:
                 # In a shared scope, a new file was named itself and is done.
                 if named.by_attachments and named.scope not in shared_scopes:
-                    parents = in_public(self.candidates.captured_parents(named.scope, until))
-                    for part in self.candidates.add_attached(named.scope, until, parents) if parents else ():
-                        self.attached_files.update(Did(named.scope, name) for name in self._make_sheets(part))
+                    parents = public_among(self.candidates.captured_parents(named.scope, until))
+                    self._take_attached(named.scope, until, parents)
         return self.candidates.rest_of_outbox(until)
 
+    def _take_attached(self, scope: str, until: int, parents: set[Did]) -> None:
+        """Takes the files of `scope` whose attachments to `parents` the outbox names."""
+        if not parents:
+            return
+        for part in self.candidates.add_attached(scope, until, parents):
+            new_names = self._make_sheets(part)
+            self.attached_files.update(Did(scope, name) for name in new_names)
+
     def take_content(self, collections: set[Did], takes_new: bool) -> None:
-        """Compares the packed files in `collections` with their sheets, and with `takes_new`
-        publishes the new ones, whatever their scopes are."""
+        """Takes the unchanged files in `collections`, and with `takes_new` the new ones too.
+
+        atlas sets a dataset with 1000 private files to PUBLIC. The outbox names only the dataset,
+        so its files are found here, whether their scopes are shared or not.
+        """
         for scope, parents in self.candidates.scopes_in(collections - self.whole(collections), FILES_MIN).items():
             if self._is_own(scope):
                 for part in self.candidates.add_content(scope, parents, takes_new):
                     self._make_sheets(part)
 
     def whole(self, dids: Collection[Did]) -> set[Did]:
-        """Returns large datasets among `dids` whose files are all in the sheets of this drain.
-        Nobody needs to look for others in them."""
+        """Returns the large datasets among `dids` whose files are all taken. The drain need not
+        look for other files in them."""
         taken = self._attached + self._unchanged
         large = [did for did in dids if taken[did] >= COUNTED_FILES_MIN]
-        count_of = partial(look_up, self.session, "count(*)", f"{CONTENTS.name} c", ("c.scope", "c.name"))
-        counts = {did: count for did in large for (count,) in count_of([names_of(did)])}
-        return {did for did in large if counts[did] == taken[did]}
+        return {did for did in large if self._count_content(did) == taken[did]}
+
+    def _count_content(self, did: Did) -> int:
+        ((count,),) = look_up(self.session, "count(*)", f"{CONTENTS.name} c", ("c.scope", "c.name"), [names_of(did)])
+        return int(count)
 
     def unchanged(self, dids: set[Did]) -> set[Did]:
-        """Returns the datasets of which the logs have no links but those of unchanged files."""
+        """Returns the datasets among `dids` in which the logs have only unchanged files."""
         counts = self.tx.catalogue.statements.count_links_to(dids & self._unchanged.keys())
         return {did for did, count in counts.items() if count == self._unchanged[did]}
 
     def without_taken(self, facts: Collection[Fact], packed_too: bool = False) -> set[Fact]:
-        """Leaves out the facts of the files in new sheets, and with `packed_too` of unchanged ones.
-        They may have been named before they were taken."""
-        if not self.ops and not (packed_too and self._unchanged):
+        """Returns `facts` without the files in new sheets, their links and their replicas. With
+        `packed_too`, the same goes for unchanged files."""
+        has_taken_any = self.ops or (packed_too and self._unchanged)
+        if not has_taken_any:
             return set(facts)
         taken = self.candidates.among({did for did in map(anchor_of, facts) if isinstance(did, Did)}, packed_too)
         return {fact for fact in facts if anchor_of(fact) not in taken}
@@ -175,9 +196,28 @@ class NewFiles:
 
     @collector_paused()
     def _make_sheets(self, part: FilePart) -> set[str]:
-        """Publishes the new files of one part in sheets, and compares the packed ones with theirs.
-        All other files are taken off the list, and so the drain reads them fact by fact. Returns
-        the new ones."""
+        """Takes the new and the unchanged files of one part. Returns the names of the new ones.
+
+        All other files stop being candidates, and so the drain reads them fact by fact.
+        """
+        rows_of_new, rows_of_packed, with_unusable_replicas = self._read_as_sheets(part)
+        if part.returning:
+            rows_of_new = self._without_unfit_returning(rows_of_new, part.returning)
+        published: set[str] = set()
+        for sheet in rows_of_new:
+            if self._add(sheet):
+                published.update(sheet.names)
+
+        unchanged = set(unchanged_files(rows_of_packed, part.positions, self.tx)) - with_unusable_replicas
+        for sheet in rows_of_packed:
+            count = len(unchanged.intersection(sheet.names))
+            self._unchanged.update({parent.did: count for parent in sheet.parents})
+        part.narrow_to(published | unchanged)
+        return published
+
+    def _read_as_sheets(self, part: FilePart) -> tuple[list[Sheet], list[Sheet], set[str]]:
+        """Reads the rows of one part, and arranges them as sheets. Returns the sheets of new files,
+        the sheets of packed files, and the files with a replica that no sheet would name."""
         names, columns = self._read_files(part)
         self.tx.note_read_dids(len(names))
         parents = self._read_parents(part)
@@ -185,44 +225,46 @@ class NewFiles:
         groups = _groups(part, names, columns, parents, replicas.rse_ids)
         has_enough_new = sum(len(indexes) for group, indexes in groups if group.is_new) >= FILES_MIN
 
-        rows_of_new, rows_of_packed = list[Sheet](), list[Sheet]()
+        of_new: list[Sheet] = []
+        of_packed: list[Sheet] = []
         for group, indexes in groups:
             if group.is_new and not has_enough_new:
                 continue
-            for some in chunks(sorted(indexes, key=names.__getitem__), FILES_MAX):
-                sheet_names = [names[index] for index in some]
+            for sheet_indexes in chunks(sorted(indexes, key=names.__getitem__), FILES_MAX):
+                sheet_names = [names[index] for index in sheet_indexes]
                 locations = self._locations(part.scope, sheet_names, group.rse_ids, replicas.paths)
-                sheet = make_sheet(part.scope, group.parents, locations, sheet_names, _only(columns, some))
+                sheet = make_sheet(part.scope, group.parents, locations, sheet_names, _only(columns, sheet_indexes))
                 self._drained.add_sheet(sheet)
-                (rows_of_new if group.is_new else rows_of_packed).append(sheet)
+                if group.is_new:
+                    of_new.append(sheet)
+                else:
+                    of_packed.append(sheet)
+        return of_new, of_packed, replicas.with_unusable
 
-        published = set[str]()
-        for sheet in self._like_new(rows_of_new, part.returning) if part.returning else rows_of_new:
-            if self._add(sheet):
-                published.update(sheet.names)
-        unchanged = set(unchanged_files(rows_of_packed, part.positions, self.tx)) - replicas.with_unusable
-        for sheet in rows_of_packed:
-            count = len(unchanged.intersection(sheet.names))
-            self._unchanged.update({parent.did: count for parent in sheet.parents})
-        part.narrow_to(published | unchanged)
-        return published
+    def _without_unfit_returning(self, sheets: Sequence[Sheet], returning_names: set[str]) -> list[Sheet]:
+        """Returns `sheets` without the returning files that must be published fact by fact.
 
-    def _like_new(self, sheets: Sequence[Sheet], known: set[str]) -> Iterator[Sheet]:
-        """Yields `sheets` without those `known` files that must return fact by fact: a sheet would
-        not say all about them, or would state a replica whose bytes nobody has found (R7.17)."""
-        files = {
-            Did(sheet.scope, name): (sheet, index)
-            for sheet in sheets
-            for index, name in enumerate(sheet.names)
-            if name in known
-        }
+        atlas undoes a withdrawal, and most files return in sheets. A file does not if a sheet
+        would not say all about it, or would state a replica whose bytes nobody has found (R7.17).
+        """
+        files: dict[Did, tuple[Sheet, int]] = {}
+        replicas: list[Replica] = []
+        for sheet in sheets:
+            for index, name in enumerate(sheet.names):
+                if name in returning_names:
+                    did = Did(sheet.scope, name)
+                    files[did] = sheet, index
+                    replicas += [Replica(did, location.key) for location in sheet.locations]
         fitting = returning.like_new(self.tx.catalogue, self.tx.branches.own_branch(self.tx.me.author), files)
-        replicas = [Replica(did, location.key) for did, (sheet, _) in files.items() for location in sheet.locations]
         unconfirmed = set(map(did_of, replica_marks.unconfirmed_among(self.rows, replicas)))
         unfit = {did.name for did in files if did not in fitting or did in unconfirmed}
+
+        fit_sheets = []
         for sheet in sheets:
-            if indexes := [index for index, name in enumerate(sheet.names) if name not in unfit]:
-                yield sheet if len(indexes) == len(sheet.names) else sheet.only(indexes)
+            indexes = [index for index, name in enumerate(sheet.names) if name not in unfit]
+            if indexes:
+                fit_sheets.append(sheet if len(indexes) == len(sheet.names) else sheet.only(indexes))
+        return fit_sheets
 
     def _add(self, sheet: Sheet) -> bool:
         """Adds a sheet to the ops, if this instance may state what is in it, and peers accept it.
@@ -248,15 +290,17 @@ class NewFiles:
         field that any of them has. Private columns are left out, and so are the files with a value
         that may be doubtful (R7.28)."""
         rows = part.read(DIDS, *_COLUMNS, where=_FITS_A_SHEET)
-        unfit = {name for table in plain_files.NOT_IN_A_NEW_SHEET for (name,) in part.read(table)}
+        unfit: set[str] = set()
+        for table in plain_files.NOT_IN_A_NEW_SHEET:
+            unfit.update(name for (name,) in part.read(table))
         unfit |= special(self.tx, RunTopic(part.scope), list(part.positions))
         # A row begins with its name. The range that was read may have other files too.
-        fitting = [row for row in rows if (name := row[0]) in part.positions and name not in unfit]
+        fitting = [row for row in rows if row[0] in part.positions and row[0] not in unfit]
         if not fitting:
             return (), {}
         private = list(filter(self.tx.private.has, COLUMNS))
         names, columns = plain_files.shared_columns(fitting, without=private)
-        suspect = set[str]()
+        suspect: set[str] = set()
         for field in columns.keys() & COLUMNS:
             suspect |= self.tx.doubts.suspect_files(field, names, columns[field])
         if suspect:
@@ -270,9 +314,12 @@ class NewFiles:
         shared = self._shared_parents({parent.did for parent in content})
         parents_of: dict[str, Optional[tuple[SheetParent, ...]]] = {}
         for parent, names in sorted(content.items()):
-            is_undecided, this_parent = parent.did not in shared.surely, (parent,)
-            for name in names if parent.did in shared.perhaps else ():
-                if is_undecided and part.positions[name] is None:
+            if parent.did not in shared.perhaps:
+                continue  # a private parent is left out of the sheet
+            is_undecided = parent.did not in shared.surely
+            this_parent = (parent,)  # one tuple for all files with one parent
+            for name in names:
+                if is_undecided and part.positions[name] is None:  # only a packed file has a position
                     parents_of[name] = None
                 elif (earlier_parents := parents_of.get(name, ())) is not None:
                     parents_of[name] = earlier_parents + this_parent
@@ -282,14 +329,14 @@ class NewFiles:
         """Reads the replicas of one part at the shared RSEs. `sizes` has the size of each file."""
         # The state is compared here, so that PostgreSQL does not choose the index on it.
         replicas = list(part.read(REPLICAS, RSE_ID, "c.path", "c.bytes", "c.state"))
-        shared = self.rows.shared_rse_ids() & {replica[1] for replica in replicas}
+        shared = self.rows.shared_rse_ids() & {rse_id for _, rse_id, _, _, _ in replicas}
         rules = {rse_id: self.rows.path_rule(rse) for rse_id, rse in self.rows.rses(shared).items() if rse_id in shared}
         hashed = {rse_id for rse_id, rule in rules.items() if rule.is_hashed}
         only_at = {rse_id: (rse_id,) for rse_id in rules}  # one tuple for all files with one replica
 
         rse_ids_of: dict[str, tuple[str, ...]] = {}
         paths: dict[str, dict[str, str]] = defaultdict(dict)
-        with_unusable = set[str]()
+        with_unusable: set[str] = set()
         for name, rse_id, stored_path, size, state in replicas:
             if rse_id not in rules:
                 continue
@@ -297,7 +344,8 @@ class NewFiles:
                 with_unusable.add(name)
                 continue
             if stored_path or rse_id not in hashed:
-                if not (path := rules[rse_id].path(part.scope, name, stored_path)):
+                path = rules[rse_id].path(part.scope, name, stored_path)
+                if not path:
                     with_unusable.add(name)
                     continue
                 paths[rse_id][name] = path
@@ -342,29 +390,37 @@ def _groups(
 ) -> list[tuple[_SheetGroup, list[int]]]:
     """Returns the groups of files that fit into one sheet, each with its indexes in `names`. Files
     are in one group if they have the same parents and RSEs, are all new or all packed, and have
-    values in the same fields. Those with an undecided parent are in none."""
+    values in the same fields. A new file with an undecided parent is in no group."""
     parents_of_each = [parents.get(name, ()) for name in names]
     rse_ids_of_each = [rse_ids.get(name, ()) for name in names]
     is_each_new = [part.positions[name] is None for name in names]
-    gaps = [[value is None for value in column] for column in columns.values() if None in column]
+    gaps = []  # for each field that some files lack, whether each file lacks it
+    for column in columns.values():
+        if None in column:
+            gaps.append([value is None for value in column])
 
     indexes_by_key: dict[Any, list[int]] = defaultdict(list)  # plain tuples, since each file makes one
     for index, key in enumerate(zip(parents_of_each, rse_ids_of_each, is_each_new, *gaps)):
         indexes_by_key[key].append(index)
-    return [
-        (_SheetGroup(its_parents, its_rse_ids, is_new), indexes)
-        for (its_parents, its_rse_ids, is_new, *_), indexes in indexes_by_key.items()
-        if its_parents is not None
-    ]
+    groups = []
+    for (group_parents, group_rse_ids, is_new, *_), indexes in indexes_by_key.items():
+        if group_parents is not None:
+            groups.append((_SheetGroup(group_parents, group_rse_ids, is_new), indexes))
+    return groups
 
 
 def _only(columns: Mapping[str, Sequence[Any]], indexes: Sequence[int]) -> dict[str, list[Any]]:
-    return {field: [column[index] for index in indexes] for field, column in columns.items()}
+    """Returns `columns` with only the values at `indexes`."""
+    selected = {}
+    for field, column in columns.items():
+        selected[field] = [column[index] for index in indexes]
+    return selected
 
 
 def _samples(sheet: Sheet) -> dict[Wire, Statement]:
-    """Returns what a sheet states about its first file, by the scope, parent or RSE that is named.
-    Its fields are left out: the home of a file may state them all."""
+    """Returns the statements of a sheet about its first file, by the scope, parent or RSE that each
+    names. They stand for all files, which need the same permissions, scopes, RSEs and closes. The
+    fields are left out, since the home of a file may state them all."""
     samples: dict[Wire, Statement] = {}
     for wire, value in sheet.statements(0).items():
         key = key_of(wire)
@@ -388,11 +444,20 @@ def _samples(sheet: Sheet) -> dict[Wire, Statement]:
 def unchanged_files(
     rows: Sequence[Sheet], positions: Mapping[str, Optional[LogPosition]], tx: RucioTransaction
 ) -> Iterator[str]:
-    """Yields those files in `rows` of which the catalogue shows the same, apart from the replicas
-    of other instances. `rows` are sheets made from Rucio's rows. They are of one scope, and
-    `positions` has the op of each file."""
-    index_of = {name: (number, index) for number, sheet in enumerate(rows) for index, name in enumerate(sheet.names)}
-    packed_files = {name: position for name in index_of if (position := positions[name]) is not None}
+    """Yields the files in `rows` of which the catalogue shows the same, apart from the replicas of
+    other instances.
+
+    `rows` are sheets of one scope that were made from Rucio's rows. `positions` says where in the
+    log each file was published.
+    """
+    index_of: dict[str, tuple[int, int]] = {}
+    packed_files: dict[str, LogPosition] = {}
+    for number, sheet in enumerate(rows):
+        for index, name in enumerate(sheet.names):
+            index_of[name] = number, index
+            position = positions[name]
+            if position is not None:
+                packed_files[name] = position
     if not packed_files:
         return
     for sheet in tx.catalogue.packed.columns(rows[0].scope, packed_files).sheets():

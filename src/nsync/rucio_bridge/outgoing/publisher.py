@@ -1,15 +1,28 @@
-"""Publishes what the users of this Rucio did, as signed changesets. Each of them has seen all that
-is applied here.
+"""Signs the changesets of this instance: what its users did, and what its operator orders.
 
-Triggers put the names of changed rows into the *outbox*. A *drain* compares these rows with the
-catalogue, and makes statements of the differences. An *audit* names rows that no trigger reported.
+Triggers put the names of changed rows into the *outbox*, and an *audit* adds the rows that no
+trigger reported. A *drain* (`drain`) compares these rows with the catalogue, and makes ops of the
+differences. This module decides when to drain, signs the ops, and applies them here like those of
+any peer. Gossip then takes them to the other members. Each changeset has seen all that is applied
+here.
+
+    clone      a copy of this database that runs beside the original, with the same key
+    grantee    an instance that another organisation, the *home*, lets write in its scope
+    link       an attachment, or a file in an archive
+    backlog    an outbox that names so many large documents that it takes several changesets
+    part       one of the changesets in which a large collection leaves or returns
+               (`withdrawal_parts`), or one step of an audit or of a backlog
+    emptying   said of a collection whose content is leaving in parts
+    misread    said of a mistyped option; drains then only take back (`options`)
+    parked     received from another instance, but not written, since it does not fit here
+    stale      said of sums, comparisons and counts that must be computed again (`capture.stale`)
 """
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import chain
 from typing import Optional, TypeVar
 
@@ -23,27 +36,23 @@ from nsync.core.namespace.ops import ACKNOWLEDGE, Grant, Retract, decode_op, enc
 from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.database import OverwriteGuard, RucioDatabase, RucioTransaction
 from nsync.rucio_access.failures import UnpublishedChanges
-from nsync.rucio_access.tables import istape, private_values
-from nsync.rucio_bridge.capture import audit, granted_scopes, outbox, shared_rses, stale, triggers
+from nsync.rucio_bridge.capture import audit, outbox, stale
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.incoming import prerequisites
-from nsync.rucio_bridge.incoming.checks import EntryChecks
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
-from nsync.rucio_bridge.outgoing import backlog, before_grant, missed_suspensions, predecessors, publish_limit
-from nsync.rucio_bridge.outgoing.drain import Drain, NamedBy, outbox_is_empty
+from nsync.rucio_bridge.outgoing import backlog, missed_suspensions
+from nsync.rucio_bridge.outgoing.drain import Drain, Drained, NamedBy, outbox_is_empty
 from nsync.rucio_bridge.outgoing.forgetting import next_retractions
+from nsync.rucio_bridge.outgoing.options import SharingOptions
 from nsync.rucio_bridge.outgoing.ordering import ops_of
 from nsync.rucio_bridge.outgoing.publish_limit import PublishLimit
 from nsync.rucio_bridge.outgoing.sharing import stale_links
 from nsync.rucio_bridge.status import twins, withdrawal_parts
 from nsync.rucio_bridge.status.parked import Batch
 from nsync.rucio_bridge.status.withdrawal_parts import WHOLE, PartPlan, WithdrawalPart
-from nsync.rucio_bridge.storage import offers, own_storage, read_only, settings, transfers
-from nsync.rucio_bridge.storage.own_storage import OwnStorage
-from nsync.rucio_bridge.storage.settings import StorageSettings
-from nsync.store import feed, misread_options, schema, withheld
+from nsync.rucio_bridge.storage import offers
+from nsync.store import feed, schema, withheld
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement, waiting_closes
 from nsync.store.inheritance import PUBLISH
@@ -56,10 +65,12 @@ LOG = logging.getLogger(__name__)
 WRITE_TRIES = 3
 """How often `without_overwriting` tries at once. Each try repeats all its work, and all else waits
 meanwhile."""
-REST_TIMES, REST_LINKS_MIN = 3, 100
-"""How many times as long as a part of a withdrawal took a process rests, and from how many links
-on. Peers apply a log in its order: if they fell behind, a suspension would wait for all parts
-before it. The command and the node together so work half of the time."""
+REST_TIMES = 3
+"""After a part of a withdrawal, a process rests this many times as long as the part took. Peers
+apply a log in its order: if they fell behind, a suspension would wait for all parts before it. So
+the command and the node together work half of the time."""
+REST_LINKS_MIN = 100
+"""No rest follows a part with fewer links."""
 
 T = TypeVar("T")
 
@@ -75,35 +86,21 @@ class Publisher:
         database: RucioDatabase,
         writer: RowWriter,
         sign: Sign,
-        rse_expression: str,
+        options: SharingOptions,
         *,
         audit_rows: int,
         polling: Optional[PollingSettings],
         audit_interval_s: float,
-        private_metadata: Optional[Sequence[str]] = None,
-        storage: Optional[StorageSettings] = None,
-        publish_max: int = 0,
-        misread: Optional[Mapping[str, str]] = None,
-        derive_istape: Optional[bool] = None,
     ) -> None:
         self._database = database
         self._writer = writer
         self._sign = sign
-        self._rse_expression = rse_expression
+        self.options = options
         self._audit_rows = audit_rows
         self.links_max = min(max(1, audit_rows // withdrawal_parts.ROWS_PER_LINK), audit.ROOTS_MAX)
-        """How many links one part of a withdrawal has. One mark then audits what has returned."""
+        """How many links one part of a withdrawal has. One audit request can name as many."""
         self._has_skipped_a_part = False
         self._rests_until_s = 0.0
-        self._private_metadata = private_metadata
-        self._storage = storage
-        self._derive_istape = derive_istape
-        self.publish_max = publish_max
-        self.shared_scopes: Sequence[str] = ()
-        """The scopes that the operator has listed."""
-        self.misread = misread or {}
-        """The limiting options that are mistyped. They keep their last values, and drains only take
-        back (R7.24)."""
         self.poll = None if polling is None else Poller(polling)
         """Finds changed rows where there are no triggers."""
         self.audit_interval_ms = int(audit_interval_s * 1000)
@@ -114,8 +111,6 @@ class Publisher:
         """Whether replicas stay in the outbox while it holds nothing else; the node sets it."""
         self.why_not_signing: Optional[str] = None
         """Why nothing is signed, as last logged."""
-        self.expression_problem: Optional[str] = None
-        """What is wrong with the expression for RSEs, as last logged."""
 
     # ---- what may be signed
 
@@ -146,16 +141,13 @@ class Publisher:
         if not self.may_sign():
             raise ConfigError(f"nothing is signed: {self.why_not_signing}")
 
-    def require_right_options(self, otherwise: str) -> None:
-        """Raises ConfigError while an option is misread; its text begins with `otherwise`."""
-        if self.misread:
-            raise ConfigError(f"{otherwise}: {misread_options.describe(self.misread)}")
+    # ---- changesets that no row stands for
 
     def publish_ops(self, tx: RucioTransaction, ops: Sequence[bytes], now_ms: int) -> Applied:
         """Publishes grants and revocations, which no row of Rucio stands for. Raises ConfigError if
         this instance may not sign."""
         self._require_may_sign()
-        grants = (op for raw in ops for op in decode_op(raw) if isinstance(op, Grant))
+        grants = [op for op in chain.from_iterable(map(decode_op, ops)) if isinstance(op, Grant)]
         for scope in sorted({grant.scope for grant in grants if PUBLISH in grant.verbs}):
             audit.request(tx.connection, audit.PUBLISH_GRANTED, scope)  # the grantee's links now pass PUBLIC on
         return self._publish(tx, ops, now_ms)[0]
@@ -171,8 +163,11 @@ class Publisher:
         return len(part.ops), part.until
 
     def acknowledge(self, tx: RucioTransaction, now_ms: int) -> list[Applied]:
-        """Acknowledges what grantees published in this organisation's scopes, so that it takes
-        effect (R5.6). The new segment has their segments in its past."""
+        """Acknowledges the statements of grantees in this organisation's scopes (R5.6).
+
+        cms closes a dataset of atlas under a grant. That takes effect only once atlas has signed
+        something that has seen it. If atlas has nothing else to sign, it signs this empty op.
+        """
         if not owes_acknowledgement(tx.catalogue, tx.me) or not self.may_sign():
             return []
         return self._publish(tx, [ACKNOWLEDGE], now_ms)
@@ -180,49 +175,20 @@ class Publisher:
     def _publish(
         self, tx: RucioTransaction, ops: Iterable[bytes], now_ms: int, is_captured: bool = False, catalogue: bool = True
     ) -> list[Applied]:
-        """Signs and applies `ops`, and writes the rows that change by them."""
+        """Signs and applies `ops`, and writes the rows that change by them. `is_captured` says that
+        the ops were made from Rucio's rows."""
         published = []
-        for applied in tx.publish_all(
-            chain(_before_requested_closes(tx), ops), tx.me.author, self._sign, now_ms, catalogue
-        ):
+        all_ops = chain(_before_requested_closes(tx), ops)
+        for applied in tx.publish_all(all_ops, tx.me.author, self._sign, now_ms, catalogue):
             failpoint("publish-logged")
             self._writer.write(tx, Batch.of(tx, applied), now_ms, is_captured)
             published.append(applied)
         return published
 
-    # ---- what the operator has configured
-
-    def share(self, tx: RucioTransaction, shared_scopes: Sequence[str]) -> None:
-        """Puts the options in effect that say what is shared (`Bridge.share`)."""
-        self.share_scopes(tx, shared_scopes)
-        self.apply_private_keys(tx)
-        is_known = self._database.is_known(tx)
-        if is_known:
-            twins.begin(tx, EntryChecks(tx).in_private_scopes)
-            if not self.misread:
-                publish_limit.follow_option(tx, self.publish_max)
-            self.renew_shared_rses(tx)
-        # The rest needs a transaction that may write Rucio's rows, so the node's step does it.
-        if not is_known or OwnStorage(tx.rows).reaching() or self._has_istape_changed(tx):
-            shared_rses.request_renewal(tx.connection)
-
-    def share_scopes(self, tx: RucioTransaction, shared_scopes: Sequence[str]) -> None:
-        """Shares exactly the granted scopes, and those of `shared_scopes` within the limit."""
-        if not self.misread:
-            passing = publish_limit.passing_scopes(tx, shared_scopes, self.publish_max)
-            triggers.share(tx.connection, passing | granted_scopes.shared(tx))
-            before_grant.allow_made_in(tx, passing)
-            self.shared_scopes = sorted(passing)
-
-    def map_scopes(self, tx: RucioTransaction, scope_map: Mapping[str, str]) -> None:
-        """Puts `[nsync] scope_map` in effect. Raises ConfigError."""
-        if "scope_map" not in self.misread:
-            prerequisites.map_scopes(tx, scope_map)
-
     # ---- what users did
 
     def publish_next(self, tx: RucioTransaction, now_ms: int) -> tuple[list[Applied], bool]:
-        """Publishes what was captured, but of many large documents only the next part (`backlog`).
+        """Publishes the changes that the outbox names, or only the next part of a backlog.
         Returns the changesets, and whether more is waiting."""
         part = None if tx.is_dry_run or not self.may_sign() else backlog.next_part(tx)
         if part is not None and part.suspensions:
@@ -238,50 +204,64 @@ class Publisher:
         plan: PartPlan = WHOLE,
         part: Optional[backlog.BacklogPart] = None,
     ) -> list[Applied]:
-        """Publishes what was captured, as one changeset unless it is very large (R7.1). If much
-        content leaves with its collections, that follows in parts (R7.10).
+        """Publishes the changes that the outbox names, as one changeset unless it is very large
+        (R7.1). If much content leaves with its collections, that follows in parts (R7.10).
 
+        `plan` says what differs for a part of a withdrawal, and `part` is a part of a backlog.
         Without `catalogue` the catalogue does not change; a rebuild must follow.
         """
-        if (outbox_is_empty(tx.session) and not plan.hidden_links) or not self.may_sign():
+        if (outbox_is_empty(tx.session) and not plan.leaving_links) or not self.may_sign():
             return []
-        # The settings and the limit come before the drain, since they decide what it shares.
-        self._apply_settings(tx, now_ms)
+        # The options and the limit come before the drain, since they decide what it shares.
+        self.options.before_drain(tx, now_ms)
         limit = self._limit_for(tx, named_by, plan)
         limit.review()
         if catalogue and plan.links_max is None:
             plan = plan._replace(links_max=self.links_max, description=withdrawal_parts.REMOVED_LEAVES)
 
-        drain = Drain(tx, plan, limit, only_takes_back=bool(self.misread))
+        drain = Drain(tx, plan, limit, only_takes_back=bool(self.options.misread))
         drained = drain.drain(named_by, None if part is None else backlog.take(tx, part))
         failpoint("publish-drained")
         if drained is None:
             return []
-        # Everything is due at the end of a full audit. If each part marked what it has found equal,
-        # a container would be compared once for each part of its files.
-        if drained.has_ops or named_by is not NamedBy.FULL_AUDIT:
-            stale.mark_drained(tx, drained.names)
-        if named_by is not NamedBy.FULL_AUDIT:
-            _note_local_changes(tx, drained.names)
-        twins.park(tx, drain.sharing.made_anew.values(), now_ms)
+        _note_what_was_read(tx, drained, named_by)
+        twins.park(tx, drained.new_twins, now_ms)
+        # A misfit is a file for which its RSE has no single path. It changes what is shared there.
         has_misfits = offers.note_misfits(tx.rows)
 
         published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
         drain.forget(drained.until)
-        losses.note_erased(tx.connection, drain.erased, now_ms)
-        if has_misfits:  # after `forget`, since it names these RSEs for the next drain
-            self.renew_shared_rses(tx)
-        # Only triggers on PostgreSQL can miss what other transactions change meanwhile in the DIDs
-        # that this one shares for the first time.
-        can_miss = self.poll is None and tx.connection.dialect.name == "postgresql"
-        if can_miss and drain.entered_scopes - drain.sharing.scopes:
-            for roots in drain.sharing.roots.parts():
-                audit.request_for_dids(tx.connection, roots, large=plan.without_content)
+        losses.note_erased(tx.connection, drained.erased, now_ms)
+        if has_misfits:  # after `forget`, since the renewal names RSEs for the next drain
+            self.options.renew_shared_rses(tx)
+        self._audit_what_has_entered(tx, drained, plan)
         return published
 
+    def _limit_for(self, tx: RucioTransaction, named_by: NamedBy, plan: PartPlan) -> PublishLimit:
+        """Returns the limit on new files for one drain. The undo of a withdrawal has none, since
+        the operator has asked for it."""
+        files_max = 0 if plan.returns_content else self.options.publish_max
+        is_by_triggers = self.poll is None and named_by is NamedBy.CAPTURE
+        return PublishLimit(tx, files_max, sees_whole_changes=is_by_triggers)
+
+    def _audit_what_has_entered(self, tx: RucioTransaction, drained: Drained, plan: PartPlan) -> None:
+        """Requests an audit of the DIDs that a drain has shared for the first time.
+
+        While atlas drains a dataset that has become PUBLIC, another transaction changes one of its
+        files. The drain does not see that, and the trigger still takes the file for private. Only
+        triggers on PostgreSQL can miss a change in this way, and only outside the shared scopes.
+        """
+        can_miss = self.poll is None and tx.connection.dialect.name == "postgresql"
+        if can_miss and drained.adds_outside_shared_scopes:
+            for roots in drained.roots.parts():
+                audit.request_for_dids(tx.connection, roots, large=plan.without_content)
+
     def publish_suspensions(self, tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> list[Applied]:
-        """Suspends those of `dids` that were taken back here, and not in the catalogue. It
-        publishes no other change of their rows."""
+        """Suspends the `dids` that are PUBLIC in the catalogue, but were taken back in this Rucio.
+
+        A curator of atlas has suspended a record while the triggers were off, so cms still offers
+        it. This publishes the suspension, and no other change of the rows.
+        """
         missed = missed_suspensions.among(tx, dids) if self.may_sign() else []
         if not missed:
             return []
@@ -296,36 +276,31 @@ class Publisher:
         stale.mark_facts(tx, dids)
         return self._publish(tx, missed_suspensions.ops(tx, dids), now_ms, is_captured=True)
 
-    def _apply_settings(self, tx: RucioTransaction, now_ms: int) -> None:
-        """Applies the private metadata keys, and selects the shared RSEs anew if any changed."""
-        self.apply_private_keys(tx)
-        if shared_rses.is_renewal_requested(tx.connection):
-            self.renew_shared_rses(tx)
-            self._close_foreign_rses(tx, now_ms)
-            self._switch_istape(tx, now_ms)
-
-    def _limit_for(self, tx: RucioTransaction, named_by: NamedBy, plan: PartPlan) -> PublishLimit:
-        """Returns the limit for one drain. The undo of a withdrawal has none, since the operator
-        has asked for it."""
-        files_max = 0 if plan.returns_content else self.publish_max
-        is_by_triggers = self.poll is None and named_by is NamedBy.CAPTURE
-        return PublishLimit(tx, files_max, sees_whole_changes=is_by_triggers)
+    # ---- writes that could overwrite what users did
 
     def without_overwriting(
-        self, write: Callable[[RucioTransaction], T], now_ms: int, mine: list[Applied], changes_charter: bool = False
+        self,
+        write: Callable[[RucioTransaction], T],
+        now_ms: int,
+        committed: list[Applied],
+        changes_charter: bool = False,
     ) -> T:
         """Lets `write` change the catalogue and Rucio's rows, in a transaction without a snapshot.
 
-        If that would overwrite what users have changed, it is undone and repeated after their
-        changes are published (R7.1). These changesets are added to `mine`. The last try parks the
-        batch.
+        A user of cms edits a dataset, and a changeset of atlas would overwrite that row before the
+        edit is published. So `write` is rolled back, the edit is published, and `write` is repeated
+        (R7.1). Then the merge rules decide. In the last try, such rows are parked instead.
+
+        The changesets that are published in between are appended to `committed`. They are not
+        returned, since they stay committed even if a later try raises an error.
         """
         examined: dict[Fact, Optional[Entry]] = {}
         is_last_try = False
         for tries_left in reversed(range(WRITE_TRIES)):
             try:
                 with self._database.writing_rucio(changes_charter, snapshot=False) as tx:
-                    tx.overwrite_guard = OverwriteGuard(self.poll is None and not self.misread, examined, is_last_try)
+                    has_triggers = self.poll is None and not self.options.misread
+                    tx.overwrite_guard = OverwriteGuard(has_triggers, examined, is_last_try)
                     return write(tx)
             except UnpublishedChanges as unpublished:
                 facts = {*unpublished.facts, *examined}
@@ -334,133 +309,92 @@ class Publisher:
                 continue
             # Only now that the transaction is rolled back, since a drain needs a snapshot.
             published, examined = self._examine(facts, now_ms)
-            mine += published
-            if self.misread:  # new values still wait, so they must not be overwritten
+            committed.extend(published)
+            if self.options.misread:  # new values still wait, so they must not be overwritten
                 examined = {}
         raise AssertionError("it returns or raises")
 
     @retried
     def _examine(self, facts: Collection[Fact], now_ms: int) -> tuple[list[Applied], dict[Fact, Optional[Entry]]]:
-        """Publishes what was captured, and what the rows of `facts` say. Returns the changesets,
-        and these rows."""
+        """Publishes the outbox and the rows of `facts`, in a transaction of its own. Returns the
+        changesets and these rows, which may be overwritten from now on unless they change again."""
         with self._database.writing_rucio() as tx:
             outbox.capture_again(tx.connection, facts, tx.me.name)
             published = self.publish(tx, now_ms)
             rows = tx.rows.read(facts)
         return published, {fact: rows.get(fact) for fact in facts}
 
-    def renew_shared_rses(self, tx: RucioTransaction) -> None:
-        """Evaluates the operator's expression for RSEs again, and connects foreign RSEs to the
-        local ones."""
-        if self._storage is not None:
-            settings.store(tx.connection, self._storage)
-        transfers.connect(tx.session)
-        tx.rows.forget_rses()
-        problem = shared_rses.renew(tx.rows, None if "rse_expression" in self.misread else self._rse_expression)
-        if problem is not None and problem != self.expression_problem:
-            LOG.warning("%s", problem)
-        self.expression_problem = problem
-        tx.rows.forget_rses()
-        stale.note_rses(tx)
+    # ---- audits
 
-    def _close_foreign_rses(self, tx: RucioTransaction, now_ms: int) -> None:
-        """Keeps the foreign RSEs read-only, and parks those that could reach storage which this
-        site has added since."""
-        read_only.correct(tx.session)
-        if closed := OwnStorage(tx.rows).close():
-            tx.catalogue.changes.add(closed)
-            self._writer.write(tx, Batch(own_storage.BATCH), now_ms)
-
-    def _has_istape_changed(self, tx: RucioTransaction) -> bool:
-        return self._derive_istape is not None and self._derive_istape != istape.is_derived(tx.connection)
-
-    def _switch_istape(self, tx: RucioTransaction, now_ms: int) -> None:
-        """Adds or removes the derived attributes if `[nsync] derive_istape` has changed."""
-        if self._has_istape_changed(tx) and (rses := istape.switch(tx.rows, tx.catalogue, bool(self._derive_istape))):
-            tx.catalogue.changes.add(rses)
-            self._writer.write(tx, Batch("the option derive_istape"), now_ms)
-
-    def apply_private_keys(self, tx: RucioTransaction) -> None:
-        """Applies the operator's list of private metadata keys. An audit takes back what was shared
-        of them, and publishes what is not private any more, or has waited for a misread option."""
-        if misread_options.store(tx.connection, self.misread) and not self.misread:
-            audit.request(tx.connection, "a misread option was corrected")
-        is_misread = "private_metadata" in self.misread
-        patterns = self._private_metadata
-        if patterns is not None and private_values.store(tx.connection, patterns, is_misread):
-            audit.request(tx.connection, "[nsync] private_metadata has changed")
-        predecessors.follow(tx)
-
-    def audit(self, tx: RucioTransaction, now_ms: int, mine: list[Applied]) -> bool:
-        """Publishes the next part of an audit if one is due, and adds its changesets to `mine`.
-        Tells whether a part was done. The parts of a withdrawal come before all audits."""
+    def audit(self, tx: RucioTransaction, now_ms: int, has_published: bool) -> Optional[list[Applied]]:
+        """Does the next part of a withdrawal, or else of an audit. Returns its changesets, or None
+        if no part is due. `has_published` says whether this transaction has signed anything yet."""
         audit.request_if_old(tx.connection, now_ms, self.audit_interval_ms)
         if audit.reason_to_run(tx.connection, now_ms) is None or not self.may_sign():
-            return False
+            return None
         if self.rest_s() and not tx.is_dry_run and withdrawal_parts.remaining(tx.connection):
-            return False  # the process rests between two parts of a withdrawal (REST_TIMES)
-        if self.continue_withdrawal(tx, now_ms, mine):
-            return True
+            return None  # the process rests between two parts of a withdrawal (REST_TIMES)
+        of_withdrawal = self.continue_withdrawal(tx, now_ms, has_published)
+        if of_withdrawal is not None:
+            return of_withdrawal
 
         # Both are read first, since the last part of an audit deletes its mark and notes the time.
         named_by = NamedBy.FULL_AUDIT if audit.is_next_full(tx.connection, now_ms) else NamedBy.AUDIT
         ended_before = audit.ended_ms(tx.connection)
-        once_shared = offers.stored(tx.connection).keys() - tx.rows.shared_rse_ids()
-        has_filled = audit.fill_outbox(tx, now_ms, self._audit_rows, once_shared)
+        formerly_shared_rses = offers.stored(tx.connection).keys() - tx.rows.shared_rse_ids()
+        has_filled = audit.fill_outbox(tx, now_ms, self._audit_rows, formerly_shared_rses)
         if audit.ended_ms(tx.connection) != ended_before:
             self._after_full_audit(tx)  # before publishing, since it adds names to the outbox
-        if has_filled:
-            mine += self.publish(tx, now_ms, named_by=named_by)
-        return has_filled
+        return self.publish(tx, now_ms, named_by=named_by) if has_filled else None
 
     def _after_full_audit(self, tx: RucioTransaction) -> None:
-        """Captures again what an audit does not name: what is withheld, and foreign rows."""
+        """Has the rows looked at again that an audit does not name: withheld and foreign ones."""
         for rows in chunked(withheld.listing(tx.connection), self._audit_rows):
             outbox.capture_again(tx.connection, {row.fact for row in rows}, tx.me.name)
         stale.renew_all(tx)
 
     # ---- large withdrawals
 
-    def continue_withdrawal(self, tx: RucioTransaction, now_ms: int, mine: list[Applied]) -> bool:
-        """Publishes the next part of a withdrawal or an undo, after what was captured. `mine` has
-        the changesets of this transaction, and gets the new ones. Tells whether any part waited."""
+    def continue_withdrawal(self, tx: RucioTransaction, now_ms: int, has_published: bool) -> Optional[list[Applied]]:
+        """Publishes the next part of a withdrawal or of an undo. Returns its changesets, or None if
+        no part waits. `has_published` says whether this transaction has signed anything yet.
+
+        A curator of atlas suspends a record while a large withdrawal runs. The suspension should
+        not wait for a part in its transaction, so the part is skipped. But that never happens twice
+        in a row, since users may never rest.
+        """
         part = withdrawal_parts.next_part(tx.connection)
         if part is None:
-            return False
+            return None
         self._require_may_sign()
-        # What users did is committed without a part. Not twice in a row, since they may never rest.
-        self._has_skipped_a_part = bool(mine) and not self._has_skipped_a_part
+        self._has_skipped_a_part = has_published and not self._has_skipped_a_part
         if self._has_skipped_a_part:
-            return True
+            return []
+
         began_s = time.monotonic()
-        if part.kind is withdrawal_parts.LEAVES:
-            mine += self._publish_leaving(tx, part, now_ms)
-        elif part.kind is withdrawal_parts.EMPTIED:
-            outbox.capture_again(tx.connection, part.collections, tx.me.name)
-            mine += self.publish(tx, now_ms, plan=PartPlan(emptied=part.collections))
-            # Users may have put it into other open data meanwhile. Then the next drain shares it.
-            outbox.capture_again(tx.connection, {*part.collections, *tx.rows.links_of(part.collections)}, tx.me.name)
-        elif part.kind is withdrawal_parts.RETURNS:
-            mine += self._publish_returning(tx, part, now_ms)
-        else:
-            outbox.capture_again(tx.connection, part.collections, tx.me.name)
-            mine += self.publish(tx, now_ms, plan=PartPlan(public_again=part.collections))
-        withdrawal_parts.finish(tx.connection, part)  # only now, since the drain reads the marks
-        mine += self.finish_withdrawals(tx, now_ms)
+        publish_part = {
+            withdrawal_parts.LEAVES: self._publish_leaving,
+            withdrawal_parts.EMPTIED: self._publish_emptied,
+            withdrawal_parts.RETURNS: self._publish_returning,
+            withdrawal_parts.PUBLIC_AGAIN: self._publish_public_again,
+        }[part.kind]
+        published = publish_part(tx, part, now_ms)
+        withdrawal_parts.finish(tx.connection, part)  # only now, since the drain reads the waiting parts
+        published += self.finish_withdrawals(tx, now_ms)
         if len(part.links) >= REST_LINKS_MIN:
             self._rests_until_s = time.monotonic() + REST_TIMES * (time.monotonic() - began_s)
-        return True
+        return published
 
     def finish_withdrawals(self, tx: RucioTransaction, now_ms: int) -> list[Applied]:
         """States that the large withdrawals of this instance are finished, once no part waits.
-        Until then, no holder can tell what will remain with it."""
+        Until then, a member with copies cannot tell which of them will leave the namespace."""
         if withdrawal_parts.remaining(tx.connection):
             return []
-        ops = [
-            encode_op([withdrawals.statement(stated.did, stated.reason, is_finished=True, within=stated.within)])
-            for stated in sorted(withdrawals.in_effect(tx.catalogue).values())
-            if stated.instance == tx.me.name and not stated.is_finished
-        ]
+        ops = []
+        for stated in sorted(withdrawals.in_effect(tx.catalogue).values()):
+            if stated.instance == tx.me.name and not stated.is_finished:
+                finished = withdrawals.statement(stated.did, stated.reason, is_finished=True, within=stated.within)
+                ops.append(encode_op([finished]))
         return self._publish(tx, ops, now_ms, is_captured=True)
 
     def rest_s(self) -> float:
@@ -472,10 +406,18 @@ class Publisher:
         # A collection may be shared again by now. Then its links are compared like any others.
         emptying = withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.EMPTIED)
         shared_again = tx.catalogue.outlines(part.collections - emptying)
-        hidden = {link for link in part.links if did_of(link) not in shared_again}
-        outbox.capture_again(tx.connection, set(part.links) - hidden, tx.me.name)
-        plan = PartPlan(self.links_max, hidden_links=hidden, description=part.description)
+        leaving = {link for link in part.links if did_of(link) not in shared_again}
+        outbox.capture_again(tx.connection, set(part.links) - leaving, tx.me.name)
+        plan = PartPlan(self.links_max, leaving_links=leaving, description=part.description)
         return self.publish(tx, now_ms, plan=plan)
+
+    def _publish_emptied(self, tx: RucioTransaction, part: WithdrawalPart, now_ms: int) -> list[Applied]:
+        """Retracts the collections whose content has left: the last part of a withdrawal."""
+        outbox.capture_again(tx.connection, part.collections, tx.me.name)
+        published = self.publish(tx, now_ms, plan=PartPlan(emptied=part.collections))
+        # Users may have put them into other open data meanwhile. Then the next drain shares them.
+        outbox.capture_again(tx.connection, {*part.collections, *tx.rows.links_of(part.collections)}, tx.me.name)
+        return published
 
     def _publish_returning(self, tx: RucioTransaction, part: WithdrawalPart, now_ms: int) -> list[Applied]:
         """Shares the links of one part of an undo again. The content of their children comes with
@@ -490,24 +432,48 @@ class Publisher:
         self.request_content(tx, later)
         return published
 
+    def _publish_public_again(self, tx: RucioTransaction, part: WithdrawalPart, now_ms: int) -> list[Applied]:
+        """Makes the collections PUBLIC whose content has returned: the last part of an undo."""
+        outbox.capture_again(tx.connection, part.collections, tx.me.name)
+        return self.publish(tx, now_ms, plan=PartPlan(public_again=part.collections))
+
     def request_content(self, tx: RucioTransaction, dids: set[Did]) -> None:
-        """Lets the content of those `dids` that are shared return in parts."""
+        """Requests the parts in which the content of the shared `dids` returns."""
         shared = dids.intersection(tx.catalogue.outlines(dids))
         withdrawal_parts.request(tx.session, withdrawal_parts.RETURNS, shared, self.links_max)
 
 
 def _before_requested_closes(tx: RucioTransaction) -> Iterable[bytes]:
-    """Retracts the stale links in the collections that grantees have closed. Whatever this instance
-    signs next closes these too (R5.6)."""
+    """Returns the ops that must come first in any changeset while a grantee's close waits (R5.6).
+
+    cms has asked to close a dataset of atlas. Whatever atlas signs next acknowledges that, and the
+    close then accepts all links there. So atlas first retracts its own links that must not be
+    accepted (`stale_links`).
+    """
     if query_cache.is_known_empty(tx.connection, schema.conflict):
         return ()
     closed = {did_of(key.fact) for key in waiting_closes(tx.catalogue, tx.me)}
     return ops_of(map(Retract, stale_links(tx, closed)))
 
 
+def _note_what_was_read(tx: RucioTransaction, drained: Drained, named_by: NamedBy) -> None:
+    """Marks the results that the drained rows make stale, and tells the feed of local changes."""
+    is_full_audit = named_by is NamedBy.FULL_AUDIT
+    # Everything is marked at the end of a full audit. If each part marked what it has found equal,
+    # a container would be compared once for each part of its files.
+    if drained.has_ops or not is_full_audit:
+        stale.mark_drained(tx, drained.names)
+    if not is_full_audit:
+        _note_local_changes(tx, drained.names)
+
+
 def _note_local_changes(tx: RucioTransaction, names: DrainedNames) -> None:
-    """Tells the feed what no changeset does (R7.29): that a foreign record is suspended only here,
-    that a shared collection has content only here, or that either has ended."""
+    """Adds the local changes that make no changeset to the feed, which programs follow (R7.29).
+
+    cms suspends a record of atlas without a grant. Nothing is signed, but readers at cms lose the
+    record, so the feed names it. It also names a shared collection that has content only here, and
+    the end of either.
+    """
     changed: set[Fact] = {did for did in names.with_states if tx.inheritance.has_other_home(did.scope)}
     if names.with_local_links:
         changed.update(tx.catalogue.outlines(names.with_local_links))

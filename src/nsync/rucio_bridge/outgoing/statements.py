@@ -1,15 +1,27 @@
 """Decides what this instance states about shared facts, and what it withholds (R7.1, R7.8).
 
-A statement is signed into the log, and can never be erased. So only differences between rows and
-catalogue become statements: those that this instance may make, that peers accept, and that it has
-not made yet.
+A drain (`drain`) reads the changed rows, and `sharing` tells it which of them are shared. This
+module compares these rows with the catalogue. A statement is signed into the log, and can never be
+erased. So a difference becomes a statement only if this instance may make it, if peers accept it,
+and if this instance has not made it yet.
 
 Throughout, `rows` has the entries that Rucio's rows amount to, and `shown` has the entries of the
 catalogue. A fact that is missing in `rows` has no row, and one that is missing in `shown` is not
 in the namespace.
 
-In a scope of another organisation, this instance may state only what a *grant* of that organisation
-permits. A *slot* is the last statement of one author about one key.
+    key           a fact, or a field of a fact; a statement asserts or retracts one key
+    slot          the last statement of one author about one key
+    identity      the type of a DID, with the size and checksums of a file; the first one holds
+    document      the JSON text that describes open data (`opendata_meta`)
+    home          the organisation that owns a scope; other scopes are *foreign*
+    grantee       an instance that the home has permitted to write in its scope
+    waiting       said of a grantee's statement that the home has not acknowledged yet (R5.6)
+    predecessor   a retired instance whose statements this one may take back (`predecessors`)
+    private       said of a value that the operator or Rucio hides from others (`private_values`)
+    doubtful      said of a value that may be private (`doubts`), and of a removal that a daemon
+                  may have made (`granted_removals`); both are withheld
+    parked        received from another instance, but not written, since it does not fit here
+    withheld      not shared although others would expect it; `nsync did withheld` lists it
 """
 
 from __future__ import annotations
@@ -56,11 +68,11 @@ def disputed_dids(tx: RucioTransaction) -> set[Did]:
 
 
 class Decision(NamedTuple):
-    """What is done about some facts."""
+    """The statements to sign about a set of facts, and what is withheld of these facts."""
 
     statements: list[Statement]
     withheld: list[Withheld]
-    """What others will not get, with the reasons, for `nsync did withheld`."""
+    """The facts and values that others will not get, each with its reason."""
 
 
 class StatementMaker:
@@ -75,44 +87,38 @@ class StatementMaker:
     def about(self, facts: Sequence[Fact], rows: Entries, shown: Entries, unshared: Unshared) -> Decision:
         """Decides what must be stated about `facts`, and what of them is withheld. A DID must be
         among `facts` together with its links, and `rows` must lack what is `unshared`."""
-        # A PUBLIC state that the node has postponed (R7.21) is missing in the row. It must not look
-        # as if a user had removed it.
-        written_rows = {**rows, **waiting_states.as_if_written(self.tx.connection, rows, shown)}
-        # Private values go before the comparison, so that no later step can state one.
-        public_rows = {**written_rows, **self._without_private_keys(written_rows, shown)}
-        # A parked row still has old values. To state them would undo the change that waits.
-        public_rows.update(changed_fields.without_outdated(self.tx, public_rows, shown))
-        # Doubtful values go only now, since an outdated value is not a new one.
-        doubts.note_keys(self.tx, rows, shown)
-        held = doubts.held(self.tx, public_rows, shown)
-        public_rows.update(held.rows)
+        public_rows, doubtful_values = self._rows_that_may_leave(rows, shown)
         # Peers would show these with their first type, and so without content.
         retyped = self._retyped(rows, shown)
         if retyped:
             public_rows = {fact: row for fact, row in public_rows.items() if retyped.isdisjoint(named_dids([fact]))}
 
         changes = self._changes_in(facts, public_rows, shown, unshared.retracted)
-        changes.update(
-            (did, Assert(did, entry.identity)) for did in unshared.claimed if (entry := _did_entry(rows, did))
-        )
+        for did in unshared.claimed:  # shown already, but from now on by this instance's statement too
+            if row := _did_entry(rows, did):
+                changes[did] = Assert(did, row.identity)
+
+        # 1. This instance must be permitted to make the statement, and it must be true.
         permitted = self.catalogue.allowed_statements(self.me, changes.values())
         forbidden = changes.keys() - {statement.key for statement in permitted}
         outdated_replicas = self._replicas_changed_without_grant(forbidden, public_rows, shown)
         candidates = self._without_false_copies(permitted, public_rows, shown)
 
-        # A refused identity keeps a new DID out of the namespace, with the links to it.
+        # 2. Peers must accept it. A refused identity holds a new DID back, with the links to it.
         refused = self._refused_by_peers(candidates, shown)
         unshared_dids = self._unshared_dids(candidates, public_rows, shown, refused)
-
         acceptable = [
             statement
             for statement in candidates
             if statement.key not in refused and keys.anchor_of(statement.key) not in unshared_dids
         ]
-        statements, doubtful_removals = self.new_statements(acceptable, unshared.retracted.union(unshared.leaving))
+
+        # 3. It must be new.
+        statements, withheld_removals = self.new_statements(acceptable, unshared.retracted.union(unshared.leaving))
+
         withheld_values = [
-            *doubtful_removals,
-            *(row for row in held.withheld if row.fact not in unshared_dids and row.fact not in retyped),
+            *withheld_removals,
+            *(row for row in doubtful_values if row.fact not in unshared_dids and row.fact not in retyped),
             *self._before_grant.withheld(facts, rows),
             *_withheld_listing(candidates, public_rows, refused, unshared_dids),
             *self._changed_content(public_rows, shown),
@@ -122,10 +128,27 @@ class StatementMaker:
         # Last, since only an identity that is really stated again ends the large values of its DID.
         return Decision([*statements, *self._large_values_again(statements, shown)], withheld_values)
 
+    def _rows_that_may_leave(self, rows: Entries, shown: Entries) -> tuple[Entries, Collection[Withheld]]:
+        """Returns `rows` as they are compared, without private, outdated and doubtful values. Also
+        returns the doubtful values, as withheld."""
+        # A PUBLIC state that the node has postponed (R7.21) is missing in the row. It must not look
+        # as if a user had removed it.
+        written_rows = {**rows, **waiting_states.as_if_written(self.tx.connection, rows, shown)}
+        # Private values go before the comparison, so that no later step can state one.
+        public_rows = {**written_rows, **self._without_private_keys(written_rows, shown)}
+        # A parked row still has old values. To state them would undo the change that waits.
+        public_rows.update(changed_fields.without_outdated(self.tx, public_rows, shown))
+        # Doubtful values go only now, since an outdated value is not a new one.
+        doubts.note_keys(self.tx, rows, shown)
+        doubtful = doubts.held(self.tx, public_rows, shown)
+        public_rows.update(doubtful.rows)
+        return public_rows, doubtful.withheld
+
     def _changes_in(
         self, facts: Sequence[Fact], rows: Entries, shown: Entries, retracted: Collection[Key]
     ) -> dict[Key, Statement]:
-        """Returns all that the rows say and the logs may not, with one statement for each key."""
+        """Returns the statements that would make the logs say what the rows say, one for each key.
+        Later steps drop the forbidden ones, and those that were made already."""
         changes = [*self._taken_back(facts, rows, shown), *self._restored_identities(rows, shown)]
         stated = accepting.with_own_reopenings(self.tx, shown)
         for fact in facts:
@@ -137,34 +160,41 @@ class StatementMaker:
     # ---- what does not leave
 
     def without_private(self, rows: Entries, shown: Entries) -> dict[Fact, Entry]:
-        """Returns the DIDs with private or doubtful values, each with the row that may leave."""
+        """Returns the DIDs that have private or doubtful values, each with its row without them."""
         public_rows = self._without_private_keys(rows, shown)
         return public_rows | doubts.held(self.tx, {**rows, **public_rows}, shown).rows
 
     def _without_private_keys(self, rows: Entries, shown: Entries) -> dict[Fact, Entry]:
-        """Returns the DIDs with private values, each with the row that may leave this Rucio.
+        """Returns the DIDs that have private values, each with the row that may leave this Rucio.
 
-        A private value that this instance or a predecessor has shared is missing in that row, and
-        so it is taken back. A value that another instance states for the same field is put into the
-        row, so that there is no difference to state.
+        atlas has shared the metadata key `owner`, and its operator now makes that key private. The
+        returned row lacks the value, so the comparison retracts it. If only cms had stated a value
+        for that key, the row would get the value of cms, and there would be no difference to state.
         """
         replacements: dict[Fact, dict[str, Any]] = {}
         for did, row in rows.items():
             if isinstance(row, DidEntry) and (public_values := self._public_values(did, row, _did_entry(shown, did))):
                 replacements[did] = public_values
-        self._preserve_values_of_others(replacements, rows, shown)
+        for key, value in self._values_of_others(replacements, shown).items():
+            replacements[key.fact][key.field] = value
+
+        public_rows: dict[Fact, Entry] = {}
         for did, values in replacements.items():
-            if isinstance(rows[did], UnknownStateEntry):  # if its DOI were taken back, another DID could get it
-                values.update((field, getattr(shown.get(did), field, None)) for field in values.keys() & OF_DRAFTS)
-        return {
-            did: row.with_values(values)
-            for did, values in replacements.items()
-            if isinstance(row := rows[did], DidEntry)
-        }
+            row = rows[did]
+            assert isinstance(row, DidEntry)
+            if isinstance(row, UnknownStateEntry):  # if its DOI were taken back, another DID could get it
+                for field in values.keys() & OF_DRAFTS:
+                    values[field] = getattr(shown.get(did), field, None)
+            public_rows[did] = row.with_values(values)
+        return public_rows
 
     def _public_values(self, did: Fact, row: DidEntry, entry: Optional[DidEntry]) -> dict[str, Any]:
-        """Returns what may leave of the fields that have something private. In an own DID that may
-        also be only in the entry, since the row gets no private value of others (R7.5)."""
+        """Returns the fields of a DID that contain something private, each with the value that may
+        leave: None, or a document without its private keys.
+
+        The fields of the `entry` count too. The row of an own DID does not get the private values
+        that others state (R7.5), so such a value may be only in the entry.
+        """
         public = self.tx.private.public_values(row)
         if entry is None:
             return public
@@ -175,46 +205,54 @@ class StatementMaker:
             public[fields.OPENDATA_META] = None  # the document was removed, and its private keys have stayed
         return public
 
-    def _preserve_values_of_others(
-        self, replacements: Mapping[Fact, dict[str, Any]], rows: Entries, shown: Entries
-    ) -> None:
-        """Puts the catalogue's value into `replacements` for each private field that only other
-        instances have stated."""
+    def _values_of_others(self, replacements: Mapping[Fact, Mapping[str, Any]], shown: Entries) -> dict[Attribute, Any]:
+        """Returns the shown value of each field in `replacements` whose private part only other
+        instances have stated. This instance has nothing to take back there."""
         shown_values = {did: stated_values(shown.get(did)) for did in replacements}
         shown_keys: list[Attribute] = []
         for did, values in replacements.items():
             shown_keys += [Attribute(did, field) for field in values if field in shown_values[did]]
         reader = SlotReader(self.catalogue.rulings)
         slots = self.catalogue.values(shown_keys)
+
+        of_others = {}
         for key in shown_keys:
-            values, shown_value = replacements[key.fact], shown_values[key.fact][key.field]
-            # An own statement without a private value leaves nothing to take back.
-            own = filter(None, (reader.own_statement(name, slots.get(key, ())) for name in self._own_names))
-            own_values = [slot.value for slot in own if not slot.retract]
-            if values[key.field] is None:
+            public_value, shown_value = replacements[key.fact][key.field], shown_values[key.fact][key.field]
+            own_slots = [reader.own_statement(name, slots.get(key, ())) for name in self._own_names]
+            own_values = [slot.value for slot in own_slots if slot and not slot.retract]
+            if public_value is None:  # the whole field is private
                 is_of_others = not own_values
-            else:  # of a document, only some keys are private
-                is_of_others = not any(map(self.tx.private.in_document, own_values)) and self._is_document_of_others(
-                    did_of(key.fact), values[key.field], shown_value
-                )
+            elif any(map(self.tx.private.in_document, own_values)):  # an own document has private keys
+                is_of_others = False
+            else:
+                is_of_others = self._is_document_of_others(did_of(key.fact), public_value, shown_value)
             if is_of_others:
-                values[key.field] = shown_value
+                of_others[key] = shown_value
+        return of_others
 
     def _is_document_of_others(self, did: Did, public: str, shown_document: str) -> bool:
-        """Tells whether the row's document differs from the shown one only in private keys, and
-        these are not the home's own, which a grantee's edit has only repeated. If that is
-        unknown, the shown document stays."""
+        """Tells whether the shown document may stay: it differs from the `public` one of the row
+        only in private keys, and this instance is not known to have brought these in.
+
+        atlas has shared a document with a key that is private now. cms, a grantee, has edited the
+        title since, and so has repeated that key. The key still comes from atlas, which takes it
+        back: the result is False.
+        """
         if not metadata.agree(fields.OPENDATA_META, public, self.tx.private.public_document(shown_document)):
             return False
         private = self.tx.private_in(did.scope).in_document(shown_document)
         if not private:
             return True
         stated = StatedValues(self.catalogue, Attribute(did, fields.OPENDATA_META))
-        slots = (slot for key in private for slot in stated.statements_of(shown_document, key).certain)
-        return not any(self.tx.charter.name_of(slot.dot.author) in self._own_names for slot in slots)
+        for private_key in private:
+            slots = stated.statements_of(shown_document, private_key).certain
+            if any(self.charter.name_of(slot.dot.author) in self._own_names for slot in slots):
+                return False
+        return True
 
     @cached_property
     def _own_names(self) -> set[str]:
+        """Returns the names of this instance and of its predecessors."""
         return {self.me.name, *predecessors.names(self.tx)}
 
     def _retyped(self, rows: Entries, shown: Entries) -> set[Did]:
@@ -230,17 +268,22 @@ class StatementMaker:
                 if entry is None or entry.identity.type != row.identity.type:
                     types[did] = row.identity.type
         known = named_dids(self.catalogue.names.without_new(types))
+        if not known:
+            return set()
         reader, retyped = SlotReader(self.catalogue.rulings), set()
-        for did, about in self.catalogue.about(known).items() if known else ():
+        for did, about in self.catalogue.about(known).items():
             first = identity.first_claim(reader, did, about.claims) if about.claims else None
             if first and first.value.type != types[did] and reader.name(first.dot.author) == self.me.name:
                 retyped.add(did)
         return retyped
 
     def _without_false_copies(self, statements: Sequence[Statement], rows: Entries, shown: Entries) -> list[Statement]:
-        """Leaves out the replicas that peers would wrongly count as copies of a shared file: those
-        of another file with the same name, and those that came back from a log or a backup and
-        whose bytes nobody has found yet (R7.16)."""
+        """Leaves out the replicas that peers would wrongly count as copies of a shared file.
+
+        atlas restores its database from a backup, which has a replica that was deleted since. It is
+        not stated until somebody has found its bytes (R7.16). Nor is a replica of another file with
+        the same name.
+        """
         of_other_files = self._replicas_of_other_files(statements, rows, shown)
         asserted = {keys.fact_of(statement.key) for statement in statements if isinstance(statement, Assert)}
         available = [fact for fact in asserted if _is_available(rows.get(fact))]
@@ -252,7 +295,11 @@ class StatementMaker:
         ]
 
     def _refused_by_peers(self, statements: Sequence[Statement], shown: Entries) -> dict[Key, Withheld]:
-        """Returns the keys of the statements that no peer would accept or show, and why."""
+        """Returns the keys of the statements that no peer would accept or show, and why.
+
+        A user of atlas sets a metadata value that is larger than the protocol allows. Only that
+        value is withheld, and the DID is shared with its other fields.
+        """
         refused: dict[Key, Withheld] = {}
         for statement in statements:
             if (refusal := withholding.refusal(statement)) is not None:
@@ -273,7 +320,7 @@ class StatementMaker:
 
     def _replicas_of_other_files(self, statements: Sequence[Statement], rows: Entries, shown: Entries) -> set[Key]:
         """Returns the new replicas in foreign scopes whose file here only has the name of the
-        shared one: it has another checksum, or is private and keeps the shared one parked.
+        shared one: it has another checksum, or it is private, so that the shared one is parked.
 
         cms has uploaded a file as atlas:f, and atlas publishes other bytes under that name. If cms
         stated its replica, readers would get the wrong bytes, and atlas would count a second copy.
@@ -300,6 +347,9 @@ class StatementMaker:
 
         `forbidden` has the keys of the changes that it may not state. If the catalogue shows such a
         replica, this instance was allowed to state it once, and so its grant has ended.
+
+        cms has stated its replica of a file of atlas, and atlas revokes the grant. Then cms deletes
+        the replica. It is listed as "gone here", since others still see it as available.
         """
         outdated = []
         for replica in sorted({keys.fact_of(key) for key in forbidden}.intersection(shown)):
@@ -331,8 +381,11 @@ class StatementMaker:
         return unshared
 
     def _changed_content(self, rows: Entries, shown: Entries) -> Iterable[Withheld]:
-        """Lists the changed types, sizes and checksums of DIDs in own scopes. Others keep what was
-        shared first (R3.6)."""
+        """Lists as withheld the changed types, sizes and checksums of DIDs in own scopes.
+
+        A user of atlas changes the checksum of a shared file. The first identity holds (R3.6), so
+        cms still has the old checksum, and the operator of atlas must learn of that.
+        """
         for did, row in rows.items():
             entry = shown.get(did)
             if not (isinstance(did, Did) and isinstance(row, DidEntry) and isinstance(entry, DidEntry)):
@@ -365,7 +418,8 @@ class StatementMaker:
         return disputed_dids(self.tx)
 
     def claim(self, did: Did, row: fields.Identity) -> list[Statement]:
-        """Returns what states a shown DID as this instance's too; nothing if it may not."""
+        """Returns the statements by which this instance states a shown DID too, with the identity
+        of its `row`. Returns none if it lacks the permission."""
         claim = self.catalogue.allowed_statements(self.me, [Assert(did, row)])
         return [*claim, *self._large_values_again(claim, self.catalogue.entries([did]))]
 
@@ -384,11 +438,12 @@ class StatementMaker:
         return repeated
 
     def _taken_back(self, facts: Collection[Fact], rows: Entries, shown: Entries) -> list[Statement]:
-        """Returns what the rows say about keys for which a statement of this instance waits for the
-        home (R5.6).
+        """Returns the values of the rows for the keys about which a statement of this instance is
+        waiting (R5.6).
 
-        The catalogue does not show that statement yet. So if a user has undone the change, the row
-        agrees with the catalogue, and still something must be stated.
+        A user of cms closes a dataset of atlas, and reopens it before atlas has acknowledged the
+        close. The catalogue never showed the close, so it agrees with the row. But the close would
+        still take effect, so the reopening is stated.
         """
         statements: list[Statement] = []
         for key in self._waiting_for_home(self._keys_in_foreign_scopes(facts, rows, shown)):
@@ -402,8 +457,7 @@ class StatementMaker:
         return statements
 
     def _keys_in_foreign_scopes(self, facts: Collection[Fact], rows: Entries, shown: Entries) -> list[Key]:
-        """Returns those of `facts` that lie in scopes of other organisations, followed by the
-        fields of the DIDs among them."""
+        """Returns the `facts` in foreign scopes, followed by the fields of the DIDs among them."""
         foreign_facts: list[Key] = []
         attributes: list[Key] = []
         for fact in facts:
@@ -418,8 +472,12 @@ class StatementMaker:
     # ---- what other statements need
 
     def context(self, statements: Sequence[Statement]) -> list[Statement]:
-        """Returns what must be stated together with `statements`: the scopes and RSEs that they
-        need first, and the closes that accept their links."""
+        """Returns the statements that `statements` need: their scopes and RSEs, and the closes that
+        accept their links.
+
+        atlas shares its first file at the RSE DISK. Peers cannot write the replica without the RSE,
+        so the same changeset states DISK, although its row has not changed.
+        """
         asserted = [statement.key for statement in statements if isinstance(statement, Assert)]
         needed = self._new_scopes_and_rses(asserted) + accepting.closes(self.tx, asserted)
         acceptable = [statement for statement in needed if withholding.refusal(statement) is None]
@@ -441,26 +499,26 @@ class StatementMaker:
     # ---- what was stated already
 
     def new_statements(self, statements: Sequence[Statement], leaving: Collection[Key] = ()) -> Decision:
-        """Returns the statements that this instance may make and has not made yet, in their order,
-        and its own parts of foreign open data that stay although their rows have gone.
-
-        It does not repeat one even if the catalogue shows another value. Otherwise each drain would
-        state again what has lost against another instance's statement. The facts in `leaving` are
-        retracted even if they are parked.
+        """Returns the `statements` that this instance may make and has not made yet, in order.
 
         cms has stated a DOI that another DID has won, so its row differs from the entry for good.
-        The next drain finds that difference again, and here it is dropped.
+        Each drain finds that difference again, and here it is dropped.
+
+        Removals of foreign open data that must not take effect are returned as withheld. The facts
+        in `leaving` are retracted even if they are parked.
         """
         allowed = self._before_grant.left_out_of(self.catalogue.allowed_statements(self.me, statements))
         allowed_keys = [statement.key for statement in allowed]
         slots = self.catalogue.values(allowed_keys)
         waiting = self._waiting_for_home(allowed_keys)
 
+        # The row of a parked fact is not what the logs say, so its differences are no news.
         facts = set(map(keys.fact_of, allowed_keys)).difference(leaving)
         parked_facts = parked.among(self.session, facts)
         never_written = parked.among(self.session, facts, had_row=(False,))
         # What left the namespace and stays in this Rucio is not shared any more (R5.7).
         leftover = parked_facts - self.catalogue.entries(facts).keys()
+        # Of these parked rows it is known which fields are outdated. The others are current.
         with_known_fields = changed_fields.fields_of(self.tx.connection, facts & parked_facts).keys() - never_written
 
         retracted = {statement.key for statement in allowed if isinstance(statement, Retract)}
@@ -483,21 +541,29 @@ class StatementMaker:
             return key in removable
 
         new = self._without_namesakes(list(filter(is_new, allowed)))
+
+        # A user has detached a link that this instance once made, but others state it too.
+        staying_links = links_among(staying.intersection(facts).difference(never_written))
+        once_own = [link for link in staying_links if self._has_own_slot(reader, slots[link])]
+
+        # A daemon may have deleted these rows, so their retractions wait for the operator.
         removed = retracted.intersection(statement.key for statement in new if keys.fact_of(statement.key) in facts)
-        once_own = [
-            link
-            for link in links_among((staying & facts) - never_written)
-            if any(reader.name(slot.dot.author) == self.me.name for slot in slots[link])
-        ]
         doubtful = granted_removals.doubtful(self.tx, removed)
-        return Decision(
-            [statement for statement in new if doubtful.isdisjoint((statement.key, keys.fact_of(statement.key)))],
-            [*map(granted_removals.as_still_public, doubtful - staying), *map(granted_removals.as_of_others, once_own)],
-        )
+        certain = [statement for statement in new if doubtful.isdisjoint((statement.key, keys.fact_of(statement.key)))]
+
+        listing = [granted_removals.as_still_public(fact) for fact in doubtful - staying]
+        listing += [granted_removals.as_of_others(link) for link in once_own]
+        return Decision(certain, listing)
+
+    def _has_own_slot(self, reader: SlotReader, slots: Iterable[Slot]) -> bool:
+        return any(reader.name(slot.dot.author) == self.me.name for slot in slots)
 
     def _without_namesakes(self, statements: list[Statement]) -> list[Statement]:
         """Leaves out the values and content of DIDs that only have the name of a foreign record.
-        A daemon here has erased that, and the user who takes its name does not mean to publish."""
+
+        A daemon of cms has erased the local row of a record of atlas, and a user of cms makes a new
+        dataset with that name. The user does not mean to edit the record, even if cms has a grant.
+        """
         subjects = {}
         for statement in statements:
             fact = keys.fact_of(statement.key)
@@ -508,13 +574,13 @@ class StatementMaker:
         return [statement for statement in statements if subjects.get(statement.key) not in namesakes]
 
     def _removable(self, missing: Collection[Key], slots: Mapping[Key, Sequence[Slot]]) -> tuple[set[Key], set[Key]]:
-        """Returns those of the `missing` keys that this instance retracts, and those that stay by
-        the statements of others (R3.4). A grantee cancels these only with the verb `remove`, and
-        only for what its users did.
+        """Judges the keys that are `missing` in the rows. Returns the keys that this instance
+        retracts, and the keys that stay by the statements of others (R3.4). A grantee cancels the
+        statements of others only with the verb `remove`, and only for what its users did.
 
         A link of atlas has no row at cms any more, and cms may `remove`. If a user of cms has
         detached it, it is retracted for all. If the reaper of cms has deleted it with a local copy,
-        atlas keeps it.
+        the link stays.
         """
         reader = SlotReader(self.catalogue.rulings)
         removable, only_if_by_users, of_others = set[Key](), set[Key](), set[Key]()
@@ -533,7 +599,7 @@ class StatementMaker:
             elif self.me.name in authors:
                 removable.add(key)
         by_users = granted_removals.made_by_users(self.tx, only_if_by_users)
-        # A DID that stays in the namespace keeps the fields that this instance has given it.
+        # A DID that stays in the namespace retains the fields that this instance has given it.
         staying = of_others - by_users
         fields_of_staying = {key for key in removable if isinstance(key, Attribute) and key.fact in staying}
         return by_users | (removable - fields_of_staying), staying

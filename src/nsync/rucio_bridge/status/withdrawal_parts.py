@@ -85,7 +85,7 @@ class PartPlan(NamedTuple):
 
     links_max: Optional[int] = None
     """How much content may leave at once with its collections; None for any amount."""
-    hidden_links: Collection[ContentLink] = ()
+    leaving_links: Collection[ContentLink] = ()
     """Links of collections that leave. They are retracted now, and their children may leave."""
     emptied: Collection[Did] = ()
     """The collections whose content has left."""

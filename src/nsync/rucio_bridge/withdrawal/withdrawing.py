@@ -244,7 +244,7 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
             _capture_content(tx, did)
             publisher.publish(tx, now_ms, plan=PartPlan(statements=statements, shared_anyway=shared_anyway))
 
-    publisher.require_right_options("nothing is shared again")
+    publisher.options.require_none_misread("nothing is shared again")
     with database.reading() as tx:
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
     if is_leaving:  # what is being emptied must have left before it can return
@@ -340,7 +340,7 @@ def _run(
         with database.writing_known_rucio("the node does the remaining parts later") as tx:
             mine, has_backlog = publisher.publish_next(tx, now_ms)
             if not has_backlog:  # a part would take all of it along
-                publisher.continue_withdrawal(tx, now_ms, mine)
+                publisher.continue_withdrawal(tx, now_ms, bool(mine))
             return sum(withdrawal_parts.remaining(tx.connection).values())
 
     parts = retry_conflicts(first_part)

@@ -147,7 +147,7 @@ class GrantUpkeep:
 
     def _follow(self, tx: RucioTransaction, shared_scopes: Sequence[str]) -> None:
         """Shares the scopes that were granted, and no longer those that were revoked."""
-        self._publisher.share_scopes(tx, shared_scopes)
+        self._publisher.options.share_scopes(tx, shared_scopes)
         granted_scopes.audit_replicas(tx, granted_scopes.with_other_replica_grants(tx))
 
     def _settled(self, tx: RucioTransaction) -> frozenset[str]:
