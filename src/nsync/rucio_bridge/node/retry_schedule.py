@@ -1,18 +1,31 @@
-"""Decides which parked batches a round tries (R7.6). Waiting costs little until its cause changes.
+"""Decides when the node tries again to write a parked batch (R7.6).
 
-    it waits for                       it is tried
-    a lock                             once the lock has gone
-    only a private scope               not at all while that stays (`private_scopes`)
-    causes that `EntryChecks` finds    once one of them has changed
-    anything else                      after a pause that grows with its size
+A change of another instance that does not fit this Rucio is not written, but *parked*. For example,
+atlas publishes a dataset whose DOI a local dataset at cms already has, so cms parks that change.
+Every 30 s the node goes through all parked changes (`retrying`), and asks this module about each. A
+try can be expensive, and a change can stay parked for years. So needless tries are left out:
 
-A pause ends early if the batch is seen to have changed (`_State`).
+    the batch waits for                    it is tried
+    a lock in the database                 when the lock has gone
+    only a private scope of the same name  not while that scope stays (`private_scopes` decides)
+    causes that can be checked by reading  when one of them has changed (`EntryChecks`)
+    anything else                          after a pause that grows with the size of the batch
+
+A pause ends early if the batch or its obstacles have visibly changed.
+
+    fact      a scope, DID, attachment, archive member, RSE or replica
+    batch     facts that are parked together, usually those of one signed change
+    cause     a fact that does not fit itself; the other facts of its batch only wait for it
+    partial   said of a batch in which each fact waits alone, and is written as soon as it fits
+    leftover  a row that is no longer shared, and stays because something here needs it
+    round     one pass through all batches
+    try       one attempt to write a batch; for a batch of leftovers, to remove their rows
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import NamedTuple
+from typing import NamedTuple, Optional
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
@@ -30,29 +43,32 @@ from nsync.store.catalogue import withdrawals
 from nsync.store.parked_codes import BatchKind, Reason, ReasonCode
 
 PAUSE_MS = 30
-"""The pause of a large batch for each fact. So its tries take about 1 % of the time."""
+"""How long a large batch pauses for each of its facts. So its tries take about 1 % of the time."""
 PAUSE_MS_MAX = 6 * 3600 * 1000
+"""The longest pause, however large the batch is."""
 LEFTOVERS_CHECKED = 100
-"""How many rows stand for a batch of leftovers. Most often the same rule holds them all."""
+"""How many rows of a batch of leftovers are checked. Most often one Rucio rule needs them all."""
 
 
-class _State(NamedTuple):
-    """Holds what can be seen of a batch without reading all of it."""
+class _Observation(NamedTuple):
+    """Holds the properties of a batch that are cheap to read. If they change, a try may succeed."""
 
     obstacles: object
-    """What stands in the way of its first causes now."""
+    """The reasons for which its causes would be refused now. For leftovers: the local uses of the
+    rows, and their withdrawals. The value is only compared."""
     to_suspend: frozenset[Did] = frozenset()
-    """Its PUBLIC rows that wait to be suspended or removed."""
+    """Its DIDs that are PUBLIC in this Rucio, but suspended or gone in the shared namespace."""
 
 
-class _Try(NamedTuple):
-    """Describes a batch after its last try."""
+class _FailedTry(NamedTuple):
+    """Describes a batch after the last try, which has left it parked."""
 
-    state: _State
+    observed: _Observation
     facts: int
+    """The number of facts in the batch."""
     pauses_until_ms: int
     may_need_others: bool
-    """Whether it may only wait for another batch."""
+    """Whether the batch may be waiting only for the facts of another batch."""
 
 
 class RetrySchedule:
@@ -60,66 +76,106 @@ class RetrySchedule:
 
     def __init__(self, is_locked: IsLocked) -> None:
         self._is_locked = is_locked
-        self._tries: dict[Batch, _Try] = {}
+        self._last_tries: dict[Batch, _FailedTry] = {}
         self._batches: set[Batch] = set()
+        """The batches that were parked when the last round began."""
 
     def begin_round(self, batches: Collection[Batch], sizes_alone: Mapping[str, int]) -> None:
-        """Takes all batches that are parked now, and `parked.sizes_alone`."""
-        has_lost_one = any(batch.kind is not BatchKind.LEFTOVER for batch in self._batches.difference(batches))
+        """Forgets the batches that have gone, and ends the pauses of batches that may fit now.
+
+        `batches` are all that are parked now. `sizes_alone` has the number of facts in each partial
+        batch and each batch of leftovers, by name.
+
+        For example, a batch of atlas at cms attaches a file that is parked in another batch. When
+        that other batch is written, the first one need not wait for the end of its pause.
+        """
+        gone = self._batches.difference(batches)
+        # Leftovers only wait to be removed, so no other batch waits for them.
+        is_any_unparked = any(batch.kind is not BatchKind.LEFTOVER for batch in gone)
         self._batches = set(batches)
-        for batch, last in list(self._tries.items()):
-            # A batch that waits alone grows by a removal or a command.
-            has_grown = sizes_alone.get(batch.name, 0) > last.facts
+        for batch, last_try in list(self._last_tries.items()):
             if batch not in self._batches:
-                del self._tries[batch]
-            elif has_grown or (has_lost_one and last.may_need_others):
-                self._tries[batch] = last._replace(pauses_until_ms=0)
+                del self._last_tries[batch]
+                continue
+            # A removal or a command can add facts to a partial batch, or to one of leftovers.
+            has_grown = sizes_alone.get(batch.name, 0) > last_try.facts
+            if has_grown or (is_any_unparked and last_try.may_need_others):
+                self._last_tries[batch] = last_try._replace(pauses_until_ms=0)
 
     def is_due(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> bool:
-        """Tells whether a batch is to be tried now."""
+        """Tells whether a batch is to be tried now.
+
+        For example, cms has parked a dataset of atlas because a local dataset has its DOI. Each
+        round only checks that DOI. The batch is due when the local dataset has given it up.
+        """
         if self._is_locked(tx, batch):
             return False
-        causes, last = _causes(tx, batch), self._tries.get(batch)
+        causes = _causes_to_check(tx, batch)
         if any(reason.code is ReasonCode.LOCKED for reason in causes.values()):
-            return True
-        has_paused = last is None or now_ms >= last.pauses_until_ms
-        can_be_checked = parked.is_blocked_by(batch, causes)
-        if has_paused and not can_be_checked:
-            return True
+            return True  # it has waited for a lock, which has gone
 
-        state = _state(tx, batch, causes)
-        if can_be_checked and state.obstacles == causes:
-            if last is None:
-                return bool(state.to_suspend)
-            return not state.to_suspend <= last.state.to_suspend
-        return last is None or has_paused or state != last.state
+        last_try = self._last_tries.get(batch)
+        is_pause_over = last_try is None or now_ms >= last_try.pauses_until_ms
+        causes_block_all = parked.is_blocked_by(batch, causes)
+        if is_pause_over and not causes_block_all:
+            return True  # only a try can tell whether some of its facts fit
+
+        observed = _observe(tx, batch, causes)
+        if causes_block_all and observed.obstacles == causes:
+            # The batch would be parked again for the same reasons.
+            return _has_new_suspensions(observed, last_try)
+        return last_try is None or is_pause_over or observed != last_try.observed
 
     def note_try(self, tx: RucioTransaction, batch: Batch, now_ms: int) -> None:
-        """Notes a committed try after which the batch is still parked."""
+        """Notes a committed try after which the batch is still parked, and begins its pause."""
         facts = parked.count(tx.session, batch.name)
-        until_ms = now_ms + min(facts * PAUSE_MS, PAUSE_MS_MAX) if facts > joining.SMALL_FACTS_MAX else 0
-        causes = _causes(tx, batch)
+        pauses_until_ms = 0  # a small batch needs no pause
+        if facts > joining.SMALL_FACTS_MAX:
+            pauses_until_ms = now_ms + min(facts * PAUSE_MS, PAUSE_MS_MAX)
+        causes = _causes_to_check(tx, batch)
         may_need_others = not causes or batch.kind is BatchKind.PARTIAL
-        self._tries[batch] = _Try(_state(tx, batch, causes), facts, until_ms, may_need_others)
+        self._last_tries[batch] = _FailedTry(_observe(tx, batch, causes), facts, pauses_until_ms, may_need_others)
 
 
-def _causes(tx: RucioTransaction, batch: Batch) -> dict[Fact, Reason]:
-    """Returns the causes that are checked. One fact stands for all with the very same reason: that
-    names none of them, but their scope or their account."""
+def _has_new_suspensions(observed: _Observation, last_try: Optional[_FailedTry]) -> bool:
+    """Tells whether a batch has a DID to suspend that the last try did not know.
+
+    A suspension takes effect even if its batch stays parked. If atlas suspends a record whose
+    changes are parked at cms, readers must lose access at cms too. That is worth one try.
+    """
+    if last_try is None:
+        return bool(observed.to_suspend)
+    return not observed.to_suspend.issubset(last_try.observed.to_suspend)
+
+
+def _causes_to_check(tx: RucioTransaction, batch: Batch) -> dict[Fact, Reason]:
+    """Returns a sample of the causes of a batch, each with its stored reason."""
     if batch.kind is BatchKind.LEFTOVER:
         return parked.causes(tx.session, batch, LEFTOVERS_CHECKED)
-    by_reason = {reason: fact for fact, reason in parked.causes(tx.session, batch, REASONS_MAX).items()}
-    return {fact: reason for reason, fact in by_reason.items()}
+    # If several facts have the very same reason, it is about their scope or their account. So it
+    # is enough to check one of them.
+    fact_by_reason = {reason: fact for fact, reason in parked.causes(tx.session, batch, REASONS_MAX).items()}
+    return {fact: reason for reason, fact in fact_by_reason.items()}
 
 
-def _state(tx: RucioTransaction, batch: Batch, causes: dict[Fact, Reason]) -> _State:
+def _observe(tx: RucioTransaction, batch: Batch, causes: dict[Fact, Reason]) -> _Observation:
+    """Reads the present obstacles of a batch, and its DIDs that must be suspended."""
     if batch.kind is BatchKind.LEFTOVER:
         dids = set(map(did_of, causes))
-        return _State((Removal(tx, Stage(tx.session)).local_uses(dids), withdrawals.covering(tx.catalogue, dids)))
-    public = parked.public_rows(tx.session, batch.name)
-    entries = tx.catalogue.entries(public)
-    staying = (
-        did for did, entry in entries.items() if isinstance(entry, DidEntry) and entry.opendata != fields.SUSPENDED
-    )
-    readable = [fact for fact, reason in causes.items() if reason.code is not ReasonCode.ERROR]
-    return _State(EntryChecks(tx).again(readable), frozenset(public).difference(staying))
+        local_uses = Removal(tx, Stage(tx.session)).local_uses(dids)
+        return _Observation(obstacles=(local_uses, withdrawals.covering(tx.catalogue, dids)))
+    to_suspend = _dids_to_suspend(tx, batch)
+    # An error of the database shows only in a write, so it cannot be checked by reading.
+    checkable = [fact for fact, reason in causes.items() if reason.code is not ReasonCode.ERROR]
+    return _Observation(EntryChecks(tx).again(checkable), to_suspend)
+
+
+def _dids_to_suspend(tx: RucioTransaction, batch: Batch) -> frozenset[Did]:
+    """Returns the DIDs of a batch that are PUBLIC here, but suspended or gone in the namespace."""
+    public_here = parked.public_rows(tx.session, batch.name)
+    not_suspended = [
+        did
+        for did, entry in tx.catalogue.entries(public_here).items()
+        if isinstance(entry, DidEntry) and entry.opendata != fields.SUSPENDED
+    ]
+    return frozenset(public_here).difference(not_suspended)
