@@ -1,9 +1,27 @@
-"""Keeps the parked facts: those whose entries do not fit this Rucio, each with its reason (R7.6).
-They wait for the operator.
+"""Stores and reads the *parked* facts: received changes that cannot be written into this Rucio
+(R7.6).
 
-The facts of one batch wait together, so that a changeset becomes visible as a whole or not at all.
-A batch is a changeset, with later facts that depend on it. If the operator accepts a batch
-partially, each of its facts waits alone, and blocks only the facts that depend on it by key.
+For example, atlas publishes a dataset with 100 files, and a local dataset at cms already has its
+DOI. cms writes none of these rows. It parks all of them, and goes on with other changes. The
+operator sees the reason with `nsync conflict list`, and the node tries again until it has gone.
+
+This module only manages the table `nsync_parked`, which has one row for each fact.
+`incoming.parking` decides what is parked, and `node.retrying` tries it again.
+
+    fact       a scope, DID, attachment, archive member, RSE or replica
+    changeset  the changes that an instance has signed together, named like "atlas 12-40"
+    batch      facts that are parked together: a changeset, and later facts that depend on it
+    cause      a fact that does not fit itself (the dataset); others only wait for it (its files)
+    had a row  the fact was in this Rucio already when it was parked, so its row is outdated
+    twin       a private row here that only has the name of another instance's DID
+
+A batch has one of four kinds:
+
+    WHOLE      Its facts are written together or not at all, so nobody sees half a changeset.
+    PARTIAL    Each fact waits alone, and blocks only the facts that need it, as a file blocks its
+               replicas. An operator makes a batch partial by *accepting* it.
+    LEFTOVER   Its facts are no longer shared, but their rows stay since something here needs them.
+    HIDDEN     The operator has taken a foreign DID out of this Rucio. The batch is not tried again.
 """
 
 from __future__ import annotations
@@ -41,8 +59,8 @@ DOES_NOT_FIT: ColumnElement[bool] = _PARKED.is_cause & ~_IS_LEFTOVER & ~_IN_HIDD
 """The condition for facts that have a reason of their own, and are neither hidden nor leftover."""
 
 LONG_NAME_CHARS = 100
-"""From which length the name of a DID or RSE is shortened in that of its batch, which has 128
-characters. A stored batch with a name of just this length may have several."""
+"""The length from which the name of a batch is shortened, so that it fits into 128 characters. A
+stored name of exactly this length may have been cut, and then stands for several DIDs or RSEs."""
 
 _AFFIXES = {
     BatchKind.WHOLE: ("", ""),
@@ -50,7 +68,7 @@ _AFFIXES = {
     BatchKind.LEFTOVER: ("", " left"),
     BatchKind.HIDDEN: ("hidden: ", " rest"),
 }
-"""What stands before and after the changeset in the name of a batch. Names are stored and typed
+"""The prefix and the suffix of the changeset in the name of a batch. Names are stored and typed
 into commands, so these never change."""
 
 _HIDDEN = Reason(ReasonCode.HIDDEN, "the operator hides it here; 'nsync did unhide' shows it again")
@@ -69,24 +87,28 @@ _ONE_OF_EACH_BATCH = text(
     ) SELECT changeset, kind, author FROM b JOIN nsync_parked p ON p.key = b.key
     """
 )
-"""Jumps from batch to batch in the index, so it costs the same however large they are."""
+"""Reads one row of each batch. It jumps through the index, so large batches cost no more."""
 _FIRST_KEY = "SELECT key FROM nsync_parked WHERE key >= s.low AND key < s.high AND kind <> '{}' ORDER BY key LIMIT 1"
 _FIRST_BETWEEN = BoundQuery(
     ("low bytea", "high bytea"),
     lambda sql: sql.select("s.low, t.*", "nsync_parked t", f"t.key = ({_FIRST_KEY.format(BatchKind.LEFTOVER.value)})"),
     sets_planner=False,
 )
+"""Reads the first row in each of several ranges of keys, and ignores leftovers."""
+
+
+# ---- batches and their names
 
 
 class Batch(NamedTuple):
-    """Identifies a batch. The table and the commands have its `name`."""
+    """Identifies a batch. The table and the operator's commands use its `name`."""
 
     changeset: str
-    """The name of the changeset, or of what else has changed the entries."""
+    """The name of the changeset, or of another event, such as "charter version 3"."""
     kind: BatchKind = BatchKind.WHOLE
     author: str = ""
-    """The instance that has published the facts. It is empty if something else has changed the
-    entries, such as a new charter or a rebuild."""
+    """The instance that has published the facts. It is empty if they come from another event,
+    such as a new charter or a rebuild."""
 
     @classmethod
     def of(cls, tx: Transaction, applied: Applied) -> Batch:
@@ -111,24 +133,29 @@ class Batch(NamedTuple):
         return prefix + self.changeset + suffix
 
     def as_kind(self, kind: BatchKind) -> Batch:
-        """Returns another batch of the same changeset."""
+        """Returns the batch of the same changeset that has another kind."""
         return self._replace(kind=kind)
 
 
 def batch_of_rse(rse: Rse) -> Batch:
-    """Returns the batch in which a foreign RSE waits with its replicas. Like the name of a
-    changeset, its name begins with that of the instance, by which peers of 0.8.0 know it."""
+    """Returns the batch in which a foreign RSE waits with its replicas, such as "atlas RSE DISK
+    rest".
+
+    Like the name of a changeset, its name begins with the instance. Peers that run 0.8.0 need that
+    to tell whose batch it is.
+    """
     return Batch(_shortened(f"{rse.instance} RSE {rse.rse}"), BatchKind.PARTIAL, rse.instance)
 
 
 def batch_of_state(did: Did, origin: str) -> Batch:
-    """Returns the batch in which the open data of one DID are parked, after they have waited for a
-    log (R7.21). Its name begins like that of `batch_of_rse`."""
+    """Returns the batch for the postponed open-data state of one DID, if that state does not fit
+    when its turn comes (R7.21). Its name begins with the instance, as in `batch_of_rse`."""
     return Batch(_shortened(f"{origin} state of {did}"), author=origin)
 
 
 def _shortened(name: str) -> str:
-    """Ends a long name with its hash. The result is longer than any name that is left as it is."""
+    """Replaces the end of a long name by its hash. The result is longer than any name that is left
+    as it is, so the two cannot be confused."""
     if len(name) < LONG_NAME_CHARS:
         return name
     digest = hashlib.sha256(name.encode(errors="surrogatepass")).hexdigest()
@@ -156,23 +183,24 @@ class ParkedFact(NamedTuple):
 
     @property
     def stands_for_batch(self) -> bool:
-        """Tells whether the reason is an error that any fact of the batch may have caused. Only
-        RSEs are written one by one."""
+        """Tells whether the reason is an error that any fact of the batch may have caused. The rows
+        are written together, so the error does not tell which. Only RSEs are written one by one."""
         return self.is_cause and self.code is ReasonCode.ERROR and not isinstance(self.fact, Rse)
 
     @property
     def code_for_peers(self) -> ReasonCode:
-        """Returns the code as far as other instances may know it."""
+        """Returns the code that other instances may be told."""
         return self.code if POLICIES[self.code].is_public else ReasonCode.LOCAL
 
     @property
     def reason_for_peers(self) -> str:
-        """Returns the reason as far as other instances may know it."""
+        """Returns the reason that other instances may be told. A text that may name private
+        accounts, scopes or DIDs is replaced by a general one."""
         return self.reason if POLICIES[self.code].is_public else f"{self.fact} does not fit into that Rucio"
 
 
 class ParkedBatch(NamedTuple):
-    """Counts what is parked in a batch."""
+    """Counts the facts of a batch."""
 
     facts: int
     causes: int
@@ -181,20 +209,24 @@ class ParkedBatch(NamedTuple):
     kind: BatchKind
 
 
+# ---- reading
+
+
 def among(session: Session, wanted: Collection[Key], had_row: tuple[bool, ...] = (True, False)) -> set[Key]:
-    """Returns those of `wanted` that are parked. `had_row`: only those that had a row here when
-    they were parked, or only those that had none."""
+    """Returns the parked facts among `wanted`. With `had_row=(True,)` it returns only the facts
+    that had a row here when they were parked, and with `(False,)` only the others."""
     rows = rows_about(session.connection(), schema.parked, wanted, "key had_row")
     return {fact for fact, row in rows if row.had_row in had_row}
 
 
 def reasons(connection: Connection, wanted: Collection[Fact]) -> dict[Fact, str]:
-    """Returns the text of the reason for those of `wanted` that are parked."""
+    """Returns the parked facts among `wanted`, each with the text of its reason."""
     return {fact: reason.text for fact, reason in coded_reasons(connection, wanted).items()}
 
 
 def coded_reasons(connection: Connection, wanted: Collection[Fact], *only: ColumnElement[bool]) -> dict[Fact, Reason]:
-    """Returns the reasons of those of `wanted` that are parked, and meet the conditions `only`."""
+    """Returns the parked facts among `wanted` that meet the SQL conditions `only`, each with its
+    reason."""
     found: dict[Fact, Reason] = {}
     for chunk in chunks(sorted(map(key_column, wanted))):
         query = select(_PARKED.key, _PARKED.whole, _PARKED.code, _PARKED.reason, _PARKED.withdrawal)
@@ -204,12 +236,12 @@ def coded_reasons(connection: Connection, wanted: Collection[Fact], *only: Colum
 
 
 def leftover_reasons(connection: Connection, wanted: Collection[Fact]) -> dict[Fact, Reason]:
-    """Returns the reasons of those of `wanted` that left the namespace and stay in this Rucio."""
+    """Returns the leftovers among `wanted`, each with its reason."""
     return coded_reasons(connection, wanted, _IS_LEFTOVER)
 
 
 def hidden(session: Session, wanted: Collection[Did]) -> dict[Fact, Reason]:
-    """Returns those of `wanted` that the operator hides, with the reason."""
+    """Returns the hidden DIDs among `wanted`, each with its reason."""
     if not wanted or not hides_any(session):
         return {}
     return coded_reasons(session.connection(), wanted, _IS_HIDDEN)
@@ -236,7 +268,7 @@ def count(session: Session, batch: str) -> int:
 
 
 def by_batch(session: Session, wanted: Collection[Fact]) -> dict[Batch, set[Fact]]:
-    """Returns those of `wanted` that are parked, by their batches."""
+    """Returns the parked facts among `wanted`, grouped by their batches."""
     found: dict[Batch, set[Fact]] = {}
     for fact, row in rows_about(session.connection(), schema.parked, wanted, "key changeset kind author"):
         found.setdefault(Batch.in_row(row), set()).add(fact)
@@ -250,36 +282,43 @@ def locked_batches(connection: Connection) -> set[str]:
 
 
 def waiting_alone(session: Session, wanted: Collection[Fact]) -> set[Fact]:
-    """Returns those of `wanted` that are parked alone, since their batch was accepted partially."""
+    """Returns the facts among `wanted` that are in partial or hidden batches, where each waits
+    alone."""
     rows = rows_about(session.connection(), schema.parked, wanted, "key kind")
     return {fact for fact, row in rows if BatchKind(row.kind) in (BatchKind.PARTIAL, BatchKind.HIDDEN)}
 
 
 def batches(session: Session) -> list[Batch]:
-    """Returns all batches that are tried again, so not what the operator hides."""
+    """Returns the batches that the node tries again, sorted by name: all but the hidden ones."""
     found = map(Batch.in_row, session.execute(_ONE_OF_EACH_BATCH))
-    return sorted((batch for batch in found if batch.kind is not BatchKind.HIDDEN), key=lambda batch: batch.name)
+    not_hidden = [batch for batch in found if batch.kind is not BatchKind.HIDDEN]
+    return sorted(not_hidden, key=lambda batch: batch.name)
 
 
 def sizes_alone(session: Session) -> dict[str, int]:
-    """Returns the number of facts in each of these batches that does not wait as a whole."""
+    """Returns the number of facts in each partial batch and each batch of leftovers, by name."""
     is_alone = (
-        _PARKED.is_cause.in_([True, False]),
+        _PARKED.is_cause.in_([True, False]),  # always true, but the index begins with this column
         _PARKED.kind.in_([BatchKind.PARTIAL.value, BatchKind.LEFTOVER.value]),
     )
-    query = select(_PARKED.batch, func.count()).where(*is_alone).group_by(_PARKED.batch)  # as the index begins
+    query = select(_PARKED.batch, func.count()).where(*is_alone).group_by(_PARKED.batch)
     return dict(session.execute(query).tuples().all())
 
 
 def causes(session: Session, batch: Batch, most: int) -> dict[Fact, Reason]:
-    """Returns some facts of a batch that have a reason of their own."""
+    """Returns up to `most` causes of a batch, each with its reason."""
     query = select(schema.parked).where(_PARKED.is_cause, _PARKED.kind == batch.kind.value, _PARKED.batch == batch.name)
     with using_indexes(session.connection()):
         return {_fact(row): Reason(ReasonCode(row.code), row.reason) for row in session.execute(query.limit(most))}
 
 
 def is_blocked_by(batch: Batch, facts: Collection[Fact]) -> bool:
-    """Tells whether nothing of a batch can be written while these facts of it are refused."""
+    """Tells whether nothing of a batch can be written while these facts of it are refused.
+
+    If cms refuses one dataset in a whole batch of atlas, no other fact of that batch can be
+    written. In a partial batch the others can, unless it is the batch of an RSE and that RSE is
+    refused.
+    """
     if batch.kind is BatchKind.WHOLE:  # a refused RSE waits alone
         return any(not isinstance(fact, Rse) for fact in facts)
     return any(isinstance(fact, Rse) and batch_of_rse(fact) == batch for fact in facts)
@@ -301,7 +340,7 @@ def list_batch(session: Session, batch: str, changes: Changes) -> int:
 
 
 def in_batch(session: Session, batch: str) -> Iterator[dict[Fact, bool]]:
-    """Yields the facts of `batch` in parts, each with whether it had a row."""
+    """Yields the facts of `batch` in pages, each with whether it had a row."""
     query = select(_PARKED.key, _PARKED.whole, _PARKED.had_row).where(_PARKED.batch == batch).order_by(_PARKED.key)
     after = b""
     while rows := session.execute(query.where(_PARKED.key > after).limit(PART_FACTS)).all():
@@ -310,9 +349,9 @@ def in_batch(session: Session, batch: str) -> Iterator[dict[Fact, bool]]:
 
 
 def listing(session: Session, batch: Optional[str] = None, causes: Optional[bool] = None) -> Iterator[ParkedFact]:
-    """Yields the parked facts, or those of one batch, the oldest first.
+    """Yields all parked facts, or the facts of one batch, the oldest first.
 
-    `causes`: only the facts that do not fit themselves, or only the others. The rows are read as a
+    `causes=True` yields only the causes, and `False` only the others. The rows are read as a
     stream, since a changeset of a million files may be parked.
     """
     conditions = []
@@ -327,6 +366,7 @@ def first_attachments(connection: Connection, parents: Collection[Did]) -> dict[
     """Returns one of the parked attachments to each of `parents` that has any."""
     if not parents or query_cache.is_known_empty(connection, schema.parked):
         return {}
+    # The keys of all attachments to one parent begin with the same bytes.
     lows = {did: key_column(Attachment(did, did))[: prefix_bytes(did)] for did in parents}
     rows = _FIRST_BETWEEN.named_rows(connection, [(low, low + b"\xff") for low in lows.values()])
     by_low = {bytes(row.low): _parked_fact(row) for row in rows}
@@ -348,31 +388,32 @@ def dids_with_rows(session: Session) -> Iterator[list[Did]]:
 
 
 def has_twins(connection: Connection) -> bool:
-    """Tells whether any DID is parked for a private row of its name."""
+    """Tells whether any DID is parked because it has a twin."""
     return connection.execute(select(_PARKED.key).where(_IS_TWIN).limit(1)).first() is not None
 
 
 def twins_in(connection: Connection, scope: str) -> list[Fact]:
-    """Returns the DIDs of a scope that are parked for private rows of their names."""
+    """Returns the DIDs of a scope that are parked because they have twins."""
     query = select(_PARKED.key, _PARKED.whole).where(_PARKED.scope == scope, _PARKED.name.is_not(None), _IS_TWIN)
     return list(map(_fact, connection.execute(query)))
 
 
 def first_twins(connection: Connection, most: int) -> tuple[list[ParkedFact], int]:
-    """Returns some DIDs that are parked for private rows of their names, and the number of all."""
+    """Returns up to `most` DIDs that are parked because they have twins, and the number of all."""
     rows = connection.execute(select(schema.parked).where(_IS_TWIN).order_by(_PARKED.key).limit(most))
     return list(map(_parked_fact, rows)), connection.execute(select(func.count()).where(_IS_TWIN)).scalar_one()
 
 
 def count_misfits(connection: Connection) -> int:
-    """Returns how many facts do not fit into this Rucio. Hidden ones and leftovers are no fault."""
-    is_misfit = _PARKED.kind.not_in([BatchKind.HIDDEN.value, BatchKind.LEFTOVER.value])
-    return connection.execute(select(func.count()).where(is_misfit)).scalar_one()
+    """Returns how many facts are parked, without the hidden ones and the leftovers, which are no
+    fault."""
+    counts_as_fault = _PARKED.kind.not_in([BatchKind.HIDDEN.value, BatchKind.LEFTOVER.value])
+    return connection.execute(select(func.count()).where(counts_as_fault)).scalar_one()
 
 
 def newest_cause(connection: Connection, instance: Optional[str] = None) -> Optional[ParkedFact]:
-    """Returns the fact that was parked last for a reason of its own, of all changesets or of those
-    of `instance`. It leaves out what is hidden, and what only stays."""
+    """Returns the cause that was parked last, of all instances or of `instance`. It leaves out
+    hidden DIDs and leftovers."""
     query = select(schema.parked).where(DOES_NOT_FIT).order_by(_PARKED.since_ms.desc(), _PARKED.key).limit(1)
     if instance is not None:
         query = query.where(_PARKED.author == instance)
@@ -406,14 +447,15 @@ def leftover_batches(connection: Connection) -> list[LeftoverRows]:
 
 
 def by_reason(session: Session, causes: bool) -> Iterator[ParkedFact]:
-    """Yields the facts that do not fit themselves, or without `causes` the others, in the order of
-    their reasons."""
+    """Yields the causes, or with `causes=False` all other facts, in the order of their reasons."""
     return _listing(session, _PARKED.is_cause.is_(causes), first=(_PARKED.reason,))
 
 
 def _listing(
     session: Session, *wanted: ColumnElement[bool], first: Sequence[ColumnElement[str]] = ()
 ) -> Iterator[ParkedFact]:
+    """Yields the facts that meet the conditions `wanted`, ordered by the columns `first` and then
+    by age."""
     query = select(schema.parked).where(*wanted).order_by(*first, _PARKED.since_ms, _PARKED.batch, _PARKED.key)
     for row in session.execute(query.execution_options(yield_per=PART_FACTS)):
         yield _parked_fact(row)
@@ -428,6 +470,9 @@ def summary(session: Session) -> dict[str, ParkedBatch]:
     return {name: ParkedBatch(facts, causes, since_ms, BatchKind(kind)) for name, facts, causes, since_ms, kind in rows}
 
 
+# ---- writing
+
+
 def park(
     session: Session,
     batch: Batch,
@@ -438,16 +483,18 @@ def park(
     waiting: Collection[Fact] = (),
     which: str = "came with it",
 ) -> bool:
-    """Parks `facts` together. Tells whether anything is new in that.
+    """Parks `facts` together. Returns False if all are parked for these reasons already.
 
-    `problems` says why facts do not fit; the other facts wait for the first of these. Those in
-    `waiting` only wait for another fact.
+    `problems` has the facts with a reason of their own. They are the causes, unless they are in
+    `waiting`. Every other fact gets the reason "waits for X, which <which>", where X is the first
+    of `problems`. `had_row` has the facts that have a row here.
     """
-    with_the_first = waits_for(min(problems, key=key_bytes), which)
-    reason_of = {fact: problems.get(fact, with_the_first) for fact in facts}
+    waits_for_first = waits_for(min(problems, key=key_bytes), which)
+    reason_of = {fact: problems.get(fact, waits_for_first) for fact in facts}
     if reason_of == coded_reasons(session.connection(), facts):
         return False
-    _put(session, batch, reason_of, now_ms, had_row, problems.keys() - set(waiting))
+    causes = problems.keys() - set(waiting)
+    _put(session, batch, reason_of, now_ms, had_row, causes)
     return True
 
 
@@ -459,18 +506,25 @@ def park_each(
     had_row: Collection[Fact] = (),
     waiting: Collection[Fact] = (),
 ) -> bool:
-    """Parks each fact alone, for its own reason. Tells whether anything is new in that."""
+    """Parks each fact of `problems` alone, in the partial batch of this changeset. Returns False if
+    all are parked alone for these reasons already. The arguments are those of `park`."""
     known = coded_reasons(session.connection(), waiting_alone(session, problems))
     changed = {fact: reason for fact, reason in problems.items() if known.get(fact) != reason}
     if changed:
-        _put(session, batch.as_kind(BatchKind.PARTIAL), changed, now_ms, had_row, changed.keys() - set(waiting))
+        causes = changed.keys() - set(waiting)
+        _put(session, batch.as_kind(BatchKind.PARTIAL), changed, now_ms, had_row, causes)
     return bool(changed)
 
 
 def accept(session: Session, name: str) -> tuple[Batch, int]:
-    """Accepts the batch `name` partially: each of its facts waits alone from now on, and the next
-    retry writes those that fit. Returns the batch in which they are now, and how many they are.
-    Raises ConfigError if there is nothing to accept."""
+    """Makes the batch `name` partial, so that the next retry writes each fact that fits.
+
+    For example, atlas has published ten datasets in one changeset, and one does not fit at cms.
+    After the operator of cms has accepted the batch, the other nine are written.
+
+    Returns the partial batch and its number of facts. Raises ConfigError if there is nothing to
+    accept.
+    """
     query = select(*BATCH_COLUMNS, func.count().label("facts")).where(_PARKED.batch == name)
     row = session.execute(query.group_by(*BATCH_COLUMNS)).first()
     if row is None:
@@ -485,14 +539,16 @@ def accept(session: Session, name: str) -> tuple[Batch, int]:
 
 
 def hide(session: Session, did: Did, links: Collection[Fact], now_ms: int) -> None:
-    """Parks `did` until `unhide`, with the attachments, constituents and replicas that need it."""
+    """Parks `did` until `unhide`, with its `links`: its attachments, archive members and
+    replicas."""
     reasons = {did: _HIDDEN, **dict.fromkeys(links, waits_for(did, "is hidden here"))}
-    _put(session, _hiding_batch(did), reasons, now_ms, (), {did})
+    _put(session, _hiding_batch(did), reasons, now_ms, had_row=(), causes={did})
     feed.add_facts(session.connection(), "hidden by the operator", reasons)
 
 
 def unhide(session: Session, did: Did) -> bool:
-    """Lets the next retry write `did` and what needs it. Tells whether it was hidden."""
+    """Moves a hidden DID and its links into a partial batch, so that the next retry writes them.
+    Returns False if the DID was not hidden."""
     if not hidden(session, [did]):
         return False
     (batch,) = by_batch(session, [did])
@@ -503,7 +559,7 @@ def unhide(session: Session, did: Did) -> bool:
     for facts in in_batch(session, batch.name):
         leaving = [key_column(fact) for fact in facts if staying.isdisjoint((fact, *ends_of(fact)))]
         for chunk in chunks(leaving):
-            _move(session, _among(session, chunk), target)
+            _move(session, _has_key_among(session, chunk), target)
     return True
 
 
@@ -540,6 +596,7 @@ def _put(
     had_row: Collection[Fact],
     causes: Collection[Fact],
 ) -> None:
+    """Stores the facts of `reason_of` in `batch`, in place of their earlier rows in the table."""
     unpark(session, reason_of.keys())
     rows: list[dict[str, object]] = [
         {
@@ -565,33 +622,36 @@ def _put(
 def change_reason(session: Session, facts: Collection[Fact], reason: Reason) -> None:
     """Gives parked facts another reason until their next retry."""
     for chunk in chunks(sorted(map(key_column, facts))):
-        changed = schema.parked.update().where(_among(session, chunk))
+        changed = schema.parked.update().where(_has_key_among(session, chunk))
         session.execute(changed.values(reason=reason.text, code=reason.code.value, withdrawal=reason.withdrawal))
 
 
 def note_without_row(session: Session, facts: Collection[Fact]) -> None:
-    """Corrects parked facts whose rows have turned out to be other data."""
+    """Notes that parked facts had no row after all: the rows of their names have turned out to be
+    other data."""
     for chunk in chunks(sorted(map(key_column, facts))):
-        session.execute(schema.parked.update().where(_among(session, chunk), ~_IS_LEFTOVER).values(had_row=False))
+        session.execute(
+            schema.parked.update().where(_has_key_among(session, chunk), ~_IS_LEFTOVER).values(had_row=False)
+        )
 
 
 def unpark(session: Session, facts: Collection[Fact]) -> list[Fact]:
-    """Removes `facts` from the parked ones, and returns those that were. What the operator hides
-    stays hidden."""
+    """Removes `facts` from the table, and returns the ones that were in it. A hidden DID stays."""
     rows = rows_about(session.connection(), schema.parked, facts, "key kind is_cause")
     unparked = [fact for fact, row in rows if not (row.is_cause and row.kind == BatchKind.HIDDEN.value)]
     for chunk in chunks(list(map(key_column, unparked))):
-        session.execute(delete(schema.parked).where(_among(session, chunk)))
+        session.execute(delete(schema.parked).where(_has_key_among(session, chunk)))
     if unparked:
         feed.add_facts(session.connection(), "no longer parked", unparked)
     return unparked
 
 
 def _is_empty(session: Session) -> bool:
+    """Tells whether the table is known to be empty. False can also mean that this is not known."""
     return query_cache.is_known_empty(session.connection(), schema.parked)
 
 
-def _among(session: Session, keys: Sequence[bytes]) -> ColumnElement[bool]:
+def _has_key_among(session: Session, keys: Sequence[bytes]) -> ColumnElement[bool]:
     return is_among(session.connection(), _PARKED.key, keys)
 
 
