@@ -32,7 +32,7 @@ from nsync.rucio_bridge.incoming.attempt import Attempt
 from nsync.rucio_bridge.incoming.checks import EntryChecks
 from nsync.rucio_bridge.incoming.collections import CollectionWriter
 from nsync.rucio_bridge.incoming.materialise import Materialise
-from nsync.rucio_bridge.incoming.parking import Parking
+from nsync.rucio_bridge.incoming.parking import Refusals
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
 from nsync.rucio_bridge.incoming.sheet_rows import SheetRows
 from nsync.rucio_bridge.outgoing import accepting, new_files, sheet_files
@@ -559,7 +559,7 @@ FAULTS = (
     ),
     Fault(
         "the part of a changeset that fits is written without the rest",
-        method(Parking, "refuse", lambda self, reasons: None),
+        method(Refusals, "add", lambda self, reasons: None),
         "rucio_bridge.incoming.test_changesets::test_what_does_not_fit_is_parked_whole_in_whatever_part_it_comes",
     ),
     Fault(

@@ -1,14 +1,31 @@
-"""Writes the changed entries of the catalogue into Rucio's rows once, within a savepoint (R7.3).
+"""Makes one attempt to write the changed entries of the catalogue into Rucio's rows (R7.3).
 
-It compares the entries with the rows, and writes the differences; of a DID only the fields that
-changed (`changed_fields`). It goes in foreign-key order and part by part, so a changeset of a
-million files needs no more memory than one part.
+`Materialise` has locked the rows, and decides what follows if the attempt fails. An attempt
+compares the entries with the rows, and writes the differences within a savepoint. Of an existing
+DID it writes only the fields that have changed (`changed_fields`). `removals` decides which rows go
+and which stay (R5.7).
 
-Attachments that left the namespace are detached. `removals` decides what else goes and what stays
-(R5.7).
+After the first fact that does not fit, nothing more is written. The remaining facts are only
+checked, so that the operator learns all reasons at once. Then the savepoint is rolled back.
+
+Words:
+
+    entry        the state of a fact in the catalogue; a row is read as an entry too
+    part         as many changed facts as are in memory at once; a changeset may have millions
+    batch        facts that are written or parked together, usually those of one changeset
+    park         to store a fact with a reason instead of writing its row; it is tried again later
+    refuse       to note that a fact does not fit, which makes the attempt fail
+    wait alone   to be parked while the rest of the batch is written
+    sheet, run   compact forms of many new files, and of the same kind of change to many files
+    link         an attachment, a constituent (the member of an archive) or a replica
+    twin         a private row of this Rucio that has the name of a shared DID
+    leftover     a row that stays although its fact has left the namespace
+    kept copy    a replica that this site retains after its home has stopped sharing the file
+    drain        the pass that reads the rows which local users have changed, and publishes them
+    captured     said of changes that a drain has just read from the rows here
 
 The writer of each kind of fact gets three arguments: `desired` has the entries to write, `gone` the
-facts that left the namespace, and `actual` the present rows, read as entries.
+facts that have left the namespace, and `actual` the present rows.
 """
 
 from __future__ import annotations
@@ -34,16 +51,17 @@ from nsync.rucio_access.tables.rse_changes import harmless_entry
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge.incoming import local_values, run_rows, waiting_rules
+from nsync.rucio_bridge.incoming.checks import EntryChecks
 from nsync.rucio_bridge.incoming.collections import CollectionWriter
 from nsync.rucio_bridge.incoming.inserts import Inserts
 from nsync.rucio_bridge.incoming.keeping.keeper import Keeper
 from nsync.rucio_bridge.incoming.local_changes import LocalChanges
-from nsync.rucio_bridge.incoming.parking import Parking
+from nsync.rucio_bridge.incoming.parking import Parking, Refusals
 from nsync.rucio_bridge.incoming.prerequisites import Prerequisites
 from nsync.rucio_bridge.incoming.removals import Removal
 from nsync.rucio_bridge.incoming.sheet_rows import SheetRows
 from nsync.rucio_bridge.status import waiting_states, withdrawal_parts
-from nsync.rucio_bridge.status.changed_fields import RowTargets
+from nsync.rucio_bridge.status.changed_fields import ChangedFields, RowTargets
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.store import withdrawn
 from nsync.store.catalogue.changes import PART_FACTS, ChangedEntries
@@ -56,8 +74,8 @@ _ReplicasByRse = dict[Rse, dict[Replica, ReplicaEntry]]
 
 
 class _Later(IntEnum):
-    """The lists of work that waits until all parts were read. They are stored in `Changes`, where
-    the smaller numbers are the kinds of facts."""
+    """The lists of DIDs whose work must wait until all links are written. They are stored in
+    `Changes`, where the smaller numbers are the kinds of facts."""
 
     COLLECTIONS = 20
     """Collections to close or reopen."""
@@ -72,22 +90,24 @@ class DoesNotFit(Exception):
 
 
 class Attempt:
-    """Tries once to write a batch. Make a new one for each try, since all that it staged is undone
-    when it fails."""
+    """Tries once to write a batch. It cannot run twice, since a failure rolls back all its work."""
 
     def __init__(
         self,
         tx: RucioTransaction,
         parking: Parking,
+        refusals: Refusals,
+        checks: EntryChecks,
+        changed: ChangedFields,
         prerequisites: Prerequisites,
         is_new: bool,
-        is_captured: bool,
     ) -> None:
-        """Prepares the try. `is_new` and `is_captured` are those of `Materialise`."""
+        """Prepares the attempt, which adds the facts that do not fit to `refusals`. `is_new`: local
+        subscriptions are to match the new collections."""
         self.tx, self.instance = tx, tx.me.name
         self.session, self.catalogue, self.rows, self.charter = tx.session, tx.catalogue, tx.rows, tx.charter
-        self.parking, self.checks, self.changed = parking, parking.checks, parking.changed
-        self.prerequisites, self.is_captured = prerequisites, is_captured
+        self.parking, self.refusals, self.checks, self.changed = parking, refusals, checks, changed
+        self.prerequisites, self.is_captured = prerequisites, changed.is_captured
         stage = Stage(self.session)
         self.inserts = Inserts(self.session, stage, is_new)
         self.sheet_rows = SheetRows(tx, self.inserts, self.checks, prerequisites)
@@ -95,26 +115,23 @@ class Attempt:
         self.removal = Removal(tx, stage)
         self.keeper = Keeper(tx, stage)
         self.to_read_again: set[Fact] = set()
-        """The drafts here that others have made open data, the suspensions that were never
-        captured, and the own replicas that have changed while their files were not shown."""
+        """The facts whose rows the next drain must read: drafts here that others have made open
+        data, suspensions that were never published, and own replicas that have changed while their
+        files were not shared."""
         self.made_public: set[Did] = set()
-        """The DIDs whose rows this try has made PUBLIC."""
+        """The DIDs whose rows this attempt has made PUBLIC."""
         self._added: dict[Fact, DidEntry] = {}
-        """The rows of up to PART_FACTS DIDs that this try has added, and that are still to be
-        closed or to become open data. They need not be read."""
-        # An earlier try was rolled back, with the accounts, scopes and RSEs that it had made.
-        self.checks.forget_seen()
-        self.rows.forget_rses()
-        self.catalogue.changes.forget(*_Later)
-        parking.begin()
+        """The rows of up to PART_FACTS DIDs that this attempt has added, and that are still to
+        be closed or to become open data. They need not be read."""
+        self.catalogue.changes.forget(*_Later)  # a rollback does not empty the lists of an earlier attempt
 
     def run(self) -> None:
-        """Writes everything except what waits alone, or nothing. Raises DoesNotFit, and what Rucio
-        or the database raise."""
+        """Writes all facts except those that wait alone, or writes nothing. Raises DoesNotFit,
+        or an error of Rucio or the database."""
         with self.session.begin_nested():
             self.session.connection()  # only this sends the SAVEPOINT, and not all writers use the session
             self._write()
-            if self.parking.reasons:
+            if self._has_refused:
                 raise DoesNotFit
             with using_indexes(self.session.connection()):  # Rucio reads one option by its key
                 self._announce()
@@ -125,9 +142,20 @@ class Attempt:
         """Tells whether a row was added or removed."""
         return any(self.inserts.written.values()) or any(self.removal.removed.values())
 
+    @property
+    def _has_refused(self) -> bool:
+        """Tells whether the attempt will be rolled back, so that further writing is useless."""
+        return bool(self.refusals.reasons)
+
+    def _refuse_for_missing_end(self, link: Optional[Fact]) -> None:
+        """Refuses `link`, unless it is None, because a DID or RSE that it needs has no row."""
+        if link is not None:
+            missing_end, reason = self.parking.missing_end_of(link)
+            self.refusals.add_link(link, missing_end, reason)
+
     def _write(self) -> None:
-        """Writes in foreign-key order: what others refer to comes first and goes last. Once a fact
-        is refused, the later steps only look for more reasons."""
+        """Writes in the order of Rucio's foreign keys: a row is added before the rows that refer to
+        it, and is removed after them."""
         if not run_rows.write_columns(self.tx):
             raise DoesNotFit
         self._write_kind(fields.SCOPE)
@@ -137,7 +165,8 @@ class Attempt:
         failpoint("rows-dids")
 
         self._write_kind(fields.ATTACHMENT)
-        if not self.parking.reasons:  # after all attachments, since a file may only have moved
+        # Copies are kept only after all attachments, since a detached file may only have moved.
+        if not self._has_refused:
             self.keeper.finish(self.parking.batch.changeset, self.parking.now_ms)
         self._write_kind(fields.CONSTITUENT)
         failpoint("rows-contents")
@@ -159,32 +188,44 @@ class Attempt:
             self._write_part(kind, part)
 
     def _remove_dids(self) -> None:
-        """Removes the DIDs that left the namespace, and records those whose rows must stay."""
+        """Removes the DIDs that have left the namespace, and notes the leftovers among them.
+
+        atlas erases the files f and g. At cms the row of f is deleted. A local rule names g, so its
+        row stays as a leftover.
+        """
         for part in self._later_parts(_Later.GONE):
             dids = _of(Did, part)
             if not self.is_captured:
                 dataset_replicas.remove(self.tx, dids)
-            records = self.removal.spare_records(dids)
-            leaving = self.removal.removable(dids) - records.keys()
+            own_records = self.removal.spare_records(dids)
+            leaving = self.removal.removable(dids) - own_records.keys()
             if self.is_captured:  # the home retains the rows of what it retracts (R7.10)
                 leaving -= self.removal.retracted(dids)
+
+            # No log has the values of local users, so a row with such a value stays.
             private = self.removal.with_private_values(leaving)
             local = local_values.of_equal_files(self.tx, leaving)
-            # The shared JSON goes first, since a row of metadata counts as a use of its DID.
-            metadata.delete_json(self.session, self.catalogue.about, leaving - private - local.keys())
+            with_only_shared_values = leaving - private - local.keys()
+            # The shared JSON goes before the DIDs, since a row of metadata counts as a local use.
+            metadata.delete_json(self.session, self.catalogue.about, with_only_shared_values)
+
             made_here: dict[Fact, Reason] = {}
             if not self.is_captured:
                 made_here = self.removal.made_here(self._read(set(dids) - leaving))
-            self.removal.suspend_restored(_of(Did, made_here))
-            if self.parking.was_locked:  # then `own_withdrawals` may have left them PUBLIC
-                states = self.rows.read_states(withdrawn.among(self.tx.connection, _of(Did, made_here)))
-                opendata.suspend(self.session, [did for did, row in states.items() if row.opendata is not None])
+            self._suspend_if_taken_back(_of(Did, made_here))
             still_used = self.removal.dids(leaving, private, local)
-            self.parking.note_leftovers({**still_used, **made_here, **records}, dids)
+            self.parking.note_leftovers({**still_used, **made_here, **own_records}, dids)
+
+    def _suspend_if_taken_back(self, made_here: Collection[Did]) -> None:
+        """Suspends the rows of own DIDs that stay here, if their home has taken them back."""
+        self.removal.suspend_restored(made_here)
+        if self.parking.has_joined_locked_batch:  # then `own_withdrawals` may have left them PUBLIC
+            states = self.rows.read_states(withdrawn.among(self.tx.connection, made_here))
+            opendata.suspend(self.session, [did for did, row in states.items() if row.opendata is not None])
 
     def _write_sheets(self) -> None:
         """Writes the new files that came in sheets. Captured files have their rows already."""
-        if not self.parking.reasons and not self.is_captured:
+        if not self._has_refused and not self.is_captured:
             all_fit = self.sheet_rows.add(self.catalogue.changes.sheets)
             if not all_fit:
                 raise DoesNotFit
@@ -195,63 +236,86 @@ class Attempt:
         """Compares one part with its rows, checks what differs, and writes it if all fits."""
         self.parking.take_out_alone(part)
         private = self.checks.in_private_scopes(part.keys())
-        self.parking.refuse({fact: reason for fact, reason in private.items() if part[fact] is not None})
+        self.refusals.add({fact: reason for fact, reason in private.items() if part[fact] is not None})
 
         targets, actual = self._compare(kind, part, private)
         desired = {fact: entry for fact, entry in targets.items() if entry is not None}
         gone = self.parking.were_here([fact for fact, entry in targets.items() if entry is None])
-        self.parking.refuse(self.checks.reasons(kind, desired, actual))
-        if self.parking.reasons:  # of this part or an earlier one: everything will be undone
+        self.refusals.add(self.checks.reasons(kind, desired, actual))
+        if self._has_refused:  # of this part or an earlier one: everything will be undone
             return
 
-        waiting = self._park_harmful_changes(desired, actual) if kind == fields.RSE else ()
-        # What is gone is released by its writer, which alone knows whether the row stays.
+        waiting: Collection[Fact] = ()
+        if kind == fields.RSE:
+            desired, waiting = self._park_harmful_changes(desired, actual)
+        # A fact that is gone is unparked by its writer, which alone knows whether the row stays.
         self.parking.unpark_part(part, actual, but=[*gone, *waiting])
         if kind == fields.DID:
-            new_but_with_rows = (desired.keys() & actual.keys()) - part.before.keys()
-            LocalChanges(self.tx).require_not_new(new_but_with_rows)
+            # A user may have made a DID of the same name since the rows were locked and checked.
+            with_rows = desired.keys() & actual.keys()
+            LocalChanges(self.tx).require_not_new(with_rows - part.before.keys())
             self.changed.note_written(part)
             self.to_read_again |= self.changed.to_read_again
         _WRITERS[kind](self, desired, gone, actual)
 
-    def _park_harmful_changes(self, desired: dict[Fact, Entry], actual: Mapping[Fact, Entry]) -> Collection[Fact]:
-        """Parks the existing RSEs whose changes would break a subscription, and returns them. Their
-        other changes stay in `desired`, since no address or downtime may wait for that (R7.6)."""
+    def _park_harmful_changes(
+        self, desired: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]
+    ) -> tuple[dict[Fact, Entry], Collection[Fact]]:
+        """Parks the changes of existing RSEs that would break a subscription (R7.6). Returns the
+        entries that are still to be written, and the parked RSEs.
+
+        atlas changes an attribute and the address of its RSE. With the new attribute, a
+        subscription of cms would break. The attribute waits, but the address is written.
+        """
+        harmless = dict(desired)
         reasons: dict[Fact, Reason] = {}
         for rse in _of(Rse, desired):
             entry, local = desired[rse], self.rows.rse_of(rse)
             if rse.instance == self.instance or local is None:
                 continue
             assert isinstance(entry, RseEntry)
-            desired[rse], why = harmless_entry(self.session, rse, entry, local.id)
+            harmless[rse], why = harmless_entry(self.session, rse, entry, local.id)
             if why is not None:
                 reasons[rse] = Reason(ReasonCode.LOCAL, f"{rse}: {why}")
-                if matches(desired[rse], actual.get(rse)):
-                    del desired[rse]
+                if matches(harmless[rse], actual.get(rse)):
+                    del harmless[rse]
         self.parking.park_partly_written(reasons)
-        return reasons
+        return harmless, reasons
 
     def _compare(
         self, kind: int, part: ChangedEntries, private: Mapping[Fact, Reason]
     ) -> tuple[RowTargets, Mapping[Fact, Entry]]:
-        """Returns what the rows of a part are to be, and the rows that were read to decide that.
-        The facts in `private` scopes are left out of both."""
+        """Returns the entries that the rows of a part are to get, and the rows that were read to
+        decide that. The facts in `private` scopes are left out of both."""
         targets: RowTargets = part
         actual: Mapping[Fact, Entry] = {}
-        if kind not in _COMPARED_IN_SQL or (self.is_captured and kind == fields.ATTACHMENT):
+        must_read_rows = kind not in _COMPARED_IN_SQL or (self.is_captured and kind == fields.ATTACHMENT)
+        if must_read_rows:
             actual = self._read(part.keys() - private.keys())
             targets = self.changed.targets(part, actual)
-            if kind == fields.DID and not self.is_captured and not self.changed.is_repair:
+        if kind == fields.DID:
+            if not self.is_captured and not self.changed.is_repair:
                 targets = local_values.preserve(self.tx, targets, actual)
-        if kind == fields.DID and (rowless := (targets.keys() & part.before.keys()) - actual.keys()):
-            # An erased collection is shown until its content has left, and gets no row again.
-            erased = rowless & withdrawal_parts.waiting_for(self.tx.connection, withdrawal_parts.EMPTIED)
-            if self.is_captured:  # nor does an erased record that the node has just suspended
-                erased.update(did for did in rowless if _is_suspension(part.before[did], part[did]))
-            targets = {fact: entry for fact, entry in targets.items() if entry is None or fact not in erased}
+            targets = self._without_erased(targets, part, actual)
         if private:
             targets = {fact: entry for fact, entry in targets.items() if fact not in private}
         return targets, actual
+
+    def _without_erased(self, targets: RowTargets, part: ChangedEntries, actual: Mapping[Fact, Entry]) -> RowTargets:
+        """Leaves out the DIDs that were erased here and are still shown, so that they get no row.
+
+        A user of atlas erases a large dataset. Its content leaves the namespace in several
+        changesets, and the catalogue shows the dataset until the last one. A change of its entry in
+        that time must not bring its row back.
+        """
+        shown_before = targets.keys() & part.before.keys()
+        without_row = shown_before - actual.keys()
+        if not without_row:
+            return targets
+        erased = without_row & withdrawal_parts.waiting_for(self.tx.connection, withdrawal_parts.EMPTIED)
+        if self.is_captured:  # the first of these changesets suspends an erased record
+            erased.update(did for did in without_row if _is_suspension(part.before[did], part[did]))
+        return {fact: entry for fact, entry in targets.items() if entry is None or fact not in erased}
 
     def _write_prerequisites(
         self, desired: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
@@ -273,7 +337,7 @@ class Attempt:
                     raise
                 self.rows.forget_rses()
                 reason = failures.reason_for(error)
-                self.parking.refuse({rse: Reason(reason.code, f"{reason.text} ({rse})")})
+                self.refusals.add({rse: Reason(reason.code, f"{reason.text} ({rse})")})
 
     def _write_dids(self, desired: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]) -> None:
         """Adds new DIDs and writes metadata. Closes, open data and removals are only listed: they
@@ -289,8 +353,9 @@ class Attempt:
                 self.to_read_again.add(did)
 
         changes = self.catalogue.changes
-        closing = (did for did, entry in entries.items() if entry.closed != getattr(actual.get(did), "closed", None))
-        changes.add(closing, _Later.COLLECTIONS.value)
+        # This includes each new collection, since a missing row counts as neither open nor closed.
+        to_check = (did for did, entry in entries.items() if entry.closed != getattr(actual.get(did), "closed", None))
+        changes.add(to_check, _Later.COLLECTIONS.value)
         changes.add(opendata.changed(desired, gone, actual), _Later.OPEN_DATA.value)
         changes.add(gone, _Later.GONE.value)
         self._remember_added(new, actual)
@@ -304,7 +369,7 @@ class Attempt:
         for did, entry in islice(needed_later, room):
             closed = None if entry.closed is None else False  # None stands for a file
             self._added[did] = DidEntry(entry.identity, "", closed, None, None)
-        for fact in actual:  # it is listed a second time, so its cached row may be out of date
+        for fact in actual:  # a DID that is listed a second time may have changed since it was cached
             self._added.pop(fact, None)
 
     def _rows_of(self, dids: Collection[Fact]) -> dict[Fact, Entry]:
@@ -319,7 +384,8 @@ class Attempt:
     def _write_attachments(
         self, desired: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
     ) -> None:
-        """Detaches and attaches, and notes what the sizes and the kept copies must follow."""
+        """Detaches and attaches. It notes the parents whose sizes change, and tells the keeper
+        of copies about both."""
         detached = _of(Attachment, self._leaving(gone))
         attached = _of(Attachment, desired)
         self.collections.changed({link.parent for link in (*detached, *attached)})
@@ -328,14 +394,14 @@ class Attempt:
         failpoint("rows-detached")
         if not self.is_captured:
             self.keeper.note_attached(attached)
-        self.parking.refuse_missing(self.inserts.attach(attached))
+        self._refuse_for_missing_end(self.inserts.attach(attached))
 
     def _leaving(self, gone: Collection[Fact]) -> list[Fact]:
-        """Returns the attachments or constituents whose rows go. The others are recorded as
-        leftovers, unless this instance has just retracted them itself."""
-        # If the link of others to an equal private file stayed, an undo would publish the file.
-        of_shared = [link for link in gone if not self.parking.links_a_twin(link)]
-        staying = self.removal.own_links(of_shared, self.is_captured)
+        """Returns the attachments or constituents among `gone` whose rows are to be removed. The
+        others are noted as leftovers, unless this instance has just retracted them itself."""
+        # A link to a twin never stays. If it did, undoing a withdrawal would publish the twin.
+        between_shared_dids = [link for link in gone if not self.parking.links_a_twin(link)]
+        staying = self.removal.own_links(between_shared_dids, self.is_captured)
         leftovers = {} if self.is_captured else self.removal.made_here(staying)
         self.parking.note_leftovers(leftovers, gone)
         return [link for link in gone if link not in staying]
@@ -343,21 +409,24 @@ class Attempt:
     def _write_constituents(
         self, desired: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
     ) -> None:
-        """Removes and adds the entries of archives. One whose archive or file is not here is
-        refused."""
+        """Removes and adds the members of archives. It refuses one whose archive or file is not
+        here."""
         archives.remove(self.session, _of(Constituent, self._leaving(gone)))
         added = _of(Constituent, desired)
-        ends_here = self._read({end for link in added for end in (link.archive, link.child)})
+        ends_here = self._read({link.archive for link in added} | {link.child for link in added})
         without_an_end = (link for link in added if link.archive not in ends_here or link.child not in ends_here)
-        self.parking.refuse_missing(next(without_an_end, None))
-        if not self.parking.reasons:
+        self._refuse_for_missing_end(next(without_an_end, None))
+        if not self._has_refused:
             self.inserts.constituents(added)
 
     def _write_replicas(
         self, desired: Mapping[Fact, Entry], gone: Collection[Fact], actual: Mapping[Fact, Entry]
     ) -> None:
-        """Removes and adds replicas. At an own RSE it adds only those that come back in the own
-        log, as after a restore."""
+        """Removes and adds replicas.
+
+        For an own RSE, the rows are the truth and the statements follow them. So it adds a replica
+        there only if that comes back in the own log, as after a restore of the database.
+        """
         self.parking.note_leftovers(self.removal.replicas(_of(Replica, gone)), gone)
         by_rse = _by_rse(desired)
         own_rses = {rse for rse in by_rse if rse.instance == self.instance}
@@ -367,16 +436,17 @@ class Attempt:
         if self.is_captured:
             own_rses = set()  # their statements were just made from the rows
         elif author and author != self.instance:
-            # Another instance has shown a file again, and with it an old statement (R7.17).
+            # atlas shares a file again, and so an old statement of cms about its replica is shown
+            # again. cms may have deleted that copy meanwhile (R7.17).
             for rse in own_rses:
-                self._note_outdated_statements(by_rse[rse])
+                self._note_differing_statements(by_rse[rse])
             own_rses = set()
 
         if self._ensure_rses(foreign_rses | own_rses):
             self._insert_replicas(by_rse, foreign_rses, is_own=False)
             self._insert_replicas(by_rse, own_rses, is_own=True)
 
-    def _note_outdated_statements(self, own_replicas: Mapping[Replica, ReplicaEntry]) -> None:
+    def _note_differing_statements(self, own_replicas: Mapping[Replica, ReplicaEntry]) -> None:
         """Lets the next drain correct the statements that differ from the rows of own replicas."""
         rows = self._read(own_replicas)
         self.to_read_again.update(replica for replica, entry in own_replicas.items() if rows.get(replica) != entry)
@@ -390,7 +460,7 @@ class Attempt:
             local = self.rows.rse_of(rse)
             if local is not None:
                 local_rses[rse.instance, rse.rse] = local
-        self.parking.refuse_missing(self.inserts.replicas(replicas, local_rses, is_own))
+        self._refuse_for_missing_end(self.inserts.replicas(replicas, local_rses, is_own))
 
     def _ensure_rses(self, rses: set[Rse]) -> bool:
         """Makes the foreign RSEs that are missing, and refuses those that cannot be made. Tells
@@ -398,20 +468,20 @@ class Attempt:
         with using_indexes(self.session.connection()):  # as the statements before and after
             missing = {rse for rse in rses if self.rows.rse_of(rse) is None}
         if not missing:
-            return not self.parking.reasons
+            return not self._has_refused
         entries = self.catalogue.entries(missing)
-        self.parking.refuse(self.checks.reasons(fields.RSE, entries, {}))
+        self.refusals.add(self.checks.reasons(fields.RSE, entries, {}))
         own = {rse for rse in missing if rse.instance == self.instance}
         for rse in missing - entries.keys() - own:
-            self.parking.refuse({rse: Reason(ReasonCode.LOCAL, f"{rse} is not in this Rucio")})
+            self.refusals.add({rse: Reason(ReasonCode.LOCAL, f"{rse} is not in this Rucio")})
         for rse in own:
             text = f"{rse} had replicas that come back, and is not in this Rucio any more; add it again"
-            self.parking.refuse({rse: Reason(ReasonCode.LOCAL, text)})
-        if self.parking.reasons:
+            self.refusals.add({rse: Reason(ReasonCode.LOCAL, text)})
+        if self._has_refused:
             return False
         self._create(entries, {})
         self.parking.unpark(missing)
-        return not self.parking.reasons
+        return not self._has_refused
 
     def _close(self) -> None:
         """Closes and reopens collections, and computes the sizes of closed ones again."""
@@ -421,8 +491,8 @@ class Attempt:
                 to_reopen -= self._closed_by_me(to_reopen)
             self.collections.set_open(to_reopen, True)
             self.collections.set_open(to_close, False)
-        if not self.parking.reasons:
-            # `recount` gives the judge its work, so what must wait is taken out before.
+        if not self._has_refused:
+            # `recount` asks Rucio's judge to evaluate rules, so those that must wait go out first.
             waiting_rules.postpone(self.tx, self.collections.stage)
             self.collections.recount()
 
@@ -441,16 +511,22 @@ class Attempt:
         return to_reopen, to_close
 
     def _closed_by_me(self, dids: Collection[Did]) -> set[Fact]:
-        """Returns the DIDs that this instance, as a grantee, closed or published, and whose home
-        has not acknowledged it yet (R5.6). Their rows stay closed."""
+        """Returns the DIDs that this instance has closed or published as a grantee, and whose home
+        has not acknowledged that yet (R5.6).
+
+        cms closes atlas:d under a grant. The catalogue shows d as open until atlas acknowledges the
+        close. The row at cms must not be reopened meanwhile.
+        """
         me = self.charter.by_name(self.instance)
         assert me is not None, "the configuration names an instance of the charter"
-        closing_keys = [key(did) for did in dids for key in (close_key, open_data_key)]
+        closing_keys = []
+        for did in dids:
+            closing_keys += [close_key(did), open_data_key(did)]
         return {key.fact for key in self.catalogue.waiting_statements(me, closing_keys) if isinstance(key, Attribute)}
 
     def _write_open_data(self) -> None:
         """Writes the states, DOIs, record ids and documents of open data."""
-        # All DOIs and record ids that change are released first, so that two DIDs can swap theirs.
+        # All DOIs and record ids that change are cleared first, so that two DIDs can swap theirs.
         for part in self._later_parts(_Later.OPEN_DATA):
             rows = self._rows_of(part)
             opendata.free_names(self.session, self.changed.later(part, rows), rows, self.removal.is_own)
@@ -458,21 +534,22 @@ class Attempt:
         for part in self._later_parts(_Later.OPEN_DATA):
             rows = self._rows_of(part)
             shown = {did: entry for did, entry in self.changed.later(part, rows).items() if isinstance(entry, DidEntry)}
-            self.parking.refuse(self.checks.taken_names(shown, fields.DOI))
+            self.refusals.add(self.checks.taken_names(shown, fields.DOI))
+            # A node that is behind makes nothing PUBLIC yet (R7.21). This changes `shown`.
             waiting_states.postpone(self.tx, shown, rows)
             self.made_public.update(waiting_states.becoming_public_among(shown, rows))
             # A record id that does not fit delays only that id, and parks nothing (R7.6).
             for did, reason in self.checks.unfit_record_ids(shown, rows).items():
                 self.changed.note_record_id(did, reason)
                 shown[did] = shown[did]._replace(record=None)
-            if not self.parking.reasons:
+            if not self._has_refused:
                 opendata.write(self.session, shown, rows)
                 foreign = {did: entry for did, entry in shown.items() if not self.removal.is_own(did_of(did))}
                 opendata.end_records(self.session, foreign, rows)
 
     def _announce(self) -> None:
-        """Sends one message through hermes, so that listeners learn what others shared. Rucio
-        itself sends one for each DID."""
+        """Sends one message for the whole batch through Rucio's daemon hermes, so that listeners
+        learn what others have shared. Rucio itself would send one for each DID."""
         added, removed = +self.inserts.written, +self.removal.removed  # "+" drops the counts that are 0
         if added or removed:
             add_message(
@@ -483,7 +560,7 @@ class Attempt:
 
     def _later_parts(self, list_: _Later) -> Iterable[ChangedEntries]:
         """Returns the parts of a list of later work; none once a fact is refused."""
-        return self.catalogue.changes.parts(list_.value) if not self.parking.reasons else ()
+        return self.catalogue.changes.parts(list_.value) if not self._has_refused else ()
 
 
 _WRITERS = {
@@ -496,8 +573,8 @@ _WRITERS = {
 }
 
 _COMPARED_IN_SQL = (fields.ATTACHMENT, fields.REPLICA)
-"""Kinds whose rows are compared while they are written. Nothing of them can be in the way, so
-nobody needs to read them before."""
+"""The kinds of facts whose rows are compared by the SQL statement that writes them. An existing row
+of these kinds is never a reason to refuse a fact, so it need not be read before."""
 
 
 def _is_suspension(was: Entry, entry: Optional[Entry]) -> bool:
@@ -509,8 +586,9 @@ def _is_suspension(was: Entry, entry: Optional[Entry]) -> bool:
 def _ends_a_draft(row: Entry, entry: DidEntry) -> bool:
     """Tells whether a draft becomes open data, and has a DOI, record id or document. These were
     private so far, and the next drain must publish them (R7.2)."""
-    is_draft = isinstance(row, DidEntry) and row.opendata is None and any(getattr(row, field) for field in OF_DRAFTS)
-    return is_draft and entry.opendata is not None
+    if not isinstance(row, DidEntry) or row.opendata is not None or entry.opendata is None:
+        return False
+    return any(getattr(row, field) for field in OF_DRAFTS)
 
 
 def _by_rse(replicas: Mapping[Fact, Entry]) -> _ReplicasByRse:

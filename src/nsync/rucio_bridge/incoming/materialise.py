@@ -1,21 +1,37 @@
-"""Writes catalogue entries into Rucio's rows, in the transaction that also changes the log and the
-catalogue (R7.3).
+"""Writes the changed entries of the catalogue into Rucio's rows, or parks them (R7.3).
 
-All facts of a call (`Catalogue.changes`) appear together or not at all. An `Attempt` writes them
-within a savepoint. If it fails, the first of these steps that applies is taken:
+A changeset is first merged into the catalogue, which lists the facts whose entries have changed
+(`Catalogue.changes`). `Materialise` comes next, in the same transaction. It makes an `Attempt` to
+write these facts within a savepoint. If that fails, it takes the first of these steps that applies:
 
-    there are sheets or runs           try again, fact by fact, so that each misfit has its reason
-    the misfits may wait alone         try again without them
-    otherwise                          park all that differs (`parking`)
+    there are sheets or runs           try again fact by fact, to learn which facts do not fit
+    the refused facts may wait alone   try again without them
+    otherwise                          park the batch (`parking`)
 
-A batch whose rows stay in use is parked too, so that the catalogue never waits long for Rucio.
+A batch is also parked if others go on using its rows, so that the catalogue never waits long for
+Rucio. Writing the same entries twice changes nothing, so a parked batch can simply be tried again.
 
-A second call writes nothing, so whatever waits can simply be tried again.
+Words:
+
+    entry        the state of a fact in the catalogue
+    batch        facts that are written or parked together, usually those of one changeset
+    park         to store a fact with a reason instead of writing its row; it is tried again later
+    refuse       to find in an attempt that a fact does not fit this Rucio
+    wait alone   to be parked while the rest of the batch is written
+    sheet, run   compact forms of many new files, and of the same kind of change to many files
+    drain        the pass that reads the rows which local users have changed, and publishes them
+    captured     said of changes that a drain has just read from the rows here
+    net result   the difference that several changesets make together (`applier`)
+    leftover     a row that stays although its fact has left the namespace
+    stale        said of a sum, comparison or count that the node must compute again
+    outdated     said of a DID whose rows lack a change; readers get "cannot tell" for it
+    withheld     said of a local file or value that cannot be shared
 """
 
 from __future__ import annotations
 
 import logging
+from collections.abc import Collection
 from typing import Any, Optional
 
 from nsync.core.namespace import codec
@@ -30,7 +46,7 @@ from nsync.rucio_bridge.incoming.attempt import Attempt, DoesNotFit
 from nsync.rucio_bridge.incoming.checks import EntryChecks
 from nsync.rucio_bridge.incoming.joining import IsLocked
 from nsync.rucio_bridge.incoming.local_changes import LocalChanges
-from nsync.rucio_bridge.incoming.parking import Parking
+from nsync.rucio_bridge.incoming.parking import Parking, Refusals
 from nsync.rucio_bridge.incoming.prerequisites import Prerequisites
 from nsync.rucio_bridge.status import outdated
 from nsync.rucio_bridge.status.changed_fields import ChangedFields, RowTarget
@@ -46,11 +62,11 @@ IN_USE = Reason(ReasonCode.LOCKED, "other transactions were using the rows; the 
 
 
 class _StaysInUse(Exception):
-    """The rows of a batch are not waited for any longer."""
+    """Others are using the rows of a batch, and nsync does not wait for them any longer."""
 
 
 class Materialise:
-    """Writes entries within one transaction."""
+    """Writes or parks one batch, within one transaction."""
 
     def __init__(
         self,
@@ -74,6 +90,8 @@ class Materialise:
         - `is_net`: the changes are those of several changesets. Parked facts, leftover rows and
           kept copies must name their own changeset. So `run` raises instead of making any, and the
           caller undoes it.
+        - `patience`: how long to wait for locks, and whether this is the retry of a parked batch
+        - `is_locked`: tells whether the lock for which a batch was parked is still there
         """
         self.tx, self.catalogue = tx, tx.catalogue
         self.is_net = is_net
@@ -87,140 +105,169 @@ class Materialise:
         self.prerequisites = Prerequisites(tx, self.checks)
         self.changed = ChangedFields(tx, is_captured, repairs)
         self.to_read_again: set[Fact] = set()
-        """What the next drain must read, after `run`."""
+        """A result of `run`: the facts whose rows the next drain must read."""
 
     def run(self, batch: Batch, now_ms: int) -> bool:
-        """Writes what changed (`Catalogue.changes`), or parks it. Tells whether all of it is
-        written. Raises StaleSnapshot and RowsInUse."""
-        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms, self._is_locked)
-        if not self.is_repair and batch.kind is not BatchKind.LEFTOVER:  # these list no new removal
+        """Writes the changes of the catalogue, or parks them. Tells whether all are written.
+
+        Raises StaleSnapshot if a new transaction must try again, and RowsInUse if the rows of a
+        retried batch are still locked.
+        """
+        parking = Parking(self.tx, self.checks, self.changed, batch, now_ms, self._is_locked)
+        # This comes before any write, since it needs the rows of the links that grantees removed.
+        may_have_new_removals = not self.is_repair and batch.kind is not BatchKind.LEFTOVER
+        if may_have_new_removals:
             has_removals = grantee_removals.follow_changes(self.tx)
             if has_removals and self.is_net:  # only single changesets tell what was open data then
                 raise DoesNotFit
         run_rows.sort_out(self.tx, self.is_captured, self.checks.in_private_scopes)
-        self.parking.join_batches(is_listed=self.patience.is_retry)
-        last_attempt, to_read_again = self._write_or_park()
-        self.parking.finish()
+        parking.join_batches(is_retry=self.patience.is_retry)
+
+        last_attempt, to_read_again = self._write_or_park(parking)
+
+        parking.finish()
         if not self.is_captured:
             outdated.add_replayed(self.tx)
-        self._follow_up(last_attempt, to_read_again)
-        if guarded := route_guard.after_writing(self.tx, last_attempt.made_public, now_ms):
+        self.to_read_again = self._follow_up(parking, last_attempt, to_read_again)
+        guarded = route_guard.after_writing(self.tx, last_attempt.made_public, now_ms)
+        if guarded:
             stale.mark_facts(self.tx, guarded)
-        self.catalogue.changes.clear()  # last, since the follow-up reads them
-        return self.parking.is_whole
+        self.catalogue.changes.clear()  # last, since all steps above read them
+        return parking.is_whole
 
-    def _write_or_park(self) -> tuple[Attempt, set[Fact]]:
-        """Makes attempts until the changes are written or parked. Returns the last one, and the
-        facts that any of them has asked the next drain to read."""
+    def park_unread(self, batch: Batch, now_ms: int, why: Reason) -> None:
+        """Parks all changes without reading a row. It takes the place of `run` after that has
+        failed even to park them, in an earlier transaction."""
+        parking = Parking(self.tx, self.checks, self.changed, batch, now_ms, self._is_locked)
+        self._take_sheets_apart()
+        parking.park_unread(why)
+        parking.finish(can_read_rows=False)
+        stale.mark_all(self.tx)
+        self.catalogue.changes.clear()
+
+    def _write_or_park(self, parking: Parking) -> tuple[Attempt, set[Fact]]:
+        """Makes attempts until the changes are written or parked. Returns the last attempt, and the
+        facts that any attempt wants the next drain to read."""
         to_read_again: set[Fact] = set()
+        unpublished: Collection[Fact] = ()
         while True:
-            attempt = Attempt(self.tx, self.parking, self.prerequisites, self.is_new, self.is_captured)
+            attempt = self._new_attempt(parking)
             try:
-                self._take_rows()  # before each try, since one that fails may list more facts
-                is_settled = self._try(attempt)
-            except UnpublishedChanges as unpublished:
+                self._lock_rows(parking)  # before each attempt, since one that fails may list more facts
+                is_settled = self._try(attempt, parking)
+            except UnpublishedChanges as error:
+                # Users have changed the same rows. The caller publishes that first, and comes back.
+                # If users have done it again by its last try, the batch is parked.
                 if self.tx.overwrite_guard is None or not self.tx.overwrite_guard.is_last_try:
                     raise
-                self.changed.unpublished = unpublished.facts
+                unpublished = error.facts
                 break
             except _StaysInUse:
                 break
             to_read_again |= attempt.to_read_again
             if is_settled:
                 return attempt, to_read_again
-        self._park_in_use()
-        return attempt, {*to_read_again, *self.changed.unpublished, *self.changed.to_read_again}
+        self._park_in_use(parking, unpublished)
+        return attempt, {*to_read_again, *unpublished, *self.changed.to_read_again}
 
-    def _take_rows(self) -> None:
-        """Raises unless the rows may be written. The locks come first, so that no user changes a
-        row between the check and the write (ADR 34)."""
-        if self.is_captured and self.parking.was_locked:
+    def _new_attempt(self, parking: Parking) -> Attempt:
+        # An earlier attempt was rolled back, with the accounts, scopes and RSEs that it had made.
+        self.checks.forget_seen()
+        self.tx.rows.forget_rses()
+        refusals = parking.begin_attempt()
+        return Attempt(self.tx, parking, refusals, self.checks, self.changed, self.prerequisites, self.is_new)
+
+    def _lock_rows(self, parking: Parking) -> None:
+        """Locks the rows of the changes, and checks that users have no unpublished changes in them.
+        Raises _StaysInUse or UnpublishedChanges.
+
+        The locks come first, so that no user changes a row between the check and the write
+        (ADR 34).
+        """
+        if self.is_captured and parking.has_joined_locked_batch:
             raise _StaysInUse  # only a retry looks for what the holder of the lock has changed
-        is_locked = row_locks.lock_changed(self.tx, self.patience)
-        if is_locked or not self.patience.is_retry:
+        has_locks = row_locks.lock_changed(self.tx, self.patience)
+        if has_locks or not self.patience.is_retry:
             LocalChanges(self.tx).require_published()
-        if not is_locked:
+        if not has_locks:
             raise _StaysInUse
 
-    def _follow_up(self, attempt: Attempt, to_read_again: set[Fact]) -> None:
-        """Marks the derived results as stale, and fills `to_read_again`."""
-        drain_has_followed_up = self.is_captured and not attempt.has_changed_rows and not self.parking.resumed
-        if drain_has_followed_up or self.parking.is_as_before:
+    def _follow_up(self, parking: Parking, attempt: Attempt, asked_by_attempts: set[Fact]) -> set[Fact]:
+        """Marks the sums, comparisons and counts that the batch has made stale. Returns the facts
+        whose rows the next drain must read."""
+        drain_has_followed_up = self.is_captured and not attempt.has_changed_rows and not parking.resumed
+        if drain_has_followed_up or parking.is_as_before:
             # No entry of a retry has changed, but a row that stays may have been suspended.
             stale.mark_facts(self.tx, attempt.removal.suspended)
-            return
+            return set()
         stale.mark_changes(self.tx)
-        if self.parking.was_joined:  # their rows have changed, though their entries may not have
-            stale.mark_facts(self.tx, self.parking.resumed)
-        self.to_read_again = to_read_again | self._unpublished() | self.parking.unstated
-        if not self.is_captured or self.parking.resumed:
-            self.to_read_again |= private_content.links_to_read(self.tx, self.parking.resumed)
+        # `resumed` has the collections whose existing rows have caught up with their entries. So
+        # their rows have changed, though their entries may not have.
+        if parking.was_joined:
+            stale.mark_facts(self.tx, parking.resumed)
+        to_read_again = asked_by_attempts | self._withheld_or_withdrawn() | parking.unstated
+        if not self.is_captured or parking.resumed:
+            to_read_again |= private_content.links_to_read(self.tx, parking.resumed)
+        return to_read_again
 
-    def park_unread(self, batch: Batch, now_ms: int, why: Reason) -> None:
-        """Parks all that changed without reading a row, after `run` has failed even to park it."""
-        self.parking = Parking(self.tx, self.checks, self.changed, batch, now_ms, self._is_locked)
-        self._take_sheets_apart()
-        self.parking.park_unread(why, self.is_captured)
-        self.parking.finish(can_read_rows=False)
-        stale.mark_all(self.tx)
-        self.catalogue.changes.clear()
-
-    def _unpublished(self) -> set[Fact]:
-        """Returns the changed facts of which something is withheld here, and the withdrawn DIDs
-        that are shown again."""
+    def _withheld_or_withdrawn(self) -> set[Fact]:
+        """Returns the changed facts about which a drain must decide again: those of which something
+        is withheld here, and the withdrawn DIDs that the catalogue shows again."""
         connection = self.tx.connection
-        unpublished: set[Fact] = set()
+        found: set[Fact] = set()
         withholds_any = bool(withheld.codes(connection))
         if not withholds_any and not withdrawn.has_any(connection):
-            return unpublished
+            return found
         for keys in self.catalogue.changes.keys_in_parts():
             facts: list[Any] = [key_of(codec.load(key)) for key in keys]
             if withholds_any:
-                unpublished.update(row.fact for row in withheld.of(connection, facts))
+                found.update(row.fact for row in withheld.of(connection, facts))
             withdrawn_dids = withdrawn.among(connection, [fact for fact in facts if isinstance(fact, Did)])
             if withdrawn_dids:
-                unpublished.update(self.catalogue.entries(withdrawn_dids))  # only shown ones have entries
-        return unpublished
+                found.update(self.catalogue.entries(withdrawn_dids))  # only shown ones have entries
+        return found
 
-    def _try(self, attempt: Attempt) -> bool:
-        """Writes or parks everything except what waits alone. Returns False if another attempt must
-        follow."""
+    def _try(self, attempt: Attempt, parking: Parking) -> bool:
+        """Runs an attempt. Returns True if the batch is then written or parked, and False if
+        another attempt must follow."""
         if self.is_net:
             attempt.run()
-            if attempt.keeper.warnings or not self.parking.is_whole:  # these would name no single changeset
+            if attempt.keeper.warnings or not parking.is_whole:  # these would name no single changeset
                 raise DoesNotFit
             return True
         try:
             attempt.run()
         except DoesNotFit:
-            return self._park_misfits()
+            return self._park_refused(parking, attempt.refusals)
         except Exception as error:
-            return self._park_after_error(error)
+            return self._park_after_error(parking, error)
         for text in attempt.keeper.warnings:  # only now, since a failed attempt has kept no copy
             LOG.warning("%s", text)
         return True
 
-    def _park_misfits(self) -> bool:
-        """Parks all that differs, after a fact was refused. Returns False instead if another
+    def _park_refused(self, parking: Parking, refusals: Refusals) -> bool:
+        """Parks the batch after an attempt has refused facts. Returns False instead if another
         attempt can find the reasons, or can write the rest."""
-        if self._take_sheets_apart() or self.parking.leave_out():
+        if self._take_sheets_apart() or parking.leave_out(refusals):
             return False
-        self.parking.park_all()
+        parking.park_all(refusals.reasons)
         return True
 
-    def _park_after_error(self, error: Exception) -> bool:
-        """Parks all that differs, while an error of Rucio or the database is being handled. Returns
-        False if another attempt must come first. Raises if the whole transaction is to be
-        repeated.
+    def _park_after_error(self, parking: Parking, error: Exception) -> bool:
+        """Parks the batch because of an error of Rucio or the database, which the caller is
+        handling. Returns False instead if another attempt must come first. Raises if the whole
+        transaction is to be repeated.
 
-        An INSERT violates a key, because a user has committed the same DID after this snapshot
-        began. A new transaction sees that row and can judge it, so this is raised. An error of a
-        site's own trigger would come again each time, so its changeset is parked.
+        An INSERT at cms violates a key, because a user has committed the same DID after this
+        transaction took its snapshot. A new transaction sees that row and can judge it, so this
+        raises. An error of a trigger of the site would come again each time, so its changeset is
+        parked.
         """
-        if lock_waits.is_lock_timeout(error) and (lock_waits.present().has_waited_long or not self.patience.may_wait):
+        if lock_waits.is_lock_timeout(error) and self._has_waited_enough():
             self.patience.give_up(f"EXISTS ({lock_waits.LOCKED_TABLES})")
             raise _StaysInUse
-        # A snapshot may never get to write such rows. Parked ones are written without one.
+        # A transaction with a snapshot cannot write a row that others have changed since, and may
+        # never succeed on a busy row. So the batch is parked: a retry has no snapshot.
         is_in_use = self.tx.has_snapshot and is_conflict(error)
         if failures.is_passing(error) and not is_in_use:
             raise error
@@ -228,28 +275,30 @@ class Materialise:
             return False
         reason = IN_USE if is_in_use else failures.reason_for(error)
         if not self.sees_all and (is_in_use or is_key_violation(error)):
-            # The row in the way may be no misfit, but only newer than this transaction's view.
+            # The row in the way may fit, and only be newer than this transaction's view.
             raise StaleSnapshot(
-                f"changeset {self.parking.batch.name} conflicts with rows that another transaction committed"
+                f"changeset {parking.batch.name} conflicts with rows that another transaction committed"
                 f" meanwhile: {reason.text}"
             ) from error
-        self.parking.park_failed(reason)
+        parking.park_failed(reason)
         return True
 
-    def _park_in_use(self) -> None:
-        """Parks all that differs, since others are at work on its rows."""
+    def _has_waited_enough(self) -> bool:
+        return lock_waits.present().has_waited_long or not self.patience.may_wait
+
+    def _park_in_use(self, parking: Parking, unpublished: Collection[Fact]) -> None:
+        """Parks the batch because others are working on its rows."""
         if self.is_net:
             raise DoesNotFit
         if self.patience.is_retry:
             raise RowsInUse(IN_USE.text)  # it stays parked as it is
         if self._take_sheets_apart():
-            self.parking.join_batches()
-        self.parking.begin()
-        self.parking.park_all(IN_USE)
+            parking.join_batches()  # again, since the single facts may touch further batches
+        parking.park_in_use(IN_USE, unpublished)
 
     def _take_sheets_apart(self) -> bool:
-        """Lets the next try write the files of sheets and runs fact by fact, so that each fact that
-        does not fit has its reason. Tells whether there are any."""
+        """Turns the sheets and runs among the changes into single facts, so that each fact that
+        does not fit can get its own reason. Tells whether there were any."""
         sheets, self.catalogue.changes.sheets = self.catalogue.changes.sheets, []
         self.catalogue.list_facts(sheets)
         return self.catalogue.list_runs() or bool(sheets)

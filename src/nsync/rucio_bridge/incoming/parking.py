@@ -1,27 +1,45 @@
-"""Collects what does not fit while a batch is written, and parks it (R7.6).
+"""Parks the facts that do not fit this Rucio, and unparks those that are written (R7.6).
 
-To *park* a fact is to store it with a reason in place of writing its row, so that it is tried again
-later. To *release* it is to delete that record. The facts of a WHOLE batch are written together or
-not at all, and those of a PARTIAL batch each as soon as it fits.
+`Materialise` makes one `Parking` for a changeset, and then makes attempts to write it. Each attempt
+collects the facts that do not fit in its `Refusals`. If there are any, the attempt is rolled back.
+Then either `leave_out` lets these facts wait alone, and another attempt writes the rest, or
+`park_all` parks the whole changeset.
 
-At the first fact that does not fit, the writing ends, and the other parts are only searched for
-more reasons. Then all is undone and parked. A fact *waits alone* if it is parked while the rest of
-its batch is written. A foreign RSE always does, and a DID with a private twin (`twins`), and the
-facts of a batch that the operator has accepted partially (`parked.waiting_alone`). What depends on
-them by key waits with them.
+Words:
+
+    park         to store a fact with a reason instead of writing its row; it is tried again later
+    unpark       to delete that note
+    refuse       to find in an attempt that a fact does not fit
+    batch        facts that are parked together, usually those of one changeset. A WHOLE batch is
+                 written together or not at all, and a PARTIAL one fact by fact.
+    part         as many changed facts as are in memory at once, each with its entry
+    entry        the state of a fact in the catalogue; None if the fact has left the namespace
+    link, end    an attachment, constituent or replica, and a DID or RSE that it connects
+    wait alone   to be parked while the rest of the batch is written
+    dependant    a link that would fit, but waits for one of its ends
+    twin         a private row of this Rucio that has the name of a shared DID (`twins`)
+    leftover     a row that stays although its fact has left the namespace (`removals`)
+    outdated     said of a DID whose rows lack a parked change; readers get "cannot tell" for it
+    captured     said of changes that were just read from the rows here, to be published
+    drain        the pass that publishes the changes of local users
+
+Three kinds of facts wait alone: a foreign RSE, a DID that has a twin, and the facts of a batch that
+the operator has accepted partially. Their dependants wait with them.
 
 Each parked fact is stored with `had_row`, which says whether its own row was in this Rucio then. If
-not, a row that local users have made with that name must stay when the fact leaves the namespace.
+it was not, a row with that name belongs to local users, and must stay when the fact leaves the
+namespace.
 
 A removal waits like any other change, and is made with its batch. Only a suspension never waits: it
-needs no other row, and deletes nothing. If its own row is locked, only `rucio_bridge.readers.gate`
-hides it.
+needs no other row, and deletes nothing. If its own row is locked, `rucio_bridge.readers.gate` hides
+the DID from readers meanwhile.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import chain
 from typing import Any, Optional
 
 from sqlalchemy.exc import DBAPIError
@@ -46,14 +64,35 @@ from nsync.store.parked_codes import BatchKind, Reason
 LOG = logging.getLogger(__name__)
 
 REASONS_MAX = 1000
-"""How many facts of one call get a reason of their own. The others wait with them."""
+"""How many facts of one attempt get a reason of their own. The others wait with them."""
 ALONE_MAX = 100_000
-"""How many facts of one call can wait alone. If more do not fit, nothing is written. Each
-takes some 500 bytes of memory."""
+"""How many facts of one batch can wait alone. If more do not fit, nothing is written. Each takes
+about 500 bytes of memory."""
+
+
+class Refusals:
+    """The facts that one attempt has refused. The attempt succeeds only if there are none."""
+
+    def __init__(self, reasons: dict[Fact, Reason], facts_max: int) -> None:
+        self.reasons, self._facts_max = reasons, facts_max
+        self.missing_ends: set[Fact] = set()
+        """The DIDs and RSEs that refused links need, and that this Rucio lacks."""
+
+    def add(self, reasons: Mapping[Fact, Reason]) -> None:
+        """Notes facts that do not fit, until the limit is reached."""
+        for fact, reason in reasons.items():
+            if len(self.reasons) >= self._facts_max:
+                return
+            self.reasons[fact] = reason
+
+    def add_link(self, link: Fact, missing_end: Fact, reason: Reason) -> None:
+        """Notes a link that does not fit because one of its ends has no row."""
+        self.missing_ends.add(missing_end)
+        self.add({link: reason})
 
 
 class Parking:
-    """Decides for one batch what waits, over all tries to write it."""
+    """Decides which facts of one batch wait. It lasts over all attempts to write that batch."""
 
     def __init__(
         self,
@@ -66,66 +105,79 @@ class Parking:
     ) -> None:
         self._tx = tx
         self.session, self.catalogue, self.rows = tx.session, tx.catalogue, tx.rows
-        self.checks, self.changed, self._instance = checks, changed, tx.me.name
+        self._checks, self._changed, self._instance = checks, changed, tx.me.name
         self.batch, self.now_ms = batch, now_ms
         self._has_parked, self._is_captured = changed.has_parked, changed.is_captured
         self._removal = Removal(tx, Stage(tx.session))
-        self._of_users: set[Fact] = set()
-        """The facts that left, and whose rows local users made. A fact may be listed again
-        after it was unparked."""
+        self._made_by_users: set[Fact] = set()
+        """The facts that have left the namespace, and whose rows belong to local users. This is
+        remembered, since a later part may list such a fact again, after it was unparked."""
         self._waiting_alone: dict[Fact, Reason] = {}
         """The facts that wait alone, with their reasons."""
         self._twins: dict[Fact, twins.Twin] = {}
-        """The DIDs that wait alone for a private row of their name."""
+        """The DIDs that wait alone because they have a twin."""
         self._dependants: set[Fact] = set()
-        """The facts that would fit, but wait for another one."""
+        """The links that were refused only because an end is parked, or is a missing RSE."""
         self._without_row: set[Fact] = set()
-        """The waiting facts that have no row here. What depends on them can have none
-        either."""
+        """The waiting facts that have no row here. Their links can have none either."""
         self._parked_before = parked.count(tx.session, batch.name) if self._has_parked else 0
         """How many facts of the batch were parked before."""
         self._joining = Joining(tx, checks, batch, is_locked)
-        self._to_list_anew: set[Batch] = set()
-        """The other batches that may leave fewer DIDs outdated than before."""
+        self._altered_batches: set[Batch] = set()
+        """The other batches that have lost or gained facts. Their outdated DIDs are listed anew."""
+        self._unpublished: Collection[Fact] = ()
+        """The facts whose rows users have just changed, if the batch is parked for that reason."""
         self.resumed: set[Did] = set()
-        """The collections whose rows were parked or postponed, or were here before their
-        entries."""
+        """The collections whose existing rows now catch up with their entries. They were parked or
+        postponed, or had a row before they had an entry. Users may have attached private data to
+        them meanwhile, so their content must be looked at again."""
         self.unstated: set[Fact] = set()
-        """The own replicas of unparked files, and the unparked DIDs with further fields. No drain
-        has stated what users have added meanwhile."""
-        self.begin()
+        """The facts that users have added or changed while a DID was parked, such as a replica of
+        a parked file. No drain could publish them then, so the next one must read them."""
+        self._forget_notes_of_attempt()
 
-    def begin(self) -> None:
-        """Prepares each try."""
-        self.reasons: dict[Fact, Reason] = self._causes_of_others()
-        """The facts that do not fit in this try."""
-        self._missing_ends: set[Fact] = set()
-        """The DIDs and RSEs that refused facts need, and that this Rucio lacks."""
-        self._has_rest = False
-        """Whether rows stay, or are written only in part."""
+    def _forget_notes_of_attempt(self) -> None:
+        """Resets the notes about parked facts that the rollback of an attempt makes untrue."""
+        self._batch_reasons: dict[Fact, Reason] = {}
+        """The reasons for which the whole batch is parked; empty if it is not."""
+        self._has_partial_result = False
+        """Whether there are leftovers, or RSEs that are written only in part."""
         self._new_count, self._new_reasons = 0, set[str]()
 
-    def _causes_of_others(self) -> dict[Fact, Reason]:
-        return {fact: reason for causes in self._joining.blocked.values() for fact, reason in causes.items()}
+    def begin_attempt(self) -> Refusals:
+        """Forgets the last attempt, and returns the refusals with which the next one begins.
+
+        If the changes need a blocked batch (`joining`), these are the causes of that batch. Such an
+        attempt cannot succeed, and only looks for further reasons.
+        """
+        self._forget_notes_of_attempt()
+        facts_max = ALONE_MAX if self.batch.kind is BatchKind.PARTIAL else REASONS_MAX
+        return Refusals(self._causes_of_blocked_batches(), facts_max)
+
+    def _causes_of_blocked_batches(self) -> dict[Fact, Reason]:
+        all_causes: dict[Fact, Reason] = {}
+        for causes in self._joining.blocked.values():
+            all_causes.update(causes)
+        return all_causes
 
     @property
     def is_whole(self) -> bool:
-        """Tells whether nothing of the batch waits or stays."""
-        return not self.reasons and not self._has_rest and not self._waiting_alone
+        """Tells whether all of the batch is written: no fact is parked, and no row is left over."""
+        return not self._batch_reasons and not self._has_partial_result and not self._waiting_alone
 
     @property
     def was_joined(self) -> bool:
-        """Tells whether parked batches were tried with the changes."""
+        """Tells whether the changes touch any parked batch."""
         return bool(self._joining.joined or self._joining.touched)
 
     @property
-    def was_locked(self) -> bool:
-        """Tells whether a batch that waits for a lock is tried with this one."""
-        return self._joining.was_locked
+    def has_joined_locked_batch(self) -> bool:
+        """Tells whether a batch that was parked for a locked row is tried with the changes."""
+        return self._joining.has_joined_locked_batch
 
     @property
     def is_as_before(self) -> bool:
-        """Tells whether this was another try of a parked batch, and all of it waits as it did."""
+        """Tells whether this was a retry of a parked batch, and all its facts wait as before."""
         return (
             bool(self._parked_before)
             and not self._new_count
@@ -134,7 +186,7 @@ class Parking:
 
     def finish(self, can_read_rows: bool = True) -> None:
         """Brings the list of outdated DIDs up to date, and logs what is newly parked."""
-        changesets = {batch.changeset for batch in self._joining.joined | self._to_list_anew}
+        changesets = {batch.changeset for batch in self._joining.joined | self._altered_batches}
         if not self.is_whole:
             changesets.add(self.batch.changeset)
         if self.is_as_before and outdated.is_listed(self._tx.connection, self.batch.changeset):
@@ -144,13 +196,14 @@ class Parking:
             reasons = "; ".join(sorted(self._new_reasons)[:3])
             LOG.warning("parked %d facts of changeset %s: %s", self._new_count, self.batch.name, reasons)
 
-    def join_batches(self, is_listed: bool = False) -> None:
+    def join_batches(self, is_retry: bool = False) -> None:
         """Adds the parked facts that must be tried with the changes (`joining`)."""
         if self._has_parked:
-            self._joining.join(is_listed)
+            self._joining.join(is_retry)
 
     def were_here(self, gone: list[Fact]) -> list[Fact]:
-        """Returns those of the facts that left the namespace whose rows may be removed.
+        """Returns the facts among `gone` whose rows may be removed. All of `gone` have left the
+        namespace.
 
         A fact that was parked all the time never got a row. So a row with its name is a different
         one, made by local users, unless its account shows that nsync wrote it.
@@ -158,142 +211,172 @@ class Parking:
         atlas:f is parked at cms, because a user of cms has a private file of that name. When atlas
         erases its file, that of cms must stay.
         """
-        if not (self._has_parked or self._of_users) or not gone:
+        if not gone or not (self._has_parked or self._made_by_users):
             return gone
         never_written = parked.among(self.session, gone, had_row=(False,))
         with_row = self.rows.read([fact for fact in gone if fact in never_written]).keys()
         by_nsync = self._removal.written_by_nsync(with_row)
-        self._of_users |= with_row - by_nsync
-        # What users have published meanwhile under such a name can enter now.
-        freed = {did for did in with_row - by_nsync if isinstance(did, Did)}
-        self.unstated.update(row.fact for row in withheld.of(self._tx.connection, freed | self.rows.links_of(freed)))
-        return [fact for fact in gone if (fact in by_nsync or fact not in never_written) and fact not in self._of_users]
+        by_users = with_row - by_nsync
+        self._made_by_users |= by_users
 
-    # ---- what does not fit, and what stays
+        # These names are free now, so the DIDs that users wanted to publish under them can enter.
+        freed = {did for did in by_users if isinstance(did, Did)}
+        withheld_rows = withheld.of(self._tx.connection, freed | self.rows.links_of(freed))
+        self.unstated.update(row.fact for row in withheld_rows)
 
-    def refuse(self, reasons: Mapping[Fact, Reason]) -> None:
-        """Notes facts that do not fit, up to a limit."""
-        limit = ALONE_MAX if self.batch.kind is BatchKind.PARTIAL else REASONS_MAX
-        for fact, reason in reasons.items():
-            if len(self.reasons) >= limit:
-                return
-            self.reasons[fact] = reason
+        must_stay = (never_written - by_nsync) | self._made_by_users.intersection(gone)
+        return [fact for fact in gone if fact not in must_stay]
 
-    def refuse_missing(self, fact: Optional[Fact]) -> None:
-        """Refuses `fact`, if there is one: a DID or RSE that it needs is not here (R7.6)."""
-        if fact is not None:
-            here = self.rows.read(ends_of(fact))
-            missing = next(need for need in ends_of(fact) if need not in here)
-            self._missing_ends.add(missing)
-            if isinstance(missing, Did) and not parked.among(self.session, [missing]):
-                self.refuse({fact: erased_here(missing)})
-            else:
-                self._dependants.add(fact)
-                self.refuse({fact: parked.waits_for(missing, "is not in this Rucio")})
+    # ---- during an attempt
+
+    def missing_end_of(self, link: Fact) -> tuple[Fact, Reason]:
+        """Returns the end of `link` that has no row here, and the reason for refusing the link.
+
+        atlas attaches f to d, and cms has no row of f. If f is parked, the link is its dependant.
+        Otherwise somebody has erased f at cms, and the reason tells the operator to restore it.
+        """
+        here = self.rows.read(ends_of(link))
+        missing = next(end for end in ends_of(link) if end not in here)
+        if isinstance(missing, Did) and not parked.among(self.session, [missing]):
+            return missing, erased_here(missing)
+        self._dependants.add(link)
+        return missing, parked.waits_for(missing, "is not in this Rucio")
 
     def note_leftovers(self, leftovers: Mapping[Any, Reason], gone: Collection[Fact]) -> None:
         """Records the `leftovers`, whose rows stay although their facts left the namespace (R5.7).
         The other facts of `gone` are no longer parked."""
         self.unpark([fact for fact in gone if fact not in leftovers])
         if leftovers:
-            self._has_rest = True
+            self._has_partial_result = True
             self._park(leftovers, leftovers, self.batch.as_kind(BatchKind.LEFTOVER), had_row=leftovers)
 
     def park_partly_written(self, reasons: Mapping[Fact, Reason]) -> None:
         """Parks foreign RSEs whose rows lack a change. Nothing else waits for them."""
         if reasons:
-            self._has_rest = True
+            self._has_partial_result = True
             self._park_each(reasons, had_row=reasons)
 
-    def leave_out(self) -> bool:
-        """Lets refused facts wait alone, so that the next try leaves them out. Returns False if
-        they may not: then the whole batch must be parked.
+    # ---- facts that wait alone
 
-        One changeset has a record and a new RSE whose name is taken here. The RSE and its replicas
-        wait alone, and the record is written. If a file of the record is refused instead, all
-        waits, since nobody may see half a record.
+    def leave_out(self, refusals: Refusals) -> bool:
+        """Lets the facts that an attempt has refused wait alone, so that the next attempt leaves
+        them out. Returns False if they may not wait alone: then the whole batch must be parked.
+
+        A changeset of atlas has a record, and a new RSE whose name is taken at cms. The RSE and its
+        replicas wait alone, and the record is written. If a file of the record is refused instead,
+        the whole changeset waits, since nobody may see half a record.
         """
-        refused = self.reasons.keys() - self._waiting_alone.keys()
+        refused = refusals.reasons.keys() - self._waiting_alone.keys()
         if not refused or len(self._waiting_alone) >= ALONE_MAX:
             return False
 
-        foreign_rses: set[Fact] = {
-            fact for fact in refused if isinstance(fact, Rse) and fact.instance != self._instance
-        }
-        if foreign_rses:  # only these for now; the next try shows what else does not fit
-            self._let_wait_alone(foreign_rses)
-            self.catalogue.changes.add(foreign_rses)  # else one that only a replica needs would lose its reason
+        foreign_rses = {fact for fact in refused if self._is_foreign_rse(fact)}
+        if foreign_rses:  # only these for now; the next attempt shows what else does not fit
+            self._let_wait_alone(foreign_rses, refusals)
+            # An RSE that only a replica needs is not among the changes, and would not be parked.
+            self.catalogue.changes.add(foreign_rses)
             return True
 
-        if self._has_parked and refused == parked.waiting_alone(self.session, refused):
-            self._let_wait_alone(refused)
-            self._without_row |= self._missing_ends
+        have_all_waited_alone = self._has_parked and refused == parked.waiting_alone(self.session, refused)
+        if have_all_waited_alone:
+            self._let_wait_alone(refused, refusals)
+            self._without_row |= refusals.missing_ends
             return True
         return False
 
-    def _let_wait_alone(self, refused: set[Fact]) -> None:
-        self.rows.forget_rses()  # the failed try may have made some, which are undone now
+    def _is_foreign_rse(self, fact: Fact) -> bool:
+        return isinstance(fact, Rse) and fact.instance != self._instance
+
+    def _let_wait_alone(self, refused: set[Fact], refusals: Refusals) -> None:
+        self.rows.forget_rses()  # the failed attempt may have made some, which are undone now
         entries = self.catalogue.entries(refused)
         actual = self.rows.read(refused)
         for fact in refused:
-            self._waiting_alone[fact] = self.reasons[fact]
+            self._waiting_alone[fact] = refusals.reasons[fact]
             if not is_row_of(actual.get(fact), entries.get(fact)):
                 self._without_row.add(fact)
 
-    def take_out_alone(self, part: ChangedEntries, of_rses: bool = False) -> None:
-        """Takes the facts that wait alone out of `part`, with those that depend on them by key, and
-        parks them. `of_rses`: only RSEs, and what names a twin."""
-        for did in self._joining.untouched & part.keys():
+    def take_out_alone(self, part: ChangedEntries, only_rses_and_twins: bool = False) -> None:
+        """Parks the facts of `part` that wait alone, with their dependants, and deletes them from
+        `part`. The caller then writes or parks the rest.
+
+        `only_rses_and_twins`: it takes out only RSEs, DIDs with twins, and the links of these DIDs.
+        """
+        for did in self._joining.staying_parked & part.keys():
             del part[did]
             part.before.pop(did, None)
         self._find_twins(part)
-        taken_out = self._reasons_to_wait_alone(part, of_rses)
+        taken_out = self._reasons_to_wait_alone(part, only_rses_and_twins)
         if not taken_out:
             return
+
+        # The row of a twin is other data, so it is not read: the shared DID has no row here.
         actual = self.rows.read([fact for fact in taken_out if self._twin_in(fact) is None])
         # A dependant whose row is here already has nothing to wait for.
         waiting = {fact: why for fact, why in taken_out.items() if fact in self._waiting_alone or fact not in actual}
         had_row = {fact for fact in waiting if is_row_of(actual.get(fact), part[fact])}
         self.unpark(taken_out.keys() - waiting.keys())
-        self.changed.note_waiting(part, actual, waiting)
+        self._changed.note_waiting(part, actual, waiting, self._unpublished)
         self._suspend_alone(part, actual, had_row)
         self._park_each(waiting, had_row)
         for fact in taken_out:  # last, since the steps above read their entries
             del part[fact]
 
     def _find_twins(self, part: ChangedEntries) -> None:
-        """Lets the DIDs wait alone that `part` names, and whose rows here are private (R7.27)."""
-        named = {end for fact in part for end in (fact, *ends_of(fact))} if self._has_parked else ()
-        waiting = twins.without_row(self._tx, [did for did in named if isinstance(did, Did)])
-        shown = self.catalogue.entries(waiting) if waiting else {}
+        """Lets each DID that `part` names wait alone if it has a twin (R7.27).
+
+        atlas publishes atlas:f, and a user of cms has a private file of that name. At cms, f waits
+        alone with its links. If both files are equal, the links are written all the same.
+        """
+        named: set[Fact] = set()
+        if self._has_parked:
+            named.update(part, chain.from_iterable(map(ends_of, part)))
+        parked_without_row = twins.without_row(self._tx, [did for did in named if isinstance(did, Did)])
+        shown = self.catalogue.entries(parked_without_row) if parked_without_row else {}
         if not self._is_captured:  # else the drain has judged these rows
-            shown.update((did, entry) for did in part if (entry := part[did] or part.before.get(did)))
-        found = twins.find(self._tx, shown, part.new, waiting)
+            for fact, new_entry in part.items():
+                entry = new_entry or part.before.get(fact)
+                if entry:
+                    shown[fact] = entry
+        found = twins.find(self._tx, shown, part.new, parked_without_row)
+
+        # A DID that the operator hides, or that lies in a private scope, is parked for that reason.
         hidden = parked.hidden(self.session, found)
-        for did in found.keys() - self.checks.in_private_scopes(found).keys() - hidden.keys():
-            if did in part and part[did] is None:
-                self._of_users.add(did)
+        in_private_scopes = self._checks.in_private_scopes(found)
+        for did, twin in found.items():
+            if did in hidden or did in in_private_scopes:
                 continue
-            self._twins[did], self._waiting_alone[did] = found[did], found[did].reason
-            if not found[did].is_same_file:
+            has_left = did in part and part[did] is None
+            if has_left:
+                self._made_by_users.add(did)
+                continue
+            self._twins[did], self._waiting_alone[did] = twin, twin.reason
+            if not twin.is_same_file:
                 self._without_row.add(did)
 
     def links_a_twin(self, link: Fact) -> bool:
         """Tells whether one end of a link is a private row, even if the shared DID has left."""
-        return any(end in self._twins or end in self._of_users for end in ends_of(link))
+        return any(end in self._twins or end in self._made_by_users for end in ends_of(link))
 
     def _twin_in(self, fact: Fact) -> Optional[twins.Twin]:
-        """Returns the twin for which `fact` waits. The links of an equal file do not."""
-        ends = (self._twins[end] for end in ends_of(fact) if end in self._twins and end in self._without_row)
-        return self._twins.get(fact) or next(ends, None)
+        """Returns the twin for which a DID or link waits. The links of an equal file do not."""
+        if fact in self._twins:
+            return self._twins[fact]
+        for end in ends_of(fact):
+            if end in self._twins and end in self._without_row:
+                return self._twins[end]
+        return None
 
-    def _reasons_to_wait_alone(self, part: ChangedEntries, of_rses: bool) -> dict[Fact, Reason]:
-        """Returns the shown facts of `part` that wait alone, or depend on one that has no row."""
+    def _reasons_to_wait_alone(self, part: ChangedEntries, only_rses_and_twins: bool) -> dict[Fact, Reason]:
+        """Returns the facts of `part` that wait alone, and their dependants, each with its reason.
+        A removal is never among them."""
         reasons: dict[Fact, Reason] = {}
         if not self._waiting_alone:
             return reasons
         for fact, entry in part.items():
-            if entry is None or (of_rses and not isinstance(fact, Rse) and self._twin_in(fact) is None):
+            if entry is None:
+                continue
+            if only_rses_and_twins and not isinstance(fact, Rse) and self._twin_in(fact) is None:
                 continue
             reason = self._why_alone(fact)
             if reason is not None:
@@ -303,8 +386,8 @@ class Parking:
     def _suspend_alone(self, part: ChangedEntries, actual: Mapping[Fact, Entry], had_row: Collection[Fact]) -> None:
         """Makes the suspensions among the facts that wait alone, since a suspension never waits."""
         dids = [fact for fact in had_row if _state(part[fact]) == fields.SUSPENDED]
-        targets = self.changed.targets(part, actual) if dids else {}
-        private = self.checks.in_private_scopes(dids)
+        targets = self._changed.targets(part, actual) if dids else {}
+        private = self._checks.in_private_scopes(dids)
         self._suspend({did: targets[did] for did in dids if did in targets and did not in private}, actual)
 
     def _why_alone(self, fact: Fact) -> Optional[Reason]:
@@ -318,120 +401,159 @@ class Parking:
         return next((end for end in ends_of(fact) if end in self._without_row), None)
 
     def _park_each(self, reasons: Mapping[Fact, Reason], had_row: Collection[Fact]) -> None:
-        """Parks facts alone. A foreign RSE and its replicas have a batch of their own, and so have
-        the DIDs of one instance that have twins."""
+        """Parks facts so that each waits alone, for its own reason."""
         batches: dict[Batch, dict[Fact, Reason]] = {}
         for fact, reason in reasons.items():
-            cause = self._end_without_row(fact) or fact
-            batch = self.batch
-            if isinstance(cause, Rse) and cause.instance != self._instance:
-                batch = parked.batch_of_rse(cause)
-            elif (twin := self._twin_in(fact)) is not None:
-                batch = twin.batch
-            batches.setdefault(batch, {})[fact] = reason
+            batches.setdefault(self._batch_to_wait_alone_in(fact), {})[fact] = reason
 
         for batch, its_reasons in batches.items():
             dependants = {fact for fact in its_reasons if self._is_dependant(fact)}
             is_new = parked.park_each(self.session, batch, its_reasons, self.now_ms, had_row, dependants)
             if is_new:
-                outdated.add_parked(self._tx, batch, dict.fromkeys(its_reasons.keys() & self._twins.keys(), False))
+                with_twins = its_reasons.keys() & self._twins.keys()
+                outdated.add_parked(self._tx, batch, dict.fromkeys(with_twins, False))  # none had a row
                 self._new_count += len(its_reasons)
-                self._new_reasons.update(sorted({reason.text for reason in its_reasons.values()})[:3])
+                texts = {reason.text for reason in its_reasons.values()}
+                self._new_reasons.update(sorted(texts)[:3])
+
+    def _batch_to_wait_alone_in(self, fact: Fact) -> Batch:
+        """Returns the batch for a fact that waits alone. A foreign RSE and its replicas have a
+        batch of their own, and so have the DIDs of one instance that have twins."""
+        cause = self._end_without_row(fact) or fact
+        if isinstance(cause, Rse) and self._is_foreign_rse(cause):
+            return parked.batch_of_rse(cause)
+        twin = self._twin_in(fact)
+        return self.batch if twin is None else twin.batch
 
     def _is_dependant(self, fact: Fact) -> bool:
         return fact in self._dependants or self._end_without_row(fact) is not None
 
+    # ---- unparking
+
     def unpark(self, facts: Collection[Fact]) -> None:
-        """Removes `facts` from the parked ones."""
+        """Unparks the parked ones among `facts`. The batches that lose them may then leave fewer
+        DIDs outdated."""
         unparked = parked.unpark(self.session, facts) if self._has_parked else ()
-        if unparked and (touched := self._joining.touched):
-            dids = {did_of(fact) for fact in unparked if isinstance(fact, (Did, Attachment))}
-            if self.rows.read(dids):
-                self._to_list_anew |= touched
-            else:  # they have outdated nothing but themselves
-                outdated.forget(self._tx.connection, dids.intersection(unparked), touched)
+        touched = self._joining.touched
+        if not unparked or not touched:
+            return
+        dids = {did_of(fact) for fact in unparked if isinstance(fact, (Did, Attachment))}
+        if self.rows.read(dids):
+            self._altered_batches |= touched
+        else:  # a DID without a row has no parents here, so it has outdated only itself
+            outdated.forget(self._tx.connection, dids.intersection(unparked), touched)
 
     def unpark_part(self, part: ChangedEntries, actual: Mapping[Fact, Entry], but: Collection[Fact]) -> None:
-        """Unparks the other facts of `part`, and notes `resumed` and `unstated`."""
+        """Unparks all facts of `part` except those in `but`, and adds to `resumed` and `unstated`.
+
+        A change of atlas:f was parked at cms, and cms has copied f to an own RSE meanwhile. That
+        replica could not be published. Now it becomes `unstated`, so the next drain publishes it.
+        """
         unparked = part.keys() - set(but)
+        # Only the row of a collection is open or closed.
         collections = {did_of(did) for did in unparked if getattr(actual.get(did), "closed", None) is not None}
         if self._has_parked:
-            dids = {did for did in unparked if isinstance(did, Did) and did in actual and part[did] is not None}
-            dids &= parked.among(self.session, dids)
-            self.resumed |= dids & collections
-            self.unstated.update(did for did in dids if _fields(actual[did]) - _fields(part[did]))
-            replicas = (link for link in self.rows.links_of(dids - collections) if isinstance(link, Replica))
-            self.unstated.update(replica for replica in replicas if replica.rse.instance == self._instance)
+            with_rows = {did for did in unparked if isinstance(did, Did) and did in actual and part[did] is not None}
+            were_parked = with_rows & parked.among(self.session, with_rows)
+            self.resumed |= were_parked & collections
+            self.unstated.update(did for did in were_parked if _fields(actual[did]) - _fields(part[did]))
+            for link in self.rows.links_of(were_parked - collections):
+                if isinstance(link, Replica) and link.rse.instance == self._instance:
+                    self.unstated.add(link)
         if not self._is_captured:
             self.resumed |= collections - part.before.keys()
         self.unpark(unparked)
 
+    # ---- parking the whole batch
+
     def park_failed(self, why: Reason) -> None:
-        """Parks all that differs, because of the error that is being handled. The log gets its
-        traceback once."""
-        self.reasons = {self._first_fact(): why}
-        self.park_all()
+        """Parks the batch because of the exception that the caller is handling. The log gets its
+        traceback only the first time."""
+        self.park_all({self._first_fact(): why})
         if self._new_count:
             LOG.exception("changeset %s cannot be written here", self.batch.name)
 
-    def park_unread(self, why: Reason, is_captured: bool) -> None:
-        """Parks all changed facts without reading their rows."""
-        self.reasons = {self._first_fact(): why}
-        for kind in FACTS:
-            for part in self.catalogue.changes.parts(kind):
-                self._to_list_anew.update(parked.by_batch(self.session, part.keys()))
-                self.changed.note_unread(part)
-                self._park(part.keys(), self.reasons, self.batch, self._assumed_to_have_rows(part, is_captured))
+    def park_in_use(self, why: Reason, unpublished: Collection[Fact]) -> None:
+        """Parks the batch because others are working on its rows. `unpublished` are the facts whose
+        rows users have changed, and which no drain has read yet."""
+        self._forget_notes_of_attempt()
+        self._unpublished = unpublished
+        self.park_all(self._causes_of_blocked_batches(), why)
 
-    def _assumed_to_have_rows(self, part: ChangedEntries, is_captured: bool) -> set[Fact]:
-        """Guesses which facts have rows, on the safe side: no removal must be published for a
-        missing row, and no row must be removed for an own withdrawal."""
+    def park_unread(self, why: Reason) -> None:
+        """Parks all changed facts without reading their rows, for example since Rucio's tables are
+        locked."""
+        self._batch_reasons = {self._first_fact(): why}
+        for part in self._all_parts(FACTS):
+            self._altered_batches.update(parked.by_batch(self.session, part.keys()))
+            self._changed.note_unread(part)
+            self._park(part.keys(), self._batch_reasons, self.batch, self._assumed_to_have_rows(part))
+
+    def _all_parts(self, kinds: Iterable[int]) -> Iterator[ChangedEntries]:
+        for kind in kinds:
+            yield from self.catalogue.changes.parts(kind)
+
+    def _assumed_to_have_rows(self, part: ChangedEntries) -> set[Fact]:
+        """Guesses which facts of `part` have rows. The guess is on the safe side: no removal must
+        be published for a missing row, and no row must be removed for an own withdrawal."""
         gone = {fact for fact, entry in part.items() if entry is None}
         never_written = parked.among(self.session, part.keys(), had_row=(False,))
-        if not is_captured:
-            # What was shown before has a row, and so has what others have removed.
-            return (part.before.keys() | gone) - never_written
-        # What was just captured has a row. What this instance has retracted counts as having none,
-        # unless it was parked with one.
-        return (part.keys() - gone) | (gone & parked.among(self.session, gone, had_row=(True,)))
+        if not self._is_captured:
+            # A DID that was shown before has a row, and so has a fact that others have removed.
+            shown_before = part.before.keys() | gone
+            return shown_before - never_written
+        # A fact that was just captured has a row. One that this instance has retracted counts as
+        # having none, unless it was parked with one.
+        captured = part.keys() - gone
+        retracted_with_row = gone & parked.among(self.session, gone, had_row=(True,))
+        return captured | retracted_with_row
 
     def _first_fact(self) -> Fact:
-        """Returns the changed fact that gets a reason which concerns all of them. An RSE comes
-        last: another changeset may write it, and so leave this batch without a reason."""
-        kinds = sorted(FACTS, key=lambda kind: kind == fields.RSE)
-        return next(min(part, key=key_bytes) for kind in kinds for part in self.catalogue.changes.parts(kind) if part)
+        """Returns the changed fact that carries a reason which concerns the whole batch. An RSE is
+        the last choice: another changeset may write it, and so leave the batch without a reason."""
+        kinds = [kind for kind in FACTS if kind != fields.RSE] + [fields.RSE]
+        first_part = next(part for part in self._all_parts(kinds) if part)
+        return min(first_part, key=key_bytes)
 
-    def park_all(self, why: Optional[Reason] = None) -> None:
-        """Parks what differs from its row, with the reasons. What agrees is unparked, and what
-        waits alone goes on waiting alone. If no fact was refused, the first one that waits gets
-        the reason `why`."""
-        self.rows.forget_rses()  # the failed try may have made some, which are undone now
-        # A fact that is parked in a PARTIAL batch thereby waits alone. Those that do so already go
-        # on doing so, but the others must wait together, so they get a WHOLE batch.
-        whole_batch = self._joining.batch_to_park_in(self.reasons != self._causes_of_others()) or self.batch
+    def park_all(self, reasons: dict[Fact, Reason], why: Optional[Reason] = None) -> None:
+        """Parks each changed fact that differs from its row, and unparks the others. A fact that
+        waits alone goes on waiting alone.
+
+        `reasons` has the facts that do not fit, for which the others wait. If it has none except
+        RSEs, the first fact that waits gets the reason `why`.
+        """
+        self._batch_reasons = reasons
+        self.rows.forget_rses()  # the failed attempt may have made some, which are undone now
+        has_own_cause = reasons != self._causes_of_blocked_batches()
+        whole_batch = self._joining.batch_to_park_in(has_own_cause) or self.batch
+        # In a PARTIAL batch these facts would wait alone, but they must wait together.
         if whole_batch.kind is BatchKind.PARTIAL:
             whole_batch = whole_batch.as_kind(BatchKind.WHOLE)
-        for kind in FACTS:
-            for part in self.catalogue.changes.parts(kind):
-                self._park_part(part, whole_batch, why)
+        for part in self._all_parts(FACTS):
+            self._park_part(part, whole_batch, why)
         if self._new_count or self.batch in self._joining.joined:
             self._unite(whole_batch)
 
     def _unite(self, whole_batch: Batch) -> None:
-        """Makes one batch of all that wait together now, so that none is written without the
-        others."""
+        """Moves the batches that now wait together into `whole_batch`, so that none of them is
+        written without the others.
+
+        cms has parked the datasets atlas:d and atlas:e in two batches. Then one changeset of atlas
+        attaches a file to each. It must appear as a whole, so the two batches become one.
+        """
+        if whole_batch.kind is not BatchKind.WHOLE:
+            return
         joining = self._joining
-        together = joining.with_new_content | {self.batch} if joining.blocked else joining.joined
+        together = (joining.with_new_content | {self.batch}) if joining.blocked else joining.joined
         for other in together - {whole_batch}:
-            if other.kind is whole_batch.kind is BatchKind.WHOLE and parked.move(self.session, other, whole_batch):
-                self._to_list_anew |= {other, whole_batch}
+            if other.kind is BatchKind.WHOLE and parked.move(self.session, other, whole_batch):
+                self._altered_batches |= {other, whole_batch}
 
     def _park_part(self, part: ChangedEntries, whole_batch: Batch, why: Optional[Reason]) -> None:
-        """Parks the facts of `part` that differ from their rows, and releases the others. Those
-        that do not wait alone go into `whole_batch`."""
-        self.take_out_alone(part, of_rses=True)
+        """Does the work of `park_all` for one part."""
+        self.take_out_alone(part, only_rses_and_twins=True)
         actual = self.rows.read(part.keys())
-        private = self.checks.in_private_scopes(part.keys())
+        private = self._checks.in_private_scopes(part.keys())
         targets = self._to_write(part, actual, private)
 
         # A suspension never waits. Afterwards such a row may agree, so the part is compared again.
@@ -441,48 +563,61 @@ class Parking:
             targets = self._to_write(part, actual, private)
 
         shown_in_private_scopes = {fact for fact in private if part[fact] is not None}
-        refused = part.keys() & self.reasons.keys()
+        refused = part.keys() & self._batch_reasons.keys()
         waiting = targets.keys() | shown_in_private_scopes | refused
         had_row = {fact for fact in waiting - private.keys() if is_row_of(actual.get(fact), part[fact])}
         had_row |= {fact for fact, entry in targets.items() if entry is None}  # these wait for their removal
 
-        self.changed.note_waiting(part, actual, waiting)
+        # The facts that agree with their rows no longer wait, and neither do their fields.
+        self._changed.note_waiting(part, actual, waiting, self._unpublished)
         agreeing = actual.keys() - waiting
-        self.changed.note_written(agreeing & parked.among(self.session, agreeing))
+        self._changed.note_written(agreeing & parked.among(self.session, agreeing))
         self.unpark_part(part, actual, but=waiting)
-        alone = parked.waiting_alone(self.session, waiting) if self._has_parked else set()
-        self._park_each({fact: self.reasons[fact] for fact in alone & self.reasons.keys()}, had_row)
-        lacks_reason = all(isinstance(fact, Rse) for fact in self.reasons)  # see `_first_fact`
-        if why is not None and lacks_reason and waiting - alone:
-            self.reasons = {min(waiting - alone, key=key_bytes): why}
-        if self._joining.blocked:
-            self._park_beside_others(waiting - alone, whole_batch, had_row)
-        else:
-            self._park(waiting - alone, self.reasons, whole_batch, had_row)
 
-    def _park_beside_others(self, facts: set[Fact], whole_batch: Batch, had_row: Collection[Fact]) -> None:
-        """Parks facts while other batches are blocked. What is in one of these stays there, and
-        gets its new replicas."""
+        # The facts that have waited alone stay in their batches, with their present reasons.
+        alone = parked.waiting_alone(self.session, waiting) if self._has_parked else set()
+        self._park_each({fact: self._batch_reasons[fact] for fact in alone & refused}, had_row)
+
+        together = waiting - alone
+        lacks_reason = all(isinstance(fact, Rse) for fact in self._batch_reasons)  # see `_first_fact`
+        if why is not None and lacks_reason and together:
+            self._batch_reasons = {min(together, key=key_bytes): why}
+        if self._joining.blocked:
+            self._park_beside_blocked_batches(together, whole_batch, had_row)
+        else:
+            self._park(together, self._batch_reasons, whole_batch, had_row)
+
+    def _park_beside_blocked_batches(self, facts: set[Fact], whole_batch: Batch, had_row: Collection[Fact]) -> None:
+        """Parks facts that need other batches, which are still blocked.
+
+        A fact that is in another WHOLE batch stays there, and a new replica goes into the batch of
+        its file. The rest goes into `whole_batch`.
+        """
         replicas = {fact for fact in facts if isinstance(fact, Replica)}
-        batches = parked.by_batch(self.session, facts.union(map(did_of, replicas)))
-        others = {batch: its for batch, its in batches.items() if batch != self.batch and batch.kind is BatchKind.WHOLE}
-        rest = facts.difference(*others.values())
-        for batch, its_facts in others.items():
-            new = {replica for replica in replicas if replica in rest and replica.did in its_facts}
-            self._park(new, self._joining.blocked.get(batch, self.reasons), batch, had_row)
-            rest -= new
-        self._park(rest, self.reasons, whole_batch, had_row)
-        if whole_batch != self.batch:  # `finish` would read all of it
+        their_files = {replica.did for replica in replicas}
+        other_batches: dict[Batch, set[Fact]] = {}
+        for batch, its_facts in parked.by_batch(self.session, facts | their_files).items():
+            if batch != self.batch and batch.kind is BatchKind.WHOLE:
+                other_batches[batch] = its_facts
+
+        rest = facts.difference(*other_batches.values())
+        for batch, its_facts in other_batches.items():
+            new_replicas = {replica for replica in replicas if replica in rest and replica.did in its_facts}
+            its_causes = self._joining.blocked.get(batch, self._batch_reasons)
+            self._park(new_replicas, its_causes, batch, had_row)
+            rest -= new_replicas
+        self._park(rest, self._batch_reasons, whole_batch, had_row)
+        if whole_batch != self.batch:  # only the new facts, since `finish` would read the whole batch
             outdated.add_parked(self._tx, whole_batch, {fact: fact in had_row for fact in rest})
 
     def _to_write(self, part: ChangedEntries, actual: Mapping[Fact, Entry], private: Collection[Fact]) -> RowTargets:
         """Returns the rows that the batch would write or remove if it fitted."""
-        targets = {fact: entry for fact, entry in self.changed.targets(part, actual).items() if fact not in private}
+        targets = {fact: entry for fact, entry in self._changed.targets(part, actual).items() if fact not in private}
         to_remove = self._to_remove([fact for fact, entry in targets.items() if entry is None])
         return {fact: entry for fact, entry in targets.items() if entry is not None or fact in to_remove}
 
     def _to_remove(self, gone: list[Fact]) -> set[Fact]:
-        """Returns those of the facts that left the namespace whose removal must be parked."""
+        """Returns the facts among `gone` whose removal must be parked."""
         to_remove = set(self.were_here(gone))
         if self._is_captured:  # a retry would take an own withdrawal for a removal by another instance
             to_remove -= self._removal.retracted([fact for fact in to_remove if isinstance(fact, Did)])
@@ -491,7 +626,12 @@ class Parking:
         return to_remove
 
     def _suspend(self, targets: RowTargets, actual: Mapping[Fact, Entry]) -> list[Did]:
-        """Suspends the PUBLIC rows that wait to be suspended or removed. Returns them."""
+        """Suspends the PUBLIC rows whose suspension or removal is about to be parked, and returns
+        their DIDs.
+
+        atlas erases a record, in a changeset that cms must park. The rows stay at cms until the
+        batch fits, but readers lose access at once.
+        """
         to_suspend: list[Did] = []
         gone: list[Did] = []
         for did, target in targets.items():
@@ -505,8 +645,9 @@ class Parking:
         return self._suspend_unless_refused(to_suspend)
 
     def _suspend_unless_refused(self, dids: list[Did]) -> list[Did]:
-        """Suspends open data, and returns them. If a constraint or trigger of the site refuses one,
-        that one stays parked, and holds back no other."""
+        """Suspends open data, and returns the DIDs for which that has worked. If a constraint or
+        trigger of the site refuses one, the list is halved until that DID is found, so that it
+        holds back no other."""
         if not dids:
             return []
         try:
@@ -523,7 +664,7 @@ class Parking:
     def _park(
         self, facts: Collection[Fact], reasons: Mapping[Fact, Reason], batch: Batch, had_row: Collection[Fact] = ()
     ) -> None:
-        """Parks `facts` together, and notes for `report` if that is new."""
+        """Parks `facts` together. If that is new, it counts them for the warning of `finish`."""
         which = "is parked" if self._joining.blocked else "came with it"
         if facts and parked.park(self.session, batch, facts, reasons, self.now_ms, had_row, self._dependants, which):
             self._new_count += len(facts)
@@ -539,8 +680,8 @@ def _fields(entry: Optional[Entry]) -> set[str]:
 
 
 def is_row_of(row: Any, entry: Any) -> bool:
-    """Tells whether `row` is what `entry` shows, perhaps in another state, and not a different DID
-    of the same name."""
+    """Tells whether `row` is the fact that `entry` shows, perhaps in another state, and not a
+    different DID of the same name."""
     if isinstance(row, DidEntry) and isinstance(entry, DidEntry):
         return row.identity.agrees(entry.identity)
     return row is not None and entry is not None

@@ -1,12 +1,32 @@
-"""Decides which fields of an existing row are written: those whose shared value has changed (R7.5).
+"""Decides which fields of an existing DID are written into its row: only those whose shared value
+has changed (R7.5). `incoming.attempt` asks this before it writes, and `incoming.parking` before it
+parks.
 
-All other fields stay as local users have left them. At the origin of a change, only what another
-instance has stated is written. Private keys are never written in an own DID (R7.5), and a doubtful
-value is never overwritten (R7.28).
+A user of cms has edited the title of atlas:d in the Rucio of cms. Then atlas changes the DOI of d.
+cms writes the DOI, and leaves the title as its user has set it.
 
-The catalogue goes on while a row waits. So the changed fields of a parked DID are stored in
-`nsync_unwritten`, and so is a record id that does not fit. Each has a hash of its old value. By
-that a drain tells an outdated value from one that users have set since (`without_outdated`).
+Three kinds of values stay in a row even if the shared value changes:
+
+    own change   a value that this instance has just published from that row
+    private      the value of a key that the operator has declared private, in an own DID
+    doubtful     a value that looks personal, and was therefore not published (R7.28)
+
+The catalogue goes on changing while a row is parked, and forgets which fields have changed. So
+these fields are stored in the table `nsync_unwritten`, each with a hash of its old value.
+
+Words:
+
+    entry       the state of a fact in the catalogue; a row is read as an entry too
+    target      the entry that a row is to get
+    part        as many changed facts as are in memory at once, with their new and earlier entries
+    parked      stored with a reason instead of being written into Rucio, and tried again later
+    unwritten   said of a field whose new shared value is not in the row yet: its DID is parked, its
+                record id does not fit, or its PUBLIC state is postponed (`waiting_states`)
+    outdated    said of the old value that the row still has in an unwritten field
+    leftover    a row that stays although its fact has left the namespace
+    drain       the pass that reads the rows which local users have changed, and publishes them
+    captured    said of changes that a drain has just read from the rows here
+    slot        the last statement of one author about one field
 """
 
 from __future__ import annotations
@@ -53,11 +73,11 @@ _EntriesWithRows = Mapping[Fact, tuple[DidEntry, DidEntry]]
 
 _UNWRITTEN = schema.unwritten.c
 _LATER = frozenset((fields.CLOSED, fields.OPENDATA, fields.DOI, fields.RECORD, fields.OPENDATA_META))
-"""The fields that are written after all parts were read."""
+"""The fields that an attempt writes last, when the content of all collections is there."""
 
 
 class ChangedFields:
-    """Decides for one batch."""
+    """Computes the targets for the rows of one batch, and stores the fields that stay unwritten."""
 
     def __init__(self, tx: RucioTransaction, is_captured: bool, repairs: Optional[RowTarget]) -> None:
         """`is_captured`: the changes were just read from the rows here. `repairs` decides instead
@@ -69,40 +89,45 @@ class ChangedFields:
         self._later: dict[Fact, set[str]] = {}
         """The changed fields among _LATER, for each DID that had a row."""
         self._before: dict[Fact, DidEntry] = {}
-        """The replaced entries whose documents have private or suspect keys. Their statements may
-        have become void."""
+        """The earlier entries whose documents have private or doubtful keys. They tell which of
+        these values came from a log, even if their statements have become void."""
         self.to_read_again: set[Fact] = set()
         """The DIDs whose rows the next drain must read, since it may have to take something back:
         those that stay SUSPENDED, and those whose shared documents have private keys."""
-        self.unpublished: Collection[Fact] = ()
-        """The facts whose rows users have changed, if the batch is parked for that."""
 
     def targets(self, part: ChangedEntries, rows: Mapping[Fact, Entry]) -> dict[Fact, Optional[Entry]]:
-        """Returns the facts whose rows must be written, each with what its row is to be."""
+        """Returns the facts whose rows must be written, each with its target. It remembers the
+        changed fields for `later`."""
         if self._repairs is not None:
-            targets = {fact: self._repairs(entry, rows.get(fact)) for fact, entry in part.items()}
+            shared = {fact: self._repairs(entry, rows.get(fact)) for fact, entry in part.items()}
         else:
-            targets = self._with_only_changed_fields(part, rows)
-        for did, was in part.before.items() if self._tx.private.patterns else ():
+            shared = self._with_only_changed_fields(part, rows)
+        self._remember_earlier_documents(part)  # first, since the next step compares with them
+        with_private = self._with_private_values(shared, rows)
+        self._note_private(part, shared, with_private)
+        with_doubtful = doubtful_rows.preserve(self._tx, with_private, rows, part.before)
+        targets = istape.as_written(self._tx.rows, with_doubtful)
+        return {fact: target for fact, target in targets.items() if not matches(target, rows.get(fact))}
+
+    def _remember_earlier_documents(self, part: ChangedEntries) -> None:
+        if not self._tx.private.patterns:
+            return
+        for did, was in part.before.items():
             if not isinstance(was, DidEntry) or was.opendata_meta is None:
                 continue
             if self._tx.private.in_document(was.opendata_meta) or self._tx.doubts.in_row(was):
                 self._before[did] = was
-        kept = self._with_private_values(targets, rows)
-        self._note_private(part, targets, kept)
-        written = istape.as_written(self._tx.rows, doubtful_rows.preserve(self._tx, kept, rows, part.before))
-        return {fact: target for fact, target in written.items() if not matches(target, rows.get(fact))}
 
     def _with_only_changed_fields(
         self, part: ChangedEntries, rows: Mapping[Fact, Entry]
     ) -> dict[Fact, Optional[Entry]]:
-        """Returns the entries of `part`. For a DID with a row, that is the row with the fields that
-        are to be written."""
+        """Returns the targets of `part`. For a DID that has a row, the target is that row with
+        the new values of the fields to write. For any other fact it is the entry."""
         targets = dict(part)
         waiting = parked.among(self._tx.session, part.before) if self.has_parked else ()
         for did, was in part.before.items():
             if did not in waiting and has_same_row(was, part[did]):
-                del targets[did]  # such as a new inventory: a row that is gone stays gone
+                del targets[did]  # the change is in no column, so a row that is gone stays gone
         for did, names in self._to_write(part, rows).items():
             if names & _LATER:
                 self._later.setdefault(did, set()).update(names & _LATER)
@@ -111,30 +136,38 @@ class ChangedFields:
         return targets
 
     def later(self, part: RowTargets, rows: Mapping[Fact, Entry]) -> RowTargets:
-        """Returns what the rows of DIDs are to be when they are closed and their open data are
-        written."""
+        """Returns the targets for the last steps of an attempt, which close collections and write
+        open data. These steps get only DIDs that `targets` has returned before."""
         if self._repairs is not None:
             targets = {fact: self._repairs(entry, rows.get(fact)) for fact, entry in part.items()}
         else:
-            existed = (did for did in part if did in self._later and did in rows and part[did] is not None)
-            targets = {**part, **{did: _target(part[did], rows[did], self._later[did]) for did in existed}}
-        return doubtful_rows.preserve(self._tx, self._with_private_values(targets, rows), rows, self._before)
+            targets = dict(part)
+            for did, entry in part.items():
+                if did in self._later and did in rows and entry is not None:
+                    targets[did] = _target(entry, rows[did], self._later[did])
+        with_private = self._with_private_values(targets, rows)
+        return doubtful_rows.preserve(self._tx, with_private, rows, self._before)
 
     def _with_private_values(self, targets: RowTargets, rows: Mapping[Fact, Entry]) -> RowTargets:
-        """Returns `targets` with the private values that their rows have now."""
+        """Returns `targets` with the private values that their rows have now.
+
+        At atlas the key "contact" is private. cms has a grant, and replaces the document of atlas:d
+        with one that lacks this key. The row at atlas gets the new document with the old contact.
+        """
         if not self._tx.private.patterns:
             return targets
-        kept = dict(targets)
+        with_private = dict(targets)
         for did, target in targets.items():
             row = rows.get(did)
             if not isinstance(did, Did) or not isinstance(target, DidEntry):
                 continue
-            if (private := self._tx.private_in(did.scope)).patterns:
-                kept[did] = private.with_values_of(target, row if isinstance(row, DidEntry) else None)
+            private = self._tx.private_in(did.scope)  # it has no patterns in a foreign scope
+            if private.patterns:
+                with_private[did] = private.with_values_of(target, row if isinstance(row, DidEntry) else None)
             elif isinstance(row, DidEntry) and row.opendata_meta != target.opendata_meta:
                 document = with_keys(target.opendata_meta, self._added_here(did, row))
-                kept[did] = target._replace(opendata_meta=document)
-        return kept
+                with_private[did] = target._replace(opendata_meta=document)
+        return with_private
 
     def _added_here(self, did: Did, row: DidEntry) -> dict[str, Any]:
         """Returns the private keys that users have added to the document of a foreign DID. A value
@@ -150,21 +183,25 @@ class ChangedFields:
             if (key, value) not in before.items() and not stated.statements_of(row.opendata_meta, key).certain
         }
 
-    def _note_private(self, part: ChangedEntries, targets: RowTargets, kept: RowTargets) -> None:
+    def _note_private(self, part: ChangedEntries, shared: RowTargets, with_private: RowTargets) -> None:
         """Logs that other instances have set private keys, which the rows do not get. A document
         may repeat a value of this instance in such a key, so the next drain judges it."""
-        if kept is targets or self.is_captured or self._tx.is_applying_own_log:
+        has_private_keys = with_private is not shared
+        if not has_private_keys or self.is_captured or self._tx.is_applying_own_log:
             return
-        private = {
-            did: self._tx.private_in(did_of(did).scope).values_in(entry)
-            for did, entry in part.items()
-            if isinstance(entry, DidEntry)
-        }
-        self.to_read_again.update(did for did in private if fields.OPENDATA_META in private[did])
-        if dids := [did for did in private if private[did] and targets.get(did) != kept.get(did)]:
+        not_written = []
+        for did, entry in part.items():
+            if not isinstance(entry, DidEntry):
+                continue
+            private_values = self._tx.private_in(did_of(did).scope).values_in(entry)
+            if fields.OPENDATA_META in private_values:
+                self.to_read_again.add(did)
+            if private_values and shared.get(did) != with_private.get(did):
+                not_written.append(str(did))
+        if not_written:
             LOG.warning(
                 "values that others have stated for %s are not written here, since their keys are private",
-                some_of(list(map(str, dids))),
+                some_of(not_written),
             )
 
     def _to_write(self, part: ChangedEntries, rows: Mapping[Fact, Entry]) -> dict[Fact, set[str]]:
@@ -177,7 +214,8 @@ class ChangedFields:
                 pairs[did] = (entry, row)
         changed = self._changed(part, pairs)
         to_write = {did: changed[did] & different_fields(entry, row) for did, (entry, row) in pairs.items()}
-        for key in self._protected(self._perhaps_protected(to_write, pairs), pairs):
+        candidates = self._perhaps_protected(to_write, pairs)
+        for key in self._protected(candidates, pairs):
             to_write[key.fact].remove(key.field)
         for did in self._suspended_without_nsync(part, pairs):
             to_write[did].discard(fields.OPENDATA)
@@ -185,10 +223,14 @@ class ChangedFields:
         return to_write
 
     def _suspended_without_nsync(self, part: ChangedEntries, pairs: _EntriesWithRows) -> list[Did]:
-        """Returns the SUSPENDED rows of DIDs that come back as PUBLIC in the own log, and that
-        these tables have never shown. They were suspended while nothing was captured (R4.5).
+        """Returns the DIDs that enter the namespace as PUBLIC, and whose rows must stay SUSPENDED.
 
-        It also returns the own records whose name a grantee makes again after erasing them (R5.7).
+        There are two cases:
+
+        - atlas removes nsync's tables, suspends d, and installs nsync again. Its own log comes back
+          from the peers, and says that d is PUBLIC. The suspension is newer (R4.5).
+        - cms has a grant, and erases the record atlas:d. The row stays at atlas as a suspended
+          leftover. A new DID of cms with that name must not make it PUBLIC (R5.7).
         """
         tx = self._tx
         author = None if tx.applying is None or self.is_captured else tx.charter.by_author(tx.applying)
@@ -201,10 +243,17 @@ class ChangedFields:
                 dids.append(did_of(did))
         if not dids:
             return []
-        if is_foreign:
-            own = {did for did in dids if tx.charter.is_home(tx.me, did.scope)}
-            return [did_of(left.fact) for left in parked.leftovers(tx.session) if left.fact in own] if own else []
-        # nsync itself suspends rows: those that wait, leftovers, and withdrawn ones.
+        return self._own_leftovers(dids) if is_foreign else self._suspended_by_users(dids)
+
+    def _own_leftovers(self, dids: Collection[Did]) -> list[Did]:
+        own = {did for did in dids if self._tx.charter.is_home(self._tx.me, did.scope)}
+        if not own:
+            return []
+        return [did_of(leftover.fact) for leftover in parked.leftovers(self._tx.session) if leftover.fact in own]
+
+    def _suspended_by_users(self, dids: Collection[Did]) -> list[Did]:
+        """Returns the suspended `dids` that nsync cannot have suspended itself. It does that to
+        rows that wait, to leftovers, and to withdrawn DIDs."""
         by_nsync = {*fields_of(self._tx.connection, dids), *parked.among(self._tx.session, dids)}
         statements = self._tx.catalogue.about(dids)
         return [did for did in dids if did not in by_nsync and not was_stated(statements[did], did, fields.WITHDRAWN)]
@@ -225,8 +274,8 @@ class ChangedFields:
         return keys
 
     def _changed(self, part: ChangedEntries, pairs: _EntriesWithRows) -> dict[Fact, set[str]]:
-        """Returns the fields whose shared value has changed since the row was written. If that is
-        not known, these are all that anybody has stated."""
+        """Returns for each DID the fields whose shared value has changed since its row was written:
+        those that change now, and those that are stored as unwritten."""
         unwritten = fields_of(self._tx.connection, pairs) if self._has_unwritten else {}
         waiting = parked.among(self._tx.session, pairs) if self.has_parked else ()
         changed: dict[Fact, set[str]] = {}
@@ -240,22 +289,25 @@ class ChangedFields:
             is_unknown = did not in unwritten and (was is None or did in waiting)
             if is_unknown and different_fields(entry, row):
                 unknown.append(did_of(did))
-        if unknown:
-            for did, statements in self._tx.catalogue.about(unknown).items():
-                entry, row = pairs[did]
-                changed[did].update(entry.stated())
-                changed[did].update(field for field in row.stated() if was_stated(statements, did, field))
-                # A grantee that makes an erased record again ends its large document (R3.8). Nobody
-                # has retracted that, so it stays at the home (R5.7).
-                if entry.opendata_meta is None and self._tx.charter.is_home(self._tx.me, did.scope):
-                    slots = statements.slots.get(Attribute(did, fields.OPENDATA_META), ())
-                    if did in waiting and not any(slot.retract for slot in slots):
-                        changed[did].discard(fields.OPENDATA_META)
+        if not unknown:
+            return changed
+
+        # Without that knowledge, each field counts as changed that anybody has ever stated.
+        for did, statements in self._tx.catalogue.about(unknown).items():
+            entry, row = pairs[did]
+            changed[did].update(entry.stated())
+            changed[did].update(field for field in row.stated() if was_stated(statements, did, field))
+            # A grantee erases a record of this home and makes it again. Its large document is no
+            # longer shown (R3.8). Nobody has retracted it, so it stays in the home's row (R5.7).
+            if entry.opendata_meta is None and self._tx.charter.is_home(self._tx.me, did.scope):
+                slots = statements.slots.get(Attribute(did, fields.OPENDATA_META), ())
+                if did in waiting and not any(slot.retract for slot in slots):
+                    changed[did].discard(fields.OPENDATA_META)
         return changed
 
     def _protected(self, keys: Collection[Attribute], pairs: _EntriesWithRows) -> Iterator[Attribute]:
-        """Yields those of the fields `keys` that stay in the row although their entries have
-        changed."""
+        """Yields the fields among `keys` that stay in the row although their entries have
+        changed. Such a field is an own change, or is missing only because the entry is full."""
         if not keys:
             return
         catalogue = self._tx.catalogue
@@ -281,29 +333,41 @@ class ChangedFields:
             return True
         return self.is_captured and not cited_values.is_replaced(self._tx, key, row)
 
-    # ---- what waits
+    # ---- unwritten fields
 
-    def note_waiting(self, part: ChangedEntries, rows: Mapping[Fact, Entry], waiting: Collection[Fact]) -> None:
-        """Stores the changed fields of those DIDs in `part` that are about to be parked and have a
-        row. Nothing is stored of one that has left: any field may differ when it comes back."""
+    def note_waiting(
+        self,
+        part: ChangedEntries,
+        rows: Mapping[Fact, Entry],
+        waiting: Collection[Fact],
+        unpublished: Collection[Fact],
+    ) -> None:
+        """Stores the changed fields of the `waiting` DIDs, which are about to be parked, if they
+        have a row. Users have just changed the rows in `unpublished`, so these have no old values.
+
+        Nothing is stored of a DID that has left, since any field may differ when it comes back.
+        """
         self.note_written([did for did in waiting if isinstance(did, Did) and part[did] is None])
         unwritten = self._to_write(part, {did: rows[did] for did in waiting if did in rows})
-        # The entry comes first, since the holder of a lock may just have committed a change.
-        before = {did: rows[did] for did in unwritten if did not in self.unpublished}
-        self._store(unwritten, {**before, **part.before})
+        # The old values are those of the earlier entry. The row is only the second choice, since
+        # the holder of a lock may just have committed a change.
+        old_rows = {did: rows[did] for did in unwritten if did not in unpublished}
+        self._store(unwritten, {**old_rows, **part.before})
 
     def note_unread(self, part: ChangedEntries) -> None:
-        """Does the same for all DIDs in `part`, without their rows."""
+        """Stores the changed fields of all DIDs in `part`, which is parked without reading rows."""
         self.note_written([did for did, entry in part.items() if entry is None])
-        stored, unwritten = fields_of(self._tx.connection, part.before), {}
+        stored = fields_of(self._tx.connection, part.before)
+        unwritten = {}
         for did, was in part.before.items():
-            if isinstance(was, DidEntry) and isinstance(entry := part[did], DidEntry):
+            entry = part[did]
+            if isinstance(was, DidEntry) and isinstance(entry, DidEntry):
                 unwritten[did] = different_fields(was, entry).union(stored.get(did, ()))
         self._store(unwritten, part.before)
 
     def _store(self, unwritten: Mapping[Fact, set[str]], before: Mapping[Fact, Entry]) -> None:
-        """Stores these as all unwritten fields of their DIDs. One that has waited before keeps its
-        old value."""
+        """Replaces the stored fields of each DID in `unwritten`. A field that was stored already
+        retains the hash of its old value; a new one gets that of its value in `before`."""
         connection = self._tx.connection
         stored = fields_of(connection, unwritten, _UNWRITTEN.old_value)
         changed = [did for did, names in unwritten.items() if names != stored.get(did, {}).keys()]
@@ -324,7 +388,7 @@ class ChangedFields:
         self._tx.connection.execute(insert(schema.unwritten), row)
 
     def note_written(self, dids: Collection[Fact]) -> None:
-        """Forgets the fields that waited of `dids`."""
+        """Deletes the unwritten fields of `dids`, since they no longer wait."""
         if self._has_unwritten:
             forget(self._tx.connection, dids)
 
@@ -332,12 +396,19 @@ class ChangedFields:
 def without_outdated(
     tx: RucioTransaction, rows: Mapping[Fact, Entry], shown: Mapping[Fact, Entry]
 ) -> dict[Fact, Entry]:
-    """Returns the rows of parked DIDs as they will be, apart from what users have changed since. If
-    an old value is not known, it cannot be told from such a change, and counts as outdated."""
+    """Returns the rows of parked DIDs with each outdated value replaced by the shared one.
+
+    atlas changes the title of d from A to B, and the change is parked at cms, which has a grant. A
+    drain at cms reads A in the row. Publishing that would undo the change, so it gets B from here.
+    If a user of cms has set C meanwhile, the hash differs from that of A, and the drain gets C.
+
+    If the old value is not known, the value in the row counts as outdated.
+    """
     waiting = parked.among(tx.session, [did for did in rows if isinstance(did, Did)], had_row=(True,))
     current: dict[Fact, Entry] = {}
     for did, old_values in fields_of(tx.connection, rows.keys() & waiting, _UNWRITTEN.old_value).items():
-        if isinstance(row := rows[did], DidEntry) and isinstance(entry := shown.get(did), DidEntry):
+        row, entry = rows[did], shown.get(did)
+        if isinstance(row, DidEntry) and isinstance(entry, DidEntry):
             hashes, stated = _hashes(row, old_values, tx.private), entry.stated()
             outdated = [field for field, old_value in old_values.items() if old_value in (None, hashes[field])]
             current[did] = row.with_values({field: stated.get(field) for field in outdated})
@@ -345,9 +416,10 @@ def without_outdated(
 
 
 def _hashes(entry: Optional[Entry], names: Collection[str], private: PrivateKeys) -> dict[str, bytes]:
-    """Returns a hash of each of these fields, which is the same for an entry and its row. So the
-    private keys of a document do not count."""
-    stated, hashes = entry.stated() if isinstance(entry, DidEntry) else {}, {}
+    """Returns a hash of the value of each field in `names`. It must be the same for an entry and
+    its row, so the private keys of a document do not count."""
+    stated = entry.stated() if isinstance(entry, DidEntry) else {}
+    hashes = {}
     for field in names:
         value = stated.get(field)
         if field == fields.OPENDATA_META and private.patterns:
@@ -365,8 +437,8 @@ def fields_of(
     """Returns the fields of `dids` that are not written, each with its reason or another column."""
     unwritten: dict[Fact, dict[str, Any]] = {}
     by_key = {key_column(did): did for did in dids}
-    for some in chunks(sorted(by_key)):
-        for row in connection.execute(select(schema.unwritten).where(is_among(connection, _UNWRITTEN.key, some))):
+    for keys in chunks(sorted(by_key)):
+        for row in connection.execute(select(schema.unwritten).where(is_among(connection, _UNWRITTEN.key, keys))):
             unwritten.setdefault(by_key[row.key], {})[row.field] = row._mapping[column]
     return unwritten
 
@@ -380,13 +452,13 @@ def without_their_record_id(connection: Connection) -> list[Did]:
 
 def forget(connection: Connection, dids: Collection[Fact]) -> None:
     """Deletes the stored fields of `dids`."""
-    for some in chunks(sorted(map(key_column, dids))):
-        connection.execute(delete(schema.unwritten).where(is_among(connection, _UNWRITTEN.key, some)))
+    for keys in chunks(sorted(map(key_column, dids))):
+        connection.execute(delete(schema.unwritten).where(is_among(connection, _UNWRITTEN.key, keys)))
 
 
 def _has_no_room(reader: SlotReader, key: Attribute, slots: list[Slot], entry: DidEntry) -> bool:
-    """Tells whether a metadata field has a shared value, and is missing from the entry only because
-    that is full."""
+    """Tells whether a metadata field has a shared value, and is missing from the entry only
+    because that has reached its limit of fields or bytes (R3.5)."""
     if key.field in _LATER or key.field in entry.stated():
         return False
     chosen = reader.value(key, slots)
@@ -401,7 +473,8 @@ def different_fields(one: DidEntry, other: DidEntry) -> set[str]:
 
 
 def has_same_row(was: Optional[Entry], entry: Optional[Entry]) -> bool:
-    """Tells whether a DID has changed only in what no row stores, such as its inventory."""
+    """Tells whether a DID has changed only in fields that no row stores, such as its inventory
+    (the summary of its content)."""
     return isinstance(was, DidEntry) and isinstance(entry, DidEntry) and row_values(was) == row_values(entry)
 
 
