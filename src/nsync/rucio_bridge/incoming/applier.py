@@ -1,4 +1,23 @@
-"""Applies the changesets that others published, and writes their rows."""
+"""Applies the changesets that have arrived from other instances.
+
+This is the first step of an incoming change. To *apply* a changeset is to merge its statements into
+the catalogue, and then to write the changed entries into Rucio's rows (`row_writer`). Both happen
+in one transaction (R7.3).
+
+Words:
+
+    changeset    statements that take effect together or not at all
+    author       a signing key; its changesets form one log, and are applied in order
+    branch       one continuation of a log; there are several after a restore from a backup
+    catalogue    the state of the shared namespace; it has an *entry* for each fact that it shows
+    net result   the difference that several changesets make together
+    parked       stored with a reason instead of being written into Rucio, and tried again later
+    void         without effect, because the author lacked the permission
+
+cms was offline while atlas changed the title of a dataset 100 times. `apply_together` merges the
+100 changesets, and writes only the last title. If anything of a net result does not fit, all is
+undone. `apply_one` then applies the changesets singly, so that only the right one is parked.
+"""
 
 from __future__ import annotations
 
@@ -24,15 +43,15 @@ from nsync.store.transaction import Applied
 LOG = logging.getLogger(__name__)
 
 SKIP_MS = 60_000
-"""How long an author is skipped after its changeset failed for an unknown reason. An error
-while rows are written is none: it parks the changeset."""
+"""How long an author is skipped after its changeset has failed for an unknown reason. An error
+while rows are written does not count as a failure, since it parks the changeset."""
 
 FAILURES_MIN = 3
 """After how many failures in a row a changeset is a problem in `nsync status`."""
 
 SMALL_OPS_MAX = 64
-"""Up to how many ops a changeset is small. The rows of a larger one cost more than to write them
-by themselves."""
+"""Up to this number of ops, a changeset is small enough for a net result. A larger one is faster
+when it is applied singly."""
 NET_FACTS_MAX = 8000
 """After how many changed entries no further changeset is added to a net result."""
 
@@ -48,15 +67,19 @@ class Applier:
         self._skipped_until: dict[bytes, int] = {}
         """The authors whose next changeset failed, and until when (ms) they are skipped."""
         self._failures: Counter[bytes] = Counter()
-        self._singly = 0
+        """How often in a row the next changeset of each author has failed."""
+        self._to_apply_singly = 0
         """How many of the next changesets are applied singly, since their net result has failed."""
         self.unreported: dict[bytes, str] = {}
         """The authors whose next changeset fails again and again, each with the last reason."""
 
     def apply_together(self, tx: RucioTransaction, now_ms: int, has_time: Callable[[], bool]) -> list[Applied]:
-        """Applies small changesets while it `has_time`, and writes the rows of their net result.
-        Returns none if the next one must be applied singly."""
-        if self._singly or self._failures or not tx.has_several_waiting():
+        """Applies several small changesets, and writes the rows of their net result.
+
+        It takes further changesets as long as `has_time` returns True. It returns the applied
+        changesets, or an empty list if the caller must use `apply_one` for the next one.
+        """
+        if self._to_apply_singly or self._failures or not tx.has_several_waiting():
             return []
         merged: list[Applied] = []
         try:
@@ -65,10 +88,10 @@ class Applier:
                 self._merge_and_write(tx, now_ms, has_time, merged)
         except Exception as error:
             if failures.is_passing(error) and not failures.is_in_use(error):
-                self._singly = 1  # only then is a failure counted and reported
+                self._to_apply_singly = 1  # only `apply_one` counts and reports a failure
                 raise
             LOG.debug("%d changesets are applied singly: %r", len(merged), error)
-            self._singly = max(len(merged), 1)
+            self._to_apply_singly = max(len(merged), 1)
             tx.forget()
             return []
         for applied in merged:
@@ -86,9 +109,12 @@ class Applier:
             return ops <= SMALL_OPS_MAX and tx.charter.name_of(author) != tx.me.name
 
         net = NetChanges(tx.catalogue)
-        # Once for all, which saves three statements for each.
+        # Both contexts are entered only once, which saves three SQL statements for each changeset.
         with using_indexes(tx.connection), tx.applying_several():
-            while (applied := tx.apply_next(now_ms, self._skipped(now_ms), is_small_and_foreign)) is not None:
+            while True:
+                applied = tx.apply_next(now_ms, self._skipped(now_ms), is_small_and_foreign)
+                if applied is None:
+                    break
                 merged.append(applied)
                 net.take()
                 if len(net) >= NET_FACTS_MAX or not has_time():
@@ -96,12 +122,13 @@ class Applier:
         if not merged:
             return
         failpoint("apply-state-moved")
-        if _has_local_row(tx, net.put()):
+        come_and_gone = net.put()  # this also lists the net result as the changes to write
+        if _has_local_row(tx, come_and_gone):
             raise NoNetResult("this Rucio has a row with the name of a fact that has come and gone")
         self._writer.write_net(tx, Batch.of(tx, merged[-1]), now_ms)
-        for of_branch in _joined_by_branch(merged):
-            unseen_changes.follow_up(tx, of_branch)
-            retries.forget(tx.connection, of_branch.author)
+        for span in _span_of_each_branch(merged):
+            unseen_changes.follow_up(tx, span)
+            retries.forget(tx.connection, span.author)
         failpoint("apply-rows-written")
 
     def apply_one(self, tx: RucioTransaction, now_ms: int) -> Optional[Applied]:
@@ -114,7 +141,7 @@ class Applier:
                 self._count_failure(tx.applying, error, now_ms)
             raise
         if applied is not None:
-            self._singly = max(0, self._singly - 1)
+            self._to_apply_singly = max(0, self._to_apply_singly - 1)
             del self._failures[applied.author]
             self.unreported.pop(applied.author, None)
             retries.forget(tx.connection, applied.author)
@@ -126,7 +153,8 @@ class Applier:
         return bool(self._failures)
 
     def report_failures(self, tx: RucioTransaction) -> None:
-        """Stores `unreported`. Call it in a transaction of its own."""
+        """Stores the failures in `unreported` for `nsync status`. Call it in a transaction of
+        its own, since the one that has failed is rolled back."""
         for author, reason in self.unreported.items():
             retries.note(tx.connection, author, reason)
         self.unreported = {}
@@ -145,7 +173,8 @@ class Applier:
         """Merges one changeset into the catalogue, and then writes its rows."""
         skipped = self._skipped(now_ms)
         applied = None
-        # What has failed comes first: only for the first changeset is a transaction repeated.
+        # A changeset that has failed before comes first, because the bridge repeats a transaction
+        # only for its first changeset.
         if failed := self._failures.keys() - skipped:
             authors = {branch.author for branch in tx.branches.by_id.values()}
             applied = tx.apply_next(now_ms, authors - failed)
@@ -161,20 +190,30 @@ class Applier:
         return applied
 
 
-def _joined_by_branch(changesets: Iterable[Applied]) -> Collection[Applied]:
+def _span_of_each_branch(changesets: Iterable[Applied]) -> Collection[Applied]:
     """Returns for each branch its first changeset, extended to the end of its last one."""
-    by_branch: dict[int, Applied] = {}
+    spans: dict[int, Applied] = {}
     for applied in changesets:
-        by_branch[applied.branch] = by_branch.get(applied.branch, applied)._replace(last=applied.last)
-    return by_branch.values()
+        first = spans.get(applied.branch, applied)
+        spans[applied.branch] = first._replace(last=applied.last)
+    return spans.values()
 
 
 def _has_local_row(tx: RucioTransaction, facts: Collection[Fact]) -> bool:
-    """Tells whether one of `facts` has a row that may not be nsync's. Replicas at foreign RSEs are,
-    and so are the links between DIDs that nsync has written."""
-    rows = tx.rows.read([fact for fact in facts if not isinstance(fact, Replica) or fact.rse.instance == tx.me.name])
+    """Tells whether one of `facts` has a row that local users may have made.
+
+    atlas publishes the file f and erases it, so the net result does not mention f. If cms has a row
+    with that name, only the single changesets can decide what becomes of it.
+
+    Two kinds of rows are known to be nsync's: replicas at foreign RSEs, and links between DIDs that
+    nsync has written.
+    """
+    to_read = [fact for fact in facts if not isinstance(fact, Replica) or fact.rse.instance == tx.me.name]
+    rows = tx.rows.read(to_read)
+    if not rows:
+        return False
     links = [fact for fact in rows if isinstance(fact, (Attachment, Constituent))]
-    return bool(rows) and rows.keys() != Removal(tx, Stage(tx.session)).written_by_nsync(links)
+    return rows.keys() != Removal(tx, Stage(tx.session)).written_by_nsync(links)
 
 
 def _warn_of_void(tx: RucioTransaction, applied: Applied) -> None:

@@ -1,19 +1,38 @@
-"""Removes from Rucio what left the shared namespace, except for what is needed here (R5.7).
+"""Removes the rows of facts that have left the shared namespace, unless they are needed here
+(R5.7). `attempt` calls this for the removals of a changeset.
 
-Attachments are detached as Rucio detaches them. Rows of foreign replicas and DIDs are deleted if
-nothing local depends on them. This instance's own replicas, and the DIDs that its users made in its
-own scopes, stay. So do its records and drafts that a grantee has erased.
+Attachments are detached as Rucio detaches them. The rows of foreign replicas and DIDs are deleted.
+These rows stay:
 
-What local rules, locks, replicas, attachments or users refer to stays too, and such DIDs are
-suspended. Each of these *leftover* rows gets a reason that names its local use, for the operator.
-`capture` never publishes them again by itself. If their home has withdrawn them, the reason says
-so, and the document and the shared metadata are deleted.
+    own replicas
+    DIDs and links that local users made in own scopes
+    own records and drafts that a grantee has erased
+    replicas that a local rule locks, or that a transfer reads
+    DIDs to which local rules, replicas, attachments or metadata refer; open data are suspended
+
+atlas erases the file f, and a rule at cms holds a copy of it. The row of f stays at cms as a
+leftover, with a reason that tells the operator what needs it. It is never published again by
+itself. If atlas has withdrawn f, the reason says so, and the document and the shared metadata are
+deleted.
+
+Words:
+
+    leftover    a row that stays although its fact has left the namespace
+    own         in a scope of this organisation, which is its *home*; the opposite is *foreign*
+    grantee     an instance that may write in a scope of another organisation
+    link, end   an attachment or a constituent (the member of an archive), and a DID that it joins
+    state       to sign that a fact exists; to *retract* is to sign that it no longer does
+    slot        the last statement of one author about one fact
+    withdraw    to take an own DID out of the federation with `nsync did withdraw`
+    captured    said of changes that were just read from the rows here, to be published
+    doubtful    said of a value that looks personal, and was therefore not published (R7.28)
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from itertools import chain
 from typing import Any, Optional
 
 from rucio.common.types import InternalAccount
@@ -65,7 +84,7 @@ class Removal:
         self.session, self.rows, self.charter, self.instance = tx.session, tx.rows, tx.charter, tx.me.name
         self._tx, self.stage, self.catalogue = tx, stage, tx.catalogue
         self.removed: Counter[str] = Counter()
-        """How many rows were removed, by what they were."""
+        """How many rows were removed, by their kind."""
         self.suspended: set[Did] = set()
         """The DIDs that had to stay, and were suspended instead."""
         self._nsync_accounts = frozenset(InternalAccount(name).internal for name in proxy_accounts(tx.charter))
@@ -108,7 +127,7 @@ class Removal:
         return by_row
 
     def _lock_counts_in_use(self, rows: Collection[_ReplicaRow]) -> dict[_ReplicaRow, int]:
-        """Returns those of these replicas that are in use, each with the number of its locks."""
+        """Returns the replicas among `rows` that are in use, each with the number of its locks."""
         files = {(scope, name) for scope, name, _ in rows}
         lock_counts = {}
         with using_indexes(self.session.connection()):
@@ -126,47 +145,55 @@ class Removal:
             decrease(rse_id, files, size, session=self.session)
 
     def own_links(self, gone: Collection[Fact], is_captured: bool) -> set[Fact]:
-        """Returns those attachments or constituents in own scopes that left the namespace, and
-        whose rows stay.
+        """Returns the links among `gone` that are in own scopes, and whose rows stay.
 
         These are the links that users made here and have not taken back. With `is_captured`, the
         links of a DID that this instance is taking out of the namespace stay too (R7.10).
 
-        A curator withdraws the dataset d. Its links leave the catalogue, and peers delete their
-        rows. Here d must keep its files, as a private dataset.
+        A curator of atlas withdraws the dataset d. Its links leave the catalogue, and cms deletes
+        their rows. At atlas, d must still have its files, as a private dataset.
         """
         in_own_scopes = [link for link in gone if self.is_own(did_of(link))]
         with_rows = self.rows.read(in_own_scopes).keys()
         if not is_captured:
             return self._after_withdrawals(with_rows, self._still_stated_here(with_rows))
 
-        # The collections come first, since one answer about them settles all their links.
-        leaving_dids = self.retracted(set(map(did_of, with_rows)))
-        if with_rows:
+        # The parents come first, since one answer about a parent settles all its links.
+        leaving_dids = self.retracted({did_of(link) for link in with_rows})
+        if with_rows:  # a large collection is retracted only after its content, so it is added here
             leaving_dids |= withdrawal_parts.waiting_for(self.session.connection(), withdrawal_parts.EMPTIED)
         unsettled = [link for link in with_rows if did_of(link) not in leaving_dids]
-        leaving_dids |= self.retracted(set(map(child_of, unsettled)))
+        leaving_dids |= self.retracted({child_of(link) for link in unsettled})
         stated = self._still_stated_here(unsettled)
         return {link for link in with_rows if link in stated or not leaving_dids.isdisjoint(ends_of(link))}
 
     def _still_stated_here(self, links: Collection[Fact]) -> set[Any]:
         """Returns the links that this instance has stated and not retracted, and that no grantee
-        has rightly removed."""
+        has rightly removed.
+
+        cms has a grant and makes the file atlas:f, which atlas attaches to its dataset. Then cms
+        erases f. As in Rucio, the link goes with its child, though atlas has never retracted it.
+        """
         stated = {link for link, last in self._last_statements(links).items() if not last.retract}
-        # As in Rucio, links go with their child: a grantee may delete what it made in an own scope.
         own_children = {child for child in map(child_of, stated) if self.is_own(child)}
-        deleted_children = self.removable(own_children - self.catalogue.outlines(own_children).keys())
-        deleted_children -= erased_records(self._tx, deleted_children).keys()
+        no_longer_shown = own_children - self.catalogue.outlines(own_children).keys()
+        deleted_children = self.removable(no_longer_shown)
+        deleted_children -= erased_records(self._tx, deleted_children).keys()  # see `spare_records`
         with_their_child = {link for link in stated if child_of(link) not in deleted_children}
         return with_their_child - self._detached_by_grantees(with_their_child)
 
     def is_own(self, did: Did) -> bool:
-        """Tells whether no other organisation is the home. This one may have lost its prefix."""
+        """Tells whether the home of `did` is this organisation, or nobody. A scope has no home
+        if its organisation has lost the prefix, and that may have been this one."""
         return is_home(self.charter, self.instance, did) or self.charter.home(did.scope) is None
 
     def _after_withdrawals(self, links: Collection[Fact], staying: set[Fact]) -> set[Fact]:
-        """Corrects which own `links` are `staying` when a withdrawal comes from a log, as after a
-        restore."""
+        """Returns the own links whose rows stay, when withdrawals are taken into account. Without
+        withdrawals, these would be the links in `staying`.
+
+        This concerns a withdrawal that arrives in a log: another instance of the organisation has
+        made it, or this one before its database was restored.
+        """
         # An own withdrawn DID is detached, since Rucio lists all content of a PUBLIC collection.
         own_children = {child for child in map(child_of, staying) if self.is_own(child)}
         withdrawn_children = withdrawals.of(self.catalogue, own_children)
@@ -178,12 +205,15 @@ class Removal:
         return still_staying | {link for link in links if did_of(link) in made_here}
 
     def made_here(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
-        """Returns the reason for each row that stays because it was made here."""
-        covering = withdrawals.covering(self.catalogue, {did for fact in facts for did in _dids_in(fact)})
+        """Returns the reason of each leftover in `facts`, whose rows stay because local users
+        have made them."""
+        named_dids = set(chain.from_iterable(map(_dids_in, facts)))
+        covering = withdrawals.covering(self.catalogue, named_dids)
         reasons = {}
         for fact in facts:
             text = f"{fact} left the shared namespace and stays here, unshared, since it was made here"
-            if withdrawal := covering.get(did_of(fact)):
+            withdrawal = covering.get(did_of(fact))
+            if withdrawal:
                 reasons[fact] = Reason(ReasonCode.WITHDRAWN, f"{text}; {withdrawal}", str(withdrawal))
             elif isinstance(fact, Attachment) and fact.child in covering:
                 reasons[fact] = Reason(ReasonCode.LOCAL, f"{text}; detach it, since {covering[fact.child]}")
@@ -194,7 +224,11 @@ class Removal:
 
     def spare_records(self, gone: Collection[Did]) -> dict[Fact, Reason]:
         """Returns the own records and drafts that grantees have erased, each with the reason why
-        its rows stay. Suspends the PUBLIC ones."""
+        its rows stay. Suspends the PUBLIC ones.
+
+        cms has a grant, and erases the record atlas:d. atlas does not lose the DOI and the
+        document, but readers no longer get d.
+        """
         authors = erased_records(self._tx, gone)
         if not authors:
             return {}
@@ -206,7 +240,11 @@ class Removal:
 
     def suspend_restored(self, dids: Collection[Did]) -> None:
         """Suspends the PUBLIC rows whose retraction has just come back in the log of this instance.
-        Earlier releases have stated nothing else about a withdrawal."""
+
+        atlas withdraws d, and then restores its database from an older backup, in which d is
+        PUBLIC. The retraction comes back from cms. Earlier releases have stated nothing else about
+        a withdrawal, so the retraction alone must hide d.
+        """
         if not dids:
             return
         public = {did for did, row in self.rows.read_states(dids).items() if row.opendata == PUBLIC}
@@ -224,7 +262,7 @@ class Removal:
             return set()
         reader = SlotReader(self.catalogue.rulings)
         slots = self.catalogue.slots(attachments)
-        shown = self.catalogue.outlines({end for link in attachments for end in ends_of(link)})
+        shown = self.catalogue.outlines(set(chain.from_iterable(map(ends_of, attachments))))
         detached: set[Key] = set()
         for link in attachments:
             has_both_ends = link.parent in shown and link.child in shown
@@ -233,15 +271,16 @@ class Removal:
         return detached
 
     def _is_ended_by_a_grantee(self, reader: SlotReader, link: Attachment, slots: Collection[Slot]) -> bool:
-        """Tells whether the own statement of a link is in effect by itself, but not together with
-        the retractions of other organisations than the home."""
+        """Tells whether the retraction of a grantee has ended a link: this instance's statement
+        would be in effect by itself, but is not once the retractions of other organisations are
+        counted."""
         home = reader.home(link.parent.scope)
         own = [slot for slot in slots if reader.name(slot.dot.author) == self.instance]
         retractions = [slot for slot in slots if slot.retract and reader.organisation(slot.dot.author) != home]
         return bool(reader.standing(link, own)) and not reader.standing(link, [*own, *retractions])
 
     def retracted(self, facts: Collection[Fact]) -> set[Key]:
-        """Returns those of `facts` about which this instance's last statement is a retraction."""
+        """Returns the facts about which this instance's last statement is a retraction."""
         return {fact for fact, last in self._last_statements(facts).items() if last.retract}
 
     def _last_statements(self, facts: Collection[Fact]) -> Mapping[Key, Slot]:
@@ -256,10 +295,10 @@ class Removal:
         return set(dids) - made_by_users
 
     def written_by_nsync(self, facts: Collection[Fact]) -> set[Fact]:
-        """Returns those of `facts` that name only DIDs of other organisations, whose rows no local
-        account has made."""
+        """Returns the facts whose rows are known to be nsync's. Each DID that such a fact names is
+        foreign, and its row belongs to one of the accounts that nsync has made for the members."""
         dids_of = {fact: _dids_in(fact) for fact in facts}
-        foreign = {did for dids in dids_of.values() for did in dids if not self.is_own(did)}
+        foreign = {did for did in chain.from_iterable(dids_of.values()) if not self.is_own(did)}
         by_nsync = {did for did, account in self._accounts_of(foreign).items() if account in self._nsync_accounts}
         return {fact for fact, dids in dids_of.items() if dids and by_nsync.issuperset(dids)}
 
@@ -272,8 +311,13 @@ class Removal:
     def dids(
         self, dids: Collection[Did], private: Collection[Did] = (), local: Optional[LocalValues] = None
     ) -> dict[Did, Reason]:
-        """Deletes those of the `removable` DIDs on which nothing local depends, and that have no
-        `private` or `local` values. Suspends the others, and returns them with their reasons."""
+        """Deletes the rows of `dids`, which must be `removable`. Returns the leftovers among them
+        with their reasons, and suspends these.
+
+        A DID is left over if a local row refers to it, or if it has values that no log has. The
+        caller names the second kind: `private` comes from `with_private_values`, and `local` has
+        the values that users gave to a file of their own which equals a foreign one.
+        """
         local = local or {}
         connection = self.session.connection()
         first_use = {did: uses[0] for did, uses in self._ordered_uses(dids).items()}
@@ -286,10 +330,7 @@ class Removal:
         self.removed["dids"] += _DELETE_DIDS.run(connection, unused)
 
         withdrawn = withdrawals.covering(self.catalogue, first_use)
-        opendata.delete_documents(self.session, withdrawn.keys() - set(private))
-        # An undo states the values in the home's rows again, so those stay.
-        if foreign := [did for did in withdrawn if not self.is_own(did)]:
-            metadata.clear_shared(self.session, self.catalogue.about(foreign), self.rows.read(foreign), local)
+        self._clear_withdrawn(withdrawn.keys(), private, local)
         reasons = {}
         for did, use in first_use.items():
             text = f"{did} left the shared namespace and stays here, suspended and unshared, since local {use} hold it"
@@ -298,6 +339,14 @@ class Removal:
             else:
                 reasons[did] = Reason(ReasonCode.LOCAL, text)
         return reasons
+
+    def _clear_withdrawn(self, withdrawn: Collection[Did], private: Collection[Did], local: LocalValues) -> None:
+        """Deletes the documents and the shared metadata of withdrawn leftovers."""
+        opendata.delete_documents(self.session, set(withdrawn) - set(private))
+        # The home's metadata stay, since undoing the withdrawal publishes them again from its rows.
+        foreign = [did for did in withdrawn if not self.is_own(did)]
+        if foreign:
+            metadata.clear_shared(self.session, self.catalogue.about(foreign), self.rows.read(foreign), local)
 
     def with_private_values(self, dids: Collection[Did]) -> set[Did]:
         """Returns the own DIDs whose rows have private or doubtful values. No log has them, so the
@@ -317,13 +366,13 @@ class Removal:
         return {replica for replica in replicas if replica.rse.instance != self.instance}
 
     def local_uses(self, dids: Collection[Did]) -> dict[Did, set[str]]:
-        """Returns those of `dids` to which local rows refer, each with the kinds of these rows,
-        such as "rules"."""
+        """Returns the DIDs to which local rows refer, each with the kinds of these rows, such as
+        "rules"."""
         return {did: set(uses) for did, uses in self._ordered_uses(dids).items()}
 
     def _ordered_uses(self, dids: Collection[Did]) -> dict[Did, list[str]]:
-        """Returns those of `dids` to which local rows refer, each with the kinds of these rows in
-        the order of _LOCAL_USES."""
+        """Returns the DIDs to which local rows refer, each with the kinds of these rows in the
+        order of _LOCAL_USES."""
         by_names = {names_of(did): did for did in dids}
         uses = {}
         for scope, name, *has_use in _FIND_USES.rows(self.session.connection(), by_names):
@@ -342,7 +391,8 @@ _AT_DID, _AT_CHILD = same("t", *_DID), "t.child_scope = s.scope AND t.child_name
 _LOCAL_USES: tuple[tuple[str, Any, str], ...] = (
     ("replicas", REPLICAS, _AT_DID),
     ("rules", models.ReplicationRule.__table__, _AT_DID),
-    ("rules", CONTENTS, f"{_AT_CHILD} AND t.scope || '' = '{KEPT_SCOPE}'"),  # so not by the index of scopes
+    # The containers of kept copies count as rules. "|| ''" stops the use of the index of scopes.
+    ("rules", CONTENTS, f"{_AT_CHILD} AND t.scope || '' = '{KEPT_SCOPE}'"),
     ("attachments", CONTENTS, _AT_DID),
     ("attachments", CONTENTS, f"{_AT_CHILD} AND t.scope <> '{KEPT_SCOPE}'"),
     ("metadata", models.DidMeta.__table__, _AT_DID),
