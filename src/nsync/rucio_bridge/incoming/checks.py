@@ -1,8 +1,26 @@
-"""Checks whether entries fit this Rucio (R7.6). Each reason says what is wrong and what resolves
-it.
+"""Checks whether the entries of the catalogue fit this Rucio (R7.6).
 
-What does not fit is parked. It is never dropped, and it never replaces a local row. The code of a
-reason decides whether peers may read its text (store.parked_codes).
+`attempt` runs these checks before it writes each kind of fact, and `joining` and the retries run
+them again for parked facts. A check writes nothing. It returns a `Reason` that says what is wrong
+and what resolves it. The code of the reason decides whether peers may read its text
+(`store.parked_codes`).
+
+atlas publishes a dataset with a DOI that a private DID of cms already has. The check at cms refuses
+the dataset, and tells the operator to give the private DID another DOI. A refused fact is parked.
+It is never dropped, and it never replaces a local row.
+
+Words:
+
+    entry           the state of a fact in the catalogue; a row is read as an entry too
+    parked          stored with a reason instead of being written into Rucio, and tried again later
+    home            the organisation that owns a scope; for all others the scope is *foreign*
+    origin          the instance that first published a DID
+    end             a DID or RSE that an attachment, constituent or replica connects
+    private scope   a scope of local users that has the name of a foreign scope
+    twin            a private row of this Rucio that has the name of a shared DID (`twins`)
+    hidden          said of a foreign DID that the operator keeps out of this Rucio
+
+Foreign rows belong to accounts that nsync makes for the other members, so these must fit too.
 """
 
 from __future__ import annotations
@@ -10,6 +28,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Collection, Mapping
 from functools import cached_property, lru_cache
+from itertools import chain
 from typing import Any, Optional
 
 from rucio.common.types import InternalScope
@@ -65,7 +84,7 @@ class EntryChecks:
         self.seen_scopes: set[str] = set()
         """The foreign scopes that a check has found here."""
         self.abandoned_scopes: set[str] = set()
-        """Those of them that are empty, and still belong to the account of an earlier home."""
+        """The seen scopes that are empty, and still belong to the account of an earlier home."""
         self.seen_accounts: set[str] = set()
         """The instances whose accounts a check has found here, and not deleted."""
 
@@ -74,16 +93,16 @@ class EntryChecks:
         self.seen_scopes, self.seen_accounts = set(), set()
 
     def reasons(self, kind: int, desired: Mapping[Fact, Entry], actual: Mapping[Fact, Entry]) -> dict[Fact, Reason]:
-        """Returns why facts of one kind cannot be written here. `desired` has the entries that
-        differ from their rows."""
+        """Returns the facts of one kind that cannot be written here, each with its reason.
+        `desired` has the entries that differ from their rows, and `actual` has these rows."""
+        reasons: dict[Fact, Reason] = {}
         checks: dict[int, Callable[[Any, Any], Optional[Reason]]] = {
             fields.SCOPE: lambda fact, entry: self._scope_reason(fact.scope, exists=fact in actual),
             fields.DID: lambda fact, entry: self._did_reason(fact, entry, actual.get(fact)),
             fields.RSE: self._rse_reason,
             fields.REPLICA: lambda fact, entry: _path_reason(entry.path),
         }
-        reasons: dict[Fact, Reason] = {}
-        if kind == fields.ATTACHMENT:
+        if kind == fields.ATTACHMENT:  # it must not let Rucio's public route list data that are not public
             reasons.update(exposure.still_refused(self._tx, desired).items())
         elif kind in checks:
             check = checks[kind]
@@ -94,33 +113,50 @@ class EntryChecks:
         return reasons | parked.hidden(self.session, [fact for fact in desired if isinstance(fact, Did)])
 
     def again(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
-        """Returns why parked facts would be refused now, as far as that shows without writing."""
+        """Returns the parked `facts` that would still be refused, each with its reason. It finds
+        only the reasons that show without writing, so it is much cheaper than an attempt.
+
+        If a fact has several reasons, that of the later check below replaces the others.
+        """
         entries = istape.as_written(self.rows, self._catalogue.entries(facts))
-        ends = {end for fact in entries for end in ends_of(fact) if isinstance(end, Did)}
+        ends = {end for end in chain.from_iterable(map(ends_of, entries)) if isinstance(end, Did)}
         rows = self.rows.read({*entries, *ends})
         desired = {fact: entry for fact, entry in entries.items() if not matches(entry, rows.get(fact))}
-        erased = ends - rows.keys() - parked.among(self.session, ends)
-        reasons = {fact: erased_here(end) for fact in desired for end in reversed(ends_of(fact)) if end in erased}
+
+        # An end that has no row and is not parked must have been erased here.
+        without_row = ends - rows.keys()
+        erased = without_row - parked.among(self.session, ends)
+        reasons: dict[Fact, Reason] = {}
+        for fact in desired:
+            erased_ends = [end for end in ends_of(fact) if end in erased]
+            if erased_ends:
+                reasons[fact] = erased_here(erased_ends[0])
+
         reasons |= self.taken_names(desired, fields.DOI, by_parked=False)
         for kind in {fact.tag for fact in desired}:
-            reasons |= self.reasons(kind, {fact: entry for fact, entry in desired.items() if fact.tag == kind}, rows)
+            of_kind = {fact: entry for fact, entry in desired.items() if fact.tag == kind}
+            reasons |= self.reasons(kind, of_kind, rows)
         of_twins = twins.parked_among(self._tx, [fact for fact in entries if isinstance(fact, Did)])
         reasons.update((did, twin.reason) for did, twin in of_twins.items())
         return reasons | self.in_private_scopes(entries)
 
     def in_private_scopes(self, facts: Collection[Fact]) -> dict[Fact, Reason]:
-        """Returns those of `facts` that touch a private scope of this Rucio with the name of a
-        foreign one, with the reason.
+        """Returns the facts that name a private scope, each with the reason.
 
-        Nothing in such a scope is written, removed, or taken for the foreign data, even if the rows
-        agree.
+        atlas is the home of the scope "mc", and users of cms have their own scope "mc". At cms,
+        nothing in that scope is written, removed, or taken for data of atlas, even if rows agree.
         """
-        scopes = {scope for fact in facts for scope in scopes_in(fact)}
+        scopes = set(chain.from_iterable(map(scopes_in, facts)))
         problems = {scope: self._private_scope_problem(scope) for scope in scopes}
         if not any(problems.values()):
             return {}
-        by_fact = [(fact, problems[scope]) for fact in facts for scope in scopes_in(fact)]
-        return {fact: Reason(ReasonCode.LOCAL, text) for fact, text in by_fact if text is not None}
+        reasons = {}
+        for fact in facts:
+            for scope in scopes_in(fact):
+                problem = problems[scope]
+                if problem is not None:
+                    reasons[fact] = Reason(ReasonCode.LOCAL, problem)
+        return reasons
 
     def _private_scope_problem(self, scope: str) -> Optional[str]:
         if scope not in self._private_scope_problems:
@@ -132,7 +168,7 @@ class EntryChecks:
         home = self.charter.home(scope)
         if home is None or home.name == organisation_of(self.instance):
             return None
-        local = swapped(scope)
+        local = swapped(scope)  # its name in this Rucio, which `scope_map` may change
         owner = self.session.execute(_OWNER, {"scope": InternalScope(local)}).scalar()
         if owner is not None:
             self.seen_scopes.add(scope)
@@ -198,8 +234,10 @@ class EntryChecks:
         if of_scope is not None:
             return Reason(ReasonCode.LOCAL, of_scope)
         # Only a new row needs the accounts that will own it and its scope.
-        if row is None and (problem := self._account_problem(entry.origin) or self._owner_problem(did.scope)):
-            return Reason(ReasonCode.LOCAL, problem)
+        if row is None:
+            problem = self._account_problem(entry.origin) or self._owner_problem(did.scope)
+            if problem:
+                return Reason(ReasonCode.LOCAL, problem)
         if isinstance(row, DidEntry) and not row.identity.agrees(entry.identity):
             return Reason(
                 ReasonCode.LOCAL,
@@ -211,27 +249,31 @@ class EntryChecks:
         return None
 
     def taken_names(self, desired: Mapping[Fact, Entry], field: str, by_parked: bool = True) -> dict[Fact, Reason]:
-        """Returns the DIDs whose DOI or record id, as `field` says, another DID has here. Call it
-        after all names that change in this transaction are released. `by_parked`: also if that DID
-        is parked, and so may give its name up when it is written."""
-        claimants = {}
+        """Returns the DIDs whose DOI or record id, as `field` says, belongs to another DID here.
+
+        atlas moves a DOI from d to e. So an attempt first clears all values that change, and then
+        calls this; else e would be refused because of d. A check that writes nothing cannot clear
+        them. It passes `by_parked=False`: then a value does not count as taken if its DID is
+        parked, since that DID may give it up when it is written.
+        """
+        wanted_by = {}
         for fact, entry in desired.items():
             value = getattr(entry, field, None)
             if value is not None:
-                claimants[value] = fact
+                wanted_by[value] = fact
 
         what = "DOI" if field == fields.DOI else "record id"
         reasons = {}
         for column in UNIQUE_COLUMNS:  # Rucio 38 has none for record ids
             if column.field != field:
                 continue
-            for value, bearer in dids_with(self.session, column, claimants).items():
-                claimant = claimants[value]
-                if bearer != claimant and (by_parked or not parked.among(self.session, [bearer])):
-                    reasons[claimant] = Reason(
+            for value, owner in dids_with(self.session, column, wanted_by).items():
+                wanting = wanted_by[value]
+                if owner != wanting and (by_parked or not parked.among(self.session, [owner])):
+                    reasons[wanting] = Reason(
                         ReasonCode.LOCAL,
-                        f"{what} {value} is {claimant} in the shared namespace, and belongs to {bearer} here; "
-                        f"give {bearer} another {what}",
+                        f"{what} {value} is {wanting} in the shared namespace, and belongs to {owner} here; "
+                        f"give {owner} another {what}",
                     )
         return reasons
 
@@ -257,7 +299,7 @@ class EntryChecks:
         if fact.instance == self.instance:
             return None
         needs_name = self.rows.reusable_rse(fact) is None
-        if needs_name and (bad_name := _rse_name_misfit(rse_name(fact))):
+        if needs_name and (bad_name := _rse_name_problem(rse_name(fact))):
             return Reason(ReasonCode.LOCAL, f"{bad_name}; {_NAME_RSE.format(fact.instance, fact.rse)}")
         for protocol in entry.protocols:
             if unsafe := protocol_problem(protocol):
@@ -274,8 +316,8 @@ class EntryChecks:
         return self._subscription_reason(fact, entry)
 
     def _subscription_reason(self, fact: Rse, entry: RseEntry) -> Optional[Reason]:
-        """Says which subscription a new or restored RSE would break. An existing one is written in
-        part (`attempt`)."""
+        """Says which subscription a new or restored RSE would break. For an existing RSE,
+        `attempt` parks only the harmful change."""
         local = self.rows.reusable_rse(fact)
         if local is not None and not local.deleted:
             return None
@@ -301,7 +343,7 @@ def _taken_rse_name(fact: Rse, is_deleted: bool) -> str:
 
 
 def _scope_problem(scope: str) -> Optional[str]:
-    wrong = _scope_misfit(swapped(scope))
+    wrong = _scope_name_problem(swapped(scope))
     if wrong is None:
         return None
     return (
@@ -312,14 +354,12 @@ def _scope_problem(scope: str) -> Optional[str]:
 
 def _did_name_problem(name: str) -> Optional[str]:
     wrong = name_problem("name", name)
-    return (
-        f"{wrong}; its home must publish it under another name, or the schema here must allow it"
-        if wrong is not None
-        else None
-    )
+    if wrong is None:
+        return None
+    return f"{wrong}; its home must publish it under another name, or the schema here must allow it"
 
 
-def _rse_name_misfit(name: str) -> Optional[str]:
+def _rse_name_problem(name: str) -> Optional[str]:
     if not is_valid("rse", name):
         return f"RSE name {name!r} is not allowed by this Rucio's schema"
     if len(name) > RSE_NAME_CHARS_MAX:
@@ -328,7 +368,7 @@ def _rse_name_misfit(name: str) -> Optional[str]:
 
 
 @lru_cache(maxsize=4096)
-def _scope_misfit(scope: str) -> Optional[str]:
+def _scope_name_problem(scope: str) -> Optional[str]:
     return name_problem("scope", scope)
 
 
