@@ -32,7 +32,7 @@ READERS_OF_ALL_ROWS = {
         "rucio_bridge/withdrawal/unsent.py",
         "rucio_bridge/withdrawal/withdrawing.py:_capture",
         "rucio_bridge/withdrawal/withdrawing.py:_undo_content",
-        "rucio_bridge/withdrawal/withdrawing.py:undo",
+        "rucio_bridge/withdrawal/withdrawing.py:_undo_root",
         "rucio_bridge/withdrawal/withdrawing.py:withdraw",
     ),
     "they write or remove rows, so they must know all that is there": (

@@ -169,7 +169,7 @@ def test_a_scope_that_was_there_before_keeps_its_secrets(federation: list[Instan
     assert listed(cms) == {}
 
     cms.edit("UPDATE scopes SET account = 'nsync-atlas' WHERE scope = :scope", scope=scope)
-    assert cms.bridge.retry_parked(cms.now_ms).released
+    assert cms.bridge.retry_parked(cms.now_ms).unparked
     run_nodes(nodes)
     assert [fact.did.name for fact in stated(cms, before) if isinstance(fact, Replica)] == ["same.f0"]
     assert scope not in shared_scopes(cms)

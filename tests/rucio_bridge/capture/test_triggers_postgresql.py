@@ -385,7 +385,7 @@ def test_what_is_accepted_partially_is_written_but_for_what_does_not_fit(
     accept(atlas, str(batch))
     assert atlas.query("SELECT child_name FROM contents WHERE scope = 'cms'") == [("f2",)]
     assert len(atlas.parked()) == 3
-    assert not atlas.bridge.retry_parked(atlas.now_ms).released
+    assert not atlas.bridge.retry_parked(atlas.now_ms).unparked
     atlas.delete_replicas("cms", ["f1"])
     atlas.bridge.retry_parked(atlas.now_ms)
     assert atlas.parked() == {}

@@ -320,7 +320,7 @@ def test_a_waiting_state_that_the_database_refuses_holds_back_no_other(either):
     assert batch == f"atlas state of {SCOPE}:d2"
     assert "veto" in reason
     cms.edit(end_of_veto)
-    assert cms.bridge.retry_parked(cms.now_ms).released == 1
+    assert cms.bridge.retry_parked(cms.now_ms).unparked == 1
     assert common_rows(atlas, cms)
 
 
@@ -334,7 +334,7 @@ def test_a_record_id_beyond_the_column_costs_only_that_number(either):
     atlas.work()
     publish(atlas, GOOD)
     catch_up(cms, atlas)
-    assert cms.bridge.retry_parked(cms.now_ms).released == 0
+    assert cms.bridge.retry_parked(cms.now_ms).unparked == 0
     assert states(cms) == {"mistake": "P", "good": "P"}
     assert cms.query("SELECT record_id FROM dids_opendata_record") == []
     assert cms.parked() == {}

@@ -149,7 +149,7 @@ def test_a_private_scope_of_the_same_name_parks_the_whole_changeset_and_nothing_
     belle2.delete_replicas("cms.new", ["mine"])
     with belle2.engine.begin() as connection:
         connection.exec_driver_sql("UPDATE scopes SET account = 'nsync-cms' WHERE scope = 'cms.new'")
-    assert belle2.bridge.retry_parked(belle2.now_ms).released > 0
+    assert belle2.bridge.retry_parked(belle2.now_ms).unparked > 0
     assert belle2.parked() == {}
     settle(federation)
     assert atlas.rows() == cms.rows() == belle2.rows()
@@ -182,7 +182,7 @@ def test_a_parked_changeset_stays_whole_when_a_part_of_it_changes(federation: li
     settle(federation)
     assert names_in(cms, "atlas") == {"f1"}
     cms.delete_replicas("atlas", ["f1"])
-    assert cms.bridge.retry_parked(cms.now_ms).released == 1
+    assert cms.bridge.retry_parked(cms.now_ms).unparked == 1
     assert atlas.rows() == cms.rows() == belle2.rows()
 
 
@@ -197,7 +197,7 @@ def test_an_rse_of_the_same_name_parks_what_stands_at_it(federation: list[Instan
     assert names_in(atlas, "cms") == names_in(belle2, "cms") == {"f1"}
     with belle2.session() as session:
         session.connection().exec_driver_sql("UPDATE rses SET rse = 'TAPE' WHERE rse = 'CMS_DISK'")
-    assert belle2.bridge.retry_parked(belle2.now_ms).released > 0
+    assert belle2.bridge.retry_parked(belle2.now_ms).unparked > 0
     assert belle2.parked() == {}
     assert atlas.rows() == cms.rows() == belle2.rows()
 
@@ -214,7 +214,7 @@ def test_a_private_did_of_the_same_name_parks_the_shared_one_until_it_is_erased(
     assert cms.children("atlas", "d1") == set()
     assert sizes(federation, "f1", "atlas") == [[1], [7], [1]]
     cms.delete_replicas("atlas", ["f1"])
-    assert cms.bridge.retry_parked(cms.now_ms).released == 1
+    assert cms.bridge.retry_parked(cms.now_ms).unparked == 1
     assert cms.parked() == {}
     assert atlas.rows() == cms.rows() == belle2.rows()
 

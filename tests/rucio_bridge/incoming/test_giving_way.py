@@ -166,7 +166,7 @@ def test_a_changeset_whose_rows_are_never_free_together_arrives(members, caplog,
         cms.work()
         assert cms.parked()
         assert "Rucio's writes to dids wait" not in caplog.text
-        wait_until(lambda: cms.bridge.retry_parked(cms.now_ms).released, "a retry")
+        wait_until(lambda: cms.bridge.retry_parked(cms.now_ms).unparked, "a retry")
     assert len(corrected(cms)) == len(FILES)
     assert "Rucio's writes to dids wait" in caplog.text
     assert bool(while_writing) == keeps_table
@@ -194,7 +194,7 @@ def test_the_time_to_lock_many_rows_is_no_wait(members, monkeypatch, is_large):
     with never_free_together(cms, TOUCH):
         cms.work()
         assert bool(cms.parked()) != is_large
-        wait_until(lambda: is_large or cms.bridge.retry_parked(cms.now_ms).released, "a retry")
+        wait_until(lambda: is_large or cms.bridge.retry_parked(cms.now_ms).unparked, "a retry")
     assert len(corrected(cms)) == len(FILES)
 
 

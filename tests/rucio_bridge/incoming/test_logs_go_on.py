@@ -51,7 +51,7 @@ def test_an_unexpected_error_parks_the_changeset_and_later_ones_go_on(place, eit
     assert reason in found(cms, pair)["parked"]
     assert reason in found(atlas, pair)["parked-at-peer"]
     assert "complete everywhere" not in says(atlas, pair)
-    assert cms.bridge.retry_parked(cms.now_ms).released == 1
+    assert cms.bridge.retry_parked(cms.now_ms).unparked == 1
     assert causes(pair, BAD) == ["", ""]
     assert "all complete everywhere · nothing to do" in says(atlas, pair)
 
@@ -145,6 +145,6 @@ def test_an_rse_that_does_not_fit_waits_alone_with_its_replicas(misfit, either):
         assert "atlas RSE DISK" in told
         assert "ATLAS_DISK" not in told, "the names of private RSEs stay at home"
         mend()
-    assert cms.bridge.retry_parked(cms.now_ms).released == 1
+    assert cms.bridge.retry_parked(cms.now_ms).unparked == 1
     assert causes(pair, BAD) == causes(pair, GOOD) == ["", ""]
     assert cms.parked() == {}

@@ -35,7 +35,7 @@ def check_mapped_scope(here: Instance, home: Instance) -> None:
     settle([home, here])
     assert "[nsync] scope_map = cms:OTHER" in here.parked()[Did("cms", "d1")]
     here.bridge.map_scopes({"cms": MAPPED})
-    assert here.bridge.retry_parked(here.now_ms).released == 1
+    assert here.bridge.retry_parked(here.now_ms).unparked == 1
     assert here.parked() == {}
     assert here.names(MAPPED) == {"f1", "f2", "f3", "d1"}
     assert here.query("SELECT account FROM scopes WHERE scope = :far", far=MAPPED) == [("nsync-cms",)]

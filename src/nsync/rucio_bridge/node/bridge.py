@@ -1,8 +1,28 @@
-"""Keeps one Rucio database and the shared namespace the same: all that a node and its operator can
-do with them.
+"""Offers everything that a node and its operator can do with one Rucio database. The *bridge* keeps
+that database in step with the namespace that all instances share.
 
-The methods begin the transactions (`database`). `worker` has the node's step, and
-`operations.commands` what an operator asks for.
+When a user at atlas makes a dataset PUBLIC, `Bridge.work` at atlas signs that change into its log.
+The nodes exchange their logs, and `Bridge.work` at cms writes the dataset into the Rucio of cms.
+
+This class has little logic of its own. It builds the parts, begins the transactions, and passes
+each call on: the node's step to `worker`, parked changes to `retrying`, and the operator's commands
+to `operations`. A method with `@retried` is repeated if its transaction meets another one, and one
+with `@lock_waits.hurried()` waits only briefly for locks.
+
+    log        the signed changes of one instance. Each change is an *op*, and the ops of a
+               *changeset* take effect together. To *retract* a fact is to sign that it has gone
+    fact       a scope, DID, attachment, archive member, RSE or replica
+    catalogue  the shared state that follows from all logs, with an *entry* for each fact
+    captured   noted by a trigger as changed, and not published yet
+    audit      a scan of Rucio's tables for changes that no trigger has reported
+    documents  the signed lists of organisations (the *charter*) and of instances (*manifests*)
+    foreign    belonging to another organisation
+    grant      a permission for an instance to write in a foreign scope
+    inventory  the summary of a PUBLIC collection by which others check that they have all of it
+    parked     received, but not written, because it does not fit this Rucio
+    batch      facts that are parked together
+    drift      a difference between a row and the catalogue that no instance has published
+    twin       a private row that only has the name of another instance's DID
 """
 
 from __future__ import annotations
@@ -53,7 +73,8 @@ __all__ = ["HOLD_MS_MAX", "Bridge", "Publisher", "RowWriter", "Turn", "WorkRepor
 
 
 class Bridge:
-    """Publishes what users of one Rucio do, and writes what others published into its rows.
+    """Publishes the changes of one Rucio's users, and writes the changes of other instances into
+    its rows.
 
     Every method blocks: call it off the event loop.
     """
@@ -78,19 +99,20 @@ class Bridge:
         misread: Optional[Mapping[str, str]] = None,
         derive_istape: Optional[bool] = None,
     ) -> None:
-        """Takes the engine that Rucio uses, and what the operator has configured.
+        """Takes the engine that Rucio uses, and the operator's configuration.
 
+        - `rse_expression`: selects the RSEs whose replicas are published
         - `is_new`: foreign collections are new to Rucio's transmogrifier, so local subscriptions
           match them
         - `bulk`: how many rows a full audit reads in one transaction
         - `polling`: find changed rows by polls, not by triggers
         - `audit_interval_s`: the time between two full audits that nobody requests; 0 for none
-        - `private_metadata`: the keys that never leave; None for those that are in effect
-        - `storage`: the settings for foreign RSEs; None for those that are in effect
+        - `private_metadata`: the metadata keys that are never published; None for the stored ones
+        - `storage`: the settings for foreign RSEs; None for the stored ones
         - `mirrors`: who may mirror public data; None leaves the grants as they are
         - `publish_max`: how many files one change may newly share; 0 for any number
-        - `misread`: the limiting options that are mistyped, each with its problem (R7.24)
-        - `derive_istape`: foreign RSEs get `istape` by their type; None for what is in effect
+        - `misread`: the mistyped options that limit sharing, each with its problem (R7.24)
+        - `derive_istape`: foreign RSEs get `istape` by their type; None for the stored choice
         """
         self.peer_log = PeerLog(engine, charter, verify)
         self.database = RucioDatabase(engine, charter, me)
@@ -135,7 +157,7 @@ class Bridge:
 
     @property
     def me(self) -> Instance:
-        """This instance, as the charter lists it."""
+        """Returns this instance, as the charter lists it."""
         return self.database.me
 
     # ---- what is shared
@@ -153,8 +175,9 @@ class Bridge:
     @lock_waits.hurried()
     @retried
     def update_grants(self, shared_scopes: Sequence[str], now_ms: int) -> WorkReport:
-        """Follows the grants that this instance has got, revokes those of its organisation whose
-        time is over (R5.2), and maintains those of `[nsync] mirrors`."""
+        """Adapts the shared scopes to the grants that this instance has got. It also revokes the
+        expired grants of its own organisation (R5.2), and maintains the grants for `[nsync]
+        mirrors`."""
         mine, requests_audit = self.grants.step(shared_scopes, now_ms)
         return WorkReport(count_ops(mine), mine, 0.0, audited=requests_audit)
 
@@ -167,7 +190,7 @@ class Bridge:
             self.database.require_known(tx, "nothing is signed")
             return self.publisher.publish_ops(tx, ops, now_ms)
 
-        before: list[Applied] = []
+        before: list[Applied] = []  # gets the changes of users that had to be published first
         published = self.publisher.without_overwriting(sign, now_ms, before)
         return WorkReport(count_ops([published, *before]), (published, *before), 0.0)
 
@@ -175,14 +198,15 @@ class Bridge:
         """Retracts everything that this instance has published, part by part. Its rows in Rucio
         stay. Returns how many ops that took. The triggers must have been removed before."""
         count = 0
+        # Each part says after which scope and name the next one begins; None at the end.
         after: Optional[tuple[str, str]] = forgetting.BEGINNING
         while after is not None:
-            ops, after = self._withdraw_part(after, now_ms)
+            ops, after = self._retract_part(after, now_ms)
             count += ops
         return count
 
     @retried
-    def _withdraw_part(self, after: tuple[str, str], now_ms: int) -> tuple[int, Optional[tuple[str, str]]]:
+    def _retract_part(self, after: tuple[str, str], now_ms: int) -> tuple[int, Optional[tuple[str, str]]]:
         with self.database.writing_known_rucio("nothing is retracted") as tx:
             return self.publisher.retract_next_part(tx, after, now_ms)
 
@@ -196,24 +220,36 @@ class Bridge:
     # ---- Rucio's own public route
 
     def review_route(self) -> route_guard.RouteReview:
-        """Searches for what the route lists against the will of this site. It takes no lock."""
+        """Searches for private data of this site that Rucio's own open-data route would list. It
+        takes no lock.
+
+        That route lists all files below a PUBLIC row. So it would list a private file of cms whose
+        dataset lies in a PUBLIC container of atlas. Such an attachment is a *crossing*.
+        """
         with self.database.reading() as tx:
             return route_guard.review(tx) if self.database.is_known(tx) else route_guard.RouteReview()
 
     @lock_waits.hurried()
     @retried
     def guard_route(self, review: route_guard.RouteReview, now_ms: int) -> None:
-        """Does what a review has found, as far as the rows still call for it."""
+        """Closes the leaks that `review_route` has found, as far as they still exist.
+
+        A record above a crossing is *held*: its row is SUSPENDED in place of PUBLIC. Or the
+        crossing is parked. Held records that no longer expose anything become PUBLIC again.
+        """
 
         def write(tx: RucioTransaction) -> None:
             with triggers.not_captured(tx.connection):
                 with_rows = tx.rows.read(review.crossings)
-                guarded = route_guard.guard(tx, [link for link in review.crossings if link in with_rows], now_ms)
+                crossings = [link for link in review.crossings if link in with_rows]
+                guarded = route_guard.guard(tx, crossings, now_ms)
             stale.mark_facts(tx, guarded)
-            # A held state is a field that is still to be written, and is then guarded again.
-            if released := sorted(review.harmless)[:RELEASED_MAX]:
-                tx.catalogue.changes.add(released)
-                feed.add_facts(tx.connection, "no longer held", released)
+            # These records need not be held any more. They are written like any other change,
+            # and that write checks them once more.
+            harmless = sorted(review.harmless)[:RELEASED_MAX]
+            if harmless:
+                tx.catalogue.changes.add(harmless)
+                feed.add_facts(tx.connection, "no longer held", harmless)
             self._writer.write(tx, parked.Batch(WAITED_BATCH), now_ms)
 
         self.publisher.without_overwriting(write, now_ms, [])
@@ -223,28 +259,30 @@ class Bridge:
     def adopt(self, text: str, now_ms: int) -> None:
         """Stores the documents in `text`, and lets all known documents take effect (R5.1).
         Raises ConfigError if one of them is refused."""
-        if refused := self._learn(KnownDocuments.read(text, self._verify)):
+        if refused := self._store_documents(KnownDocuments.read(text, self._verify)):
             raise ConfigError("; ".join(refused))
         self._worker.apply_documents(now_ms)
         with self.database.quick_read() as tx:
             charter = documents.in_effect(tx.connection) or self.charter
-        self.database.me = _myself(charter, self.me)
+        # From now on this process reads the database and the logs by the new charter.
+        self.database.me = _as_listed_in(charter, self.me)
         self.database.charter = self.peer_log.charter = charter
 
     @retried
-    def _learn(self, new_documents: KnownDocuments) -> Sequence[str]:
-        """Stores documents. Returns why some are refused."""
+    def _store_documents(self, new_documents: KnownDocuments) -> Sequence[str]:
+        """Stores new documents. Returns the reasons for those that are refused."""
         with self.database.writing_rucio(changes_charter=True) as tx:
             return documents.learn(tx.connection, new_documents)[1]
 
     # ---- publish and apply
 
     def work(self, now_ms: int, publish_only: bool = False, turn: Turn = Turn.SHORT) -> WorkReport:
-        """Publishes what was captured, then applies waiting changesets and writes their rows.
+        """Does one step of the node: publishes the captured changes, then applies the waiting
+        changesets of others and writes their rows.
 
         It holds the write lock as long as `turn` says, or longer if publishing or a single
-        changeset takes longer. `publish_only` applies nothing: for a caller whose last attempt
-        failed, so that a changeset that cannot be applied does not stop publishing.
+        changeset takes longer. `publish_only` applies nothing. It is for a caller whose last
+        attempt failed, so that a changeset that cannot be applied does not stop publishing.
         """
         return self._worker.step(now_ms, publish_only, turn)
 
@@ -256,16 +294,18 @@ class Bridge:
 
     @lock_waits.hurried()
     def publish_suspensions(self, missed: Collection[Did], now_ms: int) -> WorkReport:
-        """Publishes what was captured, and the suspensions that are then still missed."""
+        """Publishes the captured changes, and then suspends each record of `missed` that peers
+        would still show as PUBLIC."""
         return self._worker.publish_suspensions(missed, now_ms)
 
     def note_announced(self, heads: Sequence[Head]) -> None:
-        """Notes the heads that peers have reported. New PUBLIC states wait for them (R7.21)."""
+        """Notes how long the logs are, as peers have reported. New PUBLIC states are not written
+        until this node has come that far, since a later change may suspend them again (R7.21)."""
         self._worker.catching_up.announced = heads
 
     def note_storing_failure(self) -> None:
-        """Notes that this database takes no segments, so that no lagging log is to blame
-        (R7.21)."""
+        """Notes that this database fails to store received changes. If a log lags now, its author
+        is not to blame (R7.21)."""
         self._worker.catching_up.note_local_failure()
 
     def can_rest(self, now_ms: int) -> bool:
@@ -284,7 +324,9 @@ class Bridge:
     def record_compared(self, results: Sequence[Compared], now_ms: int) -> WorkReport:
         """Stores the results of comparisons, and publishes the inventories of own collections."""
         if not results or not self.publisher.may_sign():
-            return IDLE  # what users changed is not published, so nobody knows whether the results still hold
+            # Without signing, the changes of users cannot be published first. So nobody knows
+            # whether the results still hold.
+            return IDLE
         with self.database.writing_rucio() as tx:
             mine = comparer.record(tx, self.publisher, results, now_ms)
         return WorkReport(count_ops(mine), tuple(mine), 0.0, audited=True)
@@ -297,21 +339,21 @@ class Bridge:
             return parked.count_misfits(connection)
 
     def retry_parked(self, now_ms: int, ms_max: float = math.inf) -> WorkReport:
-        """Begins a round of tries to write the parked batches, and stops after `ms_max`. If the
-        report `is_behind`, `retry_rest` goes on with it."""
+        """Begins a *round*, which tries to write each parked batch, and stops after `ms_max`. If
+        the report `is_behind`, `retry_rest` continues the round."""
         self._retrying.begin_round()
         return self.retry_rest(now_ms, ms_max)
 
     def retry_rest(self, now_ms: int, ms_max: float) -> WorkReport:
-        """Tries the next batches of that round."""
+        """Tries the next batches of the present round, and stops after `ms_max`."""
         return self._retrying.go_on(now_ms, ms_max)
 
     # ---- what an operator asks for (`operations.commands`)
 
     @retried
     def rebuild(self, now_ms: int) -> int:
-        """Derives the whole catalogue again, and writes the rows of all entries that changed.
-        Returns how many those are.
+        """Computes the whole catalogue again from the logs, and writes the rows of all entries that
+        changed. Returns their number.
 
         It holds the write lock until it ends.
         """
@@ -333,10 +375,10 @@ class Bridge:
         with self.database.writing_known_rucio("nothing is repaired", snapshot=False) as tx:
             with triggers.not_captured(tx.connection):
                 result = Repair(tx, keeps_local_keys).run(drifted, now_ms)
-            # The next drain takes them off the list.
-            outbox.capture_again(
-                tx.connection, {row.fact for row in withheld.of(tx.connection, result.written)}, tx.me.name
-            )
+            # Repaired rows may be listed as withheld, which means that their local values could not
+            # be published. The node takes them off that list when it reads them again.
+            were_withheld = {row.fact for row in withheld.of(tx.connection, result.written)}
+            outbox.capture_again(tx.connection, were_withheld, tx.me.name)
             return result
 
     @retried
@@ -370,21 +412,21 @@ class Bridge:
 
     @retried
     def publish_again(self, batch: str) -> int:
-        """Lets the node publish again what of `batch` left the namespace, stays in this Rucio, and
-        belongs to this organisation (R5.7). Returns how many facts that are. Raises ConfigError if
+        """Lets the node publish again the own facts of `batch` that have left the namespace, while
+        their rows have stayed in this Rucio (R5.7). Returns their number. Raises ConfigError if
         there are none."""
         with self.database.writing() as tx:
             return commands.publish_again(tx, batch)
 
     @retried
     def preview_accept(self, batch: str, now_ms: int) -> Accepted:
-        """Tells what accepting `batch` would do: it accepts it, and undoes that. Raises
-        ConfigError."""
+        """Returns the effect that `accept` would have on `batch`. It does the work, and rolls it
+        back. Raises ConfigError."""
         with self.database.previewing("nothing can be written") as tx:
             return self._commands.accept(tx, batch, now_ms)
 
 
-def _myself(charter: Charter, me: Instance) -> Instance:
+def _as_listed_in(charter: Charter, me: Instance) -> Instance:
     """Returns this instance as `charter` lists it, with the key that it signs with. Raises
     ConfigError if no manifest lists that key."""
     in_charter = charter.by_name(me.name)

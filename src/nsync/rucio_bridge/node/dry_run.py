@@ -1,7 +1,15 @@
-"""Tells what a node would do now: it does it in one snapshot, and rolls that back (R7.23).
+"""Shows what a node would publish and write now. It does that work in one transaction, and rolls it
+back (R7.23).
 
 Nobody sees what is signed in it. It writes the logs, so it takes the write lock as a node does. It
 ends early when it is in somebody's way (`store.sql.giving_way`).
+
+Words:
+
+    log        the signed changes of one instance
+    changeset  changes that an instance has signed together, and that take effect as a whole
+    parked     received, but not written, because it does not fit this Rucio
+    batch      facts that are parked together
 """
 
 from __future__ import annotations
@@ -66,7 +74,7 @@ class DryRun:
 
     @property
     def is_all(self) -> bool:
-        """Tells whether this is all that there is to do."""
+        """Tells whether the result covers all the work that a node would do."""
         return self.incomplete is None
 
 
@@ -155,7 +163,8 @@ class _Rehearsal:
                 self._result.warnings.append(f"RSE {offer.name} is not shared: {offer.reason}")
 
     def _publish(self) -> None:
-        """Signs until the node would be idle. That comes, since the snapshot gets no new rows."""
+        """Publishes until the node would be idle. That ends, since the snapshot gets no new
+        rows."""
         tx, now_ms = self._tx, self._now_ms
         while self._publisher.may_sign():
             mine, audited, sweep_goes_on = self._worker.publish_in(tx, now_ms, self._sweeper)

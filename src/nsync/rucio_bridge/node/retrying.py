@@ -80,7 +80,7 @@ class Retrying:
     def go_on(self, now_ms: int, ms_max: float) -> WorkReport:
         """Tries the next batches until `ms_max` is over. The report `is_behind` if more are
         left."""
-        spent_ms, released = 0.0, 0
+        spent_ms, unparked = 0.0, 0
         mine: list[Applied] = []
         while self._left and spent_ms <= ms_max:
             batch, began_s, is_unparked = self._left.pop(0), time.monotonic(), False
@@ -91,12 +91,12 @@ class Retrying:
             took_ms = (time.monotonic() - began_s) * 1000
             spent_ms += took_ms
             if is_unparked:
-                released += 1
+                unparked += 1
             else:
                 self._in_vain_ms += took_ms
         if self._in_vain_ms >= IN_VAIN_MS_MAX:
             self._left = [batch for batch in self._left if batch.name in self._locked]
-        return WorkReport(count_ops(mine), tuple(mine), spent_ms, released, is_behind=bool(self._left))
+        return WorkReport(count_ops(mine), tuple(mine), spent_ms, unparked, is_behind=bool(self._left))
 
     @retried
     def _retry(self, batch: Batch, now_ms: int, mine: list[Applied]) -> bool:

@@ -1,12 +1,32 @@
-"""Does one step of the node's work, in the order that loses no change of a local user (R7.1).
+"""Does one *step* of the node's work: it publishes the changes of local users, and writes the
+changes of other instances into Rucio (R7.1). The node calls it again and again.
 
 1. It reads what is due, without a lock. Most steps end here.
-2. New versions of the charter and the manifests take effect.
-3. One transaction publishes what users did, and goes on with an audit. It reads a snapshot.
+2. New versions of the charter and the manifests take effect, since they decide who may write what.
+3. A first transaction publishes the changes of local users, and continues an audit. It reads a
+   snapshot of the database.
 4. A second one applies the changesets of others, and acknowledges those of grantees. It has no
    snapshot, so Rucio's own work does not disturb it (ADR 34).
 
-While users write all the time, or replicas gather, most steps leave out 3 (`node.pace`).
+The order loses no change. Suppose a user at cms edits a dataset while a change of atlas to the same
+dataset is waiting. The edit is published first, so the change of atlas cannot overwrite it unseen.
+
+While users write all the time, most steps leave out 3, so that changes *gather* into larger
+changesets (`nsync.node.pace`). New replicas gather in the same way.
+
+    changeset    changes that an instance has signed together. Each change is an *op*. They are
+                 stored and sent in the *segments* of that instance's *log*
+    apply        to write a changeset into the shared state and into Rucio's rows
+    outbox       the table in which triggers name, or *capture*, the rows that users have changed
+    drain        one pass that publishes the changes in the outbox
+    backlog      the rest of an outbox that is too large for one drain
+    sweep        a search for changed rows by their `updated_at`, where triggers are not allowed
+    audit        a scan of Rucio's tables for changes that nothing has reported
+    documents    the signed lists of organisations (the *charter*) and of instances (*manifests*)
+    grantee      an instance that may write in a scope of another organisation
+    acknowledge  to sign, as the owner of such a scope, that a grantee's changeset has been seen
+    postponed    said of a PUBLIC state that waits until this node has caught up with all logs
+    parked       received, but not written, because it does not fit this Rucio
 """
 
 from __future__ import annotations
@@ -50,10 +70,10 @@ from nsync.store.transaction import Applied
 LOG = logging.getLogger(__name__)
 
 STUCK_MS = 2000
-"""How long to leave segments alone that wait for others or for the clock, while nothing new
-comes."""
+"""How long the node does not try again to apply segments that wait for other segments or for the
+clock, unless a new segment arrives."""
 REST_MS_MAX = 60_000
-"""How long an idle node relies on its watch of the database, and makes no step."""
+"""How long an idle node makes no step, unless it notices a change in the database."""
 
 HOLD_MS_MAX = 100
 """How long a series of changesets may hold SQLite's only write lock. One large changeset may hold
@@ -68,23 +88,23 @@ _WAITING = select(
     exists(schema.outbox.select()),
     exists(schema.audit.select()),
 )
-"""Asks for the arrival number of the newest segment if any segment is not applied yet, else 0,
-whether the outbox has rows, and whether an audit is requested."""
+"""Reads three values in one statement: `_Due.newest`, whether the outbox has rows, and whether an
+audit is requested."""
 
 
 class Turn(Enum):
-    """Says what the caller of a step allows."""
+    """Says how much work the caller allows in one step."""
 
     SHORT = auto()
-    """Publishes, and applies for HOLD_MS_MAX."""
+    """The step publishes, and applies changesets for at most HOLD_MS_MAX."""
     LONG = auto()
-    """Publishes, and applies many changesets."""
+    """The step publishes, and applies changesets for as long as `_hold_ms_max` allows."""
     PAUSED = auto()
-    """Does the same if the outbox is empty, and otherwise only applies."""
+    """Like LONG, but if the outbox has rows, the step leaves them there and only applies."""
 
 
 class WorkReport(NamedTuple):
-    """Says what one call has done."""
+    """Says what a step, or another call of the bridge, has done."""
 
     published: int
     """How many ops this instance has published."""
@@ -92,15 +112,15 @@ class WorkReport(NamedTuple):
     """The changesets that took effect, this instance's own included."""
     held_ms: float
     """How long the write lock was held."""
-    released: int = 0
-    """How many batches are not parked any more."""
+    unparked: int = 0
+    """How many groups of parked changes, called batches, are not parked any more."""
     audited: bool = False
-    """Whether a part of an audit or of the comparisons was done, or of a sweep that goes on, or
-    whether states were written that had waited."""
+    """Whether other work was done that may continue: a part of an audit, a backlog, a sweep, the
+    comparisons of collections, or the postponed states."""
     found_captured: bool = False
     """Whether the step began with rows in the outbox."""
     left_captured: bool = False
-    """Whether it has left them there because of a pause."""
+    """Whether the step has left these rows in the outbox, so that more can gather."""
     is_behind: bool = False
     """Whether the time of the step was over before all changesets were applied."""
     only_replicas: bool = False
@@ -125,23 +145,37 @@ class _Stuck(NamedTuple):
 
 
 class _Due(NamedTuple):
-    """What a step has found before it takes the write lock."""
+    """Holds the work that a step has found before it takes the write lock."""
 
     newest: int
     """The arrival number of the newest segment if any segment waits, else 0."""
     has_captured: bool
+    """Whether the outbox has rows."""
     only_replicas: bool
+    """Whether these rows name nothing but replicas."""
     is_gathering: bool
     """Whether nothing is to be published but replicas that wait for more."""
     has_newer_documents: bool
     publishes: bool
+    """Whether the first transaction has work."""
     applies: bool
+    """Whether the second transaction has work."""
     can_rest: bool
     """Whether nothing becomes due by itself within REST_MS_MAX."""
 
 
+class Published(NamedTuple):
+    """Holds the result of the first transaction."""
+
+    changesets: list[Applied]
+    audited: bool
+    """Whether it has done a part of an audit or of a backlog."""
+    sweep_goes_on: bool
+
+
 class Worker:
-    """Remembers between two steps what need not be tried again at once."""
+    """Does the steps of one node. Between two steps it remembers which work need not be tried again
+    at once."""
 
     def __init__(
         self, database: RucioDatabase, peer_log: PeerLog, publisher: Publisher, applier: Applier, writer: RowWriter
@@ -149,15 +183,15 @@ class Worker:
         self.database, self.peer_log, self.publisher = database, peer_log, publisher
         self._applier, self._writer = applier, writer
         self.catching_up = CatchingUp(writer)
-        self._repairs = StepRunner(upgrades.STEPS, writer, self.catching_up.is_behind)
+        self._upgrades = StepRunner(upgrades.STEPS, writer, self.catching_up.is_behind)
         self._upkeep = Upkeep(writer)
-        self._may_owe = True
+        self._may_owe_acknowledgement = True
         """Whether statements of grantees may be applied and not acknowledged."""
         self._stuck = _Stuck(0, 0)
         self._retry_documents_at = 0
         """When (ms) to try again to apply new documents."""
         self._resting_ms = range(0)
-        """The times at which the last step has seen nothing due."""
+        """The period in which nothing becomes due, as the last step has found."""
 
     def can_rest(self, now_ms: int) -> bool:
         """Tells whether a step would do nothing, unless the tables have changed since the last."""
@@ -165,12 +199,12 @@ class Worker:
 
     @lock_waits.hurried()
     def step(self, now_ms: int, publish_only: bool, turn: Turn) -> WorkReport:
-        """Does what is due (`Bridge.work`). It takes the write lock only if there is something to
-        do."""
+        """Does the work that is due (see `Bridge.work`). It takes the write lock only if there is
+        any."""
         try:
             return self._step(now_ms, publish_only, turn)
         except Exception:
-            self.catching_up.note_local_failure()
+            self.catching_up.note_local_failure()  # if a log lags now, its author is not to blame
             raise
 
     def _step(self, now_ms: int, publish_only: bool, turn: Turn) -> WorkReport:
@@ -188,22 +222,29 @@ class Worker:
             if due.can_rest:
                 self._resting_ms = range(now_ms, now_ms + REST_MS_MAX)
             return IDLE
+
+        publishes = due.publishes and not leaves_captured
         try:
-            # Publishing comes first: a changeset that meets an unpublished change is applied twice.
-            try:
-                report = self._publish(now_ms) if due.publishes and not leaves_captured else IDLE
-            except StillLocked:
-                if due.applies:  # the changesets of others do not wait for that lock
-                    self._apply(IDLE, now_ms, due.newest, turn)
-                raise
+            # Publishing is first: a changeset that meets an unpublished change is applied twice.
+            report = self._publish_or_only_apply(due, now_ms, turn) if publishes else IDLE
             if due.applies and not publish_only:
                 report = self._apply(report, now_ms, due.newest, turn)
-            return report._replace(
-                found_captured=due.has_captured, left_captured=leaves_captured, only_replicas=due.only_replicas
-            )
         except DamagedSegment as error:
             self.peer_log.record_damage(error)  # it is applied once a peer has brought it again
             return IDLE
+        return report._replace(
+            found_captured=due.has_captured, left_captured=leaves_captured, only_replicas=due.only_replicas
+        )
+
+    def _publish_or_only_apply(self, due: _Due, now_ms: int, turn: Turn) -> WorkReport:
+        """Runs the first transaction. If a lock prevents that, it runs the second one before it
+        raises StillLocked."""
+        try:
+            return self._publish(now_ms)
+        except StillLocked:
+            if due.applies:  # the changesets of others do not wait for that lock
+                self._apply(IDLE, now_ms, due.newest, turn)
+            raise
 
     # ---- what is due
 
@@ -220,34 +261,45 @@ class Worker:
             may_gather = only_replicas and self.publisher.gathers_replicas
             drains = has_captured and not may_gather
             publishes = self._upkeep.is_due(tx.connection) or drains or self._is_sweep_due(now_ms)
-            publishes = self._repairs.is_due(tx, now_ms) or publishes
+            if self._upgrades.is_due(tx, now_ms):
+                publishes = True
+            # Most often no audit is due even at `soon_ms`. Then there is no need to ask about now.
             audits_soon = not publishes and self._is_audit_due(tx, soon_ms, has_audit)
             if audits_soon:
                 publishes = self._is_audit_due(tx, now_ms, has_audit)
 
             acknowledges = self._is_acknowledgement_due(tx)
-            backlog_due_ms = self.catching_up.due_ms(tx)
-        applies = self._has_segments_to_try(newest, now_ms) or acknowledges or now_ms >= backlog_due_ms
-        can_rest = not (newest or has_newer_documents or audits_soon or soon_ms >= backlog_due_ms)
-        is_gathering = may_gather and not publishes
+            postponed_due_ms = self.catching_up.due_ms(tx)
+        applies = self._has_segments_to_try(newest, now_ms) or acknowledges or now_ms >= postponed_due_ms
+        can_rest = not (newest or has_newer_documents or audits_soon or soon_ms >= postponed_due_ms)
         return _Due(
-            newest, has_captured, only_replicas, is_gathering, has_newer_documents, publishes, applies, can_rest
+            newest=newest,
+            has_captured=has_captured,
+            only_replicas=only_replicas,
+            is_gathering=may_gather and not publishes,
+            has_newer_documents=has_newer_documents,
+            publishes=publishes,
+            applies=applies,
+            can_rest=can_rest,
         )
 
     def _has_segments_to_try(self, newest: int, now_ms: int) -> bool:
+        """Tells whether segments wait, unless the very same ones have just been tried in vain."""
         if newest == 0:
             return False
         return newest != self._stuck.newest or now_ms >= self._stuck.until_ms
 
     def _is_acknowledgement_due(self, tx: RucioTransaction) -> bool:
-        if self._may_owe:
-            self._may_owe = owes_acknowledgement(tx.catalogue, tx.me)
-        return self._may_owe and self.publisher.may_sign()
+        """Tells whether this instance must acknowledge changesets of grantees, and may sign."""
+        if self._may_owe_acknowledgement:
+            self._may_owe_acknowledgement = owes_acknowledgement(tx.catalogue, tx.me)
+        return self._may_owe_acknowledgement and self.publisher.may_sign()
 
     def _is_sweep_due(self, now_ms: int) -> bool:
         return self.publisher.poll is not None and self.publisher.poll.is_due(now_ms)
 
     def _is_audit_due(self, tx: RucioTransaction, now_ms: int, has_audit: bool) -> bool:
+        """Tells whether a requested audit can run at `now_ms`, or the periodic one is due then."""
         is_requested = has_audit and audit.reason_to_run(tx.connection, now_ms) is not None
         return is_requested or audit.is_old(tx.connection, now_ms, self.publisher.audit_interval_ms)
 
@@ -255,7 +307,8 @@ class Worker:
 
     @retried
     def _publish(self, now_ms: int) -> WorkReport:
-        """Runs the first transaction."""
+        """Runs the first transaction, which publishes the changes of local users. It does nothing
+        while Rucio's schema is one that nsync does not know."""
         poll = self.publisher.poll
         with self.database.writing_rucio() as tx:
             if not self.database.is_known(tx):
@@ -270,31 +323,35 @@ class Worker:
             sweeper.finish_part(now_ms, sweep_goes_on)
         return WorkReport(count_ops(mine), tuple(mine), _ms_since(began), audited=sweep_goes_on or audited)
 
-    def publish_in(
-        self, tx: RucioTransaction, now_ms: int, sweeper: Optional[Poller]
-    ) -> tuple[list[Applied], bool, bool]:
-        """Does the work of the first transaction. Returns its changesets, whether it has done a
-        part of an audit or a backlog, and whether the sweep goes on."""
-        self._repairs.run(tx, Moment.FIRST, now_ms)
+    def publish_in(self, tx: RucioTransaction, now_ms: int, sweeper: Optional[Poller]) -> Published:
+        """Does the work of the first transaction within `tx`. A dry run calls it too."""
+        # Stored data are adapted to an upgrade before the drain takes them for changes of users.
+        self._upgrades.run(tx, Moment.FIRST, now_ms)
         self._upkeep.before_drain(tx, now_ms, is_polled=self.publisher.poll is not None)
-        self._repairs.run(tx, Moment.WITH_CURRENT_LOGS, now_ms)
+        self._upgrades.run(tx, Moment.WITH_CURRENT_LOGS, now_ms)
         # Where there are no triggers, a sweep fills the outbox.
         sweep_goes_on = sweeper is not None and sweeper.sweep(tx, now_ms)
         mine, has_backlog = self.publisher.publish_next(tx, now_ms)
         if has_backlog:
-            return mine, True, sweep_goes_on
+            return Published(mine, audited=True, sweep_goes_on=sweep_goes_on)
+        # These write rows, so they wait until no unpublished change can be overwritten.
         self._upkeep.after_drain(tx, now_ms)
-        self._repairs.run(tx, Moment.LAST, now_ms)
+        self._upgrades.run(tx, Moment.LAST, now_ms)
         # The audit comes last, so that the outbox has only the names that it puts there.
         of_audit = self.publisher.audit(tx, now_ms, has_published=bool(mine))
         if of_audit is None:
-            return mine, False, sweep_goes_on
-        return [*mine, *of_audit], True, sweep_goes_on
+            return Published(mine, audited=False, sweep_goes_on=sweep_goes_on)
+        return Published([*mine, *of_audit], audited=True, sweep_goes_on=sweep_goes_on)
 
     @retried
     def publish_suspensions(self, dids: Collection[Did], now_ms: int) -> WorkReport:
-        """Does the work of the first transaction, and then suspends those of `dids` that peers
-        would still show. In this order, a change that a trigger has reported stays whole."""
+        """Does the work of the first transaction, and then publishes a suspension of each of `dids`
+        that peers would still show as PUBLIC.
+
+        For example, a record was suspended at atlas while the triggers were off. The outbox comes
+        first, so that a suspension which a trigger did report stays in one changeset with the other
+        changes that were made with it.
+        """
         with self.database.writing_rucio() as tx:
             if not self.database.is_known(tx):
                 return IDLE
@@ -306,8 +363,12 @@ class Worker:
     # ---- what others published
 
     def _apply(self, publishing: WorkReport, now_ms: int, newest: int, turn: Turn) -> WorkReport:
-        """Applies changesets, and returns the report of the whole step."""
-        mine, began = list(publishing.applied), time.monotonic()
+        """Runs the second transaction, which applies the changesets of others. Returns the report
+        of the whole step, of which `publishing` is the first half."""
+        began = time.monotonic()
+        # If users have just changed a row that would be overwritten, `without_overwriting`
+        # publishes their change first, and appends that changeset to `mine`.
+        mine = list(publishing.applied)
         write = partial(self._apply_some, now_ms=now_ms, turn=turn)
         try:
             done = retry_conflicts(lambda: self.publisher.without_overwriting(write, now_ms, mine))
@@ -315,10 +376,12 @@ class Worker:
             self._report_failures()
         failpoint("work-after-commit")
         self.catching_up.committed()
+        # Once the node has caught up, a third transaction writes postponed PUBLIC states.
         if self.catching_up.can_release and self.database.unknown_schema is None:
             write_postponed = partial(self.catching_up.write_postponed, now_ms=now_ms)
             retry_conflicts(lambda: self.publisher.without_overwriting(write_postponed, now_ms, mine))
             done = done._replace(held_ms=_ms_since(began), audited=True, is_behind=turn is not Turn.SHORT)
+        # If no segment could be applied, the next steps need not try the same ones again at once.
         if not done.applied and self.database.unknown_schema is None:
             self._stuck = _Stuck(newest, now_ms + STUCK_MS)
         return done._replace(
@@ -344,8 +407,9 @@ class Worker:
         failpoint("work-locked")
         self.catching_up.begin(tx, now_ms, self._applier.is_failing)
         theirs, is_behind = self._apply_changesets(tx, now_ms, turn, began)
+        # A permission that has just arrived must not publish the changes that are older than it.
         new_grants.withhold_past(tx, theirs, self.publisher.options.shared_scopes)
-        # After them, so that one acknowledgement has them all in its past.
+        # This comes after the changesets, so that one acknowledgement covers them all.
         mine = self._acknowledge(tx, now_ms, has_applied=bool(theirs))
         self.catching_up.end(tx, now_ms, is_behind)
         predecessors.follow(tx)
@@ -367,7 +431,8 @@ class Worker:
                 theirs += together
                 continue
             apply_one = partial(self._applier.apply_one, tx, now_ms)
-            # If the rows of the first one are in use, the whole transaction is repeated.
+            # If Rucio has locked rows of the first changeset, the whole transaction is repeated.
+            # For a later one, the loop ends, so that the earlier changesets are committed.
             applied = unless_in_use(tx, apply_one) if theirs else apply_one()
             if applied is None:
                 break
@@ -375,9 +440,11 @@ class Worker:
         return theirs, False
 
     def _acknowledge(self, tx: RucioTransaction, now_ms: int, has_applied: bool) -> list[Applied]:
+        """Signs an acknowledgement if one is owed. If this transaction has applied changesets, a
+        locked row only delays the acknowledgement, and does not roll them back."""
         if not owes_acknowledgement(tx.catalogue, tx.me):
             return []
-        self._may_owe = True  # until a later step finds that this one has done it
+        self._may_owe_acknowledgement = True  # until a later step finds that it is committed
         if has_applied:
             return unless_in_use(tx, lambda: self.publisher.acknowledge(tx, now_ms)) or []
         return self.publisher.acknowledge(tx, now_ms)
@@ -401,13 +468,17 @@ class Worker:
         if previous is None or previous.hash == charter.hash:
             return True
         if not self._can_publish_before(previous, charter):
-            tx.overwrite_guard = None  # a revocation must not wait
-        tx.branches.use_charter(previous)  # as the rows were written
+            # Local changes cannot be published first. The new charter may revoke a key, which must
+            # not wait, so its rows may overwrite them.
+            tx.overwrite_guard = None
+        # The rows were written under the previous charter, so the changes are computed from there.
+        tx.branches.use_charter(previous)
         tx.adopt(charter)
         self._writer.write(tx, Batch(f"charter version {charter.version}"), now_ms)
         if _prefixes(previous, self.database.me) != _prefixes(charter, self.database.me):
             audit.request(tx.connection, "the prefixes of scopes have changed")
-        if previous.instances != charter.instances:  # another one may state an inventory
+        if previous.instances != charter.instances:
+            # Another instance may now be the one that publishes the summary of a collection.
             stale.mark_not_complete(tx)
             predecessors.follow(tx)
         LOG.info(
@@ -416,7 +487,8 @@ class Worker:
         return True
 
     def _can_publish_before(self, previous: Charter, charter: Charter) -> bool:
-        """Tells whether this process can sign under `previous` what stays valid under `charter`."""
+        """Tells whether this process can still publish local changes under the `previous` charter,
+        so that they stay valid under the new one. It cannot if the new one revokes its key."""
         me = charter.by_name(self.database.me.name)
         signer = None if me is None else me.with_key(self.database.me.key)
         stays_valid = signer is not None and not signer.is_closed
@@ -424,11 +496,12 @@ class Worker:
 
 
 def _has_unapplied(tx: RucioTransaction) -> bool:
+    """Tells whether any log has stored changes that are neither applied nor refused."""
     return any(branch.applied < branch.last and not branch.refused for branch in tx.branches.by_id.values())
 
 
 def _hold_ms_max(tx: RucioTransaction, turn: Turn) -> int:
-    """Returns until when a transaction may begin another changeset."""
+    """Returns for how long after its start a transaction may begin another changeset."""
     if turn is Turn.SHORT or tx.connection.dialect.name == "sqlite":
         return HOLD_MS_MAX
     return POSTGRESQL_HOLD_MS_MAX
@@ -439,6 +512,7 @@ def _ms_since(began: float) -> float:
 
 
 def _prefixes(charter: Charter, me: Instance) -> Collection[str]:
+    """Returns the prefixes of the scopes that this instance's organisation owns."""
     organisation = charter.organisation(me.organisation)
     return () if organisation is None else set(organisation.scopes)
 

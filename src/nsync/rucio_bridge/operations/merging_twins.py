@@ -1,7 +1,16 @@
 """Makes a private twin the shared DID of its name, because the operator wants so (R7.27).
 
+For example, cms shares the dataset d1, and a user of atlas has a private d1. After the merge, the
+row at atlas is the shared d1. The operator first sees a plan of what that exposes and overwrites.
+
 This instance states the DID too, so the logs keep the decision. If it may not, the row passes to
 the account of the DID's origin, as if nsync had written it.
+
+Words:
+
+    twin    a private row that only has the name of another instance's DID
+    origin  the instance that first published a DID
+    log     the signed changes of one instance
 """
 
 from __future__ import annotations

@@ -1,7 +1,18 @@
 """Restores an own record that a grantee has erased or shrunk, or accepts that (R5.7).
 
+For example, cms has added files to a record of atlas, and has then removed them.
+`completeness.grantee_removals` reports that at atlas, whose operator chooses one of the two ways.
+
 The home states the missing DIDs and links itself, so no daemon of a grantee can remove these again.
 It states no replica, so a file whose bytes are gone makes the record incomplete.
+
+Words:
+
+    record  a DID that has an open-data state of its own. Its *document* describes it
+    home    the organisation that owns a scope; for all others its DIDs are *foreign*
+    grant   a home's permission for another instance, the *grantee*, to write in its scope
+    log     the signed changes of one instance
+    link    an attachment, archive member or replica
 """
 
 from __future__ import annotations
@@ -39,7 +50,8 @@ def accept_removal(database: RucioDatabase, record: Did) -> None:
 
 
 def restorable(tx: RucioTransaction, record: Did) -> set[Fact]:
-    """Returns what a noted record lacks, without links to DIDs that another home has removed."""
+    """Returns the facts that a reported record lacks, without links to DIDs that another home has
+    removed."""
     note = grantee_removals.removal_notes(tx.connection).get(record)
     missing = set(Retractions(tx).missing(note) if note else ())
     present = missing.union(tx.catalogue.entries(named_dids(missing)))

@@ -1,17 +1,29 @@
-"""Keeps what remains to be published of a large withdrawal, or of its undo (R7.10, ADR 38).
+"""Stores the remaining work of a large withdrawal, or of its undo (R7.10, ADR 38).
+
+A collection with very many files cannot leave or return in one transaction. So its content is
+divided into *parts*, which are published one after the other:
 
     withdrawal    the collection is suspended and detached; then its content leaves, part by part;
                   then it leaves itself
     undo          the collection returns as a plain one; then its content, part by part; then it
                   becomes PUBLIC
 
-Each part is a mark in nsync_audit. So it survives a kill, `status` shows it, and the node does it
-between other changes. `roots` names the collections, and `place` the links to their content. The
-links are stored because users may detach them, or erase the collection, before their turn.
+Each part is a row, or *mark*, in nsync_audit. So it survives a kill, `status` shows it, and the
+node does it between other changes. `roots` names the collections, and `place` the links to their
+content. The links are stored because users may detach them, or erase the collection, before their
+turn.
 
-What Rucio erases or detaches leaves by the same parts (`drain.leaving_parts`).
+What Rucio erases or detaches leaves by the same parts (`outgoing.leaving_parts`).
 
 A part only names links. The drain decides by the rows of its own moment what is shared.
+
+Words:
+
+    withdrawn  taken out of the shared namespace by the operator of its home
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    outbox     the table that names the changed rows which the node has yet to publish
+    audit      a scan of Rucio's tables for changes that no trigger has reported
 """
 
 from __future__ import annotations

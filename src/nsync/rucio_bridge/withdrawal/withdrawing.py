@@ -1,4 +1,29 @@
-"""Takes a DID of this organisation out of the shared namespace, and shares it again (R7.10)."""
+"""Carries out `nsync did withdraw`: takes a DID of this organisation out of the shared namespace,
+and shares it again if the operator undoes that (R7.10).
+
+For example, atlas has published a dataset by mistake, and withdraws it. The rows and files stay at
+atlas, but the dataset and its own content leave the namespace, so cms removes its rows of them.
+
+A withdrawal is stored in two places. The local *list* of withdrawn DIDs (`store.withdrawn`) makes
+the next drain retract them, and prevents that they are shared again. A *statement* in the log tells
+the other instances that they were withdrawn, and why. A DID that was never shared is only listed,
+so that no log gets its name.
+
+The caller runs `check` for all DIDs first, so that a refusal changes nothing. Then it calls
+`withdraw` or `undo`.
+
+    root       a DID that the operator has named
+    content    the DIDs that leave with a root because nothing else needs them (`own_content`)
+    home       the organisation that owns a scope
+    log        the signed changes of one instance. To *retract* a DID is to sign that it has gone
+    drain      one pass that publishes the changes of the rows which the *outbox* names. To
+               *capture* a row is to name it there
+    part       one of several transactions in which a large collection leaves or returns. A
+               withdrawal is *finished* when its last part is published
+    sidecar    a small Rucio database with a node, which publishes data that are managed elsewhere.
+               It has *inherited* a DID that it got from another instance, and not from an import
+    leftover   a row that stays in this Rucio, listed as *parked*, after its DID has left
+"""
 
 from __future__ import annotations
 
@@ -41,32 +66,35 @@ from nsync.store.sql.transactions import retry_conflicts
 LOG = logging.getLogger(__name__)
 
 SQLITE_PAUSE_S = 0.11
-"""The pause between two parts. SQLite has no queue for its lock: who waits tries every 0.1 s."""
+"""The pause between two parts, in which others can write. SQLite has no queue for its lock: a
+waiting process asks for it every 0.1 s."""
 
 Tell = Callable[[str], None]
-"""Gets a line of progress."""
+"""A function that shows the operator a line of progress."""
 WithdrawalChange = Callable[[RucioTransaction], None]
+"""The work of the first transaction of a withdrawal or an undo. It may be repeated."""
 
 
 class Withdrawn(NamedTuple):
-    """Says how a DID is after a withdrawal, or after its end."""
+    """Describes a DID after its withdrawal, or after the undo."""
 
     shared: bool
-    """Tells whether the shared namespace shows it."""
+    """Whether the shared namespace shows it."""
     open_here: tuple[Did, ...]
     """The PUBLIC DIDs through which the open-data listing of this Rucio shows it."""
     holds_shared: bool
-    """Tells whether something that it contains is shared."""
+    """Whether any DID that it contains is shared."""
 
 
 def check(
     database: RucioDatabase, publisher: Publisher, dids: Collection[Did], is_undo: bool, even_private: bool = False
 ) -> None:
-    """Raises ConfigError if one of several DIDs would be refused, before the first is changed."""
+    """Raises ConfigError if the withdrawal, or the undo, of one of `dids` would be refused. It
+    changes nothing. `even_private` also allows a DID that has a row and was never to be shared."""
     with database.reading() as tx:
         for did in dids:
             try:
-                _require_right(tx, publisher, did)
+                _require_permission(tx, publisher, did)
                 if is_undo:
                     _require_withdrawn(tx, did)
                     redacted_rows.require_corrected(tx, _all_returning(tx, did))
@@ -116,46 +144,59 @@ def withdraw(
     tell: Tell,
     reason: str,
 ) -> dict[Did, Withdrawn]:
-    """Publishes that `roots` are withdrawn, and keeps them out. So it does with what remains shared
-    of `content`, which has each DID with its root. Call `check` first. Raises ConfigError."""
+    """Withdraws `roots` with their content, and returns the state of each root afterwards.
 
-    def begin(tx: RucioTransaction) -> None:
-        """Lists and states all roots at once, and the content with waiting changes, since the drain
-        signs whatever else waits."""
-        _list(tx, roots, now_ms)
-        statements = _list_content(tx, shared_among(tx, outbox.named_among(tx, content)), content, now_ms, reason)
+    `content` maps each DID that must leave to its root. Call `check` first. Raises ConfigError.
+    """
+
+    def withdraw_roots(tx: RucioTransaction) -> None:
+        # The drain signs all that is in the outbox. So all roots are withdrawn at once, and with
+        # them the content that has changes there. Otherwise these changes would still be published.
+        _add_to_list(tx, roots, now_ms)
+        changed_content = shared_among(tx, outbox.named_among(tx, content))
+        statements = _list_content(tx, changed_content, content, now_ms, reason)
         for root in roots:
             if _is_inherited(tx, root):
-                _hide_inherited(tx, root, roots)
+                _suspend_inherited(tx, root, roots)
             if withdrawals.was_shared(tx.catalogue, root):  # else its name must not get into the logs
                 statements += _new_statements(tx, root, reason, publisher.links_max)
         publish(tx, roots, statements)
         if not all(stated.is_finished for stated in withdrawals.of(tx.catalogue, roots).values()):
             publisher.finish_withdrawals(tx, now_ms)
 
-    def take_content(dids: Collection[Did], tx: RucioTransaction) -> None:
+    def withdraw_content(dids: Collection[Did], tx: RucioTransaction) -> None:
         publish(tx, dids, _list_content(tx, dids, content, now_ms, reason))
 
     def publish(tx: RucioTransaction, dids: Collection[Did], statements: Sequence[Statement]) -> None:
         plan = PartPlan(publisher.links_max, statements=statements)
         publisher.publish(tx, now_ms, plan=plan, part=backlog.next_part(tx, withdrawn=dids))
 
+    # DIDs that are not published yet come first, since the drain of the next step would share them.
     hold_back(database, roots, content, now_ms)
-    _run(database, publisher, roots[0], now_ms, begin, tell)
+    _commit_with_parts(database, publisher, roots[0], now_ms, withdraw_roots, tell)
+
+    # Most content has left with its root. The rest, as in a shared scope, is withdrawn by name.
     with database.reading() as tx:
-        # Files first, so that a collection is empty when its turn comes.
-        shared = sorted(shared_among(tx, content), key=tx.rows.collections_below(roots, set).__contains__)
-    for dids in _counted_down(shared, publisher.links_max, tell):
-        _run(database, publisher, roots[0], now_ms, partial(take_content, dids), tell)
+        still_shared = shared_among(tx, content)
+        collections = tx.rows.collections_below(roots, set)
+    # Files come first, so that a collection is empty when its turn comes.
+    files_first = sorted(still_shared, key=lambda did: did in collections)
+    for dids in _in_parts_with_progress(files_first, publisher.links_max, tell):
+        _commit_with_parts(database, publisher, roots[0], now_ms, partial(withdraw_content, dids), tell)
+
     with database.reading() as tx:
         return {root: _result(tx, root) for root in roots}
 
 
-def _list(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> None:
-    since_ms = signing_ms(tx.connection, now_ms)  # it is compared with stamps
-    for did in withdrawn.unsent_content(tx.connection, dids):  # it no longer returns with its collection
+def _add_to_list(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> None:
+    """Adds `dids` to the local list of withdrawn DIDs, and captures them for the next drain."""
+    since_ms = signing_ms(tx.connection, now_ms)  # later compared with the times of statements
+    # A DID that was listed only with its collection is listed anew, so that it does not return with
+    # that collection.
+    for did in withdrawn.unsent_content(tx.connection, dids):
         withdrawn.remove(tx.connection, did)
-    for did in sorted(set(dids) - withdrawn.among(tx.connection, dids)):
+    listed = withdrawn.among(tx.connection, dids)
+    for did in sorted(set(dids) - listed):
         withdrawn.add(tx.connection, did, since_ms)
     _capture(tx, dids)
 
@@ -163,15 +204,20 @@ def _list(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> None:
 def _list_content(
     tx: RucioTransaction, dids: Collection[Did], root_of: Mapping[Did, Did], now_ms: int, reason: str
 ) -> list[Statement]:
-    """Lists some content, and returns its statements. These name no root that is private."""
-    _list(tx, dids, now_ms)
-    roots = {root for root in {root_of[did] for did in dids} if withdrawals.was_shared(tx.catalogue, root)}
-    earlier = {root: stated.reason for root, stated in withdrawals.of(tx.catalogue, roots).items()}
+    """Adds DIDs of the content to the local list, and returns the statements of their withdrawals.
+    Each statement names the DID's root, so that an undo of the root finds it."""
+    _add_to_list(tx, dids, now_ms)
+    roots = {root_of[did] for did in dids}
+    shared_roots = {root for root in roots if withdrawals.was_shared(tx.catalogue, root)}
+    earlier_reasons = {root: stated.reason for root, stated in withdrawals.of(tx.catalogue, shared_roots).items()}
     statements: list[Statement] = []
     for did in dids:
         root = root_of[did]
-        within, why = (root, reason or earlier.get(root, "")) if root in roots else (None, "")
-        statements.append(withdrawals.statement(did, why, is_finished=True, within=within))
+        if root in shared_roots:
+            why = reason or earlier_reasons.get(root, "")
+            statements.append(withdrawals.statement(did, why, is_finished=True, within=root))
+        else:  # the root is private, so the log gets neither its name nor its reason
+            statements.append(withdrawals.statement(did, "", is_finished=True))
     return statements
 
 
@@ -182,13 +228,14 @@ def _all_returning(tx: RucioTransaction, root: Did) -> Iterator[Did]:
 
 def _returning_with(tx: RucioTransaction, root: Did) -> list[Did]:
     """Returns the content that was withdrawn with `root`, even if it is detached by now."""
-    within = {did: stated.within for did, stated in withdrawals.in_effect(tx.catalogue).items() if stated.within}
-    if not within or not withdrawn.among(tx.connection, [root]):
+    root_of = {did: stated.within for did, stated in withdrawals.in_effect(tx.catalogue).items() if stated.within}
+    if not root_of or not withdrawn.among(tx.connection, [root]):
         return []
-    # A file of two collections that were withdrawn together names only one of them.
+    # If two collections with the same file were withdrawn together, its statement names only one
+    # of them. So the present content of `root` counts too.
     its_content = SharedRows(tx).with_content(root) - {root}
-    own = [did for did in within if tx.charter.is_home(tx.me, did.scope)]
-    return sorted(did for did in own if within[did] == root or did in its_content)
+    own = [did for did in root_of if tx.charter.is_home(tx.me, did.scope)]
+    return sorted(did for did in own if root_of[did] == root or did in its_content)
 
 
 def _undo_content(database: RucioDatabase, publisher: Publisher, root: Did, now_ms: int, tell: Tell) -> None:
@@ -203,11 +250,12 @@ def _undo_content(database: RucioDatabase, publisher: Publisher, root: Did, now_
 
     with database.reading() as tx:
         content = _returning_with(tx, root)
-    for dids in _counted_down(content, publisher.links_max, tell):
-        _run(database, publisher, root, now_ms, partial(begin, dids), tell)
+    for dids in _in_parts_with_progress(content, publisher.links_max, tell):
+        _commit_with_parts(database, publisher, root, now_ms, partial(begin, dids), tell)
 
 
-def _counted_down(dids: Sequence[Did], size: int, tell: Tell) -> Iterator[Sequence[Did]]:
+def _in_parts_with_progress(dids: Sequence[Did], size: int, tell: Tell) -> Iterator[Sequence[Did]]:
+    """Yields `dids` in lists of `size`, and tells the operator after each how many are left."""
     left = len(dids)
     for part in sliced(dids, size):
         yield part
@@ -217,50 +265,63 @@ def _counted_down(dids: Sequence[Did], size: int, tell: Tell) -> Iterator[Sequen
 
 
 def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info) -> Withdrawn:
-    """Lets `did` be shared like any other DID again. Call `check` first. Raises ConfigError."""
+    """Ends the withdrawal of `did` and of the content that left with it, so that they are shared
+    like any other DIDs.
+
+    Call `check` first. Raises ConfigError.
+    """
     notes: list[str] = []
 
-    def begin(tx: RucioTransaction) -> None:
-        """Takes the DID off the list of withdrawn ones, and publishes it again: a large one in
-        parts with its state last, and any other at once."""
+    def undo_root(tx: RucioTransaction) -> None:
         notes.clear()  # the transaction may be repeated
-        if not withdrawn.among(tx.connection, [did]):
-            return  # it has returned with its collection, or this undo goes on with an interrupted one
-        statements = []
-        if withdrawals.of(tx.catalogue, [did]):
-            statements.append(Retract(withdrawals.key(did)))
-            _unpark_restored_rows(tx, [did])
-        shared_anyway = [did] if undone_state.restore(tx, did, _is_inherited(tx, did), notes.append) else []
-        withdrawn.remove(tx.connection, did)
-        _capture(tx, [did])
-        outbox.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
-        # Reopened open data return whole: only their state keeps them closed for others (R6.5).
-        is_large = withdrawal_parts.is_large(tx.session, [did], publisher.links_max)
-        if is_large and not shared_anyway and not tx.rows.reopened([did]):
-            withdrawal_parts.request_last(tx.connection, withdrawal_parts.PUBLIC_AGAIN, did)
-            publisher.publish(tx, now_ms, plan=PartPlan(without_content=[did], statements=statements))
-            publisher.request_content(tx, {did})
-        else:
-            _capture_content(tx, did)
-            publisher.publish(tx, now_ms, plan=PartPlan(statements=statements, shared_anyway=shared_anyway))
+        _undo_root(tx, publisher, did, now_ms, notes.append)
 
     publisher.options.require_none_misread("nothing is shared again")
+    # A withdrawal that is still under way is finished first: content must leave before it returns.
     with database.reading() as tx:
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
-    if is_leaving:  # what is being emptied must have left before it can return
-        _run(database, publisher, did, now_ms, lambda _: None, tell)
+    if is_leaving:
+        _commit_with_parts(database, publisher, did, now_ms, lambda _: None, tell)
+    # The content returns before the DID, so that the DID is complete when it is PUBLIC again.
     share_content(database, did)
-    _undo_content(database, publisher, did, now_ms, tell)  # first, so that it is whole when it is PUBLIC
-    _run(database, publisher, did, now_ms, begin, tell)
+    _undo_content(database, publisher, did, now_ms, tell)
+    _commit_with_parts(database, publisher, did, now_ms, undo_root, tell)
     for note in notes:
         tell(note)
     with database.reading() as tx:
         return _result(tx, did)
 
 
+def _undo_root(tx: RucioTransaction, publisher: Publisher, did: Did, now_ms: int, note: Tell) -> None:
+    """Takes a DID off the list of withdrawn ones, and publishes it again. A large collection
+    returns in parts, with its open-data state last. Any other DID returns at once."""
+    if not withdrawn.among(tx.connection, [did]):
+        return  # it has returned with its collection, or this undo continues an interrupted one
+    statements = []
+    if withdrawals.of(tx.catalogue, [did]):
+        statements.append(Retract(withdrawals.key(did)))
+        _unpark_restored_rows(tx, [did])
+    # `restore` needs the DID to be still on the list.
+    is_shared_without_public = undone_state.restore(tx, did, _is_inherited(tx, did), note)
+    shared_anyway = [did] if is_shared_without_public else []
+    withdrawn.remove(tx.connection, did)
+    _capture(tx, [did])
+    outbox.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
+    # A record that users have reopened returns at once, however large it is. Only its open-data
+    # state keeps it closed for other instances (R6.5), so that state cannot come last.
+    is_large = withdrawal_parts.is_large(tx.session, [did], publisher.links_max)
+    if is_large and not shared_anyway and not tx.rows.reopened([did]):
+        withdrawal_parts.request_last(tx.connection, withdrawal_parts.PUBLIC_AGAIN, did)
+        publisher.publish(tx, now_ms, plan=PartPlan(without_content=[did], statements=statements))
+        publisher.request_content(tx, {did})
+    else:
+        _capture_content(tx, did)
+        publisher.publish(tx, now_ms, plan=PartPlan(statements=statements, shared_anyway=shared_anyway))
+
+
 def _is_inherited(tx: RucioTransaction, did: Did) -> bool:
     """Tells whether this is a sidecar that has `did` from another instance. Neither a user nor an
-    import can change its rows then, so these commands set its state."""
+    import can change its rows then, so the withdrawal and the undo set its open-data state."""
     if not is_sidecar():
         return False
     part = schema.imported_part.c
@@ -268,7 +329,7 @@ def _is_inherited(tx: RucioTransaction, did: Did) -> bool:
     return tx.connection.execute(imported).first() is None
 
 
-def _hide_inherited(tx: RucioTransaction, did: Did, roots: Collection[Did]) -> None:
+def _suspend_inherited(tx: RucioTransaction, did: Did, roots: Collection[Did]) -> None:
     """Suspends a DID that a sidecar has inherited. Raises ConfigError if an own shared collection
     contains it, other than `roots`."""
     parents = [did_of(link) for link in SharedRows(tx).links_above([did]) if link.child == did]
@@ -283,34 +344,42 @@ def _hide_inherited(tx: RucioTransaction, did: Did, roots: Collection[Did]) -> N
 
 
 def _new_statements(tx: RucioTransaction, did: Did, reason: str, links_max: int) -> list[Statement]:
-    """Returns the statement of the withdrawal, unless the logs have it. An earlier reason stays if
-    no new one is given."""
+    """Returns the statement that withdraws a root, unless the logs have it already. An earlier
+    reason stays if no new one is given."""
     stated = withdrawals.of(tx.catalogue, [did]).get(did)
     if stated is not None:
         reason = reason or stated.reason
         if stated.is_finished and reason == stated.reason and stated.within is None:
             return []
     is_large = withdrawal_parts.is_large(tx.session, [did], links_max)
-    # The rows cannot tell how much is still to leave of a DID that Rucio has erased or emptied.
+    # If Rucio has erased or emptied the DID, its rows cannot tell how much content must leave.
     is_erased = bool(tx.catalogue.entries([did])) and not SharedRows(tx).read_states([did])
     is_emptying = did in withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.EMPTIED)
-    return [withdrawals.statement(did, reason, is_finished=not (is_large or is_erased or is_emptying))]
+    has_parts_to_come = is_large or is_erased or is_emptying
+    return [withdrawals.statement(did, reason, is_finished=not has_parts_to_come)]
 
 
 def _unpark_restored_rows(tx: RucioTransaction, dids: Collection[Did]) -> None:
-    """Lets the rows be shared again that were parked when these withdrawals came from a log. What
-    had left the namespace before stays out."""
+    """Lets the leftovers of these withdrawals be shared again.
+
+    For example, atlas restores its database from a backup that is older than a withdrawal. Its log
+    comes back from cms, and the rows of the withdrawn dataset become leftovers. The undo shares
+    them again. A file that had left the namespace before the withdrawal stays out.
+    """
     since_ms = {did: withdrawn.since_ms(tx.connection, did) for did in withdrawn.among(tx.connection, dids)}
-    for facts in chunks([row.fact for row in parked.leftovers(tx.session) if row.code is ReasonCode.WITHDRAWN]):
-        covering, slots = withdrawals.covering(tx.catalogue, set(map(did_of, facts))), tx.catalogue.slots(facts)
-        released = []
+    leftovers = [row.fact for row in parked.leftovers(tx.session) if row.code is ReasonCode.WITHDRAWN]
+    for facts in chunks(leftovers):
+        covering = withdrawals.covering(tx.catalogue, set(map(did_of, facts)))
+        slots = tx.catalogue.slots(facts)  # the last statement of each author about each fact
+        restored = []
         for fact in facts:
             withdrawal = covering.get(did_of(fact))
             if withdrawal is None or withdrawal.did not in since_ms:
                 continue
-            if fact == withdrawal.did or any(slot.stamp.ms >= since_ms[withdrawal.did] for slot in slots.get(fact, ())):
-                released.append(fact)
-        parked.unpark(tx.session, released)
+            left_by_withdrawal = any(slot.stamp.ms >= since_ms[withdrawal.did] for slot in slots.get(fact, ()))
+            if fact == withdrawal.did or left_by_withdrawal:
+                restored.append(fact)
+        parked.unpark(tx.session, restored)
 
 
 def _capture(tx: RucioTransaction, dids: Collection[Did]) -> None:
@@ -320,26 +389,29 @@ def _capture(tx: RucioTransaction, dids: Collection[Did]) -> None:
 
 def _capture_content(tx: RucioTransaction, did: Did) -> None:
     """Lets the next drain read the links from `did` to its content."""
-    for table in (table for table in CAPTURED if "child_name" in table.names):
-        named = text(table.insert_names("r.scope = :scope AND r.name = :name"))
-        tx.connection.execute(named, dict(zip(("scope", "name"), names_of(did))))
+    scope, name = names_of(did)
+    for table in CAPTURED:
+        if "child_name" in table.names:  # the tables of attachments and of archive members
+            insert = text(table.insert_names("r.scope = :scope AND r.name = :name"))
+            tx.connection.execute(insert, {"scope": scope, "name": name})
 
 
-def _run(
+def _commit_with_parts(
     database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, begin: WithdrawalChange, tell: Tell
 ) -> None:
-    """Commits `begin`, and then each part that waits. A running node does some of them."""
+    """Commits `begin`, and then publishes each waiting part in a transaction of its own. A running
+    node does some of the parts, and does the rest if this command is stopped."""
 
     def first_part() -> int:
         with database.writing_known_rucio("nothing is changed") as tx:
-            _require_right(tx, publisher, did)
+            _require_permission(tx, publisher, did)
             begin(tx)
             return sum(withdrawal_parts.remaining(tx.connection).values())
 
     def next_part() -> int:
         with database.writing_known_rucio("the node does the remaining parts later") as tx:
             mine, has_backlog = publisher.publish_next(tx, now_ms)
-            if not has_backlog:  # a part would take all of it along
+            if not has_backlog:  # otherwise the part would also have to publish the whole outbox
                 publisher.continue_withdrawal(tx, now_ms, bool(mine))
             return sum(withdrawal_parts.remaining(tx.connection).values())
 
@@ -352,7 +424,8 @@ def _run(
         parts = retry_conflicts(next_part)
 
 
-def _require_right(tx: RucioTransaction, publisher: Publisher, did: Did) -> None:
+def _require_permission(tx: RucioTransaction, publisher: Publisher, did: Did) -> None:
+    """Raises ConfigError unless this instance belongs to the home of `did`, and may sign now."""
     home = tx.charter.home(did.scope)
     if not tx.charter.is_home(tx.me, did.scope):
         who = "no member" if home is None else home.name
@@ -365,10 +438,11 @@ def _require_right(tx: RucioTransaction, publisher: Publisher, did: Did) -> None
 
 
 def _result(tx: RucioTransaction, did: Did) -> Withdrawn:
+    """Reads whether a DID is shared now, and whether Rucio's own listing still shows it."""
     children_of = children_by_parent(tx.inheritance.passing(tx.rows.links_above([did])))
-    above = tx.rows.read_states(
-        [ancestor for ancestor in (did, *children_of) if did in reached_from([ancestor], children_of)]
-    )
+    # The DID itself, and the collections above it whose open-data state reaches it.
+    sources = [ancestor for ancestor in (did, *children_of) if did in reached_from([ancestor], children_of)]
+    above = tx.rows.read_states(sources)
     return Withdrawn(
         shared=bool(tx.catalogue.entries([did])),
         open_here=tuple(sorted(did for did, row in above.items() if is_public(row))),
@@ -377,8 +451,9 @@ def _result(tx: RucioTransaction, did: Did) -> Withdrawn:
 
 
 def holds_shared(tx: RucioTransaction, did: Did) -> bool:
-    """Tells whether something that a collection contains in this Rucio is shared."""
-    children = tx.connection.execute(_SHARED_CHILD, dict(zip(("scope", "name"), names_of(did))))
+    """Tells whether a collection in this Rucio directly contains a shared DID."""
+    scope, name = names_of(did)
+    children = tx.connection.execute(_SHARED_CHILD, {"scope": scope, "name": name})
     return children.first() is not None
 
 
