@@ -52,6 +52,7 @@ from nsync.store import comparisons, misread_options, schema, withheld
 from nsync.store.logs import progress, retries
 from nsync.store.parked_codes import ERROR_ADVICE, LOCK_ADVICE, BatchKind, Reason, ReasonCode
 from nsync.store.peers import peer_table, running_nodes
+from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.peers.running_nodes import SILENT_MS_MAX
 from nsync.store.sql.long_keys import key_in
 from nsync.store.sql.queries import chunks
@@ -357,7 +358,7 @@ class Waits:
             elif any(key.author in ahead for key in instance.keys):
                 yield self._wait_for_node(Cause.UNRECEIVED, f"{instance.name} has changes that are not here yet")
 
-    def _logs_ahead(self, records: Sequence[peer_table.PeerRecord]) -> set[bytes]:
+    def _logs_ahead(self, records: Sequence[PeerRecord]) -> set[bytes]:
         """Returns the authors of the logs of which a peer has reported more than is stored here."""
         tx = self._tx
         stored = {(head.author, head.seq) for head in tx.stored_heads()}
