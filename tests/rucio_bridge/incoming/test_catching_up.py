@@ -266,7 +266,7 @@ def test_an_outage_is_counted_also_if_several_changesets_wait(federation):
 
 def test_states_wait_across_a_restart_and_are_written_in_parts(federation, monkeypatch):
     atlas, cms, _ = federation
-    monkeypatch.setattr(catching_up, "RELEASED_MAX", 2)
+    monkeypatch.setattr(catching_up, "POSTPONED_WRITTEN_MAX", 2)
     publish(atlas, *(Did(SCOPE, f"d{number}") for number in range(6)))
     announce(cms, atlas)
     *pieces, last = lacking_frames(cms, atlas)

@@ -16,7 +16,7 @@ from nsync.rucio_bridge.status.parked import Batch, batch_of_state
 from nsync.store import backlog
 from nsync.store.lag_watch import LagWatch
 
-RELEASED_MAX = 500
+POSTPONED_WRITTEN_MAX = 500
 """How many states one transaction writes, so that no suspension waits long behind them."""
 BATCH = "states that have waited"
 
@@ -28,9 +28,9 @@ class CatchingUp(LagWatch):
     def __init__(self, writer: RowWriter) -> None:
         super().__init__()
         self._writer = writer
-        self.can_release = False
+        self.can_write_postponed = False
         """Whether the last transaction has left states that need not wait any more."""
-        self._most = RELEASED_MAX
+        self._most = POSTPONED_WRITTEN_MAX
         """How many states the next transaction tries to write."""
         self._due_ms = math.inf
         self._is_known = False
@@ -58,7 +58,7 @@ class CatchingUp(LagWatch):
         backlog.save(tx.connection, tx.backlog)
         outdated.end_replayed(tx)
         self._due_ms = self.patient_until_ms
-        self.can_release = bool(tx.backlog.free_scopes(tx.catalogue))
+        self.can_write_postponed = bool(tx.backlog.free_scopes(tx.catalogue))
 
     def write_postponed(self, tx: RucioTransaction, now_ms: int) -> None:
         """Writes some of the states that need not wait any more, in a transaction of its own.
@@ -71,7 +71,11 @@ class CatchingUp(LagWatch):
             self._most //= 2
         if self._most == 1:
             self._write_one(tx, now_ms)
-        self._most = min(2 * self._most, RELEASED_MAX) if tx.backlog.free_scopes(tx.catalogue) else RELEASED_MAX
+        self._most = (
+            min(2 * self._most, POSTPONED_WRITTEN_MAX)
+            if tx.backlog.free_scopes(tx.catalogue)
+            else POSTPONED_WRITTEN_MAX
+        )
 
     def _write_together(self, tx: RucioTransaction, now_ms: int) -> bool:
         """Writes the next states, or changes nothing and returns False."""

@@ -47,7 +47,7 @@ from nsync.rucio_bridge.diagnosis.drift.repair import Repair, RepairResult
 from nsync.rucio_bridge.incoming import route_guard
 from nsync.rucio_bridge.incoming.applier import Applier
 from nsync.rucio_bridge.incoming.catching_up import BATCH as WAITED_BATCH
-from nsync.rucio_bridge.incoming.catching_up import RELEASED_MAX
+from nsync.rucio_bridge.incoming.catching_up import POSTPONED_WRITTEN_MAX
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
 from nsync.rucio_bridge.node import comparer
 from nsync.rucio_bridge.node.comparer import Compared
@@ -246,7 +246,7 @@ class Bridge:
             stale.mark_facts(tx, guarded)
             # These records need not be held any more. They are written like any other change,
             # and that write checks them once more.
-            harmless = sorted(review.harmless)[:RELEASED_MAX]
+            harmless = sorted(review.harmless)[:POSTPONED_WRITTEN_MAX]
             if harmless:
                 tx.catalogue.changes.add(harmless)
                 feed.add_facts(tx.connection, "no longer held", harmless)

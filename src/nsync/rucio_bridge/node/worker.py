@@ -377,7 +377,7 @@ class Worker:
         failpoint("work-after-commit")
         self.catching_up.committed()
         # Once the node has caught up, a third transaction writes postponed PUBLIC states.
-        if self.catching_up.can_release and self.database.unknown_schema is None:
+        if self.catching_up.can_write_postponed and self.database.unknown_schema is None:
             write_postponed = partial(self.catching_up.write_postponed, now_ms=now_ms)
             retry_conflicts(lambda: self.publisher.without_overwriting(write_postponed, now_ms, mine))
             done = done._replace(held_ms=_ms_since(began), audited=True, is_behind=turn is not Turn.SHORT)
