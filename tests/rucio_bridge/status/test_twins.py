@@ -19,6 +19,7 @@ from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
 from tests.support import released
 from tests.support.bridge import foreign_links
 from tests.support.bridge.curating import key, keys_of, set_meta, signed, status, verdict, withheld_at
+from tests.support.bridge.storage import restart
 from tests.support.bridge.taking_back import taking
 from tests.support.cli_process import run
 from tests.support.databases.instances import ROOT, engine_of, everything, settle
@@ -34,7 +35,7 @@ from tests.support.plugins.repetitions import seeds, times
 
 D1, D2, F1, F2 = (Did(SCOPE, name) for name in ("d1", "d2", "f1", "f2"))
 OF_CMS = "cms: create d1 + cms: create f1 + cms: attach d1 f1 + cms: set d1 + cms: close d1 + cms: publish d1"
-FORGET_THE_UPGRADE = "DELETE FROM nsync_kept WHERE name = 'twins since'"
+FORGET_THE_UPGRADE = "DELETE FROM nsync_kept WHERE name IN ('twins since', 'repairs done')"
 OF_ATLAS = OF_CMS.replace("cms: ", "")
 
 
@@ -152,7 +153,7 @@ def test_handing_a_private_scope_over_merges_no_row(federation, is_parked_by_0_7
     settle([atlas, cms])
     if is_parked_by_0_7:
         cms.edit("UPDATE nsync_parked SET had_row = TRUE WHERE name = 'd1'", FORGET_THE_UPGRADE)
-        cms.bridge.share(["cms"])
+        restart(cms)
     cms.edit("UPDATE scopes SET account = 'nsync-atlas' WHERE scope = :scope", scope=SCOPE)
     run_nodes([atlas, cms])
     assert "d1.f0" in cms.names(SCOPE)
@@ -269,7 +270,7 @@ def test_what_release_0_7_has_merged_stays_shared(world):
     atlas.edit(FORGET_THE_UPGRADE)
     with old_node(released.RELEASE_0_7) as old:
         old(atlas, "run")
-    atlas.bridge.share(["atlas", "atlas.shared"])
+    restart(atlas)
     set_meta(cms, D1, {"campaign": "later"})
     ask_for_audit(atlas)
     run_nodes(instances)

@@ -12,13 +12,14 @@ from nsync.rucio_bridge import upgrades
 from nsync.rucio_bridge.upgrades.runner import PAUSE_MS
 from tests.support import released
 from tests.support.bridge.foreign_links import suspend
-from tests.support.bridge.storage import FORGET_REPAIRS, restart
+from tests.support.bridge.storage import restart
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import Instance, install, settle
 from tests.support.histories.old_node import old_node
 
 ALL = [step.number for step in upgrades.STEPS]
 WAITS_FOR_LOGS, WRITES_REPLICAS = 3, 4
+FORGET_ALL = "DELETE FROM nsync_kept WHERE name IN ('repairs done', 'twins since')"
 SUSPENDED, WITHDRAWN = Did("cms", "suspended"), Did("cms", "withdrawn")
 
 
@@ -75,21 +76,21 @@ def test_a_new_database_runs_no_step(federation, template_database, tmp_path, ra
 def test_a_step_runs_once_and_not_after_a_release_that_has_left_its_marker(federation, ran):
     atlas, cms, _ = federation
     publish_records(atlas, cms)
-    cms.edit(FORGET_REPAIRS)
-    for marker in ("faults of earlier drains", "searched for removals"):
+    cms.edit(FORGET_ALL)
+    for marker in ("twins since", "faults of earlier drains", "searched for removals"):
         cms.edit("INSERT INTO nsync_kept VALUES (:name, :value)", name=marker, value=b"[]")
     restart(cms)
     restart(cms)
-    assert ran == [number for number in ALL if number not in (3, 5)]
+    assert ran == [number for number in ALL if number not in (2, 3, 5)]
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("release", "needed"),
     [
-        (released.RELEASE_0_5, [1, 3, 5, 6, 7, 8]),
-        (released.RELEASE_0_6, [1, 5, 6, 7, 8]),
-        (released.RELEASE_0_7, [1, 6, 7, 8]),
+        (released.RELEASE_0_5, [1, 2, 3, 5, 6, 7, 8]),
+        (released.RELEASE_0_6, [1, 2, 5, 6, 7, 8]),
+        (released.RELEASE_0_7, [1, 2, 6, 7, 8]),
         (released.RELEASE_0_8, [1, 6, 7, 8]),
     ],
 )
@@ -112,7 +113,7 @@ def test_a_step_that_waits_for_a_log_holds_up_nothing(federation, ran):
     atlas, cms, belle2 = federation
     publish_records(atlas, cms)
     cms.bridge.note_announced([Head(belle2.bridge.me.author, 1 << 40, bytes(32))])
-    cms.edit(FORGET_REPAIRS)
+    cms.edit(FORGET_ALL)
     atlas.publish_dataset("atlas", "e", files=1)
     atlas.work()
     cms.fetch(atlas)
@@ -131,7 +132,7 @@ def test_a_step_that_waits_for_a_log_holds_up_nothing(federation, ran):
 def test_a_step_that_waits_for_a_lock_holds_up_nothing(pair, ran):
     atlas, cms = pair
     publish_records(atlas, cms)
-    cms.edit("UPDATE replicas SET state = 'D' WHERE name = 'd.f0'", FORGET_REPAIRS, unheard=True)
+    cms.edit("UPDATE replicas SET state = 'D' WHERE name = 'd.f0'", FORGET_ALL, unheard=True)
     with cms.engine.begin() as user:
         user.execute(text("SELECT 1 FROM replicas WHERE name = 'd.f0' FOR UPDATE"))
         restart(cms)

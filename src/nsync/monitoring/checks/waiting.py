@@ -44,7 +44,7 @@ def who_can_unpark(code: ReasonCode, instance: str, author: str) -> tuple[str, .
 
 def parked_facts(subject: Subject) -> Iterator[Fault]:
     """Counts the facts that do not fit into this Rucio, and gives the newest reason."""
-    if subject.report.counts.parked and (count := parked.count_misfits(subject.connection)):
+    if subject.report.counts.parked and (count := parked.count_waiting(subject.connection)):
         cause = parked.newest_cause(subject.connection)
         if cause is not None and cause.code is ReasonCode.LOCKED:
             wait = of_parked(cause)

@@ -336,7 +336,7 @@ class Bridge:
     def count_parked(self) -> int:
         """Returns how many facts are parked because they do not fit."""
         with single_statements.connect(self.engine) as connection:
-            return parked.count_misfits(connection)
+            return parked.count_waiting(connection)
 
     def retry_parked(self, now_ms: int, ms_max: float = math.inf) -> WorkReport:
         """Begins a *round*, which tries to write each parked batch, and stops after `ms_max`. If

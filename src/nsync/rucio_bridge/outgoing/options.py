@@ -24,10 +24,8 @@ from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables import istape, private_values
 from nsync.rucio_bridge.capture import audit, granted_scopes, shared_rses, stale, triggers
 from nsync.rucio_bridge.incoming import prerequisites
-from nsync.rucio_bridge.incoming.checks import EntryChecks
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
 from nsync.rucio_bridge.outgoing import before_grant, predecessors, publish_limit
-from nsync.rucio_bridge.status import twins
 from nsync.rucio_bridge.status.parked import Batch
 from nsync.rucio_bridge.storage import own_storage, read_only, settings, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
@@ -77,7 +75,6 @@ class SharingOptions:
         self.apply_private_keys(tx)
         is_known = self._database.is_known(tx)  # whether nsync knows this schema of Rucio
         if is_known:
-            twins.begin(tx, EntryChecks(tx).in_private_scopes)
             if not self.misread:
                 publish_limit.follow_option(tx, self.publish_max)
             self.renew_shared_rses(tx)

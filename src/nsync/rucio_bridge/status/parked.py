@@ -404,7 +404,7 @@ def first_twins(connection: Connection, most: int) -> tuple[list[ParkedFact], in
     return list(map(_parked_fact, rows)), connection.execute(select(func.count()).where(_IS_TWIN)).scalar_one()
 
 
-def count_misfits(connection: Connection) -> int:
+def count_waiting(connection: Connection) -> int:
     """Returns how many facts are parked, without the hidden ones and the leftovers, which are no
     fault."""
     counts_as_fault = _PARKED.kind.not_in([BatchKind.HIDDEN.value, BatchKind.LEFTOVER.value])

@@ -24,11 +24,11 @@ read through `SharedRows`. `find` and `parked_among` read less, and are for drai
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from rucio.common.types import InternalAccount
-from sqlalchemy import select
+from sqlalchemy import Connection, select
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.readings import SlotReader
@@ -115,14 +115,10 @@ class _LocalRow(NamedTuple):
     expires: str
 
 
-def begin(tx: RucioTransaction, in_private_scopes: Callable[[Collection[Fact]], Collection[Fact]]) -> None:
-    """Notes once that no row is merged by accident from now on. Earlier releases have parked the
-    DIDs of a private scope as if its rows were theirs."""
-    if named_values.read(tx.connection, _SINCE) is None:
-        named_values.write(tx.connection, _SINCE, str(utc_now()).encode())
-        with scope_names.in_effect(tx.connection):
-            for dids in parked.dids_with_rows(tx.session):
-                parked.note_without_row(tx.session, in_private_scopes(dids))
+def begin(connection: Connection) -> None:
+    """Notes once that no row is merged by accident from now on."""
+    if named_values.read(connection, _SINCE) is None:
+        named_values.write(connection, _SINCE, str(utc_now()).encode())
 
 
 def find(

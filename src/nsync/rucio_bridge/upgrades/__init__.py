@@ -13,12 +13,14 @@ from nsync.rucio_bridge.upgrades import (
     late_rows,
     new_checks,
     outdated_dids,
+    parked_twins,
     released_rows,
 )
 from nsync.rucio_bridge.upgrades.runner import Moment, Step
 
 STEPS = (
     Step(1, late_rows.complete, Moment.FIRST),
+    Step(2, parked_twins.repair, Moment.FIRST, marker="twins since"),
     Step(3, earlier_faults.repair, Moment.WITH_CURRENT_LOGS, marker=earlier_faults.STORED),
     Step(4, released_rows.list_again, Moment.LAST, marker="foreign storage"),
     Step(5, earlier_removals.search_logs, Moment.LAST, marker="searched for removals"),

@@ -20,6 +20,7 @@ from sqlalchemy import Connection
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.incoming.row_locks import unless_in_use
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
+from nsync.rucio_bridge.status import twins
 from nsync.rucio_bridge.status.parked import Batch
 from nsync.store.sql import named_values
 
@@ -71,6 +72,7 @@ class StepRunner:
         """Runs the steps of this moment that need not wait, in their order."""
         remaining = self._remaining(tx.connection)
         if remaining and _is_new(tx):
+            twins.begin(tx.connection)
             _note_done(tx.connection, remaining)
             return
         for step in remaining:
