@@ -57,7 +57,7 @@ SHARING_FAULTS = [
     ),
     Fault(
         "a close accepts what an earlier release has left",
-        function(sharing.stale_links, lambda tx, collections: set()),
+        function(sharing.unwanted_links, lambda tx, collections: set()),
         f"{_REPLAYS}[upgrade]",
     ),
     Fault(

@@ -16,7 +16,7 @@ reopening. So it states both together, and never a reopening alone, which would 
     shown         in the catalogue
     hidden link   a link that is signed, but not shown
     late link     a link that was added to a reopened record; it is not signed until the next close
-    stale link    a hidden link of this instance that is late, or whose row has gone
+    unwanted link    a hidden link of this instance that is late, or whose row has gone
     slot          the last statement of one author about one key
 """
 
@@ -32,7 +32,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, did_of
 from nsync.core.namespace.ops import Assert, Retract, Statement
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_bridge.outgoing.sharing import is_record, shown_records, stale_links
+from nsync.rucio_bridge.outgoing.sharing import is_record, shown_records, unwanted_links
 from nsync.rucio_bridge.status import parked
 
 
@@ -116,16 +116,16 @@ def closes(tx: RucioTransaction, asserted: Sequence[Key]) -> list[Statement]:
 def needed_first(tx: RucioTransaction, stated: Mapping[Key, Statement]) -> list[Statement]:
     """Returns the statements that must come before the `stated` ones that accept links.
 
-    atlas closes its own dataset: it first retracts its stale links there, or the close would accept
-    them. cms, a grantee, closes a record of atlas: it first states a reopening, or the close would
-    not count.
+    atlas closes its own dataset: it first retracts its unwanted links there, or the close would
+    accept them. cms, a grantee, closes a record of atlas: it first states a reopening, or the close
+    would not count.
     """
     dids = _with_field(stated, fields.CLOSED, fields.MIXED)
     own = _own(tx, dids)
     foreign_records = shown_records(tx, dids - own)
     closed_records = [did for did in foreign_records if isinstance(stated[close_key(did)], Assert)]
     reopenings = [Assert(close_key(did), False) for did in closed_records]
-    return [*map(Retract, stale_links(tx, own)), *reopenings]
+    return [*map(Retract, unwanted_links(tx, own)), *reopenings]
 
 
 def is_reopening_of_grantee(tx: RucioTransaction, statement: Statement, shown: Mapping[Fact, Entry]) -> bool:

@@ -47,7 +47,7 @@ from nsync.rucio_bridge.outgoing.forgetting import next_retractions
 from nsync.rucio_bridge.outgoing.options import SharingOptions
 from nsync.rucio_bridge.outgoing.ordering import ops_of
 from nsync.rucio_bridge.outgoing.publish_limit import PublishLimit
-from nsync.rucio_bridge.outgoing.sharing import stale_links
+from nsync.rucio_bridge.outgoing.sharing import unwanted_links
 from nsync.rucio_bridge.status import twins, withdrawal_parts
 from nsync.rucio_bridge.status.parked import Batch
 from nsync.rucio_bridge.status.withdrawal_parts import WHOLE, PartPlan, WithdrawalPart
@@ -448,12 +448,12 @@ def _before_requested_closes(tx: RucioTransaction) -> Iterable[bytes]:
 
     cms has asked to close a dataset of atlas. Whatever atlas signs next acknowledges that, and the
     close then accepts all links there. So atlas first retracts its own links that must not be
-    accepted (`stale_links`).
+    accepted (`unwanted_links`).
     """
     if query_cache.is_known_empty(tx.connection, schema.conflict):
         return ()
     closed = {did_of(key.fact) for key in waiting_closes(tx.catalogue, tx.me)}
-    return ops_of(map(Retract, stale_links(tx, closed)))
+    return ops_of(map(Retract, unwanted_links(tx, closed)))
 
 
 def _note_what_was_read(tx: RucioTransaction, drained: Drained, named_by: NamedBy) -> None:

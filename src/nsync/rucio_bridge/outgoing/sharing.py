@@ -28,7 +28,7 @@ small change reads little (R7.15).
     hidden link   a link that is signed, but not shown, as after a close that has not seen it
     stated        shown, or signed from the rows of this Rucio (`stated`)
     late link     a link that was added to a reopened record, and waits for the next close
-    stale link    a hidden link of this instance that is late, or whose row has gone
+    unwanted link    a hidden link of this instance that is late, or whose row has gone
     parked        received from another instance, but not written, since it does not fit here
     paused        not shared, since it has more new files than `publish_max` allows
     twin          a private row that only has the name of another instance's DID
@@ -192,7 +192,7 @@ class Sharing:
         unshown_links = [link for link in links_among(facts) if link not in shown and link not in of_twins]
         # A link stays late if its child leaves meanwhile: the close will bring that back.
         late = self._late([link for link in unshown_links if did_of(link) not in leaving_dids])
-        # A late link to a shown child has a conflict, by which `stale_links` finds it in time.
+        # A late link to a shown child has a conflict, by which `unwanted_links` finds it in time.
         unwanted = leaving.union(link for link in late if link.child not in shown)
         hidden = self._tx.signed_here([link for link in unshown_links if link not in rows or link in unwanted])
 
@@ -761,7 +761,7 @@ class Sharing:
         return self._rows.content_of(dids - sheets.whole(dids), sheets.candidates.excluded)
 
 
-def stale_links(tx: RucioTransaction, collections: Collection[Did]) -> set[Attachment]:
+def unwanted_links(tx: RucioTransaction, collections: Collection[Did]) -> set[Attachment]:
     """Returns this instance's hidden links in `collections` that are late or were detached.
 
     An earlier release at atlas has signed a late link, and a user has detached the file since. The
