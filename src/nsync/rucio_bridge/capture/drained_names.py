@@ -1,10 +1,14 @@
 """Lists the rows that a drain has compared with the catalogue, whether they differed or not.
 
-`stale` uses the list to find the stored sums and comparisons that must be renewed.
+The drain fills the list, which lasts for one transaction. `stale` then uses it to find the stored
+sums, verdicts and counts that must be computed again.
 
-A row can change without a statement, as when a replica gets a tombstone or a value is withheld. So
-the changes of the catalogue do not tell all that users have changed, and this list does. The names
-wait compressed, since there can be millions.
+A row can change without a statement. For example, a replica at atlas gets a tombstone, or a new
+value is withheld. Nothing is signed, so the changes of the catalogue do not name these rows, and
+this list does.
+
+A drain reads rows in three forms: as sheets, as runs, and all others one by one, as *single facts*.
+The names are kept compressed in memory, since there can be millions.
 
 Words:
 
@@ -15,9 +19,13 @@ Words:
                *shows*
     fact       a scope, DID, attachment, archive member, RSE or replica
     statement  one signed change, which sets a value or *retracts* it
+    withheld   present in this Rucio, but not published
     sheet      many new files that are published together, encoded by column
-    run        the same kind of change to many files, published together
+    run        the same kind of change to many files, published together: to their columns, or to
+               their replicas at one RSE
     packed     said of a file that sheets and runs describe fully, so that it has no stored entry
+    sums       stored totals of the files in a collection, one for each *range* of names
+    verdict    the result of checking whether a collection is complete here
 """
 
 from __future__ import annotations
@@ -48,13 +56,14 @@ class DrainedNames:
         self.public: dict[Did, str] = {}
         """The types of the DIDs among the single facts whose rows are PUBLIC."""
         self.with_states: set[Did] = set()
-        """Those whose rows are PUBLIC or SUSPENDED."""
+        """The DIDs among the single facts whose rows are PUBLIC or SUSPENDED."""
         self.with_local_links: set[Did] = set()
         """The collections that have got or lost an attachment which only this Rucio has."""
         self.with_changed_files: set[Did] = set()
-        """The datasets and archives of the files in runs of columns."""
+        """The datasets and archives that contain a file whose columns were read in a run."""
         self.with_changed_replicas: set[Did] = set()
-        """Those of the files in runs of replicas, and the files that can be read through these."""
+        """The datasets and archives that contain a file whose replicas were read in a run. If that
+        file is an archive, the files in it are here too: they are read through its replicas."""
 
     def add_facts(self, facts: Collection[Fact]) -> None:
         """Adds single facts."""
@@ -62,14 +71,15 @@ class DrainedNames:
             self._facts.append(_compressed(facts))
 
     def add_public(self, rows: Mapping[Fact, Entry]) -> None:
-        """Notes which of these rows are PUBLIC, and which have any state."""
+        """Notes which of these rows are PUBLIC, and which are PUBLIC or SUSPENDED."""
         self.public.update(opendata.public_among(rows))
         self.with_states.update(
             did_of(fact) for fact, row in rows.items() if isinstance(row, DidEntry) and row.opendata
         )
 
     def add_unstated(self, facts: Collection[Fact]) -> None:
-        """Notes that the catalogue neither shows these single facts nor gets them now."""
+        """Notes the collections of the attachments among these single facts, which the catalogue
+        does not show and the drain does not publish."""
         self.with_local_links.update(fact.parent for fact in facts if isinstance(fact, Attachment))
 
     def add_retracted(self, dids: Collection[Did]) -> None:
@@ -82,7 +92,8 @@ class DrainedNames:
         self._sheets.append((sheet.scope, sheet.parents, _compressed(sheet.names)))
 
     def add_run(self, scope: str, names: Collection[str], of_replicas: bool) -> None:
-        """Adds packed files of which the columns were read, or the replicas at one RSE."""
+        """Adds the packed files of a run. The drain has read their columns or, with `of_replicas`,
+        their replicas at one RSE."""
         self._runs.append((scope, _compressed(names)))
         parents = self.with_changed_replicas if of_replicas else self.with_changed_files
         parents.update(parents_of(self._connection, scope, names, with_content=of_replicas))

@@ -2,20 +2,26 @@
 (R5.2).
 
 For example, atlas lets cms write in one of its scopes. From then on cms publishes what its users do
-in that scope. A grant of only `replica` lets cms publish just its own replicas of the files there.
+in that scope, provided that nsync has made the scope at cms. The owner shows that: it is then the
+account `nsync-atlas`. A scope that cms had before may hold private data, so its operator must add
+it to `[nsync] shared_scopes`.
 
-A scope in which this instance may write is shared automatically if nsync made it in this Rucio. A
-scope that was here before may hold private data, so its operator must add it to `[nsync]
-shared_scopes`.
+A grant of only `replica` shares no scope. It lets cms publish just its own replicas of the files
+there. The triggers report each change of a replica whose file is in the catalogue, but cms may have
+made replicas before the grant. So whenever such a grant comes or goes, an audit reads the replicas
+of cms in that scope.
 
-A grant of only `replica` shares no scope. The triggers report the replicas of shown DIDs anyway.
-Whenever such a grant comes or goes, an audit reads those that are older.
+`outgoing.grants.upkeep` asks here whether the grants have changed, and `outgoing.options` puts the
+shared scopes into effect.
 
 Words:
 
-    home   the organisation that owns a scope; for all others its DIDs are *foreign*
-    grant  a home's permission for another instance, the *grantee*, to write in its scope
-    audit  a scan of Rucio's tables for changes that no trigger has reported
+    home       the organisation that owns a scope; for all others its DIDs are *foreign*
+    grant      a home's permission for another instance, the *grantee*, to write in its scope
+    audit      a scan of Rucio's tables for changes that no trigger has reported
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    parked     received, but not written, because it does not fit this Rucio
 """
 
 from __future__ import annotations
@@ -35,7 +41,7 @@ from nsync.store import schema
 from nsync.store.sql import named_values
 
 _FOLLOWED = "replica grants"
-"""Names the stored value that says for which grants the replicas have been audited."""
+"""Names the stored value that has the result of `_replica_grants` at the last `audit_replicas`."""
 
 
 def shared(tx: RucioTransaction) -> set[str]:
@@ -63,7 +69,11 @@ def audit_replicas(tx: RucioTransaction, scopes: Iterable[str]) -> None:
 
 
 def audit_unparked(tx: RucioTransaction) -> None:
-    """Requests audits of the replicas that were not stated because their files were parked."""
+    """Requests audits of the replicas that were not published because their files were parked.
+
+    It is called after a retry has written parked rows. It audits each scope that has had a grant of
+    `replica`, and is not shared as a whole.
+    """
     shared_here = set(tx.connection.execute(select(schema.shared_scope.c.scope)).scalars())
     for scope in sorted(_replica_grants(tx).keys() - shared_here):
         audit.request_for_replicas(tx.connection, scope)

@@ -1,7 +1,20 @@
 """Counts the PUBLIC data of this Rucio, which nsync shares with the other instances.
 
-An operator sees the numbers before deciding to share. `nsync doctor` uses them to warn of public
-files that are only at RSEs which are not shared, so that nobody else can read them.
+While an instance is set up, `count_outgoing` gives its operator the numbers before anything is
+shared. It reads Rucio's tables. Later `at_private_rses` reads the sums, so that `nsync doctor` can
+warn of public files that nobody else can read.
+
+For example, atlas shares the RSE DISK and not TAPE. A public file that is available only at TAPE is
+counted for TAPE as `NotShared`, since cms sees its name and no replica. A file at both is not.
+
+Words:
+
+    own          in a scope of this organisation, which is its *home*; the opposite is *foreign*
+    shared RSE   an RSE of this instance whose replicas are published
+    foreign RSE  a read-only RSE in this Rucio that stands for storage of another instance
+    sums         stored totals of the files in a collection, one for each *range* of names
+    placement    all that decides where a file counts in the sums, such as its scope and its
+                 replicas
 """
 
 from __future__ import annotations
@@ -29,7 +42,7 @@ class NotShared(NamedTuple):
     """Says that public files have no replica that other instances can read."""
 
     rse: str
-    """Where they have one, and which is not shared."""
+    """An RSE that has them, and that is not shared."""
     files: int
 
 
@@ -84,7 +97,7 @@ def at_private_rses(sums: Sums, expression: str) -> list[NotShared]:
     """Counts the own public files that are only at RSEs which `expression` does not select."""
     tx = sums.tx
     readable_at = set(shared_rses.selected(tx.session, expression))
-    readable_at.update(rse.id for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name)  # mirrors
+    readable_at.update(rse.id for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name)  # foreign RSEs
     files = _public_files(sums)
     rse_names = {rse_id: name for name, rse_id in rse_ids(tx.connection).items()}
     counts = Counter[str]()
@@ -109,7 +122,8 @@ def _public_files(sums: Sums) -> list[tuple[Placement, FileSum]]:
 
 def _public(session: Session) -> str:
     """Returns the query that counts what is PUBLIC, with all that is in it: by scope, by
-    type, and by the RSEs at which they are available."""
+    type, and by the RSEs at which they are available. `all_public_sql` defines `below`, which has
+    these DIDs."""
     joined = "string_agg" if session.connection().dialect.name == "postgresql" else "group_concat"
     return f"""{all_public_sql(session)}
         SELECT b.scope, b.did_type, (

@@ -10,11 +10,16 @@ warning, and requests a full audit in nsync_audit if it can. Names include their
 functions have their own search_path and the rights of the user who installed them. So it does not
 matter who writes into Rucio's tables.
 
+For example, a user at atlas changes the metadata of a thousand shared files with one UPDATE. The
+trigger fires once, and captures them all. An update of only their access times captures nothing.
+
 Words:
 
-    outbox  the table that names the changed rows which the node has yet to publish
-    audit   a scan of Rucio's tables for changes that no trigger has reported
-    bridge  the part of nsync that reads and writes Rucio's tables
+    outbox         the table that names the changed rows which the node has yet to publish
+    audit          a scan of Rucio's tables for changes that no trigger has reported
+    bridge         the part of nsync that reads and writes Rucio's tables
+    capture        to put the name of a changed row into the outbox
+    shared column  a column whose values are published; `captured_tables` lists them
 """
 
 from __future__ import annotations
@@ -72,8 +77,9 @@ BEGIN
   END LOOP;
   RETURN NULL;
 END"""
-"""After a duplicate key the function advances the sequences, and tries again: they have restarted,
-and no node has noticed it yet (`store.sql.sequences`)."""
+"""After a duplicate key the function advances the sequences, and tries again. Sequences restart
+when a database is moved by logical replication, and no node may have noticed it yet
+(`store.sql.sequences`)."""
 _CATCH_UP = "PERFORM setval('{table}_id_seq', greatest((SELECT max(id) FROM {table}), nextval('{table}_id_seq')));"
 
 
@@ -126,16 +132,18 @@ def _trigger(schema: str, prefix: str, table: CapturedTable, event: str, referen
 
 def _into(schema: str, table: CapturedTable, event: str) -> str:
     """Returns the INSERT into the outbox. After an update, a row is captured if no row had the same
-    shared columns before."""
+    shared columns before. The outbox has the name of a row in its columns a, b, c and d."""
     values = ", ".join(f"replace(r.{name}::text, '-', '')" if name in _UUIDS else f"r.{name}" for name in table.names)
     into = f"INSERT INTO {schema}.nsync_outbox (kind, {', '.join('abcd'[: len(table.names)])})"
     where = table.shared.format(row="r", schema=f"{schema}.")
-    # Only an RSE has several rows in one table. The others need no sorting.
+    # Several rows can name one RSE, as its protocols do. The other kinds need no DISTINCT.
     select = "SELECT DISTINCT" if table.kind == RSE else "SELECT"
     return f"{into} {select} '{table.kind}', {values} FROM {_source(table, event)} r WHERE {where}"
 
 
 def _source(table: CapturedTable, event: str) -> str:
+    """Returns the SQL for the changed rows. After an update, these are the rows in which a shared
+    column or the result of `table.condition` has changed."""
     if event != "UPDATE":
         return "changed"
     columns = ", ".join((*table.names, *(f"{c}::text" if c in _JSON else c for c in table.columns)))
@@ -147,7 +155,8 @@ def _source(table: CapturedTable, event: str) -> str:
 
 def installed(connection: Connection, prefix: str) -> Mapping[str, str]:
     """Returns the texts of the functions whose names begin with `prefix`, by name. The text is
-    empty if no trigger of the table itself calls the function."""
+    empty if no trigger of the table itself calls the function, or if that trigger does not fire in
+    ordinary sessions, for which `tgenabled` must be O (origin) or A (always)."""
     is_called = (
         "EXISTS (SELECT 1 FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid WHERE t.tgfoid = p.oid"
         " AND t.tgenabled IN ('O', 'A') AND regexp_replace(p.proname, '_[a-z]+$', '') = :prefix || c.relname)"

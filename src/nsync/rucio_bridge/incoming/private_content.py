@@ -1,12 +1,28 @@
 """Finds the private rows that the changeset of another instance may have put into open data (R5.9).
 
-With the home's permission, another instance can make a collection PUBLIC, or attach it to one that
-is, while only this Rucio has all its content. No trigger reports that. So the links to that content
-are read again when this instance next publishes its changes (`drain`), which decides whether they
-are shared.
+For example, atlas has a shared dataset with files that only its own Rucio has. With the permission
+of atlas, cms makes that dataset PUBLIC, or attaches it to a PUBLIC container. The files are now in
+open data, but no trigger at atlas reports that, since nsync itself has written the change.
+
+So `materialise` asks here for the links to such content, which then go into the outbox. The next
+drain decides whether they are shared.
 
 Only the links count that *pass* an open-data state on to their child: those within one home, and
 those that the child's home has made or permitted (`store.inheritance`).
+
+Words:
+
+    own        in a scope of this organisation, which is its *home*; the opposite is *foreign*
+    link       an attachment of a *child* to its *parent*
+    shared     shown by the catalogue; a row that is not shared is *private*
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+    changeset  changes that an instance has signed together, and that take effect as a whole
+    outbox     the table that names the changed rows which the node has yet to publish
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    parked     received, but not written, because it does not fit this Rucio
+    postponed  said of a PUBLIC state that is not written until the node has caught up with all logs
 """
 
 from __future__ import annotations
@@ -21,17 +37,20 @@ from nsync.rucio_access.tables.content_links import ATTACHED, INTO_OTHER_SCOPES,
 
 
 def links_to_read(tx: RucioTransaction, resumed: set[Did]) -> set[Fact]:
-    """Returns the links to own DIDs that are not shared, at any depth below the collections that
-    this transaction has made PUBLIC or attached to a container. The rows of the collections in
-    `resumed` have waited until now, and nothing could enter through them. The own ones of
-    the former collections are returned too.
+    """Returns the links to private own DIDs, at any depth below two kinds of collections:
+
+    - those that were shared before, and that this transaction has made PUBLIC or attached to a
+      container. If such a collection is an own one, it is returned too;
+    - those in `resumed`, whose rows were parked or postponed until now. While they waited, no
+      content could become shared through them.
 
     Call it after the rows of these changes are written. It follows the links in Rucio's tables, and
     would miss those that have just come.
     """
     seen: set[Did] = set()
     reached = _newly_reached(tx)
-    # An own draft that another instance has made PUBLIC has not shared its document and DOI yet.
+    # A DRAFT keeps its document and DOI private. If cms makes one of atlas PUBLIC, atlas must read
+    # its row again to share them.
     to_private: set[Fact] = {did for did in reached if not tx.inheritance.is_foreign(did.scope)}
     level = reached | resumed
     while level:

@@ -1,11 +1,15 @@
 """Checks whether PUBLIC collections are complete here, stores the verdicts, and publishes the
 inventories of own collections (R7.9).
 
-A change of a collection *marks* it, and it is then *due* for a comparison.
-`completeness.inspection` does the comparing.
+For example, atlas publishes the inventory of a dataset with 100 files. If cms has rows for only 99,
+its verdict is "incomplete", and it logs a warning.
 
-The rows are read without a lock, which can take a minute for a very large new collection. A short
-transaction then stores each result, unless the collection has changed in the meantime.
+A change of a collection *marks* it in the table `store.due.COMPARISONS`, and it is then *due* for a
+comparison. `completeness.inspection` does the comparing.
+
+`read_due` reads the rows without a lock, which can take a minute for a very large new collection.
+In a short transaction, `record` then stores each result, unless the collection was marked again in
+the meantime.
 
 Words:
 
@@ -13,6 +17,10 @@ Words:
                that others can check their rows
     verdict    the result of a comparison: complete, incomplete or not compared
     home       the organisation that owns a scope; for all others its DIDs are *foreign*
+    sums       stored totals of the files in a collection, one for each *range* of names
+    changeset  changes that an instance has signed together, and that take effect as a whole
+    op         one numbered item of a log, which holds statements
+    outbox     the table that names the changed rows which the node has yet to publish
 """
 
 from __future__ import annotations
@@ -45,7 +53,7 @@ READ_S_MAX = 2.0
 
 
 class Compared(NamedTuple):
-    """Holds the result for a collection, and the state of its row when it was read."""
+    """Holds the result for a collection, and its row of `COMPARISONS` as it was read."""
 
     did: Did
     row: DueRow
@@ -71,11 +79,16 @@ def record(
     now_ms: int,
     further_ops: Sequence[bytes] = (),
 ) -> list[Applied]:
-    """Stores results, and publishes the inventories that have changed, with `further_ops`.
+    """Stores results, and publishes the inventories that have changed. The caller's
+    `further_ops` go into the same changeset.
 
     The changes of users are published first. That marks their collections, so no outdated result is
-    stored. Replicas that the node collects for a larger changeset mark them later: otherwise each
-    of their changesets would force out the next one.
+    stored.
+
+    There is one exception: the outbox has only replicas, which the node is gathering for a larger
+    changeset. While cms copies a dataset, each changeset of replicas makes a comparison due. If
+    that comparison published the next few replicas, none would ever gather. So they wait, and mark
+    their collections when they are published.
     """
     is_gathering = publisher.gathers_replicas and outbox.has_only_replicas(tx.connection)
     published, has_backlog = ([], False) if is_gathering else publisher.publish_next(tx, now_ms)

@@ -1,15 +1,22 @@
-"""Offers the parts of the bridge that importing and releasing records need. It has no code of its
-own.
+"""Offers the parts of the bridge with which other packages write this instance's own data. It has
+no code of its own.
 
-An *import* copies records from another catalogue into this Rucio, as this instance's own data.
+An import contract keeps those packages out of `incoming` and `outgoing`, so they get these names
+from here.
 
 An import writes many rows at once, as the bridge does for the data of other instances, so it uses
-the same writers. It also obeys the limit `publish_max`, and withdraws the files that a source
-corrects. The release of a record asks here what the node would do with its records.
+the same writers. It also obeys the limit `publish_max`. If its source has corrected a file, it
+withdraws the former one.
+
+Before `web.uploads.release` makes uploaded records PUBLIC, it asks `forecast` what the node would
+do with them.
 
 Words:
 
-    bridge  the part of nsync that reads and writes Rucio's tables
+    bridge     the part of nsync that reads and writes Rucio's tables
+    import     a copy of records from another catalogue into this Rucio, as its own data
+    record     a DID that has an open-data state of its own. Its *document* describes it
+    withdrawn  taken out of the shared namespace by the operator of its home
 """
 
 from nsync.rucio_bridge.capture.outbox import capture_again

@@ -1,4 +1,10 @@
-"""Retracts what an instance has published (`nsync leave --forget`). Its Rucio stays as it is."""
+"""Retracts what an instance has published (`nsync leave --forget`). Its Rucio stays as it is.
+
+Words:
+
+    statement  one signed change, which sets a value or *retracts* it
+    log        the signed changes of one instance
+"""
 
 from __future__ import annotations
 

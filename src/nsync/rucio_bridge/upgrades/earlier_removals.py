@@ -1,4 +1,26 @@
-"""Notes what grantees have removed while their home ran nsync 0.6.0 or older (R5.7)."""
+"""Reports what grantees have removed from own records while this instance ran nsync 0.6.0 or older
+(R5.7). It runs once after an upgrade (`STEPS`).
+
+For example, atlas let cms write in its scope, and cms removed a file from a record of atlas. Today
+atlas stores a *note* about the record when that happens, so that its operator restores the file or
+accepts the removal (`completeness.grantee_removals`). The old releases stored none.
+
+So this repair finds in the logs the DIDs and links that grantees have retracted, and the own
+records that have ever contained them. A record gets a note if it still lacks something that a
+grantee has removed since the record first became open data.
+
+Words:
+
+    own        in a scope of this organisation, which is its *home*; the opposite is *foreign*
+    grant      a home's permission for another instance, the *grantee*, to write in its scope
+    record     a DID that has an open-data state of its own. Its *document* describes it
+    link       an attachment, or a file in an archive
+    log        the signed changes of one instance
+    op         one numbered item of a log, which holds statements
+    statement  one signed change, which sets a value or *retracts* it
+    catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
+               *shows*
+"""
 
 from __future__ import annotations
 
@@ -17,7 +39,7 @@ from nsync.store.logs.op_reader import RETRACT
 
 
 def search_logs(tx: RucioTransaction) -> None:
-    """Reads the ops of grantees, and the records above what they have retracted."""
+    """Stores a note for each own record that lacks what a grantee has retracted."""
     if not grantee_removals.has_grantees(tx):
         return
     retractions, notes = grantee_removals.Retractions(tx), grantee_removals.removal_notes(tx.connection)
@@ -34,12 +56,15 @@ def _ever_above(tx: RucioTransaction, facts: Iterable[Fact]) -> set[Did]:
         level = set(map(did_of, part))
         while level := level - dids:
             dids |= level
+            # These include the links to `level` that are retracted. `did_of(link)` is the parent.
             keys = (key for about in tx.catalogue.about(level).values() for key in about.slots)
             level = {did_of(key) for key in keys if isinstance(key, (Attachment, Constituent))}
     return dids
 
 
 def _retracted_by_grantees(tx: RucioTransaction) -> Iterator[Fact]:
+    """Yields the DIDs and links that are retracted in the ops of other organisations about the
+    scopes of this one. The table `decider` lists these ops."""
     decider = schema.decider.c
     query = select(decider.branch, decider.seq).where(decider.home == tx.me.organisation)
     for rows in tx.connection.execute(query).partitions(PART_FACTS):

@@ -1,4 +1,12 @@
-"""Applies the checks that release 0.8.0 did not have to what it has stored."""
+"""Applies the checks that release 0.8.0 did not have to what it has stored.
+
+Words:
+
+    comparison  the check whether a PUBLIC collection is complete here
+    home        the organisation that owns a scope; for all others its DIDs are *foreign*
+    audit       a scan of Rucio's tables for changes that no trigger has reported
+    slip        a pattern of `private_metadata` that is probably a mistyped key
+"""
 
 from __future__ import annotations
 

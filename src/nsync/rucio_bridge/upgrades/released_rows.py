@@ -1,4 +1,22 @@
-"""Finds the rows that nsync 0.2.0 wrote wrongly at foreign RSEs, so that they are written again."""
+"""Repairs the rows that release 0.2.0 of nsync wrote wrongly at foreign RSEs. It runs once after an
+upgrade (`STEPS`).
+
+For example, cms has a foreign RSE for the storage of atlas, and 0.2.0 has left two faults there:
+
+    protocols  They have the priority 0 for what is turned off, such as writing. Since Rucio 39
+               that is the best priority. So the RSE is written again.
+    replicas   A replica that was BAD at atlas is BAD at cms too, where the necromancer takes it
+               for a loss of cms. It becomes TEMPORARY_UNAVAILABLE. One that the necromancer has
+               handled already has a tombstone, and is written again.
+
+Words:
+
+    foreign RSE  a read-only RSE in this Rucio that stands for storage of another instance
+    fact         a scope, DID, attachment, archive member, RSE or replica
+    catalogue    the shared state that follows from all logs. It has an *entry* for each fact that
+                 it *shows*
+    necromancer  Rucio's daemon that recovers BAD replicas, or declares their files lost
+"""
 
 from __future__ import annotations
 
@@ -13,11 +31,12 @@ from nsync.store.sql.bound_rows import FETCHED_ROWS
 
 
 def list_again(tx: RucioTransaction) -> None:
-    """Adds the facts of such rows to the changes of the catalogue."""
+    """Corrects the BAD replicas, and adds the facts of the other wrong rows to `Catalogue.changes`.
+    The `runner` then writes these rows from their entries."""
     for rse in [rse for rse in tx.rows.all_rses() if rse.fact.instance != tx.me.name and not rse.deleted]:
-        tx.catalogue.changes.add([rse.fact])  # its protocols allow writing, and what is off is the best
+        tx.catalogue.changes.add([rse.fact])  # for the priorities of its protocols
         here = REPLICAS.c.rse_id == rse.id
-        # Also a replica that has left the namespace, and that a lock keeps here.
+        # An UPDATE also reaches a replica that has no entry any more, and that a rule's lock keeps.
         not_bad = {"state": ReplicaState.TEMPORARY_UNAVAILABLE, "updated_at": utc_now()}
         tx.session.execute(update(REPLICAS).where(here, REPLICAS.c.state == ReplicaState.BAD).values(not_bad))
         # The necromancer makes a BAD replica UNAVAILABLE, and gives it a tombstone.

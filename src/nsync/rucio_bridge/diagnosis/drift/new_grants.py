@@ -1,19 +1,45 @@
-"""Prevents that a new grant publishes changes which were made before it (R7.25).
+"""Keeps a new grant from publishing changes that were made before it (R7.25).
 
 For example, a user at cms once edited a dataset of atlas, which had no effect elsewhere. Later
-atlas lets cms write in that scope. The old edit is listed, and stays at cms until its operator
-allows it.
+atlas lets cms write in that scope. The old edit is *listed* as withheld, and stays at cms until its
+operator allows it.
 
-Rows do not say when they were changed. So the transaction that applies a grant compares its scope,
-as `nsync diff` does. What differs then, and no earlier grant has permitted, stays local
-(`outgoing.before_grant`).
+Rows do not say when they were changed. So the transaction that applies a grant compares the rows of
+its scope with the catalogue, as `nsync diff` does. A difference is listed if a new grant permits it
+and no earlier one did. `outgoing.before_grant` then keeps it out of each drain. Replicas are not
+listed.
+
+What cms lists depends on the row:
+
+    its shared fact is parked, with no row    nothing: no user has removed that row
+    it is a leftover                          the values that no log has stated
+    a user has removed it                     the removal
+    a user has changed a shared DID           each changed field and link
+    a user has made the DID                   only the DID, and its content stays local with it;
+                                              nothing if the scope is in `[nsync] shared_scopes`
+    it is a twin                              the DID
+
+If an earlier grant let cms create a DID, its fields and links count as those of a shared one.
 
 Words:
 
     grant      a home's permission for another instance, the *grantee*, to write in its scope
+    verb       a kind of change that a grant permits, such as `create`, `meta` or `remove`
     home       the organisation that owns a scope; for all others its DIDs are *foreign*
+    fact       a scope, DID, attachment, archive member, RSE or replica
+    link       an attachment, or a file in an archive
     catalogue  the shared state that follows from all logs. It has an *entry* for each fact that it
                *shows*
+    statement  one signed change, which sets a value or *retracts* it
+    slot       the last valid statement of one author about one key; it is *standing* until a
+               retraction cancels it
+    dot        the place of a statement in the log of its author
+    drain      one pass that compares the rows named in the outbox with the shared state, and
+               publishes the differences
+    withheld   present in this Rucio, but not published
+    parked     received, but not written, because it does not fit this Rucio
+    leftover   a row that stays although its fact has left the namespace
+    twin       a private row that only has the name of another instance's DID
 """
 
 from __future__ import annotations
@@ -46,7 +72,8 @@ LOG = logging.getLogger(__name__)
 
 def withhold_past(tx: RucioTransaction, applied: Sequence[Applied], shared_scopes: Collection[str]) -> None:
     """Compares each scope in which the `applied` changesets let this instance write more than
-    before. In the operator's `shared_scopes`, the DIDs that were made here are not listed."""
+    before, and lists the older changes as withheld. The node calls it in the transaction that has
+    applied them. In the operator's `shared_scopes`, the DIDs that were made here are not listed."""
     if not tx.branches.has_new_grants:
         return
 
@@ -60,6 +87,7 @@ def withhold_past(tx: RucioTransaction, applied: Sequence[Applied], shared_scope
         for recorded in tx.catalogue.rulings.grants_to(tx.me)
         if verbs.WRITING_VERBS.intersection(recorded.grant.verbs)
     ]
+    # A grant was valid before these changesets if it is older, and at most they have revoked it.
     before = [
         recorded.grant for recorded in given if not is_new(recorded.dot) and all(map(is_new, recorded.revocations))
     ]
@@ -70,7 +98,8 @@ def withhold_past(tx: RucioTransaction, applied: Sequence[Applied], shared_scope
 
 
 class _NewGrants:
-    """Compares one scope."""
+    """Compares one scope. `before` are the grants that were valid until now, and `new` those that
+    have just come. `shares_made` says that the operator shares the DIDs that were made here."""
 
     def __init__(
         self, tx: RucioTransaction, scope: str, before: Sequence[Grant], new: Sequence[Grant], shares_made: bool
@@ -80,7 +109,7 @@ class _NewGrants:
         self._comparison = Comparison(tx)
 
     def list_changes(self) -> int:
-        """Adds the changes to the list, and returns their number."""
+        """Lists the changes as withheld, and returns their number."""
         tx, count = self._tx, 0
         suspects = (fact for fact in self._suspects() if isinstance(fact, (Did, Attachment, Constituent)))
         for facts in FactSet(fact for fact in suspects if scope_of(fact) == self._scope).parts():
@@ -89,6 +118,7 @@ class _NewGrants:
             # A twin must stay local also when the shared DID of its name has gone.
             changes = [*self._changes(facts, shown), *(Assert(did, twin.row) for did, twin in private.items())]
             shown = {fact: entry for fact, entry in shown.items() if fact not in private}
+            # These are listed already, or this instance has signed them before.
             known = {*BeforeGrant(tx).listed(facts), *(made.key for made in self._comparison.outruled(changes))}
             past = [change for change in self._newly_permitted(changes) if change.key not in known]
             withheld.add(tx.connection, (as_before_grant(change, fact_of(change.key) in shown) for change in past))
@@ -100,14 +130,18 @@ class _NewGrants:
         """Yields all facts whose rows may differ from the catalogue, and that could be shared."""
         yield from self._comparison.suspects(self._scope)
         yield from parked.twins_in(self._tx.connection, self._scope)
-        # In a scope that is private here, only open data and their content could.
+        # In a scope that is private here, only open data and their content could be shared.
         public = text("SELECT name FROM dids_opendata WHERE scope = :scope AND state = 'P'")
         for name in self._tx.connection.execute(public, {"scope": internal(self._scope)}).scalars().all():
             yield Did(self._scope, name)
         yield from (row.did for row in withheld.listing(self._tx.connection, [withheld.NO_GRANT]) if row.did)
 
     def _changes(self, facts: Sequence[Fact], shown: Mapping[Fact, Entry]) -> Iterator[Statement]:
-        """Yields what users or daemons have changed. What nsync has yet to write is no change."""
+        """Yields what users or daemons have changed. What nsync has yet to write is no change.
+
+        The table at the top of this module has the cases. If a row was made or removed, the first
+        of its differences is about the fact itself, and the others are about its fields.
+        """
         tx = self._tx
         rows = dict(tx.rows.read(facts))
         rows.update(waiting_states.as_if_written(tx.connection, rows, shown))
@@ -131,6 +165,11 @@ class _NewGrants:
                 yield from changes[:1]  # its fields and its content stay local with it
 
     def _newly_permitted(self, changes: Sequence[Statement]) -> Iterator[Statement]:
+        """Yields the changes that a new grant permits, and that no earlier one did.
+
+        cms may retract what only cms has stated with the verb that it needed to state it. To
+        retract what atlas has stated too, it needs `remove`.
+        """
         catalogue = self._tx.catalogue
         reader = SlotReader(catalogue.rulings)
         slots = catalogue.values([change.key for change in changes if isinstance(change, Retract)])
