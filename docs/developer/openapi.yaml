@@ -430,7 +430,8 @@ paths:
             whether anything `changes`, and `warnings` about what readers would miss. Also the true name, size and
             checksums of these DIDs (`files`), the detached ones (`former`), the sizes and checksums of `withdrawn`
             files, why none can leave (`why_fixed`), whether a draft `is_shared`, whether the record `is_published`
-            and `is_suspended`, the `metadata` that its citation would take, and the `doubts`.
+            and `is_suspended`, the `metadata` that its citation would take, and the `doubts`. With the `length`
+            100000, also the `digests` of the stored `document`, `DOI`, `metadata` and `content`.
           content: {application/json: {schema: {type: object}}}
         default: {$ref: '#/components/responses/error'}
     put:
@@ -736,6 +737,7 @@ components:
         keeps_files: {type: boolean, description: 'Keeps the stored true names, and ignores `paths`.'}
         predecessor: {type: string, description: 'The older version, as SCOPE:NAME. Without it, the stored one stays.'}
         folder: {type: string, description: 'The base folder of the true names, if it is not the name of the dataset.'}
+        reviewed: {type: object, additionalProperties: {type: string}, description: 'Some or all of the `digests` of the first POST. If the stored record has others, the request is refused, except for a PUT that would change nothing.'}
         take_doi: {type: boolean, description: Takes the DOI from a withdrawn record.}
         publish: {type: boolean, description: Closes the dataset and makes it PUBLIC.}
         bytes: {type: integer, minimum: 0, description: The size of all files that the dataset will have.}

@@ -26,9 +26,11 @@ from nsync.web.uploads.record import RecordWriter
 from tests.support.bridge import taking_back
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.plugins.repetitions import sampled
 from tests.support.web.guest_server import application, ask, guest_token
 from tests.support.web.storage_site import SCOPE, SESSION, Patch, Site
 from tests.support.web.uploaded_records import DOCUMENT, PRIVATE, RSE, planted
+from tests.support.web.uploaded_records import run as upload
 from tests.support.web.uploaded_records import site as site
 
 pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
@@ -126,6 +128,44 @@ def test_one_refusal_has_the_doubts_of_all_drafts(site, tmp_path):
     for cause in ("4 of 5 records", "states an embargo", "fail as incomplete", "'.notes' is hidden", "no such draft"):
         assert cause in said
     assert run("--yes", "--include=.notes", f"{PRIVATE}:doubt.hidden", f"{PRIVATE}:doubt.none").exit_code == 0
+
+
+@pytest.mark.parametrize("scope", sampled([PRIVATE], [PRIVATE, SCOPE]))
+def test_the_advice_takes_a_hidden_file_out_of_a_draft(site, tmp_path, scope):
+    command = ["--record", f"{scope}:noted", planted(tmp_path, {"a": "a", ".notes": "b"})]
+    assert upload(*command, *(["--include=.notes"] if scope == SCOPE else [])).exit_code == 0
+    advice = refusal(site, f"{scope}:noted").partition("repeat its 'nsync upload' with ")[2].splitlines()[0]
+    repeated = upload(*command, *advice.split())
+    assert ("to remove: .notes" in repeated.stderr, "will be refused" in repeated.stderr) == (True, False)
+    assert "1 record with 1 file" in run("--yes", f"{scope}:noted").stdout
+
+
+@pytest.mark.parametrize("did", [f"{PRIVATE}:winter-0?", f"{PRIVATE}:winter-[01]*"])
+def test_another_wildcard_is_explained(site, did):
+    assert "the only wildcard is *" in refusal(site, did)
+
+
+def test_both_versions_lead_to_each_other_in_the_transaction_of_the_release(site, cms, tmp_path, monkeypatch):
+    old, new, write = f"{PRIVATE}:led.v1", f"{PRIVATE}:led.v2", RecordWriter.write
+    NsyncClient().upload_record(RSE, PRIVATE, "led.v1", [planted(tmp_path, {"a": "led"})], DOCUMENT, publish=True)
+    NsyncClient().upload_record(RSE, PRIVATE, "led.v2", [planted(tmp_path, {"b": "b"})], DOCUMENT, predecessor=old)
+    last = draft(site, "led.z")
+    settle([site.atlas, cms])
+
+    def fail_at_the_last(self, is_trial):
+        if not is_trial and str(self._did) == last:
+            raise OSError("the server ends")
+        return write(self, is_trial)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(RecordWriter, "write", fail_at_the_last)
+        refusal(site, new, last)  # so the old document has not changed either
+    assert run("--yes", new, last).exit_code == 0
+    assert first_changeset(site, cms, "led.") == ["led.v1", "led.v2", "led.z"]
+    for at in (site.atlas, cms):
+        rows = at.query("SELECT meta -> 'relations' FROM dids_opendata_meta WHERE name LIKE 'led.v%' ORDER BY name")
+        related = [[(entry["type"], entry["did"]) for entry in relations] for (relations,) in rows]
+        assert related == [[("IsPreviousVersionOf", new)], [("IsNewVersionOf", old)]]
 
 
 CHANGES: dict[str, Callable[[Site, str], object]] = {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 from hashlib import md5
 from pathlib import Path
 from typing import Any
@@ -200,6 +201,20 @@ def test_what_is_public_is_not_changed_in_passing(site: Site, tmp_path: Path) ->
     assert state_of("fixed") == ("SUSPENDED", False)
 
 
+def test_the_advice_for_other_files_of_a_public_record_makes_a_new_version(site: Site, tmp_path: Path) -> None:
+    folder = planted(tmp_path, {"a": "a", "b": "2"})
+    refusals = [str(run(option, f"{SCOPE}:cited", folder).exception) for option in ("--record", "--publish")]
+    (advice,) = {refusal.partition("another name, and add ")[2] for refusal in refusals}
+    assert "shares 1 file with its predecessor" in run(*shlex.split(advice), f"{SCOPE}:cited-v2", folder).stdout
+
+
+def test_the_upload_of_a_draft_warns_of_a_mistyped_key(site: Site, tmp_path: Path) -> None:
+    (tmp_path / "record.json").write_text(json.dumps({"titel": "Muons", "year": 2026}))
+    done = run("--document", tmp_path / "record.json", f"{PRIVATE}:titel", planted(tmp_path / "data", {"a": "a"}))
+    assert "the citation has no title, authors" in done.stderr
+    assert "the key 'titel'. Did you mean 'title'?" in done.stderr
+
+
 def test_a_withdrawn_record_is_not_called_published(site: Site, tmp_path: Path) -> None:
     folder, did, client = planted(tmp_path, {"a": "1"}), f"{SCOPE}:retracted", Client()
     assert run("--publish", "--yes", did, folder).exit_code == 0
@@ -217,7 +232,7 @@ def test_a_file_that_somebody_attaches_meanwhile_is_not_published(site: Site, tm
             site.atlas.add_files(PRIVATE, ["secret"])
             site.atlas.attach(SCOPE, "raced", [(PRIVATE, "secret")])
 
-    with pytest.raises(Exception, match="has 2 files now, and the upload 1"):
+    with pytest.raises(Exception, match="somebody else has changed the content"):
         NsyncClient().upload_record(RSE, SCOPE, "raced", [planted(tmp_path, {"a": "a"})], publish=True, progress=attach)
     assert not site.atlas.query("SELECT 1 FROM dids_opendata WHERE name = 'raced'")
 

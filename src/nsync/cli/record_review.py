@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from nsync.cli.output import Terminal, warn
-from nsync.common.wording import counted, printable, size
+from nsync.common.wording import counted, meant, printable, size
 from nsync.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -81,9 +81,12 @@ def show(record: UploadedRecord, yes: bool = False) -> None:
 
 def warnings_of(record: UploadedRecord) -> Iterator[str]:
     """Yields all that a curator should know of a record."""
-    is_public, citation = record.state == "PUBLIC", record.citation
-    if is_public and citation.missing:
+    citation = record.citation
+    if citation.missing:
         yield f"the citation has no {', '.join(citation.missing)}; see --document and --doi"
+    for key in record.document:
+        if key not in citation.missing and (wanted := meant(key, citation.missing)) is not None:
+            yield f"the document has the key {key!r}. Did you mean {wanted!r}?"
     if not citation.licence:
         yield 'the record has no licence; give its document one, such as "license": "CC0-1.0"'
     if _is_shared_draft(record):

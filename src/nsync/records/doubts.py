@@ -173,6 +173,14 @@ def refusal(did: str, sentences: Sequence[str], advice: Sequence[str] = ()) -> s
     return "\n".join([f"the upload to {did} is refused:", *(f"- {sentence}" for sentence in sentences), *advice])
 
 
+def changed_meanwhile(did: str, parts: Iterable[str]) -> str:
+    """Returns the text that refuses an upload whose record has changed since its review (R9.10)."""
+    return (
+        f"somebody else has changed the {' and the '.join(parts)} of {did} during this upload, so it stops; look at the"
+        " record, and run the command again"
+    )
+
+
 def is_any_with_extension(pattern: str) -> bool:
     """Tells whether a pattern is `*.EXT`, which scripts give even if no file matches."""
     return re.fullmatch(r"\*(\.[\w-]+)+", pattern) is not None

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Callable, Optional
 
-from rucio.common.exception import DataIdentifierAlreadyExists, UnsupportedOperation
+from rucio.common.exception import DataIdentifierAlreadyExists, InvalidObject, UnsupportedOperation
 
 from nsync.client.upload.checks import UploadChecks
 from nsync.client.upload.choice import FileChoice, OnSkipped
@@ -21,7 +21,7 @@ from nsync.common.peer_texts import RENAME_THE_VERSION, why_name_is_taken
 from nsync.records import doi as dois
 from nsync.records import forms
 from nsync.records.citation import Citation
-from nsync.records.doubts import OF_FOLDERS, Publication, causes
+from nsync.records.doubts import OF_FOLDERS, Publication, causes, changed_meanwhile
 from nsync.records.file_lists import UNKNOWN_LENGTH
 from nsync.records.saved_json import UnreadableFile, values_in
 from nsync.records.true_names import digest_of
@@ -29,6 +29,8 @@ from nsync.records.true_names import digest_of
 LOG = logging.getLogger(__name__)
 
 _FORMATS = 'a JSON object such as {"title": "Muons"}, or the JSON of Zenodo, DataCite or the CERN Open Data portal'
+_PARTS = {"document": "document", "DOI": "doi", "metadata": "metadata", "content": "files"}
+"""The key under which the answer to a trial has each part of a record."""
 
 
 @dataclass(frozen=True)
@@ -96,6 +98,9 @@ class RecordUpload:
         self._has_judging_server = "doubts" in first_look
         if self._has_judging_server:
             target.server.announce_record(request["publish"])
+            self._request["reviewed"] = first_look["digests"]
+        else:
+            self._seen = self._look_at_old_server()
 
     def keep_files(self, choice: FileChoice) -> None:
         """Lets the record keep its files."""
@@ -108,7 +113,8 @@ class RecordUpload:
         # A draft skips what its publication would, so that the same command publishes it later.
         is_private = self._is_private and on_skipped is None
         # What was harmless in a draft is judged again when anybody gets it.
-        there: Container[FileToUpload] = () if self._becomes_public else stored
+        judges_all = self._becomes_public or (on_skipped is not None and not stored.is_published)
+        there: Container[FileToUpload] = () if judges_all else stored
         unused = found.choice.unused()
         checks.judge(Publication(unused_excludes=unused, is_private=not self._becomes_public))
         chosen = checks.sort_out(found, on_skipped, is_private, stored.is_withdrawn, there.__contains__)
@@ -181,14 +187,37 @@ class RecordUpload:
             raise
 
     def finish(self, record: UploadedRecord) -> None:
-        """Writes what was shown, even if somebody has changed the document meanwhile."""
-        names = self.stored.dids
-        if self._files is not None and record.state != "SUSPENDED":
-            names = set(self._files.dids.values())
+        """Writes what the user has given. Raises UnsupportedOperation if somebody has changed the
+        record since the upload began (R9.10)."""
+        self._refuse_if_changed()  # the review may have taken long, and so may the files
+        request, names = dict(self._request), self.stored.dids
+        if (files := self._files) is not None and record.state != "SUSPENDED":
+            names = set(files.dids.values())
             with _as_new_version():
-                run(self._target, self._files.named, lambda count: None, self._progress)
-        shown = {"document": as_text(record.document), "doi": record.doi, "digest": digest_of(names)}
-        self._target.server.write_record({**self._request, **shown})
+                run(self._target, files.named, lambda count: None, self._progress, self._refuse_if_changed)
+            if files.has_new and "reviewed" in request:  # that change is ours, and `digest` tells of any other file
+                request["reviewed"] = {
+                    part: digest for part, digest in request["reviewed"].items() if part != "content"
+                }
+        self._target.server.write_record({**request, "digest": digest_of(names)})
+
+    def _refuse_if_changed(self) -> None:
+        if self._has_judging_server:
+            self._target.server.try_record(self._request)
+            return
+        now = self._look_at_old_server()
+        if changed := [part for part, value in now.items() if value != self._seen[part]]:
+            parts = changed if now["content"] is not None else ["state"]
+            raise UnsupportedOperation(changed_meanwhile(self.stored.did(self.stored.dataset), parts))
+
+    def _look_at_old_server(self) -> dict[str, Any]:
+        """Returns the stored record as a server of 0.8.0 tells it, which has no digests."""
+        is_public = self.stored.is_published and self._request["publish"]
+        try:
+            answer = self._target.server.try_record({"publish": is_public, "length": UNKNOWN_LENGTH})
+        except (InvalidObject, UnsupportedOperation):  # it has another state, or a fault that this upload corrects
+            answer = {}
+        return {part: answer.get(key) for part, key in _PARTS.items()}
 
 
 def _amount(sizes: Mapping[str, int]) -> tuple[int, int]:

@@ -63,8 +63,15 @@ def check(target: UploadTarget, local_files: Sequence[FileToUpload], progress: O
     return answers
 
 
-def run(target: UploadTarget, local_files: Sequence[FileToUpload], report: OnStored, progress: OnUploadStep) -> None:
-    """Reads, reserves, sends and registers files that were checked."""
+def run(
+    target: UploadTarget,
+    local_files: Sequence[FileToUpload],
+    report: OnStored,
+    progress: OnUploadStep,
+    confirm: Callable[[], None] = lambda: None,
+) -> None:
+    """Reads, reserves, sends and registers files that were checked. `confirm` raises an error to
+    prevent the registration."""
     files = with_checksums(local_files, progress)
     step = partial(_step, total=len(files), progress=progress)
     # A name is reserved for its checksums, and before anything is written under it.
@@ -91,6 +98,7 @@ def run(target: UploadTarget, local_files: Sequence[FileToUpload], report: OnSto
         _in_parts(send, sorted(unsent))  # the large files, and the small ones that have failed
     failpoint("upload-stored")
     on_registered = step("registering")
+    confirm()
     target.server.register()
     failpoint("upload-registered")
     on_registered(len(files))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from functools import cached_property
+from shlex import quote
 from typing import Any, NamedTuple, Optional
 
 from rucio.common.exception import UnsupportedOperation
@@ -170,6 +171,8 @@ class RecordContent:
     def why_fixed(self) -> Optional[str]:
         """Says why no file may leave, and what to do; None for a draft that can follow its
         folder."""
+        if any_is_published(self._session, [self._did]):
+            return f"It is or was published, so {as_new_version(self._did)}"
         if self._is_published() or self._was_published():
             return "It is or was published, so give this version of the record another name"
         row = self._session.scalars(select(models.DataIdentifier).filter_by(**self._key)).one()
@@ -216,6 +219,11 @@ class RecordContent:
             values = {key: cited.get(key) if value == stated.get(key) else value for key, value in values.items()}
         hidden = HiddenValues(self._session).in_metadata(*self._did, values)
         return {key: value for key, value in values.items() if key in CITED_KEYS and value and key not in hidden}
+
+
+def as_new_version(published: DidName) -> str:
+    """Returns the advice for a change that a published record cannot take."""
+    return f"give this version of the record another name, and add --predecessor {quote(str(published))}"
 
 
 def _content_of(link: Any) -> dict[str, Any]:

@@ -6,7 +6,6 @@ returns a digest of each record, and the publication refuses a record that no lo
 
 from __future__ import annotations
 
-import hashlib
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
@@ -36,15 +35,13 @@ from nsync.records.file_lists import ADDED
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import own_instance, scope_names
 from nsync.rucio_access.tables.metadata import supports_json
-from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.operations.own_rows import capture_again, forecast, limit_of_node
 from nsync.store import misread_options
 from nsync.store.sql import lock_waits
-from nsync.store.sql.queries import chunks
 from nsync.web.guests.rights import DidName, conditions_for
-from nsync.web.uploads import request
+from nsync.web.uploads import request, review
 from nsync.web.uploads.record import RecordWriter, WantedRecord
 from nsync.web.uploads.record_content import RecordContent
 from nsync.web.uploads.request import Upload
@@ -103,7 +100,12 @@ def _drafts_like(session: Session, pattern: DidName) -> list[DidName]:
         return [DidName(pattern.scope, name) for name in drafts]
     public = session.scalars(query.where(_OPEN.state == _PUBLIC)).all()
     advice = f"these are PUBLIC already: {some_of(public)}" if public else "'rucio opendata did list' lists all records"
-    raise DataIdentifierNotFound(f"no draft matches {pattern}; {advice}")
+    raise DataIdentifierNotFound(f"no draft matches {pattern}; {_about_wildcards(pattern) or advice}")
+
+
+def _about_wildcards(did: DidName) -> Optional[str]:
+    """Returns advice for what is a pattern only in a shell or in SQL."""
+    return None if set(did.name).isdisjoint("?[{%") else "the only wildcard is *, so use that, or name each draft"
 
 
 class Release:
@@ -158,11 +160,8 @@ class Release:
             self._refusals[did].append(str(error.args[0] if error.args else error))
 
     def _locked_states(self) -> dict[DidName, OpenDataDIDState]:
-        """Lets nobody else change the files, document, DOI or state of a record until the commit.
-        Returns the states."""
-        for model in (_DID, _OPEN, models.OpenDataMeta, models.OpenDataDOI):
-            for _, named in conditions_for(self._dids, model.scope, model.name):
-                self._session.execute(select(model.name).where(named).order_by(model.name).with_for_update())
+        """Locks the records until the commit, and returns their states."""
+        review.lock(self._session, self._dids)
         states = {}
         for scope, named in conditions_for(self._dids, _OPEN.scope, _OPEN.name):
             rows = self._session.execute(select(_OPEN.name, _OPEN.state).where(named))
@@ -173,9 +172,8 @@ class Release:
         """Notes the files and the digest of a record. Raises RucioException if it cannot be part of
         the release."""
         if state is None:
-            raise DataIdentifierNotFound(
-                "there is no such draft; check the name, or make it with 'nsync upload --record'"
-            )
+            advice = "check the name, or make it with 'nsync upload --record'"
+            raise DataIdentifierNotFound(f"there is no such draft; {_about_wildcards(did) or advice}")
         if state not in (_DRAFT, _PUBLIC):
             raise UnsupportedOperation(f"it is {state.name}{_STAYS}")
         kind = self._session.scalar(select(_DID.did_type).filter_by(scope=InternalScope(did.scope), name=did.name))
@@ -187,26 +185,12 @@ class Release:
 
         document = content.document() or {}
         self._files[did] = files = content.files(document or {ADDED: {"folder": f"{did.name}/"}}, FILES_MAX + 1)
-        digest = self._digest(did, document, files)
+        digest = "".join(review.digests(self._session, did, document, files).values())
         if reviewed_digest not in (None, digest):
             raise UnsupportedOperation("it has changed since its review; run the command again")
         self._answers[did].update(digest=digest, is_published=state is _PUBLIC)
         if state is _DRAFT:
             self._drafts.append(did)
-
-    def _digest(self, did: DidName, document: Mapping[str, Any], files: Mapping[str, Mapping[str, Any]]) -> str:
-        """Returns a hash of all that a record and its files would share, except for replicas. It
-        leaves out what the publication changes, so that a repeated request still fits."""
-        with scope_names.in_effect(self._session.connection()):
-            rows = Rows(self._session, "")
-            (record,) = rows.read_dids([_common(did)]).values()
-            metadata = [(key, value) for key, value in record.meta if key != "events"]  # a close sums them up
-            described = {key: value for key, value in document.items() if key != ADDED}
-            digest = hashlib.sha256(repr((described, record.doi, record.record, metadata)).encode())
-            for names in chunks(sorted(files)):
-                entries = rows.read_dids([_common(_did_in(name)) for name in names])
-                digest.update(repr(([files[name]["path"] for name in names], sorted(entries.items()))).encode())
-        return digest.hexdigest()
 
     def _write(self, did: DidName, is_trial: bool) -> None:
         """Publishes one draft as `nsync upload --publish` does without a folder."""
