@@ -71,7 +71,7 @@ READERS_OF_ALL_ROWS = {
         "rucio_bridge/diagnosis/",
         "rucio_bridge/withdrawal/redacted_rows.py",
     ),
-    "they show or publish local drafts, for users who may": ("web/query/drafts.py", "web/uploads/release.py"),
+    "they show or publish local drafts, for users who may": ("web/query/drafts.py", "web/uploads/review.py"),
     "they have asked for the twins already": (
         "curation/withdrawal_warnings.py:deleted_content",
         "curation/withdrawal_warnings.py:still_detached",
