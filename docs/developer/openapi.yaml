@@ -428,7 +428,8 @@ paths:
           description: >-
             The `document` and `doi` that the record would have, the DIDs that are in the dataset now (`content`),
             whether anything `changes`, and `warnings` about what readers would miss. Also the true name, size and
-            checksums of these DIDs (`files`), the detached ones (`former`), the sizes and checksums of `withdrawn`
+            checksums of these DIDs (`files`), those from an older version (`shared`),
+            the detached ones (`former`), the sizes and checksums of `withdrawn`
             files, why none can leave (`why_fixed`), whether a draft `is_shared`, whether the record `is_published`
             and `is_suspended`, the `metadata` that its citation would take, and the `doubts`. With the `length`
             100000, also the `digests` of the stored `document`, `DOI`, `metadata` and `content`.
@@ -479,7 +480,7 @@ paths:
           description: >-
             Lines of progress, then `{"records": [...]}`, and last `{"done": true}` or an error. Each record has its
             `did` and its `refusals`. Without any, it has a `digest` and `is_published`, and a draft also has the
-            `files`, `document`, `doi`, `metadata`, `warnings` and `doubts` of `POST /nsync/uploads/record`.
+            `files`, `shared`, `document`, `doi`, `metadata`, `warnings` and `doubts` of `POST /nsync/uploads/record`.
           content: {application/x-json-stream: {}}
         default: {$ref: '#/components/responses/error'}
     put:
@@ -691,6 +692,7 @@ components:
                   description: {type: string, nullable: true}
                   recid: {type: string, nullable: true}
                   doi: {type: string, nullable: true}
+                  retracted: {type: object, description: Only if the record has a tombstone here; its `scope` and `name`.}
             inner_parts:
               type: array
               description: The parts of the public records in a container that are not in it, in the form of `related`. Only for a container.
@@ -735,7 +737,7 @@ components:
         digest: {type: string, description: 'The first 16 digits of the SHA-256 of the DIDs that the dataset must have at the PUT, sorted and joined by spaces.'}
         detach: {type: array, items: {type: string}, description: The DIDs that leave a draft.}
         keeps_files: {type: boolean, description: 'Keeps the stored true names, and ignores `paths`.'}
-        predecessor: {type: string, description: 'The older version, as SCOPE:NAME. Without it, the stored one stays.'}
+        predecessor: {type: string, description: 'The older version, as SCOPE:NAME. Without it, a draft that gets its files has none, and any other record keeps its own.'}
         folder: {type: string, description: 'The base folder of the true names, if it is not the name of the dataset.'}
         reviewed: {type: object, additionalProperties: {type: string}, description: 'Some or all of the `digests` of the first POST. If the stored record has others, the request is refused, except for a PUT that would change nothing.'}
         take_doi: {type: boolean, description: Takes the DOI from a withdrawn record.}

@@ -4,6 +4,7 @@ PostgreSQL and the bytes at a WebDAV storage."""
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from contextlib import closing
 from hashlib import md5
@@ -11,9 +12,10 @@ from itertools import count
 from zlib import adler32
 
 import pytest
+from click.testing import CliRunner
 from rucio.client import Client
 from rucio.common.config import config_get
-from rucio.common.exception import DataIdentifierNotFound, UnsupportedOperation
+from rucio.common.exception import AccessDenied, DataIdentifierNotFound, UnsupportedOperation
 from rucio.common.types import InternalAccount
 from rucio.core import permission
 from rucio.core.account import add_account_attribute
@@ -22,13 +24,17 @@ from rucio.core.rse import get_rse_id
 from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.cli import texts
+from nsync.cli.publish import publish
 from nsync.client import NsyncClient, Reader
 from nsync.client.upload import record_files
+from nsync.client.upload.files import UploadRefused
 from nsync.client.upload.requests import UploadRequests
 from nsync.client.upload.sender import Sender
 from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
-from nsync.curation import did_report, provenance
+from nsync.curation import did_report, provenance, withdrawn_data
+from nsync.errors import ConfigError
+from nsync.instance.dialogue import Dialogue
 from nsync.records.true_names import TrueNames
 from nsync.web.guests.rights import DidName
 from nsync.web.uploads.missing import Missing
@@ -107,6 +113,16 @@ def test_a_version_stores_only_what_has_changed_and_both_lead_to_each_other(vers
     first = {"same": "1", "raw/changed": "2", "old name": "3", "removed": "4"}
     second = {"same": "1", "raw/changed": "5", "raw/new name": "3", "added": "6", "copy": "1"}
     versions.upload(1, first, document={"title": "First"}, doi=f"10.5072/{versions.name}")
+    shown = run("--predecessor", versions[1], "--publish", "--dry-run", versions[2], versions.planted(second)).stderr
+    assert re.sub("  [0-9]+ B", "", shown).splitlines()[1:8] == [
+        "  added  added",
+        "  copy  added",
+        "  raw/changed  changed",
+        "  raw/new name  shared, renamed from old name",
+        "  same  shared",
+        "  removed  removed",
+        f"It shares 2 files with its predecessor {versions[1]}.",
+    ]
     for _ in range(2):
         done = run("--predecessor", versions[1], "--publish", "--yes", "--json", versions[2], versions.planted(second))
         assert (json.loads(done.stdout)["files"], json.loads(done.stdout)["unchanged"]) == (5, 2), done.exception
@@ -218,12 +234,137 @@ def test_each_door_links_a_draft_when_it_becomes_public_and_a_correction_keeps_t
         rucio.update_opendata_did(**versions[2]._asdict(), state="PUBLIC", meta={"title": "Second"})
         rucio.update_opendata_did(**versions[1]._asdict(), meta={"title": "First", "tombstone": "Wrong"})
     else:
-        versions.upload(2, files if door == "folder" else None, document={"title": "Second"})
+        folder, after = (files, 1) if door == "folder" else (None, None)
+        versions.upload(2, folder, after, document={"title": "Second"})
         versions.upload(1, None, publish=False, document={"title": "First", "tombstone": "Wrong"})
     assert (versions.state(1), versions.read(2), versions.stored(2)) == ("SUSPENDED", files, {"b"})
     assert (versions.related(1), versions.related(2)) == ([(NEWER, str(versions[2]))], [(OLDER, str(versions[1]))])
     gone = application().test_client().get("/nsync/public/record", query_string=versions[1]._asdict())
     assert (gone.status_code, versions[2].name in gone.text) == (410, True)
+    page = application().test_client().get("/nsync/public/page", query_string=versions[2]._asdict()).text
+    assert re.search(f'name={versions[1].name}">.*</a> <small>.retracted', page)
+    assert "not found here" not in page
+
+
+@pytest.mark.long
+def test_only_a_version_with_a_tombstone_is_linked_while_it_is_suspended(versions):
+    def told(number):
+        versions.atlas.work()
+        return application().test_client().get("/nsync/public/record", query_string=versions[number]._asdict()).json
+
+    for number in (1, 2, 3):
+        versions.upload(number, {"a": "1"}, after=number - 1 or None)
+    for number in (1, 2):
+        Client().update_opendata_did(**versions[number]._asdict(), state="SUSPENDED")
+    Client().update_opendata_did(**versions[1]._asdict(), meta={"tombstone": "Wrong"})
+    assert ("retracted" in told(3)["related"][0], told(1)["tombstone"]["newer"]) == (False, [])
+    Client().update_opendata_did(**versions[2]._asdict(), meta={"tombstone": "Wrong too"})
+    assert told(3)["related"][0]["retracted"] == versions[2]._asdict()
+    assert told(1)["tombstone"]["newer"] == [{**versions[2]._asdict(), "doi": None}]
+
+
+def refusals(versions, number):
+    """Returns why each way to publish a draft without its folder is refused."""
+    did, rucio = versions[number], Client()
+    with pytest.raises(UnsupportedOperation) as by_upload:
+        versions.upload(number, None)
+    with pytest.raises(UploadRefused) as by_release:
+        NsyncClient().publish([str(did)])
+    rucio.close(*did)
+    with pytest.raises(AccessDenied) as by_rucio:
+        rucio.update_opendata_did(**did._asdict(), state="PUBLIC")
+    versions.atlas.set_open(*did, True)
+    assert versions.state(number) == "DRAFT"
+    return [str(refusal.value) for refusal in (by_upload, by_release, by_rucio)]
+
+
+def follow(advice, folder):
+    """Runs the upload at the end of a refusal, and publishes."""
+    *arguments, _ = shlex.split(advice.rpartition("nsync upload --rse RSE")[2])
+    done = run(*arguments, folder, "--publish", "--yes")
+    assert done.exit_code == 0, done.exception
+    return done
+
+
+class Heard(Dialogue):
+    def __init__(self):
+        self.lines = []
+        self.note = self.warn = self.lines.append
+
+
+@pytest.mark.parametrize("deletes", sampled([False], [False, True]))
+def test_a_draft_does_not_bring_back_the_files_of_a_withdrawn_predecessor(site, tmp_path, deletes):
+    versions, files, heard = Versions(site, tmp_path, PRIVATE), {"a": "1", "b": "3"}, Heard()
+    atlas, shared = versions.atlas, Did(*versions.file(1, "a"))
+    versions.upload(1, {"a": "1", "b": "2"})
+    versions.upload(2, files, after=1, publish=False)
+    atlas.work()
+    if deletes:
+        atlas.set_open_data(*versions[1], state=OpenDataDIDState.SUSPENDED)
+    taking_back = taking(atlas, Did(*versions[1]), dialogue=heard)
+    plan = taking_back.confirm_deletion() if deletes else None
+    taking_back.withdraw("oops", with_content=True)
+    if plan:
+        taking_back.delete_files(plan)
+    assert any(f"spared, since it is also in {versions[2]}: {shared}." in line for line in heard.lines)
+    assert not any("to withdraw," in line for line in heard.lines)
+    with atlas.bridge.database.reading() as tx:
+        assert not any(shared in report.spared for report in withdrawn_data.report(tx, atlas.now_ms))
+
+    causes = refusals(versions, 2)
+    assert all(f"has withdrawn {versions[1]} (reason: oops)" in cause for cause in causes), causes
+    assert "no longer its predecessor" in follow(causes[0], versions.planted(files)).stderr
+    assert (versions.read(2), versions.stored(2), versions.related(2)) == (files, {"a", "b"}, [])
+    assert (shared in atlas.catalogue(), versions.document(2)["_nsync"]) == (False, {"folder": f"{versions[2].name}/"})
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("why", ["it is suspended", "it is not in that record"])
+def test_the_shared_files_are_judged_again_at_the_publication(versions, why):
+    files = {"a": "1", "long" * 60: "2"}
+    versions.upload(1, {"a": "1"})
+    if why == "it is suspended":
+        versions.upload(2, files, after=1, publish=False)
+        versions.atlas.add_open_data(*versions.file(1, "a"))
+        for state in (OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED):
+            versions.atlas.set_open_data(*versions.file(1, "a"), state=state)
+    else:
+        versions.upload(5, {"a": "1"}, publish=False)
+        versions.upload(2, files, after=5, publish=False)
+        assert why in versions.upload(2, None, after=1, publish=False).warnings[0]
+    causes = refusals(versions, 2)
+    assert all(f"--a ({why}) with {versions[1]}" in cause for cause in causes)
+    follow(causes[0], versions.planted(files))
+    assert (versions.read(2), versions.related(2)) == (files, [(OLDER, str(versions[1]))])
+
+
+def test_a_draft_is_a_predecessor_only_in_the_same_release_whose_summary_names_it(versions):
+    versions.upload(9, {"a": "1"}, publish=False)
+    versions.upload(2, {"a": "1", "b": "2"}, after=9, publish=False)
+    both = [str(versions[9]), str(versions[2])]
+    assert all(f"'nsync publish {' '.join(both)}'" in cause for cause in refusals(versions, 2))
+    with pytest.raises(UnsupportedOperation, match="has never been PUBLIC"):
+        NsyncClient().upload_record(RSE, SCOPE, "cited", None, publish=True, predecessor=both[0])
+    done = CliRunner().invoke(publish, ["--yes", *both])
+    assert f"shares 1 file with its predecessor {versions[9]}" in done.stderr, done.exception
+    assert (versions.state(2), versions.related(9)) == ("PUBLIC", [(NEWER, both[1])])
+
+
+@pytest.mark.long
+def test_a_draft_takes_another_predecessor_or_none_without_replace(versions):
+    files = {"a": "1", "b": "2"}
+    versions.upload(1, {"a": "1"})
+    versions.upload(5, {"b": "2"})
+    versions.upload(6, {"c": "3"})
+    for after, shared in ((1, 1), (5, 1), (6, 0), (1, 1), (None, 0)):
+        named = ("--record",) if after is None else ("--predecessor", versions[after])
+        done = run(*named, versions[2], versions.planted(files))
+        assert (done.exit_code, "to replace" in done.stderr) == (0, False), done.exception
+        assert versions.related(2) == ([] if after is None else [(OLDER, str(versions[after]))])
+        said = re.findall("shares (.) files? with its predecessor ([^;]*)", done.stdout)
+        assert said == ([] if after is None else [(str(shared), str(versions[after]))])
+    versions.upload(2, None)
+    assert versions.read(2) == files
 
 
 def status_of(atlas, did):
@@ -254,6 +395,8 @@ def test_a_suspended_version_names_its_readable_files_and_only_naming_them_takes
     with pytest.raises(UnsupportedOperation, match="has withdrawn"):
         versions.upload(3, {"a": "1"}, after=1)
 
+    with pytest.raises(ConfigError, match=f"out of the PUBLIC {versions[2]}"):
+        taking(atlas, Did(*shared)).confirm_deletion()
     withdraw(atlas, Did(*shared))
     atlas.work()
     assert Did(*shared) not in atlas.catalogue()
@@ -348,7 +491,6 @@ def as_guest(versions, predecessor):
     return answer.status_code, answer.text.replace(predecessor, "")
 
 
-@pytest.mark.long
 def test_a_guest_learns_of_no_private_file_and_edits_only_what_her_instance_has_made(versions, site):
     atlas, account = versions.atlas, InternalAccount("guest-cms")
     assert as_guest(versions, str(versions[1]))[0] == 403  # the first visit makes the account
@@ -370,6 +512,12 @@ def test_a_guest_learns_of_no_private_file_and_edits_only_what_her_instance_has_
     assert reserve(versions, secret, guest_token("cms", "atlas"))[0] == 404
 
     site.log_in(guest_token("cms", "atlas"), "guest-cms")
+    causes = set()
+    for did in (private[1], private[2]):  # her document can name any DID
+        with pytest.raises(UnsupportedOperation) as refusal:
+            versions.upload(7, {"a": "7"}, document={"relations": [{"type": OLDER, "did": str(did)}]})
+        causes.add(str(refusal.value).replace(str(did), ""))
+    assert len(causes) == 1
     assert versions.upload(2, {"a": "1", "b": "2"}, after=1).unchanged == ("a",)
     assert versions.upload(3, {"a": "1", "b": "2", "c": "3"}, after=2).unchanged == ("a", "b")
     assert (versions.related(1), versions.related(2)[1:]) == ([], [(NEWER, str(versions[3]))])

@@ -99,6 +99,8 @@ def _show(release: Release) -> None:
         title = record.citation.title[:TITLE_CHARS_MAX]
         line = f"  {record.did}  {record_review.amount(record)}  {record.doi or 'no DOI'}  {title}"
         click.echo(printable(line), err=True)
+        if record.predecessor is not None:
+            click.echo(f"    {record_review.sharing(record)}", err=True)
         for warning in record_review.warnings_of(record):
             warned[warning].append(record.did)
     record_review.show_warnings(f"{some_of(dids)}: {warning}" for warning, dids in warned.items())
@@ -116,6 +118,8 @@ def _as_json(release: Release) -> dict[str, Any]:
             "doi": record.doi,
             "files": len(record.files),
             "bytes": sum(record.files.values()),
+            "predecessor": record.predecessor,
+            "unchanged": len(record.unchanged),
             "warnings": list(record_review.warnings_of(record)),
         }
         for record in release.records

@@ -29,6 +29,11 @@ def amount(record: UploadedRecord) -> str:
     return f"{counted(len(record.files), 'file')} ({size(sum(record.files.values()))})"
 
 
+def sharing(record: UploadedRecord) -> str:
+    """Returns a text such as "shares 2 files with its predecessor cms.open:v1"."""
+    return printable(f"shares {counted(len(record.unchanged), 'file')} with its predecessor {record.predecessor}")
+
+
 def show_changes(record: UploadedRecord) -> None:
     """Lists each file that a draft loses."""
     _print([*(f"to replace: {path}" for path in record.replaced), *(f"to remove: {path}" for path in record.removed)])
@@ -65,10 +70,12 @@ def show(record: UploadedRecord, yes: bool = False) -> None:
 
     is_public = record.state == "PUBLIC"
     _print([f"{record.did} {_STATES[record.state]}, with {amount(record)}:"])
-    files = [f"  {path}  {size(count)}" for path, count in record.files.items()]
+    files = list(_file_lines(record))
     if yes and len(files) > FILES_SHOWN:
         files[FILES_SHOWN:] = [f"  and {len(files) - FILES_SHOWN} more (--dry-run lists all)"]
     _print(files)
+    if record.predecessor is not None:
+        _print([f"It {sharing(record)}."])
     _print(["Its document:"])
     _print(f"  {line}" for line in json.dumps(record.document, indent=2, ensure_ascii=False).split("\n"))
     if record.metadata:
@@ -77,6 +84,15 @@ def show(record: UploadedRecord, yes: bool = False) -> None:
     show_warnings(warnings_of(record))
     if is_public:
         click.echo(FOR_EVER, err=True)
+
+
+def _file_lines(record: UploadedRecord) -> Iterator[str]:
+    """Yields a line for each file. Those of a new version say how it differs from the old one."""
+    shared = set(record.unchanged)
+    for path, count in record.files.items():
+        marks = filter(None, ("shared" if path in shared else None, record.differences.get(path)))
+        yield f"  {path}  {size(count)}  {', '.join(marks)}".rstrip()
+    yield from (f"  {path}  {mark}" for path, mark in record.differences.items() if path not in record.files)
 
 
 def warnings_of(record: UploadedRecord) -> Iterator[str]:

@@ -139,7 +139,8 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
     not collide, and any file name works.
 
     With --predecessor, the record is a new version that stores only what has changed. When it
-    becomes PUBLIC, each of the two records leads to the other.
+    becomes PUBLIC, each of the two records leads to the other. Name it in each upload of a draft's
+    FILES: without it, the draft loses its predecessor, and stores all files itself.
 
     Without FILES, the record keeps its files. A SUSPENDED record is corrected in that way, without
     --publish, and stays SUSPENDED. With its unchanged folder, it also gets lost true names back.
@@ -164,8 +165,8 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
             answer.update(files=len(made.files), state=made.state, doi=made.doi)
         if made is not None and (made.replaced or made.removed):
             answer.update(replaced=made.replaced, removed=made.removed)
-        if made is not None and made.unchanged:
-            answer["unchanged"] = len(made.unchanged)
+        if made is not None and made.predecessor is not None:
+            answer.update(predecessor=made.predecessor, unchanged=len(made.unchanged))
         as_json({**answer, "dry_run": True} if options.dry_run else answer)
     elif options.dry_run:
         click.echo("nothing is changed, since this is a dry run")
@@ -267,8 +268,8 @@ def _uploaded(dataset: str, files: Sequence[Path], report: _UploadReport) -> str
 
 def _recorded(record: UploadedRecord) -> str:
     content = record_review.amount(record) + (f" and the DOI {record.doi}" if record.doi else "")
-    if record.unchanged:
-        content += f", and shares {counted(len(record.unchanged), 'file')} with its predecessor"
+    if record.predecessor is not None:
+        content += f", and {record_review.sharing(record)}"
     if record.state == "PUBLIC":
         return f"{record.did} is PUBLIC in this Rucio, with {content}"
     if record.state == "SUSPENDED":

@@ -10,6 +10,7 @@ from typing import TypeVar
 from rucio.db.sqla.constants import ReplicaState
 
 from nsync.common.wording import counted, size
+from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.errors import some_of
 from nsync.rucio_access.database import RucioTransaction
@@ -37,7 +38,7 @@ def plan_lines(plan: DeletionPlan) -> Iterator[str]:
     for did in sorted(plan.choice.going):
         yield f"to delete: {did}"
     for did in sorted(plan.leaving - plan.choice.going):
-        yield f"to withdraw, but not to delete: {did}"
+        yield f"to leave the shared namespace, but not to delete: {did}"
     for rule in plan.rules:
         yield f"rule to end: {rule.id} of {rule.account}, for {rule.did}"
     for transfer in plan.transfers:
@@ -141,6 +142,9 @@ def refusal(tx: RucioTransaction, choice: DeletionChoice, reason: str) -> str:
             f"The steps below would store the withdrawn {_some(sorted(secret))} again. If that must go too,"
             " do not run them: repeat this command, and name it as well."
         ]
+    holders = tx.rows.read_states({need.holder for need in whole.obstacles})
+    if public := sorted(did for did, state in holders.items() if state.opendata == fields.PUBLIC):
+        lines += [f"The steps below take content out of the PUBLIC {_some(public)}, whose readers lose it."]
     if steps:
         lines += ["To prepare the deletion, run these steps to their end, and tell the owners of the collections:"]
         lines += [" &&\n".join(f"    {step}" for step in steps)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from shlex import join, quote
 
 from sqlalchemy import column, select, table
@@ -52,6 +52,20 @@ def lost_dois(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
                 f"the DOI {printable(entry.doi)} of {did} loses its page. If the record is wrong but not secret,"
                 " retract it instead, which keeps its citation: see docs/user/citing.md#a-retracted-record"
             )
+
+
+def may_return(tx: RucioTransaction, spared: Mapping[Did, str]) -> Iterator[str]:
+    """Names the spared content that is out of the namespace only while what else has it is
+    private, such as the files that a draft shares. `spared` has the reason for each DID."""
+    own = {did for did in spared if tx.charter.is_home(tx.me, did.scope)}
+    by_reason: dict[str, list[str]] = {}
+    for did in sorted(own - withdrawn.among(tx.connection, own)):
+        by_reason.setdefault(spared[did], []).append(str(did))
+    for why, dids in by_reason.items():
+        yield (
+            f"some of its content is spared, since it {why}: {some_of(dids)}. It is not shared now, but can be"
+            " published with that; name it too if it must go"
+        )
 
 
 def about_archives(tx: RucioTransaction, left: set[Did], links: Collection[Constituent]) -> Iterator[str]:

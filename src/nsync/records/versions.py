@@ -6,11 +6,12 @@ have them, so they stay when it replaces the document.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Optional
 
 from nsync.records import forms
 from nsync.records.relations import KEYS, NEWER, OLDER, Relation, relations_in
+from nsync.records.true_names import TrueNames, is_named_after, mark_in, mark_of
 
 
 def versions_in(document: Any) -> list[Relation]:
@@ -44,11 +45,33 @@ def with_versions_of(stored: Any, document: Mapping[str, Any]) -> dict[str, Any]
     return kept
 
 
-def with_predecessor(document: Mapping[str, Any], did: str, doi: Optional[str]) -> dict[str, Any]:
-    """Returns the document with `did` in the place of any other predecessor."""
-    others = set(predecessors_in(document)) - {did}
+def without_predecessors(document: Mapping[str, Any], but: Optional[str] = None) -> dict[str, Any]:
+    """Returns the document without its older versions, except the one with the DID `but`."""
+    others = set(predecessors_in(document)) - {but}
     kept = dict(document)
     for key in KEYS:
-        if isinstance(entries := document.get(key), list):
+        if isinstance(entries := document.get(key), list) and entries:
             kept[key] = [entry for entry in entries if others.isdisjoint(predecessors_in({key: [entry]}))]
-    return with_version(kept, OLDER, did, doi)
+            if not kept[key]:
+                del kept[key]
+    return kept
+
+
+def with_predecessor(document: Mapping[str, Any], did: str, doi: Optional[str]) -> dict[str, Any]:
+    """Returns the document with `did` in the place of any other predecessor."""
+    return with_version(without_predecessors(document, but=did), OLDER, did, doi)
+
+
+def shared_files(record: str, document: Any, files: Iterable[str]) -> list[str]:
+    """Returns those DIDs of an uploaded version that it has from an older one."""
+    names = TrueNames(document)
+    if names.folder is None or not predecessors_in(document):
+        return []
+    return sorted(file for file in files if not is_own_file(record, file, names.of(file.partition(":")[2])))
+
+
+def is_own_file(record: str, file: str, path: str) -> bool:
+    """Tells whether an upload of `record` has made the DID `file` for this true name."""
+    (scope, dataset), (its_scope, name) = record.split(":", 1), file.split(":", 1)
+    # A long name has lost its beginning, so only its hash tells.
+    return its_scope == scope and (is_named_after(name, dataset) or mark_in(name) == mark_of(f"{dataset}/{path}"))

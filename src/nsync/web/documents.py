@@ -1,5 +1,6 @@
 """Keeps the true names of a record's files, and its other versions, when a user replaces its
-document with Rucio's client. If she publishes it so, its predecessor leads on to it (R9.11).
+document with Rucio's client. If she publishes a new version so, it gets the checks of one, and its
+predecessor leads on to it (R9.11).
 
 They exist only in the document, so nobody could write them again. A new document that has the key
 ADDED itself is stored as it is: so a curator corrects them, and nsync's uploads state them.
@@ -39,14 +40,21 @@ def guard() -> None:
 
 
 def _leading_on(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
-    result, session = update(**arguments), arguments["session"]
-    did = {"scope": arguments["scope"], "name": arguments["name"]}
+    session, did = arguments["session"], {"scope": arguments["scope"], "name": arguments["name"]}
     if arguments.get("state") is not OpenDataDIDState.PUBLIC or not supports_json(session):
+        return update(**arguments)
+    was_draft = session.scalar(select(models.OpenDataDid.state).filter_by(**did)) is OpenDataDIDState.DRAFT
+    result = update(**arguments)  # first, since it can change the document too; a refusal undoes it
+    document = session.scalar(select(models.OpenDataMeta.meta).filter_by(**did))
+    if not predecessors_in(document):
         return result
-    if predecessors_in(session.scalar(select(models.OpenDataMeta.meta).filter_by(**did))):
-        with searching_schema(session.connection()):
-            for warning in versions.lead_on(session, DidName(did["scope"].external, did["name"])):
-                LOG.warning("%s:%s: %s", did["scope"], did["name"], warning)  # Rucio's client would not show it
+    record = DidName(did["scope"].external, did["name"])
+    with searching_schema(session.connection()):
+        files = (f"{file['scope'].external}:{file['name']}" for file in list_files(**did, session=session))
+        if was_draft and (why := versions.why_not_public(session, record, document, files)) is not None:
+            raise rucio_calls.refusal(f"{record} is not published: {why}")
+        for warning in versions.lead_on(session, record):
+            LOG.warning("%s: %s", record, warning)  # Rucio's client would not show it
     return result
 
 

@@ -25,6 +25,7 @@ from nsync.records.doubts import OF_FOLDERS, Publication, causes, changed_meanwh
 from nsync.records.file_lists import UNKNOWN_LENGTH
 from nsync.records.saved_json import UnreadableFile, values_in
 from nsync.records.true_names import digest_of
+from nsync.records.versions import predecessors_in
 
 LOG = logging.getLogger(__name__)
 
@@ -61,6 +62,14 @@ class UploadedRecord:
     """The dataset's metadata that can fill the gaps of the document."""
     unchanged: tuple[str, ...] = ()
     """The true names of the files that it shares with an older version."""
+    differences: Mapping[str, str] = field(default_factory=dict)
+    """How each true name differs from the predecessor that an upload with files has named: "added",
+    "changed", "removed", "stored again", or "renamed from" and the old name. Others are absent."""
+
+    @property
+    def predecessor(self) -> Optional[str]:
+        """Returns the DID of its older version; None if it has none."""
+        return next(iter(predecessors_in(self.document)), None)
 
     @property
     def citation(self) -> Citation:
@@ -149,10 +158,11 @@ class RecordUpload:
             said: dict[str, Any] = {
                 key: answer[key] for key in ("document", "doi", "is_shared", "metadata") if key in answer
             }
+            said["unchanged"] = tuple(sorted(stored.described[did]["path"] for did in stored.shared))
             if files is not None and state != "SUSPENDED":  # that has all its files, and only takes their names
                 self._check(files)
                 said.update(replaced=tuple(files.replaced), removed=tuple(files.removed), outside=files.outside)
-                said["unchanged"] = tuple(files.shared)
+                said.update(unchanged=tuple(files.shared), differences=files.differences)
         checks.refuse()
         ahead = [f"--publish will be refused, since {cause}" for cause in causes(checks.postponed)]
         unshared = () if files is None else files.unchanged.warnings()

@@ -17,7 +17,8 @@ from nsync.client.upload.steps import OnUploadStep, with_checksums
 from nsync.client.upload.unchanged_files import UnchangedFiles
 from nsync.errors import some_of
 from nsync.records.file_lists import ADDED
-from nsync.records.true_names import MARK_CHARS, TrueNames, is_named_after, is_plain, mark_of, name_for
+from nsync.records.true_names import MARK_CHARS, TrueNames, is_plain, mark_of, name_for
+from nsync.records.versions import is_own_file
 
 NAME_CHARS_MAX = 240
 """Limits the name of a file. Rucio adds `.rucio.upload` at the storage, whose disks allow 255."""
@@ -60,6 +61,10 @@ class StoredFiles:
         self.is_published: bool = answer.get("is_published", False)
         """Whether the dataset is PUBLIC or SUSPENDED."""
         self.dids: set[str] = set(answer["content"])
+        self.shared: set[str] = set(answer.get("shared", ()))
+        """The DIDs that it has from an older version."""
+        self.own_paths = {file["path"] for did, file in self.described.items() if did not in self.shared}
+        """The true names of the others."""
         self.is_shared: bool = answer.get("is_shared", False)
         """Whether other members get a file as soon as the dataset has it."""
         self.is_version = "folder" in answer
@@ -77,6 +82,10 @@ class StoredFiles:
         only if that name is taken."""
         assert isinstance(file, FileToUpload)
         return file.name in self._md5s and file.checksums()["md5"] in self._md5s[file.name]
+
+    def has_only(self, file: FileToUpload) -> bool:
+        """Tells whether the dataset has these bytes, and no others, at the file's true name."""
+        return self._md5s.get(file.name) == {file.checksums()["md5"]}
 
     @cached_property
     def _md5s(self) -> dict[str, set[Optional[str]]]:
@@ -131,11 +140,12 @@ class RecordFiles:
         """The size at each true name."""
         self.outside = {file.name: file.link for file in files if file.link}
         sizes = {file["bytes"] for file in stored.older.values()}
-        to_read = [file for file in files if self._is_taken(file.name) or file.bytes in sizes]
+        to_read = [
+            file for file in files if self._is_taken(file.name) or file.name in stored.sizes or file.bytes in sizes
+        ]
         read = {file.name: file for file in with_checksums(to_read, progress)}
         # A draft follows the predecessor that is named. Any other version keeps what it has.
-        follows = predecessor is not None and stored.why_fixed is None
-        kept = stored.described if stored.is_version and not follows else {}
+        kept = stored.described if stored.is_version and stored.why_fixed is not None else {}
         own = {file.name: self._named(read.get(file.name, file)) for file in files}
         self.unchanged = UnchangedFiles(read, kept, stored.older, {file.name: path for path, file in own.items()})
         self.named: list[FileToUpload] = []
@@ -153,7 +163,11 @@ class RecordFiles:
         """The DIDs to detach."""
         self.has_new = not stored.dids.issuperset(self.dids.values())
         paths = {stored.described[did]["path"] if stored.described else did for did in self.leaving}
+        if self.shared or stored.shared:  # with another predecessor, the same bytes get another DID
+            paths = {path for path in paths if path not in read or not stored.has_only(read[path])}
         self.replaced, self.removed = sorted(paths & self.sizes.keys()), sorted(paths - self.sizes.keys())
+        self.differences = self.unchanged.differences(self.dids) if stored.older else {}
+        """How each true name differs from the predecessor."""
 
     def _add(self, path: str, own: FileToUpload, predecessor: Optional[str]) -> None:
         stored = self._stored
@@ -162,7 +176,7 @@ class RecordFiles:
             self.named.append(own)
             return
         scope, _, name = did.partition(":")
-        if scope != stored.scope or not is_named_after(name, stored.dataset):
+        if not is_own_file(stored.did(stored.dataset), did, path):
             self.shared.append(path)
         if did not in stored.dids:
             assert predecessor is not None
@@ -170,7 +184,7 @@ class RecordFiles:
 
     def _is_taken(self, path: str) -> bool:
         first = self._stored.did(self._stored.name(path))
-        return first in self._stored.described or first in self._stored.former or path in self._stored.sizes
+        return first in self._stored.described or first in self._stored.former or path in self._stored.own_paths
 
     def _named(self, file: FileToUpload) -> FileToUpload:
         if not self._is_taken(file.name):
@@ -180,13 +194,16 @@ class RecordFiles:
 
     def refuse_changes(self, replace: bool) -> None:
         """Raises UploadRefused if files would leave, unless that is possible and wanted."""
-        if not self.leaving or (replace and self._stored.why_fixed is None):
+        is_wanted = replace or not (self.removed or self.replaced)
+        if not self.leaving or (is_wanted and self._stored.why_fixed is None):
             return
         causes = []
         if self.removed:
             causes.append(f"has files that are not in this upload: {some_of(list(map(repr, self.removed)))}")
         if self.replaced:
             causes.append(f"exists with other content in {some_of(list(map(repr, self.replaced)))}")
+        if not causes:
+            causes.append("has the same content, but with another predecessor")
         advice = self._stored.why_fixed or "With replace=True, the draft is updated to match these files"
         raise UploadRefused(f"{self._stored.did(self._stored.dataset)} {', and '.join(causes)}. {advice}")
 

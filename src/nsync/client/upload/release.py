@@ -76,6 +76,14 @@ def _doubts(answer: Mapping[str, Any], choice: FileChoice) -> list[Doubt]:
 def _record(answer: Mapping[str, Any]) -> UploadedRecord:
     sizes = dict(sorted((file["path"], file["bytes"] or 0) for file in answer["files"].values()))
     warnings = tuple(answer["warnings"])
+    unchanged = tuple(sorted(answer["files"][did]["path"] for did in answer["shared"]))
     return UploadedRecord(
-        answer["did"], sizes, answer["document"], answer["doi"], "PUBLIC", warnings, metadata=answer["metadata"]
+        answer["did"],
+        sizes,
+        answer["document"],
+        answer["doi"],
+        "PUBLIC",
+        warnings,
+        metadata=answer["metadata"],
+        unchanged=unchanged,
     )

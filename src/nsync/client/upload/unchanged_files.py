@@ -39,6 +39,21 @@ class UnchangedFiles:
             if (paths := waiting[file["md5"]]) and self._take(paths[-1], did, file):
                 paths.pop()
 
+    def differences(self, dids: Mapping[str, str]) -> dict[str, str]:
+        """Says how each true name differs from the predecessor. `dids` has the DID at each true
+        name of the new version."""
+        by_path, differences = {file["path"]: file for file in self._older.values()}, {}
+        for path, did in dids.items():
+            if did in self._older:
+                if (old_path := self._older[did]["path"]) != path:
+                    differences[path] = f"renamed from {old_path}"
+            elif path in by_path:
+                differences[path] = "stored again" if self._seems_same(path, by_path[path]) else "changed"
+            else:
+                differences[path] = "added"
+        kept = {*dids, *(self._older[did]["path"] for did in dids.values() if did in self._older)}
+        return {**differences, **dict.fromkeys(sorted(by_path.keys() - kept), "removed")}
+
     def warnings(self) -> Iterator[str]:
         """Yields why files are stored again although they seem unchanged."""
         by_reason = defaultdict(list)

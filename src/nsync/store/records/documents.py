@@ -69,14 +69,14 @@ def may_name_parts(connection: Connection, dids: Collection[Did]) -> set[Did]:
 
 
 def related_records(
-    connection: Connection, charter: Charter, did: Did, all_relations: Sequence[Relation]
+    connection: Connection, charter: Charter, did: Did, all_relations: Sequence[Relation], state: str = fields.PUBLIC
 ) -> Iterator[tuple[Relation, Optional[RelatedRecord]]]:
-    """Yields each relation of a record, with the PUBLIC record that it names.
+    """Yields each relation of a record, with the record in this state that it names.
 
     A recid means nothing at another portal, so it finds only records of the same home.
     """
     for relations in chunks(all_relations, DOCUMENTS_AT_ONCE):
-        rows = _candidates(connection, did.scope, relations)
+        rows = _candidates(connection, did.scope, relations, state)
         by_doi = {row.doi_key: row for row in rows}
         by_name = {row.name: row for row in rows if row.scope == did.scope}
         by_id = {str(row.record_id): row for row in rows if charter.home(row.scope) == charter.home(did.scope)}
@@ -87,7 +87,7 @@ def related_records(
             yield relation, None if row is None else RelatedRecord(Did(row.scope, row.name), row.title, row.doi)
 
 
-def _candidates(connection: Connection, scope: str, relations: Sequence[Relation]) -> Sequence[Row[Any]]:
+def _candidates(connection: Connection, scope: str, relations: Sequence[Relation], state: str) -> Sequence[Row[Any]]:
     numbers = (whole_number(relation.recid) for relation in relations)
     dids = (relation.did.partition(":") for relation in relations if relation.did)
     ways = (
@@ -97,7 +97,7 @@ def _candidates(connection: Connection, scope: str, relations: Sequence[Relation
         _ROW.record_id.in_([number for number in numbers if number is not None and number <= fields.NUMBER_MAX]),
     )
     query = select(_ROW.scope, _ROW.name, _ROW.title, _ROW.doi, _ROW.doi_key, _ROW.record_id)
-    return connection.execute(union_all(*(query.where(way, _ROW.state == fields.PUBLIC) for way in ways))).all()
+    return connection.execute(union_all(*(query.where(way, _ROW.state == state) for way in ways))).all()
 
 
 def _doi_key(relation: Relation) -> str:

@@ -212,9 +212,9 @@ class Release:
             lists_doubts=True,
             draft_doubts=[],
         )
-        written = RecordWriter(self._session, upload, as_it_is).write(is_trial)
+        written = RecordWriter(self._session, upload, as_it_is, self._drafts).write(is_trial)
         if is_trial:
-            told = ("files", "document", "doi", "metadata", "warnings", "doubts")
+            told = ("files", "shared", "document", "doi", "metadata", "warnings", "doubts")
             self._answers[did].update({key: written[key] for key in told})
 
     @contextmanager

@@ -1,10 +1,11 @@
-"""Decides which files a new version of a record shares with its predecessor, and lets the
-predecessor lead on to it (R9.11)."""
+"""Decides which files a new version of a record shares with its predecessor, and whether it may
+become PUBLIC with them. Then it lets the predecessor lead on to it (R9.11)."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
+from shlex import join, quote
 from typing import Any, Optional
 
 import flask
@@ -20,10 +21,11 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace import fields, large_values
 from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.keys import Attachment
+from nsync.errors import some_of
 from nsync.records.file_lists import ADDED
 from nsync.records.relations import NEWER
 from nsync.records.true_names import TrueNames
-from nsync.records.versions import predecessors_in, with_version
+from nsync.records.versions import predecessors_in, shared_files, with_version
 from nsync.rucio_access.host import open_states
 from nsync.rucio_access.host.vouching import IMPORTED, SOURCE
 from nsync.rucio_access.tables.lifetimes import has_lasting_copy_sql
@@ -119,6 +121,38 @@ class Predecessor:
                     f"{did} cannot be shared with {self.did}, since {why_not}; run the upload again"
                 )
 
+    def why_secret(self, is_released_too: bool) -> Optional[str]:
+        """Says why no published record may name this one, and what to do; None if it may. A guest
+        gets the same answer for a private record as for an absent one."""
+        new = quote(str(self._successor))
+        drop = f"leave out --predecessor; for a draft, run: nsync upload --rse RSE --record {new} FOLDER"
+        if self._is_seen and (withdrawal := self._content.withdrawal()) is not None:
+            return (
+                f"its predecessor is {self.did}, and {withdrawal.cause}. Take out of the folder"
+                f" what must not be public, and {drop}"
+            )
+        if is_released_too or (self._is_seen and self._state not in (None, OpenDataDIDState.DRAFT)):
+            return None
+        return (
+            f"its predecessor {self.did} has never been PUBLIC. To publish both, run"
+            f" 'nsync publish {join([str(self.did), str(self._successor)])}'. If it is the wrong one, {drop}"
+        )
+
+    def why_not_shared(self, files: Collection[str]) -> Optional[str]:
+        """Says why the new version can no longer share some of these DIDs, and what to do; None if
+        it can share all."""
+        unfit = []
+        for dids in chunks([DidName(*file.split(":", 1)) for file in files]):
+            judged = self._judged(dids)
+            unfit += [f"{did} ({why})" for did in dids if (why := judged.get(did, "it is not in that record"))]
+        if not unfit:
+            return None
+        arguments = join(["--predecessor", str(self.did), str(self._successor)])
+        return (
+            f"it cannot share {some_of(unfit)} with {self.did}. Take out of the folder what must not be public, and"
+            f" store the rest again: nsync upload --rse RSE {arguments} FOLDER"
+        )
+
     def _judged(self, dids: Collection[DidName]) -> dict[DidName, Optional[str]]:
         """Returns those of `dids` that the user sees in this record, each with the reason why it
         cannot be shared; None if it can."""
@@ -148,7 +182,7 @@ class Predecessor:
                 judged[did] = "it belongs to another member"
             elif self._guest is not None and not self._guest.may("publish", did):
                 judged[did] = "your instance has no grant to publish it"
-        for name in {*withdrawn.among(catalogue.connection, shared), *withdrawals.of(catalogue, shared)}:
+        for name in {*withdrawn.among(catalogue.connection, shared), *withdrawals.covering(catalogue, shared)}:
             judged[shared[name]] = "it is withdrawn"
         return judged
 
@@ -224,12 +258,42 @@ class Predecessor:
         return self._session.scalar(select(column).filter_by(**self._key))
 
 
+def why_not_public(
+    session: Session, record: DidName, document: Any, files: Iterable[str], released: Collection[DidName] = ()
+) -> Optional[str]:
+    """Says why a draft cannot become PUBLIC as a new version, and what to do; None if it can.
+
+    Its document shows the DID and the DOI of its predecessor, and readers get the files that it has
+    from there. Both may have been taken back since its upload. `released` has the records that
+    become PUBLIC in the same transaction.
+    """
+    reasons = []
+    shared = shared_files(str(record), document, files)
+    for older in _predecessors(session, record, predecessors_in(document)):
+        if (why := older.why_secret(older.did in released)) is not None:
+            return why
+        reasons.append(older.why_not_shared(shared))
+    return reasons[0] if reasons and all(reasons) else None  # the files are those of one of them
+
+
+def why_not_named(session: Session, record: DidName, document: Any, before: Any) -> Optional[str]:
+    """Says why a published record cannot name the predecessors that are new in its document."""
+    added = [named for named in predecessors_in(document) if named not in predecessors_in(before)]
+    return next(filter(None, (older.why_secret(False) for older in _predecessors(session, record, added))), None)
+
+
+def _predecessors(session: Session, record: DidName, common_names: list[str]) -> Iterator[Predecessor]:
+    for named in filter(request.is_did, common_names[:PREDECESSORS_MAX]):
+        common = RecordContent(session, record).common  # a swap of scopes works both ways
+        if (did := DidName(*common(DidName(*named.split(":", 1))).names)) != record:
+            yield Predecessor(session, did, record)
+
+
 def lead_on(session: Session, record: DidName) -> list[str]:
     """Lets the predecessors of a PUBLIC record name it. Warns of each that does not."""
     content, warnings = RecordContent(session, record), []
     doi = session.scalar(select(models.OpenDataDOI.doi).filter_by(scope=InternalScope(record.scope), name=record.name))
-    for named in filter(request.is_did, predecessors_in(content.document())[:PREDECESSORS_MAX]):
-        did = DidName(*content.common(DidName(*named.split(":", 1))).names)  # a swap of scopes works both ways
-        if did != record and (why_not := Predecessor(session, did, record).lead_on(doi)) is not None:
-            warnings.append(f"{did} does not lead its readers on to this version, since {why_not}")
+    for older in _predecessors(session, record, predecessors_in(content.document())):
+        if (why_not := older.lead_on(doi)) is not None:
+            warnings.append(f"{older.did} does not lead its readers on to this version, since {why_not}")
     return warnings
