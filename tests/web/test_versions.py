@@ -281,9 +281,9 @@ def refusals(versions, number):
 def follow(advice, folder):
     """Runs the upload at the end of a refusal, and publishes."""
     *arguments, _ = shlex.split(advice.rpartition("nsync upload --rse RSE")[2])
-    done = run(*arguments, folder, "--publish", "--yes")
-    assert done.exit_code == 0, done.exception
-    return done
+    pasted, published = run(*arguments, folder), run(*arguments, folder, "--publish", "--yes")
+    assert (pasted.exit_code, published.exit_code) == (0, 0), (pasted.exception, published.exception)
+    return pasted
 
 
 class Heard(Dialogue):
@@ -365,6 +365,15 @@ def test_a_draft_takes_another_predecessor_or_none_without_replace(versions):
         assert said == ([] if after is None else [(str(shared), str(versions[after]))])
     versions.upload(2, None)
     assert versions.read(2) == files
+
+
+def test_no_publication_drops_the_predecessor_of_a_draft(versions):
+    files = {"a": "1", "b": "2"}
+    versions.upload(1, {"a": "1"})
+    versions.upload(2, files, after=1, publish=False)
+    with pytest.raises(UnsupportedOperation, match=f"Add --predecessor {versions[1]}"):
+        versions.upload(2, files)
+    assert versions.related(2) == [(OLDER, str(versions[1]))]
 
 
 def status_of(atlas, did):
