@@ -50,7 +50,7 @@ KEEPING_FAULTS = [
     ),
     Fault(
         "an RSE holds up its datasets",
-        method(Parking, "leave_out", lambda _: False),
+        method(Parking, "leave_out", lambda *_: False),
         f"{LOGS}test_an_rse_that_does_not_fit_waits_alone_with_its_replicas[name_is_taken]",
     ),
     Fault(

@@ -192,7 +192,7 @@ def test_what_is_rolled_back_is_swept_again(atlas: Instance, monkeypatch: pytest
     work(atlas)
     atlas.add_did("atlas", "d2")
 
-    def fails(*_: object) -> object:
+    def fails(*_: object, **__: object) -> object:
         raise RuntimeError("planted")
 
     with monkeypatch.context() as planted:
