@@ -1,5 +1,5 @@
 # Cases for 'promtool test rules'. Each value of a series is one minute.
-rule_files: [../../deploy/monitoring/alerts.yml]
+rule_files: [../../../deploy/monitoring/alerts.yml]
 tests:
   - name: a node that was never scraped is absent
     promql_expr_test:
