@@ -22,7 +22,6 @@ from pathlib import Path
 MUTATED = ["src/nsync/crdt", "src/nsync/core/catalogue"]
 TESTS = [
     "tests/crdt",
-    "tests/crdt/test_crdt.py",
     "tests/core/catalogue",
     "tests/core/namespace/test_large_values.py",
     "tests/property/test_concurrent_changes.py",

@@ -287,7 +287,7 @@ def test_an_operator_founds_a_federation_and_another_joins_it(members: dict[str,
         node = member.start(*arguments)
         wait_until(lambda: "listens on" in node.said(), node.said)
 
-    # tests/system/library/test_installation.py runs that page's command.
+    # tests/library/test_installation.py runs that page's command.
     assert page.block("pip install") in (ROOT / "docs/operator/installing.md").read_text(encoding="utf-8")
     ska.add_scope("ska.open")
     ska.publish_dataset("ska.open", "survey")
