@@ -181,10 +181,11 @@ Way = Callable[[Site, Kind], None]
 USERS: dict[str, tuple[str, str, str, list[Way]]] = {
     "oidc": (OIDC_LOGIN, OIDC, "root", [download, stream, upload, verify]),
     "password": (OTHER_LOGIN, SESSION, "root", [download, stream, upload]),
-    "guest": (OTHER_LOGIN, guest_token("cms", "atlas"), "guest-cms", [download, stream, upload]),
+    "guest": (OTHER_LOGIN, "", "guest-cms", [download, stream, upload]),
     "reader": (NOBODY, SESSION, "root", [read_anonymously]),
 }
-"""Gives the column, the token at Rucio, the account and the ways of each user."""
+"""Gives the column, the token at Rucio, the account and the ways of each user. A guest's token
+expires, so the test makes it."""
 
 
 @pytest.mark.parametrize(
@@ -197,6 +198,7 @@ USERS: dict[str, tuple[str, str, str, list[Way]]] = {
 def test_storage_gets_what_the_manual_says(storages: Storages, user: str, names: list[str]) -> None:
     """Each user also has a token in her environment, where libraries look."""
     site, (login, token, account_name, ways) = storages.site, USERS[user]
+    token = token or guest_token("cms", "atlas")
     kinds = {name: storages.add(name) for name in names}
     site.atlas.work()
     site.log_in(token, account_name)

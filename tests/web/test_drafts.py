@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -38,9 +39,15 @@ pytestmark = pytest.mark.postgres
 FILES = {"raw/a b.root": "a", "c.txt": "c"}
 DRAFTS = {"private": (PRIVATE, "muons"), "shared": (SCOPE, "jets"), "within": (PRIVATE, "taus")}
 """A draft in a private scope, one in a shared scope, and one in a PUBLIC container."""
-READ, BELLE2 = VERB_SETS["read"], guest_token("belle2", "atlas")
+READ = VERB_SETS["read"]
 MARK = "unreviewed"
 """Stands in the title and the DOI of each draft."""
+
+
+@cache
+def of_belle2() -> str:
+    """Returns a guest's token. One made during the collection of all tests could expire."""
+    return guest_token("belle2", "atlas")
 
 
 def add_draft(site: Site, scope: str, name: str, **document: Any) -> None:
@@ -57,7 +64,7 @@ def drafts(site: Site) -> Site:
         add_draft(site, scope, name)
     make_public(site.atlas, container(site.atlas, Did(PRIVATE, "all"), [Did(*DRAFTS["within"])]))
     site.atlas.work()
-    get(BELLE2, "/ping")  # the first request makes the account
+    get(of_belle2(), "/ping")  # the first request makes the account
     with site.atlas.session() as session:  # so that she sees the RSE
         set_local_account_limit(InternalAccount("guest-belle2"), get_rse_id(RSE, session=session), 1, session=session)
     return site
@@ -102,8 +109,8 @@ def test_a_reviewer_gets_document_true_names_and_citation(atlas: Site, review: s
     did, doi = f"{scope}:{name}", f"https://doi.org/10.5072/{MARK}.{name}"
     if is_guest:
         grant(atlas.atlas, "belle2", scope, READ)
-        atlas.log_in(BELLE2, "guest-belle2")
-        assert "SECRET" not in told(BELLE2, scope, name)
+        atlas.log_in(of_belle2(), "guest-belle2")
+        assert "SECRET" not in told(of_belle2(), scope, name)
 
     shown = run(query, doi, "--show", "metadata").stdout
     assert f"{did}  state = DRAFT\n" in shown
@@ -159,7 +166,7 @@ def test_for_other_guests_it_is_no_draft_and_its_doi_is_unknown(atlas: Site, cas
     grant(atlas.atlas, "cms", scope, READ)
     if verbs:
         grant(atlas.atlas, "belle2", scope, verbs, prefix)
-    answers = told(BELLE2, scope, name)
+    answers = told(of_belle2(), scope, name)
     assert [word for word in (f"{MARK} {name}", f"{MARK}.{name}", "DRAFT", "is_draft") if word in answers] == []
 
     def answered(doi: str) -> tuple[Any, list[str]]:
@@ -169,7 +176,7 @@ def test_for_other_guests_it_is_no_draft_and_its_doi_is_unknown(atlas: Site, cas
             statements.append(statement)
 
         event.listen(Engine, "before_cursor_execute", note)
-        answers = [get(BELLE2, f"/nsync/{route}?doi={doi}") for route in ("dids", "lookup", "records")]
+        answers = [get(of_belle2(), f"/nsync/{route}?doi={doi}") for route in ("dids", "lookup", "records")]
         event.remove(Engine, "before_cursor_execute", note)
         return answers, statements
 
@@ -179,17 +186,17 @@ def test_for_other_guests_it_is_no_draft_and_its_doi_is_unknown(atlas: Site, cas
 def test_the_instance_that_has_made_a_draft_needs_no_grant(atlas: Site) -> None:
     add_draft(atlas, PRIVATE, "theirs")
     atlas.atlas.edit("UPDATE dids SET account = 'guest-belle2' WHERE name LIKE 'theirs%'")
-    atlas.log_in(BELLE2, "guest-belle2")
+    atlas.log_in(of_belle2(), "guest-belle2")
     assert run(query, f"10.5072/{MARK}.theirs").stdout.startswith(f"{PRIVATE}:theirs  DATASET  DRAFT  doi:")
-    assert json.loads(get(BELLE2, f"/opendata/dids/{PRIVATE}/theirs?meta=1")[1])["meta"]["publisher"] == "ATLAS"
-    assert [did["name"] for did in json.loads(get(BELLE2, "/opendata/dids?state=draft")[1])["dids"]] == ["theirs"]
+    assert json.loads(get(of_belle2(), f"/opendata/dids/{PRIVATE}/theirs?meta=1")[1])["meta"]["publisher"] == "ATLAS"
+    assert [did["name"] for did in json.loads(get(of_belle2(), "/opendata/dids?state=draft")[1])["dids"]] == ["theirs"]
     assert get(guest_token("cms", "atlas"), f"/nsync/dids?doi=10.5072/{MARK}.theirs") == (200, "")
     atlas.atlas.edit("UPDATE dids SET account = 'root' WHERE name LIKE 'theirs%'")
 
 
 @pytest.mark.long
 def test_a_guest_is_told_of_the_files_and_the_names_that_she_does_not_get(atlas: Site, tmp_path: Path) -> None:
-    atlas.log_in(BELLE2, "guest-belle2")
+    atlas.log_in(of_belle2(), "guest-belle2")
     fetched = run(download, f"{SCOPE}:jets", "--true-names", "--dry-run")
     assert f"the true names in {SCOPE}:jets are not known" in fetched.stderr
     grant(atlas.atlas, "belle2", PRIVATE, READ, "muons")  # the name of one file begins with a hash
@@ -202,7 +209,7 @@ def test_a_review_leaves_nothing_for_readers_in_caches_or_in_the_tables_of_nsync
     for scope, name in (DRAFTS["shared"], DRAFTS["within"]):
         grant(atlas.atlas, "belle2", scope, READ)
         named, title = f"scope={scope}&name={name}", f"{MARK} {name}"
-        for token in (SESSION, BELLE2):
+        for token in (SESSION, of_belle2()):
             for path in (f"/nsync/did?{named}&part=meta", f"/opendata/dids/{scope}/{name}?meta=1"):
                 answer = ask(client, token, "GET", path)
                 assert title in answer.text
@@ -210,7 +217,7 @@ def test_a_review_leaves_nothing_for_readers_in_caches_or_in_the_tables_of_nsync
         atlas.atlas.work()
         paths = [f"/nsync/public/{route}?{named}" for route in ("record", "lookup", "files", "page")]
         paths += [f"/opendata/public/dids/{scope}/{name}?meta=1", "/opendata/public/dids?state=draft"]
-        for token in ("", BELLE2):
+        for token in ("", of_belle2()):
             answers = " ".join(get(token, path)[1] for path in paths)
             assert [word for word in (title, f"{MARK}.{name}", "DRAFT", "is_draft") if word in answers] == []
         for (table,) in atlas.atlas.query("SELECT tablename FROM pg_tables WHERE tablename LIKE 'nsync%'"):
