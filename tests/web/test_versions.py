@@ -545,6 +545,7 @@ def registered(versions, contents):
     atlas.set_open(*did, False)
     atlas.add_open_data(*did)
     Client().update_opendata_did(**did._asdict(), meta={"_nsync": {"folder": f"{did.name}/"}})
+    atlas.set_open_data(*did, state=OpenDataDIDState.PUBLIC)
 
 
 RELEASED_CLIENT = """
@@ -569,7 +570,7 @@ def test_the_released_client_gets_all_true_names_of_70000_files(versions, monkey
     registered(versions, first)
     assert len(versions.upload(2, second, after=1).unchanged) == 69_000
     assert versions.document(2)["_nsync"] == {"folder": f"{versions[1].name}/"}  # so any number may change
-    versions.atlas.work()
+    settle([versions.atlas])
     listed = json.loads(
         released.python(released.RELEASE_0_8, RELEASED_CLIENT, config_get("client", "rucio_host"), versions[2])
     )
