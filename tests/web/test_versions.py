@@ -41,6 +41,7 @@ from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.request import Upload
 from nsync.web.uploads.rows import UploadRows
 from tests.support import released
+from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.taking_back import taking, withdraw
 from tests.support.databases.instances import settle
 from tests.support.databases.rucio_postgres import PostgresInstance
@@ -570,7 +571,7 @@ def test_the_released_client_gets_all_true_names_of_70000_files(versions, monkey
     registered(versions, first)
     assert len(versions.upload(2, second, after=1).unchanged) == 69_000
     assert versions.document(2)["_nsync"] == {"folder": f"{versions[1].name}/"}  # so any number may change
-    settle([versions.atlas])
+    settle_and_compare([versions.atlas])  # readers get no answer for so many files before that
     listed = json.loads(
         released.python(released.RELEASE_0_8, RELEASED_CLIENT, config_get("client", "rucio_host"), versions[2])
     )
