@@ -1,4 +1,4 @@
-"""Tests that a vote is for the one document that was put into words (R5.1, ADR 20)."""
+"""Tests that a vote is for the one document that was put into words (R5.1)."""
 
 # ruff: noqa: F811 - the fixture is imported
 

@@ -3,6 +3,15 @@
 A new Assert takes the place of its author's old one (R3.3). Mostly that is what the author means:
 the statement then wins against concurrent ones. But some rules count only an old statement, and
 there the repetition would destroy what it repeats. Such statements are left out.
+
+The database also keeps a digest of the last call. If the same call comes again, with nothing of
+others in between, and would change what is shown, only an empty changeset is signed. So to repeat
+`close(d), attach(d, f)` does not accept `f`, though four single calls would. Such a call is applied
+twice.
+
+To sign nothing that is shown already would be wrong: a repeated suspension must win against a
+concurrent publication, and a home may state itself what a grantee has stated. If a close accepted
+repeated attachments, released nodes would show other content.
 """
 
 from __future__ import annotations

@@ -14,6 +14,11 @@ listing.
 A path is absent only if it was understood (records.pasted). Otherwise it raises InvalidName.
 A directory with a gap (reader.selection) gives only files that are named: a listing, and a name
 that it lacks, raise DataIncomplete.
+
+Trees have a syntax of their own, because pyarrow, dask, Zarr and DuckDB expect a directory to list
+paths below itself, whereas other programs expect DIDs. A path stays bound to its first DID, so a
+correction cannot mix two files in one analysis. Each process lists the whole record before it opens
+such a path, so `nsync files --scheme nsync` prints DIDs.
 """
 
 from __future__ import annotations

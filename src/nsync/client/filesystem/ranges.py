@@ -2,6 +2,12 @@
 
 No checksum covers a part of a file. So a replica must have the right size before a part of it is
 read. What is read whole is compared with its checksums.
+
+uproot asks for hundreds of ranges at once, and nsync requests them together itself. fsspec-xrootd
+0.5 raises `OSError` for every failure, which is too vague for a failover, and drops TLS from
+`roots://`. fsspec's HTTP file system repeats the redirect for each range, and lacks nsync's rules
+for tokens and certificates. Files of a storage without ranges are not cached, since that could fill
+the disk; a warning suggests `simplecache::`.
 """
 
 from __future__ import annotations

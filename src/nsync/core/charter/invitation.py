@@ -5,6 +5,10 @@
 It has the address of a member's node, and 32 bytes or more: the hash of the charter in effect, a
 secret, and the pins of the node. So anyone who has the line reaches the right node, recognises the
 right federation, and may ask to join. The members decide about that request.
+
+The line must travel privately, or the members must compare the root key before they approve. Nodes
+forward a request only after the inviting member has signed it, since strangers could otherwise fill
+every database. Exchanging files by mail would need many manual steps.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@
 
 The hash of the document is the id of the request. So a request that changes gets another id, and
 two with the same content are one.
+
+If a request replaced the last one of its name, anybody with the invitation could swap the key after
+an operator has compared it.
 """
 
 from __future__ import annotations

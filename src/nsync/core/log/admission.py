@@ -5,6 +5,9 @@ and checks that it continues its author's chain. A segment may arrive before its
 `check_deps` runs once everything that it names is applied here. A segment that fails one of the
 first two steps is not stored. One that fails the last step is stored, but its author's log is not
 applied from there on.
+
+A dep has author and seq, which say how much to pull, and a hash, which selects the branch. An index
+into the charter would be shorter than the author, but would need that version of the charter.
 """
 
 from __future__ import annotations

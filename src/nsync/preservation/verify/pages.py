@@ -1,4 +1,4 @@
-"""Hands out the files of a check to the workers of a verification, one page at a time (ADR 40).
+"""Hands out the files of a check to the workers of a verification, one page at a time.
 
 A stored check lists the ranges of files that are not counted yet. At first that is one range.
 
@@ -8,6 +8,10 @@ A stored check lists the ranges of files that are not counted yet. At first that
 
 Each is one transaction under nsync's write lock. So each file counts once, whoever comes or dies,
 and the check is done when no range is left.
+
+A claim expires with the worker's heartbeat in Rucio. Assigning datasets to workers by a hash could
+not split a large one. A hash of the files would reassign them whenever a worker starts or stops, so
+nobody could confirm that all were read.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Asks the storages about replicas: several at a time, at a set rate, and not while one is down."""
+"""Asks the storages about replicas: several at a time, at a set rate, and not while one is down.
+
+A failure is blamed on a file only if, twice, a known good file can be read right afterwards.
+Testing the RSE's directory does not work on S3 or dCache, and giving up after several failures in a
+row would stop each verification at the same lost files. So an unmounted disk produces a row per
+file, and a file that the verifier may not access counts as unreadable.
+"""
 
 from __future__ import annotations
 
@@ -109,7 +115,7 @@ class ProbePool:
             return prober.probe(rse.name, copy.pfns, copy.bytes, copy.adler32, copy.md5, on_bytes, is_own=is_own)
 
         # A failure is the file's own only if the storage serves another file right afterwards, and
-        # that twice: the first time, the storage may have come back just then (ADR 40).
+        # that twice: the first time, the storage may have come back just then.
         answer = probe_once()
         if answer.outcome in FAILURES and self._serves_others(rse, copy, answer):
             answer = probe_once()

@@ -3,6 +3,9 @@
 Each is read once more, and then the other replicas of its file until one is right from which Rucio
 can copy. A stored checksum says nothing about the bytes, so these are always read. The transaction
 that declares tests all conditions again.
+
+A bad file stops counting at once, which can be undone. Declaring it bad overwrites it, so that may
+have to wait.
 """
 
 from __future__ import annotations

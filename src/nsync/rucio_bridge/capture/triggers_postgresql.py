@@ -3,7 +3,7 @@ statement, not for each row (R7.1). `triggers` installs them.
 
 Such a trigger sees all changed rows as a table. So a bulk load costs one INSERT … SELECT into the
 outbox. `SET LOCAL nsync.origin = 'bridge'` excludes what the bridge writes itself. The triggers
-send no notification, since that would serialise Rucio's commits (ADR 15).
+send no notification, since that would serialise Rucio's commits.
 
 A broken nsync never makes a write of Rucio fail. Each function catches its own errors, raises a
 warning, and requests a full audit in nsync_audit if it can. Names include their schema, and the

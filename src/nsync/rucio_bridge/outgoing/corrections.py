@@ -1,4 +1,4 @@
-"""Withdraws the files that an import has corrected (R7.10, ADR 54).
+"""Withdraws the files that an import has corrected (R7.10, ADR 45).
 
 An import signs nothing. In its own transaction, it changes the list of withdrawn DIDs and leaves a
 row in the outbox. The drain then states the withdrawal in the changeset that detaches the file, so

@@ -17,8 +17,13 @@ DID when local users publish it.
 The question arises when a DID arrives, while it is parked without a row, and when its row has been
 made anew. So a row that was merged before `begin` stays shared.
 
-Only this module decides what is a twin, from the present rows and logs (ADR 73). Ask `among`, or
+Only this module decides what is a twin, from the present rows and logs. Ask `among`, or
 read through `SharedRows`. `find` and `parked_among` read less, and are for drains and parking.
+
+A table of twins could not be complete: no trigger fires if a user takes a name that has left the
+namespace, in a scope that is not shared. Nor can twins be hidden from all other code. A twin can
+contain shared files, which a deletion must not take from it, and imports, repairs and the guard of
+the public route need all rows too.
 """
 
 from __future__ import annotations

@@ -16,6 +16,10 @@ OTHER_END, and there `key` says how many ops follow the first one.
 The hashes have 61 bits, and each database has a secret of its own for them. So nobody can choose
 names with the same hash. Whoever finds an op must still check that it has a statement about the
 key.
+
+Statements are stored only in the log. A table of slots would be faster to read, but slower to
+update, and would duplicate the log (`python -m benchmarks.layouts` of release 0.2.0 compares both).
+Several ops compressed into one row would save disk, but sheets do that for new files.
 """
 
 from __future__ import annotations

@@ -7,6 +7,10 @@ lookup in `nsync_step`.
 There are few branches, so all are read at once. An author can write any number of grants and
 revocations. So those of one organisation are read only when they are asked for and have changed
 (`grants`).
+
+A past only grows along a log, so `nsync_step` has a row only where an author saw more of another
+branch: about one per author and exchange. A version vector per segment would repeat nearly all its
+entries, and walking the deps would take as long as the history.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Defines the `nsync_*` tables. They have their own metadata, so Rucio's migrations never see them.
 
-The state is the log with an index (docs/developer/adr/0009). Ops are stored as they came, by branch
+The state is the log with an index (store.catalogue.index). Ops are stored as they came, by branch
 and seq. `nsync_about` leads from a key to the ops with statements about it, and slots, claims and
 rulings are read through it. So a revocation or a revoked key changes no stored statement, only how
 some of them are read. What the catalogue shows is stored too, and updated with each change.

@@ -5,7 +5,19 @@ the database or locks the rows that it relies on, or in the table that the write
 forgotten when a statement of the transaction may write or lock a table that it depends on
 (`watch`). Elsewhere each question is a query. Callers must not change what they get.
 
-ADR 35 lists the changes that this cannot see. Tests look for them with `verifying`.
+Passing results between steps would need each step to know what the others write, and with manual
+invalidation one forgotten call would give wrong data. Callers must allow for the changes that
+`watch` cannot see:
+
+- A trigger. Declare answers about the outbox and Rucio's tables as dependent on all tables. An
+  audit that a failed trigger requests may appear only in the next transaction.
+- A cascade. nsync's tables have none. If you add one, declare the parent table too.
+- A function in a `SELECT`, or a raw cursor. Tell the watch of the write.
+- Another transaction, in READ COMMITTED. Lock rows before you rely on them; missing rows cannot be
+  locked. A reader that calls `allow` accepts answers as old as its transaction.
+
+The random histories look for wrong declarations with `verifying`. That covers neither separate node
+processes nor concurrent writers; tests/rucio_bridge/incoming/test_rows_in_use.py has the latter.
 """
 
 from __future__ import annotations

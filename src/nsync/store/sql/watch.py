@@ -7,8 +7,8 @@ It splits the text of the statement into words, and does two things by them:
   (`queries.avoiding_plans`), but only when a statement needs that. So a block that sends nothing
   costs no round trip.
 
-No SQL is parsed. A wrong guess at a write only drops answers that were still right. ADR 35 lists
-the writes that no word shows, and docs/developer/postgresql.md the tests.
+No SQL is parsed. A wrong guess at a write only drops answers that were still right. `query_cache`
+lists the writes that no word shows, and docs/developer/postgresql.md the tests.
 """
 
 from __future__ import annotations

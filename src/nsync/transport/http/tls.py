@@ -12,6 +12,12 @@ certificate can be renewed without a new manifest, and a second pin can announce
 it is used. The pin is compared within the handshake, when the server has proved that it holds the
 key; nothing of a request is sent before. Callers show no certificate: they sign each request
 (protocol.request_signature).
+
+Shared scopes may be confidential and answers are unsigned, so the server must be authenticated. No
+authority should decide who represents a member, and one of the federation would need an operator.
+Pins are optional, since an operator may not control the keys of a proxy. A client certificate would
+add nothing to signed requests, which also pass proxies. `cryptography` reads the certificate,
+because a parser of our own might find another key than OpenSSL.
 """
 
 from __future__ import annotations

@@ -10,6 +10,17 @@
 
 A question waits for a thread of another server. If questions could take all threads, two servers
 would wait for each other. So they take the last free thread only if no other question has one.
+
+A process of Rucio's image has four threads. Instances are limited as well as guests, because an
+instance can sign tokens for any name. Slow requests count several times. A request can be refused
+before its token is verified, but counts only afterwards, so a forged token uses nobody's allowance.
+
+Each process counts in its memory, so a site's limits grow with its processes, and each finds a
+silent instance by itself. A shared counter would cost a query for each refusal, and Rucio's pods
+share no memcached.
+
+Rucio's own client aborts at 429, and `rucio upload` exceeds any safe rate. So that client is
+delayed, or gets 503, which it retries.
 """
 
 from __future__ import annotations

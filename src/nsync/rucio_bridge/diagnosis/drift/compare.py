@@ -26,6 +26,11 @@ Private rows are never reported. The same rule as in `drain` decides what is pri
 catalogue has is compared, so no sizes of collections, no accounts and no dates. This instance's own
 replicas are compared if their RSE is shared.
 
+The comparison runs in Python, because SQL can neither decode entries nor normalise their values. So
+both sides are read in full under one long snapshot, and sorting may need temporary files. Entries
+in columns would double the writes and repeat the normalisation in two SQL dialects. A digest per
+scope would cost as much, and would not locate the difference.
+
 Words:
 
     fact       a scope, DID, attachment, archive member, RSE or replica

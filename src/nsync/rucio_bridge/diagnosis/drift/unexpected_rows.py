@@ -2,7 +2,8 @@
 that a local admin attached to a foreign dataset.
 
 The database counts first. If a scope or an RSE has as many rows as the catalogue has entries with a
-row, there are no others, and its rows are not read.
+row, there are no others, and its rows are not read. If entries without a row counted too, a missing
+and an extra row would cancel out.
 
 Private rows are never read. It searches the shared scopes, foreign scopes, DIDs that the catalogue
 shows with all that is in them, foreign RSEs, and PUBLIC open data.

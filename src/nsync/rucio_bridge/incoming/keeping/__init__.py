@@ -12,6 +12,10 @@ files, and no quota is counted twice. It moves back when nothing is kept any mor
     containers.py   makes and removes these containers, and moves the rules
     keeper.py       finds the files that a changeset takes away from rules, or gives back
     kept_copies.py  lists what is kept, and lets it go
+
+Meanwhile tools cannot find the rule by its original DID; the rule's history records the move.
+Leaving the attachment would make a closed dataset differ between sites, and the judge would remove
+a lock that was left alone. A second rule would have to follow the first.
 """
 
 from nsync.rucio_bridge.incoming.keeping.containers import KEPT_SCOPE, keepings
