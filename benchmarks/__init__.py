@@ -1,1 +1,1 @@
-"""Measures nsync: `python -m benchmarks`. docs/developer/benchmarks.md has the method."""
+"""Measures nsync: `python -m benchmarks`. The docstring of each family has its method."""

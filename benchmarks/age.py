@@ -2,6 +2,10 @@
 
 The newcomer is `nsync serve` on PostgreSQL. Relays put its database 1 ms and its peer 200 ms away.
 The peer is a program on the library. The same content is also published in one changeset.
+
+Of 20 changesets, one makes a public dataset; the others add a file or set a column, in turns. The
+relays count the round trips. The CPU is that of the node and its database server, from the start of
+the peer until the last record is PUBLIC.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 
    python -m benchmarks.copies nsync ARGUMENT...   # the command; its last line is its peak memory
    python -m benchmarks.copies download ADLER32    # reads the URLs of the standard input
+
+A dataset has 100 files and too few copies. `verify` and the plain download both read with four
+threads from an HTTPS storage on the same machine, whose files are in memory.
 """
 
 from __future__ import annotations

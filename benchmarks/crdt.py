@@ -2,6 +2,10 @@
 
 Both rivals bind libraries in Rust. They neither sign nor store, and nor does `nsync.crdt`. They
 have no set, so a map with empty values stands for one.
+
+All take turns in one process, and the figures are medians of five rounds. The rivals write many
+keys in one transaction. Keys are names of files, and values are checksums. Every tenth key is
+removed. Memory is the growth of the resident peak of a new process that holds both copies.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ Nodes of the release publish and receive the files, and its command compares the
 databases are upgraded, and the present command compares the same rows. A second federation has a
 tenth of the files. All times are CPU seconds of Python and PostgreSQL. The tables have statistics
 only for the comparison with the release.
+
+The files are in PUBLIC datasets of 1000, and nothing differs. Rows without the start of the command
+are the mean of home and receiver.
 """
 
 from __future__ import annotations

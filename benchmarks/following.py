@@ -3,6 +3,10 @@
 One dataset of files, each with a replica, goes into a Rucio with several VOs on PostgreSQL, which
 has files of its own and statistics about them. All times are CPU seconds of Python and of the
 database server, which also has the sidecar.
+
+That Rucio has 100,000 files of its own. Without statistics, PostgreSQL 15 reads a whole scope for
+each page, which triples the CPU. The core gets 200 files in each call of `add_replicas` and
+`attach_dids`. A changed replica is a whole round, and the median of nine.
 """
 
 from __future__ import annotations

@@ -4,6 +4,11 @@ commands on a testbed, and the rivals take turns.
 
     python -m benchmarks.importing register FILE SCOPE   # prints the seconds of the stock client
     python -m benchmarks.importing list SCOPE            # the same, and how many replicas it got
+
+A node runs beside them, and records become drafts. The stock client registers a sixtieth of them
+with five calls for each, and its start is not counted. It lists one dataset after the other, from a
+server without memcached, which is slower than one in production. Memory is the peak of the
+command's process.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Measures `Namespace` on SQLite files, by CPU time: beside the bare rows, and beside pycrdt."""
+"""Measures `Namespace` on SQLite files, by CPU time: beside the bare rows, and beside pycrdt.
+
+Two namespaces are in one process. One publishes a dataset from a generator, whose work counts, and
+the other pulls it. The bare rows are a DID and an attachment for each file, written by `sqlite3`
+into two files. The set and the map are those of the family `crdt`.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,11 @@ database, and whether eight members that write steadily leave a node behind.
 
 All nodes are `nsync serve` with its default options, on the loopback address and without TLS. They
 share one durable server. Users write by SQL, so no Rucio server runs.
+
+For the latency, nsync and logical replication take turns. The node polls more often only for a
+second after a change, so a turn can wait 150 ms for the poll. Statements are counted in the
+server's log. All scopes are shared. Of 20 small changes, one is a public dataset, and each other
+one a file in an open dataset. The lag is the age of the oldest commit that some node does not show.
 """
 
 from __future__ import annotations

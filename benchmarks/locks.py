@@ -1,4 +1,9 @@
-"""Measures how a peer takes data back, and receives them, while a user holds one of its rows."""
+"""Measures how a peer takes data back, and receives them, while a user holds one of its rows.
+
+On a testbed of two members, the home changes the record whose row is held, and suspends another one
+in its next changeset. The time runs from that commit to a 404 on Rucio's public route, and is the
+median of three rounds.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,11 @@ lag at its peer, and how many of them Rucio's own core can make.
 The nodes and changes are those of the family `live`. Each member has one core, for its node, its
 database sessions and its users. The rate begins at Rucio's, and doubles in short turns for as long
 as the peer keeps up. Then the last good rate must hold for the whole time, or it is halved.
+
+It stops at 16 times Rucio's rate, so the result is a lower bound. The lag does not grow if the
+median of the last quarter is within 1 s of that of the second. It ends when the peer has the rows,
+before it has compared them. Rucio's core shares its CPU with its database session, and has no
+triggers, HTTP or memcached.
 """
 
 from __future__ import annotations

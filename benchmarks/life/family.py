@@ -3,6 +3,28 @@
 The bulk workloads run twice, first with a tenth of the files. Single changesets are the family
 `life.single`, in turn with release 0.8.0. Attaching and detaching are slow, so they are the family
 `life.attachments`, with fewer files.
+
+The workloads follow each other in the same databases (`lab`). nsync and logical replication run
+once, and the servers flush their commits. A small dataset has 1 to 10 files, and a transaction of
+its own; the node wakes up after the last. The new member's database has no statistics. nsync
+applies the whole history there, while logical replication copies only the present rows. Disk is the
+growth of the receiver's tables and indexes, with dead rows.
+
+In `life.attachments`, one transaction attaches a release to an open dataset in a shared scope, and
+another detaches it. In `life.single`, both nodes apply, compare and count after each change; a busy
+node does that once for many. Statements are counted without BEGIN and COMMIT, and what is sent in
+one call counts once. Both families have new databases.
+
+Each workload records these figures, in CPU microseconds:
+
+    sender, receiver  a node and its database server, from the sender's outbox until neither node
+                      has work left, with reading, verifying and storing the log
+    checks            comparing and counting at both nodes, which does not delay changesets
+    writer            the user's own SQL with nsync's triggers
+    floor             the bare rows: the whole server while that SQL runs without triggers, or COPY
+                      for a new member; the median of three databases
+    logical           both whole servers of logical replication, without the backend that wrote the
+                      rows
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Measures two tasks that read a whole namespace: the first publication of a scope that was there
-before nsync, and `nsync bridge rebuild`. Both are taken by the clock."""
+before nsync, and `nsync bridge rebuild`. Both are taken by the clock.
+
+There is one node, as in `life`. The files are in one dataset, and do not change.
+"""
 
 from __future__ import annotations
 

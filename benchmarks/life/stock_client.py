@@ -6,6 +6,12 @@ the start of that transaction until the dataset is PUBLIC at the target. Then al
 must have equal rows.
 
     python -m benchmarks.life.stock_client FROM_URL TO_URL DATASET [META ...]    # only the client
+
+The two Rucio servers have two processes, memcached and no triggers. The script lists the files,
+knows their RSE, and registers 1000 in a call, two calls at a time. Its start and login are not
+counted, nor is nsync's later comparing and counting. The figures are medians of three rounds after
+a warm-up. Without GUIDs and events, which Rucio sets file by file, the script runs once, on further
+files.
 """
 
 from __future__ import annotations

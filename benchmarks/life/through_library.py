@@ -2,6 +2,9 @@
 
 Where the nodes make one changeset, the program calls `publish` once. Neither side compares or
 counts afterwards. After each workload, every namespace must show what the nodes' Rucio has.
+
+The CPU is that of both members and the server, with the making of the statements, and without
+triggers. Single changesets are the median of nine; all else runs once.
 """
 
 from __future__ import annotations

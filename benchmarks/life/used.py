@@ -2,6 +2,10 @@
 
 The used pair has a parked record, hidden files, withdrawn and undone records, kept copies and a
 revoked grant. The files of its release are also attached to a second dataset, and detached again.
+
+The pristine pair has the large record too, but not parked. At full size a workload has 20,000
+files, or 5000 for attachments, and includes comparing and counting. Single changesets are the
+median of ten.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Loads the shape, and measures events in it, each against a small one of the same run."""
+"""Loads the shape, and measures events in it, each against a small one of the same run.
+
+Two real nodes share one PostgreSQL with 64 MB of buffers. The rows are made up (`shape`). An event
+is the CPU of nodes, commands and PostgreSQL until all is compared and counted, less that of idle
+nodes; small ones are the median of three. A request is the fastest of six, without the page cache.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 The host is a testbed's server: one process with four threads, on the loopback address. In place of
 its peer, a socket takes connections and never answers. Quiet and busy turns alternate.
+
+The limits are the default ones. A local user reads a DID every 20 ms. In the busy turns a guest has
+used up her burst, and four local users query the silent peer each second.
 """
 
 from __future__ import annotations

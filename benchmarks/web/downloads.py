@@ -1,5 +1,9 @@
 """Measures `nsync download` of a reader and of a user with an account, beside `rucio download` and
-curl, on a testbed whose storage is an HTTPS server. The rivals take turns."""
+curl, on a testbed whose storage is an HTTPS server. The rivals take turns.
+
+Whole commands are timed, with their start and their default numbers of threads. Memory is the peak
+of the command's process.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 """Measures the public routes on PostgreSQL, with all that a request costs in the server: a search
-among few and among many records, and the listing of a large dataset beside Rucio's own."""
+among few and among many records, and the listing of a large dataset beside Rucio's own.
+
+There is no HTTP and no memcached. A record has 71 words, with frequencies like those of natural
+language. The eight searches are for one to four words, from the commonest to rare ones.
+"""
 
 from __future__ import annotations
 

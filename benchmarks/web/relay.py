@@ -1,4 +1,7 @@
-"""Makes a port on this machine seem far away. It delays all bytes, and limits no rate."""
+"""Makes a port on this machine seem far away. It delays all bytes, and limits no rate.
+
+It does not delay the handshake of TCP, loses nothing, and has no slow start.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 """Measures uproot through `nsync://` beside uproot on the replica's own address, and a download
-beside `xrdcp`. A real XRootD and a real nginx stand behind a relay. The rivals take turns."""
+beside `xrdcp`. A real XRootD and a real nginx stand behind a relay. The rivals take turns.
+
+The member is a stand-in, and the lookup is not counted. uproot reads 2 of 40 branches from a new
+file in each round, over persistent connections.
+"""
 
 from __future__ import annotations
 

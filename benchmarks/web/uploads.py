@@ -1,4 +1,7 @@
-"""Measures `nsync upload` beside Rucio's own command, with the testbed's HTTPS storage."""
+"""Measures `nsync upload` beside Rucio's own command, with the testbed's HTTPS storage.
+
+Whole commands are timed, with their start. The rival uploads at most 100 files.
+"""
 
 from __future__ import annotations
 
