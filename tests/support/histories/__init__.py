@@ -12,4 +12,9 @@ nodes with the model in tests/models/reference/bridge.py.
     situations   the cases of the rule that histories must reach
     search       all short histories, and random walks
     replays      the histories that have once failed, or that a simpler rule would fail
+
+Half of the histories put even a single file into sheets and runs (`--bulk`). Writers take turns,
+and no act falls into a drain; tests/rucio_bridge/outgoing/test_writes_during_drain.py covers those
+that do. With one writer, the home's rows must stay as they are, and an audit must state nothing. A
+search does not continue a history whose state another has reached, apart from times and ids.
 """

@@ -6,6 +6,10 @@ has let it go. This oracle reads only Rucio's tables, and not how nsync keeps a 
 
 A transfer that is submitted after its file has left the collection protects nothing: the lock is OK
 only until the judge runs.
+
+A closed dataset must have the files that it has at its home, or there is a report: `nsync status`
+for a PUBLIC one, and otherwise `nsync conflict list`, `nsync diff` or `nsync did withheld`. No log
+may stop, and no error may park a changeset. `run_history` plays a history that a failure prints.
 """
 
 from __future__ import annotations

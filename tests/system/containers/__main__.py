@@ -9,6 +9,12 @@ This process starts itself twice, each time in new namespaces:
 | `run` | also the network | runs the command, which reaches only what it starts |
 
 So no port, bridge or firewall rule appears on the machine, and no process outlives the command.
+
+The stand-ins for Rucio's images (`stand_ins`) are Debian 12 from debootstrap, with Python 3.11,
+PostgreSQL 15, Apache and Rucio's wheel. Their entry points are the project's own. Like Rucio's,
+they merge a missing `rucio.cfg` from the defaults, `RUCIO_OVERRIDE_CONFIGS` and `RUCIO_CFG_…`, and
+then become Apache or the daemon, or create the tables. The caller chooses the images, so that a run
+on the real ones cannot pass on stand-ins.
 """
 
 from __future__ import annotations

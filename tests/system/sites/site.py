@@ -1,7 +1,13 @@
 """Sets up a Rucio as production sites have it, and nsync beside it as the manual says.
 
-docs/developer/testing.md draws it. The tables belong to the role `owner`, and the role of rucio.cfg
-may only read and write rows. The server's memcached is its own, as in Rucio's images.
+    users ── TLS ──► Apache, mod_wsgi ──┬──► PgBouncer, transaction mode ──► PostgreSQL
+                       └─► memcached    │
+    peers ── TLS ──► nginx ──► node ────┘
+
+The tables belong to the role `owner`, which runs the SQL that nsync prints. The role of rucio.cfg
+may only read and write rows, and has a `statement_timeout`. The server's memcached is its own, as
+in Rucio's images. Apache has `AllowEncodedSlashes NoDecode`, and two processes of four threads.
+Debian 12's PgBouncer lacks `max_prepared_statements`, so Rucio's own engine prepares none.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Tests `verify`, `download` and `nsync://` with the same files and faults on each kind of storage.
 
 XRootD and SeaweedFS are the real servers. The mocks answer as the sources of dCache and EOS do.
+
+To add a storage, give it a row in `STORAGES`. The servers listen on loopback only, which is
+verified at each start. XRootD has no option for that, so it gets its socket as from systemd.
+SeaweedFS sends no telemetry, and gfal2 asks no BDII.
 """
 
 from __future__ import annotations
