@@ -15,6 +15,11 @@ and runs:
 The other functions are for causes that are in neither list. All marks are written in the
 transaction of their cause.
 
+A new reader of the outbox must add what it has read to the drained names (`drained_names`);
+tests/rucio_bridge/capture/test_stale.py compares the marks. No other code may mark, with two
+exceptions for counts: the store marks a dataset when a check or a hold state about it arrives, and
+the table of counts marks the datasets that a container gains or loses.
+
 Words:
 
     sums       stored totals of the files in a collection, one for each *range* of names
