@@ -1,4 +1,4 @@
-"""Tests `nsync key rotate` after a wrong stamp, together with its other options (R3.7, ADR 53)."""
+"""Tests `nsync key rotate` after a wrong stamp, together with its other options (R3.7)."""
 
 from __future__ import annotations
 

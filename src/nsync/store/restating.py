@@ -1,4 +1,4 @@
-"""Leads back from a stamp that is far ahead (R3.7, ADR 53).
+"""Leads back from a stamp that is far ahead (R3.7).
 
     old key   1 ── 2 ── 3 (ahead) ── 4 ── 5       a manifest revokes it after 2
     new key         └── 3' ── 4' ── 5'            the same ops, with the right time
@@ -6,6 +6,14 @@
 Each new changeset has the ops of a void one, and has seen the same of other logs. So it means the
 same: a removal still spares a concurrent addition, and a concurrent suspension still wins. It only
 lacks the values that an order of redaction bars (R5.10).
+
+This needs the root key, and holds the write lock until all is signed again. Times within values,
+such as the end of a grant, are repeated as they were.
+
+Receivers must wait for a stamp's time, or one wrong stamp would spread to every log through the
+deps. An audit could not publish all again: no row stands for a grant or a removal, and a program
+has no rows. One new changeset that has seen everything would accept what a grantee wrote after a
+revocation.
 """
 
 from __future__ import annotations

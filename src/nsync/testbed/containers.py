@@ -4,6 +4,11 @@ There, Compose starts the databases, servers, storages, daemons and nodes, each 
 program does the rest of the supervisor's work. It writes their files into DIRECTORY, which is a
 volume of all, fills the databases, founds the federation, and then is the network between the
 nodes. It can be killed and started again.
+
+Unlike at a site, every service can read every key in the volume. No container can stop another,
+since the engine's socket would give it the whole machine, so the demonstration kills no server
+here. Copies of Rucio's development stack would not do: they have no common network, and use
+`synchronous_commit=off`, which nsync refuses.
 """
 
 from __future__ import annotations

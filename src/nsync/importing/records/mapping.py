@@ -357,7 +357,7 @@ def _record_id(recid: str, applied: dict[str, list[str]]) -> Optional[int]:
     return None
 
 
-# ---- the name of a file: after its path, and after its content if that was corrected (ADR 41)
+# ---- the name of a file: after its path, and after its content if that was corrected
 
 
 def file_name(path: str, prefix: str = "") -> str:

@@ -14,6 +14,16 @@ The installed package decides, since its code gives the rows their meaning. A ne
 for the last one that is tested, as long as it has the columns (`schema_version`).
 
 This module imports only Rucio's version, so it also answers where Rucio is too old or broken.
+
+On Rucio 38, the code that reads rows takes record ids from the catalogue, so comparisons need no
+special case (R7.11), and a collection is complete without its id. Leaving the ids out would need
+two digests per inventory, and a table of our own would duplicate the catalogue.
+
+An upgrade turns priority 0 from off to the best, and the database may not store NULL. So the node
+gives its shared RSEs an attribute by which 0 still counts as off, and foreign protocols that are
+off get the worst priority.
+
+nsync's extras require no version of Rucio, since pip could then replace that of a running server.
 """
 
 from __future__ import annotations
