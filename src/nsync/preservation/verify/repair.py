@@ -5,7 +5,7 @@ can copy. A stored checksum says nothing about the bytes, so these are always re
 that declares tests all conditions again.
 
 A bad file stops counting at once, which can be undone. Declaring it bad overwrites it, so that may
-have to wait.
+have to wait. Signed results list an unreadable file as bad too, so that no node counts it.
 """
 
 from __future__ import annotations

@@ -18,8 +18,8 @@ names with the same hash. Whoever finds an op must still check that it has a sta
 key.
 
 Statements are stored only in the log. A table of slots would be faster to read, but slower to
-update, and would duplicate the log (`python -m benchmarks.layouts` of release 0.2.0 compares both).
-Several ops compressed into one row would save disk, but sheets do that for new files.
+update, and would duplicate the log. Several ops compressed into one row would save disk, but sheets
+do that for new files.
 """
 
 from __future__ import annotations
