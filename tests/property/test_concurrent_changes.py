@@ -273,7 +273,7 @@ def test_17_without_a_grant_nothing_changes(meeting: Meeting, order: Order) -> N
 
 
 @between((name, name) for name in NAMES)
-def test_26_an_instance_and_its_clone_both_publish(meeting: Meeting) -> None:
+def test_an_instance_and_its_clone_both_publish(meeting: Meeting) -> None:
     meeting.begin([])
     meeting.change([exists("d1")], [exists("d2")])
     assert meeting.confirm().shown.keys() >= {D1, D2}

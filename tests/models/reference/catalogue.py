@@ -1,8 +1,8 @@
 """Says what a history must show, with one function for each rule of docs/developer/rules.md. "Row"
 means a row of docs/user/what_happens_when.md.
 
-Rows 13, 16, 17 and 25 to 27 are about which statements are valid: see `world`. Row 22 holds since a
-history is a set. The other rows from 18 on are about one node or one Rucio, not about the merge.
+Rows 13, 16 and 17 are about which statements are valid: see `world`. A history is a set, so the
+order in which its segments arrive does not matter.
 """
 
 from __future__ import annotations

@@ -85,12 +85,12 @@ class History:
     # ---- logs
 
     def log_of(self, author: bytes) -> list[SegmentNode]:
-        """Returns the segments of `author`'s log, on all branches (R4.5, rows 25 and 26)."""
+        """Returns the segments of `author`'s log, on all branches (R4.5)."""
         return [node for node in self.nodes.values() if node.header.author == author]
 
     def counted_segments(self, author: bytes) -> list[SegmentNode]:
         """Returns the segments of `author`'s log that are valid. Of a revoked key, these lead to
-        its ends, once all ends are here (R5.1, row 27)."""
+        its ends, once all ends are here (R5.1)."""
         key, log = self.charter.key_of(author), self.log_of(author)
         if key is None:
             return []
