@@ -22,7 +22,7 @@ def test_the_page_on_json_has_each_command_that_prints_some() -> None:
     assert documented == printing, "each command with --json needs a heading or a row in docs/reference/json.md"
 
 
-def test_each_example_fits_its_table() -> None:
+def test_each_example_fits_its_fields() -> None:
     lines: list[str] = []
     for name, section in json_page.sections().items():
         for example in re.findall(r"```json\n(.*?)```", section, re.DOTALL):
@@ -49,4 +49,4 @@ def test_the_page_on_json_has_each_released_key_with_its_type() -> None:
     ],
 )
 def test_what_the_page_on_json_lacks_is_found(line: str) -> None:
-    assert json_page.undocumented([line]) == [f"add a row to docs/reference/json.md for {line}"]
+    assert json_page.undocumented([line]) == [f"add a field to docs/reference/json.md for {line}"]
