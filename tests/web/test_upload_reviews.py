@@ -116,6 +116,18 @@ def test_a_later_change_refuses_it_too_and_a_second_run_keeps_that_change(site, 
     assert record.upload({}, publish=True).document["title"] == "Corrected"
 
 
+def test_the_old_files_are_still_compared_after_the_upload_has_added_its_own(site, record, monkeypatch):
+    record.upload({}, document=DOCUMENT)
+    write = UploadRequests.write_record
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            UploadRequests, "write_record", lambda *given: record.change("metadata of a file") or write(*given)
+        )
+        with pytest.raises(UnsupportedOperation, match="has changed the content"):
+            record.upload({"b": "2"}, publish=True)
+    assert everything(site.atlas) == record.changed
+
+
 def test_a_request_whose_answer_was_lost_can_be_repeated(record, monkeypatch):
     write = UploadRequests.write_record
     monkeypatch.setattr(UploadRequests, "write_record", lambda *given: [write(*given) for _ in "12"])

@@ -206,9 +206,7 @@ class RecordUpload:
             with _as_new_version():
                 run(self._target, files.named, lambda count: None, self._progress, self._refuse_if_changed)
             if files.has_new and "reviewed" in request:  # that change is ours, and `digest` tells of any other file
-                request["reviewed"] = {
-                    part: digest for part, digest in request["reviewed"].items() if part != "content"
-                }
+                request["reviewed_files"] = sorted(self.stored.dids)
         self._target.server.write_record({**request, "digest": digest_of(names)})
 
     def _refuse_if_changed(self) -> None:
