@@ -20,6 +20,7 @@ from sqlalchemy import Engine, event
 
 from nsync.cli.cite import cite
 from nsync.cli.download import download
+from nsync.cli.files import files as list_files
 from nsync.cli.query import query
 from nsync.client import DataNotFound, NsyncClient, Reader
 from nsync.core.charter.verbs import VERB_SETS
@@ -120,6 +121,8 @@ def test_a_reviewer_gets_document_true_names_and_citation(atlas: Site, review: s
     fetched = run(download, doi, "--true-names", "--dir", tmp_path)
     assert (fetched.exit_code, fetched.stderr.count(f"{did} is a DRAFT")) == (0, 1), fetched.output
     assert contents_of(tmp_path / name) == FILES
+    assert run(download, doi, "--dry-run", "--json").stdout.count('"is_draft": true') == len(FILES)
+    assert f'"drafts":["{did}"]' in "".join(run(list_files, doi, "--json").stdout.split())
 
     (cited,) = json.loads(run(cite, did, doi, "--json").stdout)["citations"]
     assert cited["text"] == f"A. Curator (2026). The {MARK} {name}. ATLAS. {doi} [{DRAFT}]"

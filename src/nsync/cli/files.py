@@ -95,7 +95,8 @@ def files(
         if tree is not None:
             as_json(_fileset(reader, listing, records, tree, by_dataset))
         elif json_:
-            stream_json({"problems": listing.problems}, "files", listing.all_files(records))
+            drafts = [did_of(record) for record in records if record.get("is_draft")]
+            stream_json({"problems": listing.problems, "drafts": drafts}, "files", listing.all_files(records))
         else:
             for file in listing.all_files(records):
                 if file["address"] is not None:

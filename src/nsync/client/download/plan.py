@@ -32,6 +32,7 @@ class PlannedFile(NamedTuple):
     listed: Json
     paths: Sequence[str]
     suspended: bool
+    is_draft: bool
     collection: Optional[str]
     """The first collection for which it is wanted."""
 
@@ -57,6 +58,7 @@ class DownloadPlan:
         """A sentence for each record that gives no file."""
         self._files: list[WantedFile] = []
         self._suspended: set[str] = set()
+        self._in_drafts: set[str] = set()
         self._paths: dict[str, tuple[str, ...]] = {}
         self._spool = TemporaryFile("w+", encoding="ascii")  # noqa: SIM115 - `close` closes it
         try:
@@ -87,7 +89,7 @@ class DownloadPlan:
         self._spool.seek(0)
         for listed, collection in map(json.loads, self._spool):
             did = did_of(listed)
-            yield PlannedFile(listed, self._paths[did], did in self._suspended, collection)
+            yield PlannedFile(listed, self._paths[did], did in self._suspended, did in self._in_drafts, collection)
 
     def close(self) -> None:
         """Removes the temporary file."""
@@ -111,6 +113,8 @@ class DownloadPlan:
             has_wanted = True
             if is_suspended:
                 self._suspended.add(did)
+            if record.get("is_draft"):
+                self._in_drafts.add(did)
             if did in self._paths:
                 continue
             if len(self._paths) == self._limit:

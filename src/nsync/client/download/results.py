@@ -44,6 +44,8 @@ class FileResult(NamedTuple):
     silent."""
     is_verified: bool = False
     """Whether the local file was compared with a checksum, and is right."""
+    is_draft: bool = False
+    """Whether it was asked for as part of a draft, which can still change."""
 
 
 class FilesMissing(DataIncomplete):

@@ -101,9 +101,8 @@ class FileTransfer:
         rses = tuple(dict.fromkeys(replica["rse"] for replica in self._replicas))  # an RSE can have several addresses
         reason = printable("; ".join(self._notes)) or None
         did, size = did_of(self._listed), self._listed["bytes"]
-        return FileResult(
-            did, state, size, rses, self._paths, self._file.suspended, problem, reason, self._may_be_lost, is_verified
-        )
+        result = FileResult(did, state, size, rses, self._paths, self._file.suspended, problem, reason)
+        return result._replace(may_be_lost=self._may_be_lost, is_verified=is_verified, is_draft=self._file.is_draft)
 
     def _verify(self) -> str:
         for path in self._paths:
