@@ -357,7 +357,7 @@ paths:
         - {name: name, in: query, schema: {type: string}}
         - {name: doi, in: query, schema: {type: string}}
         - {name: cite, in: query, schema: {type: string, enum: [bibtex, datacite]}, description: Gives only the citation.}
-        - {name: list, in: query, schema: {type: string, enum: [curl, wget, xrdcp]}, description: 'Gives only the list of the files, with the addresses for this program.'}
+        - {name: list, in: query, schema: {type: string, enum: [curl, wget, xrdcp, windows]}, description: 'Gives only the list of the files, with the addresses for this program.'}
         - {name: after_dataset, in: query, schema: {type: string}, description: The cursor for the next page of a container's datasets.}
         - {name: file, in: query, schema: {type: string}, description: Shows only the files whose true names contain this text.}
         - {name: before, in: query, schema: {type: string}, description: 'In place of `after`, the DID before which the files end.'}
@@ -740,6 +740,7 @@ components:
         predecessor: {type: string, description: 'The older version, as SCOPE:NAME. Without it, a draft that gets its files has none, and any other record keeps its own.'}
         folder: {type: string, description: 'The base folder of the true names, if it is not the name of the dataset.'}
         reviewed: {type: object, additionalProperties: {type: string}, description: 'Some or all of the `digests` of the first POST. If the stored record has others, the request is refused, except for a PUT that would change nothing.'}
+        reviewed_files: {type: array, items: {type: string}, description: 'The DIDs that the digest of the `content` covers, if the upload has added files since.'}
         take_doi: {type: boolean, description: Takes the DOI from a withdrawn record.}
         publish: {type: boolean, description: Closes the dataset and makes it PUBLIC.}
         bytes: {type: integer, minimum: 0, description: The size of all files that the dataset will have.}

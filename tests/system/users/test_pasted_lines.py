@@ -21,10 +21,11 @@ FILES = {"a.csv": b"E1,E2\n60,65\n", "empty": b"", "-a b/$(touch x) 'q\".csv": b
 CHECKSUMS = {"adler32": lambda data: f"{zlib.adler32(data):08x}", "md5": lambda data: hashlib.md5(data).hexdigest()}
 
 
-@pytest.fixture(params=CHECKSUMS)
+@pytest.fixture(params=["curl md5", "wget md5", "wget adler32"])
 def paste(request, tmp_path):
     """Provides a function that runs the line. It returns the exit code, and the saved files."""
-    left_out.program("wget", "wget")
+    program, kind = request.param.split()
+    left_out.program(program, program)
     served, folder = tmp_path / "served", tmp_path / "atlas_d"
     (served / "nsync/public").mkdir(parents=True)
 
@@ -32,10 +33,10 @@ def paste(request, tmp_path):
         url, lines = f"http://127.0.0.1:{server.server_port}", []
         for number, (name, data) in enumerate(FILES.items()):
             (served / str(number)).write_bytes(data)
-            checksum = f"{request.param}:{CHECKSUMS[request.param](data)}"
+            checksum = f"{kind}:{CHECKSUMS[kind](data)}"
             lines.append(shlex.join([f"{url}/{number}", f"./atlas_d/{name}", str(len(data)), checksum]) + "\n")
         (served / "nsync/public/page").write_text("".join(lines))
-        line = file_list.commands(url, RECORD, [{"replicas": [{"pfn": f"{url}/0"}]}])["wget"]
+        line = file_list.commands(url, RECORD, [{"replicas": [{"pfn": f"{url}/0"}]}])[program]
 
         def run():
             code = subprocess.run(["sh", "-c", line], cwd=tmp_path, check=False).returncode
@@ -71,7 +72,7 @@ ODD = {**FILES, 'a"μ #1 [1-2] {x,y} %PATH%&.csv': b"odder"}
 
 @pytest.fixture
 def with_curl(tmp_path, monkeypatch):
-    """Provides a function that lists files by their true names, and runs the line of curl."""
+    """Provides a function that lists files by their true names, and runs the line for Windows."""
     left_out.program("curl", "curl")
     served, here = tmp_path / "served", tmp_path / "here"
     (served / "nsync/public").mkdir(parents=True)
@@ -89,8 +90,8 @@ def with_curl(tmp_path, monkeypatch):
                     (served / f"[{number}]").write_bytes(data or b"")
             monkeypatch.setattr(file_list.files, "page", lambda *_: {"files": listed, "next": None})
             record = {**RECORD, "incomplete": incomplete}
-            (served / "nsync/public/page").write_text(file_list.written(None, url, record, "curl", ""))
-            line = file_list.commands(url, record, listed)["curl"]
+            (served / "nsync/public/page").write_text(file_list.written(None, url, record, "windows", ""))
+            line = file_list.commands(url, record, listed)["windows"]
             code = subprocess.run(["sh", "-c", line], cwd=here, check=False).returncode
             saved = (path for path in tmp_path.rglob("*") if path.is_file() and served not in path.parents)
             saved = {str(path.relative_to(here / "atlas_d")): path.read_bytes() for path in saved}

@@ -201,9 +201,9 @@ def test_hostile_texts_stay_text_and_fit_a_phone(page: Page) -> None:
     assert pasted.parse(what).text == f"{SCOPE}:{ODD_NAME}"
 
 
-def test_the_lines_for_both_shells_have_nothing_that_cmd_exe_reads_otherwise(client):
+def test_the_lines_for_windows_have_nothing_that_cmd_exe_reads_otherwise(client):
     shown = BeautifulSoup(client.get(path_of(ODD_NAME)).text, "html.parser")
-    lines = [line.text for line in shown.select("#curl, #client pre")]
+    lines = [line.text for line in shown.select("#windows, #client pre")]
     assert len(lines) == 5
     for line in lines[:-1]:  # the last one is Python
         assert re.fullmatch(r'(?:[\w ./:-]|&&|"[\w./:?&=%*,[\]-]*")*', line), line

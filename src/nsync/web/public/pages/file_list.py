@@ -2,10 +2,12 @@
 
     URL PATH BYTES [CHECKSUM]
 
-curl reads the first two from a file of options, and needs no other program, so it works on Windows.
-For the others, xargs reads the list; it knows the quotes of a shell and expands nothing. So the
-texts of a record are only ever arguments. What the list lacks has a line too, with a scheme that no
-program knows: the command then names it and fails, and never ends well with a part of the data.
+xargs reads the list; it knows the quotes of a shell and expands nothing. So the texts of a record
+are only ever arguments. What the list lacks has a line too, with a scheme that no program knows:
+the command then names it and fails, and never ends well with a part of the data.
+
+Windows has neither xargs nor a tool for adler32. There curl alone reads the first two fields from a
+file of options.
 """
 
 from __future__ import annotations
@@ -28,7 +30,15 @@ from nsync.web.public.view import PublicView
 FILES_MAX = 5000
 """Limits the files of one list to about three seconds of a server."""
 
-SCHEMES = {"curl": pfn.WEB_SCHEMES, "wget": pfn.WEB_SCHEMES, "xrdcp": ("root", "roots", "xroot", "xroots")}
+WINDOWS = "windows"
+"""Stands for the curl of Windows among the programs."""
+
+SCHEMES = {
+    "curl": pfn.WEB_SCHEMES,
+    "wget": pfn.WEB_SCHEMES,
+    "xrdcp": ("root", "roots", "xroot", "xroots"),
+    WINDOWS: pfn.WEB_SCHEMES,
+}
 """What each program can fetch."""
 
 _CURL_OPTIONS = (
@@ -65,13 +75,20 @@ _SAVES_FILE = (
 )
 """Gives a file its name only once it is verified. An existing file stays, and must be equal."""
 
-PROGRAMS = {
-    "wget": Program(
-        "python3 -V && wget -nv -O",  # without Python, it ends before the first file
-        f'wget -nv -O "$part" "$0" && python3 -Ic "{_VERIFY}" "${{3#*:}}" "$1: wrong checksum" < "$part"',
+
+def _verified_by_python(saves: str) -> Program:
+    """Returns a program that compares no checksum itself. `saves` is its command up to the path."""
+    return Program(
+        f"python3 -V && {saves}",  # without Python, it ends before the first file
+        f'{saves} "$part" "$0" && python3 -Ic "{_VERIFY}" "${{3#*:}}" "$1: wrong checksum" < "$part"',
         ("md5", "adler32"),
         "and verifies their checksums with python3",
-    ),
+    )
+
+
+PROGRAMS = {
+    "curl": _verified_by_python('curl -fgsSL --proto "=http,https" -o'),
+    "wget": _verified_by_python("wget -nv -O"),
     "xrdcp": Program(
         "curl -fsS -o",
         'xrdcp --force ${3:+--cksum "$3"} "$0" "$part"',
@@ -111,18 +128,18 @@ def name_of(record: Mapping[str, Any]) -> str:
 def commands(server: str, record: Mapping[str, Any], some_files: Collection[Mapping[str, Any]]) -> dict[str, str]:
     """Returns the line for each program that can fetch one of these files of a record."""
     lines, saved = {}, name_of(record)
-    if any(address_for("curl", file) for file in some_files):  # mkdir fails in both shells if the folder exists
-        lines["curl"] = f"mkdir {folder_of(record)} && {_with_curl(server, record)}"
     for name, program in PROGRAMS.items():
         if any(address_for(name, file) for file in some_files):
             url = shlex.quote(url_of(server, record, list=name))
             saves_file = _SAVES_FILE.format(fetches=program.fetches)
             lines[name] = f"{program.saves_list} {saved} {url} && xargs -L1 sh -c '{saves_file}' < {saved}"
+    if "curl" in lines:  # mkdir fails if the folder exists
+        lines[WINDOWS] = f"mkdir {folder_of(record)} && {_on_windows(server, record)}"
     return lines
 
 
-def _with_curl(server: str, record: Mapping[str, Any], **args: str) -> str:
-    saved, url = f"{folder_of(record)}/.curl-list", url_of(server, record, list="curl", **args)
+def _on_windows(server: str, record: Mapping[str, Any], **args: str) -> str:
+    saved, url = f"{folder_of(record)}/.curl-list", url_of(server, record, list=WINDOWS, **args)
     return f'curl -fsS -o {saved} "{url}" && curl -K {saved}'
 
 
@@ -148,9 +165,9 @@ def written(view: PublicView, server: str, record: Mapping[str, Any], program: s
     if following is None and has_parts(record):
         lacking.append("parts://see-the-pages-of-the-parts")
     entries = [*fetched, *([address, folder + "UNLISTED"] for address in lacking)]
-    if program != "curl":
+    if program != WINDOWS:
         return "".join(shlex.join(filter(None, entry)) + "\n" for entry in entries)
-    how_to_go_on = [] if following is None else [f"# For the next files: {_with_curl(server, record, after=following)}"]
+    how_to_go_on = [f"# For the next files: {_on_windows(server, record, after=following)}"] if following else []
     return "\n".join([*_for_curl(entries), *how_to_go_on, ""])
 
 
