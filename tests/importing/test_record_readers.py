@@ -208,9 +208,10 @@ def test_a_release_leads_to_its_parts_and_their_files_keep_their_names(portal, t
     assert list(on_disk(tmp_path / "old")) == ["record-11/parts--record-11--BuildFile.xml"]
 
     mirror = ("mirror", "add", "10", "--rse", lent_rse(portal.cms))
-    assert "leaves out 2 parts" in portal.run(portal.operator, *mirror, code=1)
-    for command in ("copies", "verify"):
-        assert "leaves out 2 parts" in portal.run(portal.operator, command, "10", code=None)
+    assert "leaves out 2 parts" in portal.run(portal.operator, *mirror, "--yes", code=1)
+    assert "1 dataset, 0 files" in portal.run(portal.operator, *mirror, "--without-parts", code=1)
+    assert "record-12" in portal.run(portal.operator, "copies", "10", code=None)
+    assert "leaves out" not in portal.run(portal.operator, "verify", "10", code=None)
     assert "3 datasets, 4 files" in portal.run(portal.operator, *mirror, "--with-parts", code=1)
 
     portal.contain("both", "record-11", "record-12")

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Optional
 import click
 
 from nsync.cli import library, param_types
-from nsync.cli.options import examples, json_option, parts_option, yes_option
+from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import AskingOnStderr, as_json, warn
-from nsync.cli.selection import SelectingCommand
+from nsync.cli.selection import SelectingCommand, parts_choice
 from nsync.common import exit_codes
 from nsync.common.wording import counted, size
 from nsync.errors import some_of
@@ -41,7 +41,7 @@ def mirror() -> None:
     ),
 )
 @click.argument("data", type=param_types.NAME, nargs=-1, metavar="[DID|DOI]...")
-@parts_option()
+@parts_choice
 @click.option("--organisation", type=param_types.NAME, help="Mirror the public data of this member.")
 @click.option("--scope", type=param_types.NAME, help="Mirror the public data in this scope.")
 @click.option("--filter", type=param_types.FILTER, metavar="FILTER", help="Mirror what 'nsync query --filter' finds.")

@@ -35,11 +35,6 @@ def suspended_option() -> Callable[[_Command], _Command]:
     return click.option("--allow-suspended", is_flag=True, help="Include data that their publisher has suspended.")
 
 
-def parts_option() -> Callable[[_Command], _Command]:
-    """Returns the option --with-parts."""
-    return click.option("--with-parts", is_flag=True, help="Include the records that a record lists as its parts.")
-
-
 class _MemberUrls(click.ParamType):  # type: ignore[type-arg]
     """Reads one address or several with commas."""
 

@@ -1,4 +1,4 @@
-"""Holds what the commands of readers share to select data."""
+"""Holds what the commands that select data share."""
 
 from __future__ import annotations
 

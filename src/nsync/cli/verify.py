@@ -116,8 +116,8 @@ def verify(
 ) -> None:
     """Verify this instance's copies of all public data, or of the named datasets.
 
-    It reads each file, and compares its checksums. Suspended data, mirrored data and kept copies
-    are included.
+    It reads each file, and compares its checksums. Suspended data, mirrored data, kept copies
+    and the parts of a named record are included.
 
     A missing, damaged or unreadable file is declared bad, and Rucio fetches it again. This happens
     only if a local rule locks the file, and another copy has just been read and found intact.

@@ -92,7 +92,7 @@ class CopyList:
                 raise ConfigError(mistake)
         if scope is not None and (mistake := names.no_scope(tx.connection, tx.charter, scope)):
             raise ConfigError(mistake)
-        self._named = selection.resolve(tx, copy_filter.typed)
+        self._named = selection.with_parts(tx, selection.resolve(tx, copy_filter.typed))
 
     def datasets(self) -> Iterator[ListedCopies]:
         """Yields the datasets that the filter selects, each once."""

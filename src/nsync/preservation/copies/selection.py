@@ -14,6 +14,7 @@ common one.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from typing import NamedTuple, Optional
 
 from sqlalchemy import select, text
@@ -94,7 +95,19 @@ def parts_of(tx: RucioTransaction, records: Collection[Did]) -> tuple[set[Did], 
     return seen.difference(records), missing
 
 
-def parts_left_out(tx: RucioTransaction, named: Iterable[NamedData], advice: str = "name them too") -> list[str]:
+def with_parts(tx: RucioTransaction, named: Collection[NamedData]) -> list[NamedData]:
+    """Returns what was named, and then the parts of its records that are public in this Rucio."""
+    parts, _ = parts_of(tx, {data.did for data in named if data.file is None})
+    found = list(named)
+    for part in sorted(parts):
+        with suppress(ConfigError):  # `parts_left_out` names it
+            found += _of_did(tx, part)
+    return found
+
+
+def parts_left_out(
+    tx: RucioTransaction, named: Iterable[NamedData], advice: str = "they are not public in this Rucio"
+) -> list[str]:
     """Returns a sentence if these records have parts that are not among them."""
     parts, missing = parts_of(tx, {data.did for data in named if data.file is None})
     left = [*map(str, sorted(parts)), *missing]

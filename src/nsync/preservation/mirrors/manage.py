@@ -142,7 +142,7 @@ class MirrorRequest(NamedTuple):
     name: Optional[str] = None
     account: Optional[str] = None
     activity: Optional[str] = None
-    with_parts: bool = False
+    with_parts: Optional[bool] = None
 
 
 class AddedMirror(NamedTuple):
@@ -170,7 +170,7 @@ def add(host: MirrorHost, request: MirrorRequest, dialogue: Dialogue) -> AddedMi
     _catch_up(database)
     with database.reading() as tx:
         planned = _plan(tx, request)
-        _tell_of_parts(tx, request, dialogue)
+        _check_parts(tx, request, dialogue)
         is_new = not planned.mirror.revision
         added = len(planned.added)
         is_change = added > 0 or planned.mirror != tables.mirrors(tx.connection).get(planned.mirror.name)
@@ -373,11 +373,13 @@ def _refused(tx: RucioTransaction, planned: MirrorPlan) -> Counter[MirrorProblem
     return refused
 
 
-def _tell_of_parts(tx: RucioTransaction, request: MirrorRequest, dialogue: Dialogue) -> None:
-    """Warns if the named records have parts that are left out, or if --with-parts adds nothing."""
-    left_out = selection.parts_left_out(tx, selection.resolve(tx, request.data), "add --with-parts to include them")
-    if left_out and not request.with_parts:
-        dialogue.warn(*left_out)
+def _check_parts(tx: RucioTransaction, request: MirrorRequest, dialogue: Dialogue) -> None:
+    """Raises ConfigError if the named records have parts, and the request does not say whether they
+    are meant. Warns if --with-parts adds nothing."""
+    advice = "add --with-parts to include them, or --without-parts to do without them"
+    left_out = selection.parts_left_out(tx, selection.resolve(tx, request.data), advice)
+    if left_out and request.with_parts is None and request.filter is None:
+        raise ConfigError(*left_out)
     if request.with_parts and not left_out:
         dialogue.warn("--with-parts matches nothing: no record that is named has further parts")
 

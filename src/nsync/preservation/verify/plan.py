@@ -84,12 +84,12 @@ def scope_of(tx: RucioTransaction, request: VerifyRequest) -> VerifyScope:
 
 
 def parts_left_out(tx: RucioTransaction, names: Collection[str]) -> list[str]:
-    """Returns a sentence if the public records among these names have parts that are not named."""
+    """Returns a sentence if the public records among these names have parts that are not public."""
     public = []
     for name in names:
         with suppress(ConfigError):  # `scope_of` judges the names
             public += selection.resolve(tx, [name])
-    return selection.parts_left_out(tx, public)
+    return selection.parts_left_out(tx, selection.with_parts(tx, public))
 
 
 def _typed(
@@ -107,7 +107,7 @@ def _typed(
         except ConfigError:
             if not its_not_public:
                 raise
-    return public, named_not_public
+    return selection.with_parts(tx, public), named_not_public
 
 
 def _unlisted(tx: RucioTransaction) -> list[NamedData]:
