@@ -219,7 +219,7 @@ def test_a_new_federation_takes_neither_the_name_nor_the_key_from_an_old_configu
 
 
 @pytest.mark.long
-def test_a_second_instance_is_a_note_at_the_first_and_no_problem(sites: list[NewMember]) -> None:
+def test_a_second_instance_is_a_problem_at_the_first_until_its_key_is_confirmed(sites: list[NewMember]) -> None:
     ska, two = sites
     ska.says("init", *ska.described)
     serve(ska)
@@ -228,5 +228,6 @@ def test_a_second_instance_is_a_note_at_the_first_and_no_problem(sites: list[New
     two.says("join", ska.invitation(), *two.described, "--name", "ska-two", "--root", str(ska.home / "nsync/root.key"))
     serve(two)
     ska.says("key", "rotate", "--yes")
-    (note,) = (line for line in sound_status(ska).splitlines() if "listed-elsewhere" in line)
-    assert f"{two.public_key[:12]} for the instance ska-two at {two.url}" in note
+    assert f"{two.public_key[:12]} for the instance ska-two at {two.url}" in ska.says("status", code=4)
+    ska.says("key", "relist", two.public_key, "--yes")
+    assert "listed-elsewhere" not in sound_status(ska)

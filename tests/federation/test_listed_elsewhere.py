@@ -6,6 +6,7 @@ import pytest
 
 from nsync.core.charter import amendments
 from nsync.core.charter.documents import key_entry
+from nsync.monitoring.checks.table import CHECKS
 from nsync.store import own_keys
 from nsync.store.sql.transactions import writing
 from tests.support.charters import key
@@ -54,6 +55,14 @@ def test_a_rotation_here_is_not_reported_and_hides_nothing(members: Members) -> 
     list_other(members, "atlas-two")
     members.says(members.atlas, "key", "rotate", "--stolen")
     assert reported(members) == [("atlas-two", OTHER.public)]
+
+
+def test_it_is_a_problem_until_the_operator_confirms_the_key(members: Members) -> None:
+    start(members)
+    list_other(members, "atlas-two")
+    assert not CHECKS["listed-elsewhere"].is_note
+    assert "nothing is signed" in members.says(members.atlas, "key", "relist", OTHER.public.hex())
+    assert reported(members) == []
 
 
 def test_an_upgraded_site_does_not_report_its_earlier_keys(members: Members) -> None:

@@ -107,12 +107,12 @@ class Site:
         daemons.reaper(self.atlas)
 
 
-def notes(at, is_thorough=False):
+def notes(at, is_thorough=False, code="expiring"):
     at.work()
     with at.engine.connect() as connection:
         subject = Subject(connection, wall_ms(), settings_of(at))
         subject.is_thorough = is_thorough
-        return CHECKS["expiring"].run(subject)
+        return CHECKS[code].run(subject)
 
 
 @contextmanager
@@ -195,7 +195,9 @@ def test_status_names_what_is_published_later_and_its_advice_keeps_it(site, monk
     atlas.attach(SCOPE, "ours", [(SCOPE, "c")])
     for name in ("expires", "ruled", "ours"):
         site.publish(name)
-    found = [note for note in notes(atlas, is_thorough=search == "by catalogue") if not note.is_rest]
+    found = notes(atlas, is_thorough=search == "by catalogue")
+    assert not CHECKS["expiring"].is_note
+    assert bool(notes(atlas, code="unexamined-rules")) == (search != "by date")
     ((date,),) = atlas.query("SELECT substr(expired_at, 1, 10) FROM dids WHERE name = 'expires'")
     assert len(found) == 3
     for record in ("expires", "ruled", "ours"):
@@ -209,7 +211,7 @@ def test_status_names_what_is_published_later_and_its_advice_keeps_it(site, monk
             else:
                 core_did.set_metadata(InternalScope(SCOPE), words[4].split(":")[1], "lifetime", None, session=session)
     before = site.records()
-    assert [note for note in notes(atlas) if not note.is_rest] == []
+    assert notes(atlas) == []
     site.end_lifetimes()
     assert site.records() == before
 

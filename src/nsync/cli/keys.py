@@ -83,8 +83,9 @@ def relist(public: str, signing: Signing, terminal: Terminal, json_: bool) -> No
     """List a key of your organisation again, as an earlier manifest had it.
 
     This restores a revocation that a later manifest has omitted. It also preserves the validity of
-    a key that only a replaced root key has listed. KEY is the public key, as 'nsync status' names
-    it.
+    a key that only a replaced root key has listed. For a key that another instance of your
+    organisation has listed, it ends the problem listed-elsewhere. KEY is the public key, as in
+    'nsync charter show'.
 
     Exit codes: 0 done, 1 failed.
     """

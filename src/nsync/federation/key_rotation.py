@@ -329,7 +329,7 @@ class _Keys:
     def _use_fresh_key(self) -> None:
         """Replaces the key file by the key that this command has made. Call it after the manifest
         that lists this key is stored, since a node cannot start with an unlisted one."""
-        stored.record_key(self._engine, self.settings.me.name, self._fresh_key())
+        stored.record_key(self._engine, self.settings.me.name, self._fresh_key().public)
         if self._given is not None:
             return
         try:

@@ -79,7 +79,7 @@ def found(
     _decide_options(site, known)
     site.install()  # it makes the table for the documents
     saved = stored.save(site.engine, signed, site.files.key, checked=known)
-    stored.record_key(site.engine, site.desired.name, site.node_key())
+    stored.record_key(site.engine, site.desired.name, site.node_key().public)
     site.report_new_pin(known, saved)
     return _outcome(site, saved, made)
 
@@ -196,7 +196,7 @@ def _store_and_send(
     assert admitting.anchor is not None
     anchor = admitting.anchor._replace(organisation=site.desired.organisation)
     known = stored.save(site.engine, [*admitting, *signed], site.files.key, anchor)
-    stored.record_key(site.engine, site.desired.name, site.node_key())
+    stored.record_key(site.engine, site.desired.name, site.node_key().public)
     if splits.unsettled_lines(known):
         site.dialogue.warn("this invitation is too old to decide between the lines of the charter; ask for a new one")
     with suppress(NsyncError):  # the node sends them too

@@ -89,6 +89,7 @@ def retire(
     if entry != amendments.instance_entry(known, name, settings.me.organisation):
         made.append(amendments.manifest_with(known, settings.me.organisation, entry))
     known = stored.save(get_engine(), sign(known, made, signing, settings.root_key, dialogue), settings.key_file)
+    stored.record_key(get_engine(), settings.me.name, _last_key(settings, name).public)
     # The manifest takes effect first, since no node stores the segments of an unknown key.
     bridge = bridge_of(settings)
     bridge.adopt(known.text(), wall_ms())

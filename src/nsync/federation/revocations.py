@@ -25,6 +25,7 @@ from nsync.instance import config
 from nsync.instance.config import Settings
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_access.host.engine import get_engine
+from nsync.store import own_keys
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.revoked_keys import not_in_effect
 
@@ -91,8 +92,8 @@ def _to_drop_from(
 
 
 def relist(public: bytes, signing: Signing, dialogue: Dialogue) -> list[DocumentState]:
-    """Lists a key of this organisation again, as it was last listed, or last revoked. Raises
-    ConfigError."""
+    """Lists a key of this organisation again, as it was last listed, or last revoked. One that was
+    only listed elsewhere is confirmed. Raises ConfigError."""
     settings = config.read()
     known, organisation = stored.known(get_engine()), settings.me.organisation
     stored.require_present(known, organisation)
@@ -103,10 +104,21 @@ def relist(public: bytes, signing: Signing, dialogue: Dialogue) -> list[Document
         amendments.close_keys(entry, lapsed)
     elif public in unlisted_keys(known, organisation):
         dialogue.warn(f"what this key has signed will be attributed to {organisation}; make sure that the key is yours")
+    elif _is_listed_elsewhere(settings, public):
+        dialogue.confirm(f"Has somebody of {organisation} listed this key for {entry['name']}?")
+        stored.record_key(get_engine(), settings.me.name, public)
+        dialogue.note("this key is confirmed; nothing is signed")
+        return []
     else:
         dialogue.note("this key is listed correctly; nothing is signed")
         return []
     return _sign_manifest(settings, known, [entry], signing, dialogue)
+
+
+def _is_listed_elsewhere(settings: Settings, public: bytes) -> bool:
+    with get_engine().connect() as connection:
+        by_instance = own_keys.listed_elsewhere(connection, settings.me.name)
+    return any(key.key == public for keys in by_instance.values() for key in keys)
 
 
 def require_in_effect(connection: Connection, known: KnownDocuments, organisation: str) -> None:

@@ -76,10 +76,11 @@ def save(
     return saved
 
 
-def record_key(engine: Engine, instance: str, key: SigningKey) -> None:
-    """Remembers that this site has listed `key`. Call it when the manifest is stored."""
+def record_key(engine: Engine, instance: str, public: bytes) -> None:
+    """Remembers that this site has listed or confirmed a key. Call it when the manifest is
+    stored."""
     with writing(engine) as connection:
-        own_keys.record(connection, instance, key.public)
+        own_keys.record(connection, instance, public)
 
 
 def require_original(engine: Engine, key_file: Path) -> None:

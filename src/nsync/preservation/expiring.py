@@ -48,20 +48,31 @@ class _Sources(NamedTuple):
 
 def lifetimes_of_open_data(subject: Subject) -> Iterator[Fault]:
     """Names each DID and each rule whose lifetime will take something from a record."""
+    faults, _ = subject.cached(_search)
+    listed = faults if subject.is_thorough else faults[:LISTED_MAX]
+    yield from listed
+    if rest := len(faults) - len(listed):
+        yield Fault(f"{rest} later lifetimes concern open data too", "nsync doctor", rest, is_rest=True)
+
+
+def unexamined_rules(subject: Subject) -> Iterator[Fault]:
+    """Finds that the search for lifetimes has left out some rules."""
+    _, is_all = subject.cached(_search)
+    if not is_all:
+        yield Fault("so much expires here that the rules of local accounts for private collections were not examined")
+
+
+def _search(subject: Subject) -> tuple[list[Fault], bool]:
+    """Returns the lifetimes that concern open data, the nearest first, and whether all rules were
+    examined."""
     tx = RucioTransaction(Session(bind=subject.connection), subject.settings.charter, subject.settings.me)
     with scope_names.in_effect(tx.connection), using_indexes(tx.connection):
         expiring = (f"dids d WHERE {_DID_EXPIRES}", f"rules r WHERE {_RULE_EXPIRES}")
         if all(_has_at_most(tx, rows, 0) for rows in expiring):
-            return
+            return [], True
         sources = _sources(tx, subject.is_thorough)
         dated = sorted([*_expiring_dids(tx, sources), *_expiring_rules(tx, sources)])
-    listed = dated if subject.is_thorough else dated[:LISTED_MAX]
-    yield from (fault for _, fault in listed)
-    if rest := len(dated) - len(listed):
-        yield Fault(f"{rest} later lifetimes concern open data too", "nsync doctor", rest, is_rest=True)
-    if not sources.is_all:
-        text = "so much expires here that the rules of local accounts for private collections were not examined"
-        yield Fault(text, "nsync doctor", things=0, is_rest=True)
+    return [fault for _, fault in dated], sources.is_all
 
 
 def _expiring_dids(tx: RucioTransaction, sources: _Sources) -> Iterator[tuple[str, Fault]]:

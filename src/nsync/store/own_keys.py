@@ -19,7 +19,7 @@ _NAME = "keys listed here"
 
 
 def record(connection: Connection, instance: str, key: bytes) -> None:
-    """Adds a public key whose private key this site has."""
+    """Adds a public key that this site has listed, or that its operator has confirmed."""
     keys = _recorded(connection, documents.known(connection), instance) | {key}
     value = " ".join(sorted(public.hex() for public in keys)).encode()
     if value != named_values.read(connection, _NAME):

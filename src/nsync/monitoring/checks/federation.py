@@ -268,7 +268,7 @@ def keys_listed_elsewhere(subject: Subject) -> Iterator[Fault]:
         yield Fault.advising(
             f"a root key of {me.organisation} was used elsewhere to list the key {some_of(named)} for {where}",
             f"If nobody of {me.organisation} has done that, the root key is stolen: replace it now"
-            " (docs/operator/keys.md)",
+            " (docs/operator/keys.md). Otherwise confirm each key with 'nsync key relist KEY'",
             things=len(keys),
         )
 
