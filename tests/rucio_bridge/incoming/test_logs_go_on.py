@@ -148,3 +148,15 @@ def test_an_rse_that_does_not_fit_waits_alone_with_its_replicas(misfit, either):
     assert cms.bridge.retry_parked(cms.now_ms).unparked == 1
     assert causes(pair, BAD) == causes(pair, GOOD) == ["", ""]
     assert cms.parked() == {}
+
+
+def test_the_warning_counts_each_parked_fact_once(federation, caplog):
+    """The RSE waits alone in an attempt that then fails, and is parked again with the rest."""
+    pair = atlas, cms = federation[:2]
+    with pytest.MonkeyPatch.context() as patch:
+        name_is_taken(patch, cms)
+        failing(patch, cms, Inserts, "dids", lambda facts, *_: BAD in facts)
+        atlas.publish_dataset(*BAD[1:])
+        settle(pair)
+    counts = [record.args[0] for record in caplog.records if record.msg.startswith("parked %d facts")]
+    assert counts == [len(cms.parked())]

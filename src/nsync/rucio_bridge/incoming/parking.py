@@ -523,6 +523,7 @@ class Parking:
         RSEs, the first fact that waits gets the reason `why`.
         """
         self._batch_reasons = reasons
+        self._new_count, self._new_reasons = 0, set()  # what the failed attempt has parked is undone
         self.rows.forget_rses()  # the failed attempt may have made some, which are undone now
         has_own_cause = reasons != self._causes_of_blocked_batches()
         whole_batch = self._joining.batch_to_park_in(has_own_cause) or self.batch
