@@ -132,30 +132,30 @@ def _nothing_waits(original: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _oldest_slot(original: Callable[..., Any]) -> Callable[..., Any]:
-    def slots(self: Statements, ends: Any, is_wanted: Any) -> Any:
+    def slots(self: Statements, ends: Any, is_wanted: Any, keeps_parts: bool = True) -> Any:
         oldest = [end._replace(seq=seq) for end in ends for seq in range(1, end.seq + 1)]
         self.ops = lambda positions, backwards=False: Statements.ops(self, positions)  # type: ignore[method-assign]
-        return original(self, oldest, is_wanted)
+        return original(self, oldest, is_wanted, keeps_parts)
 
     return slots
 
 
-def _echo_stays(self: RowWriter, tx: Any, batch: parked.Batch, now_ms: int, is_captured: bool = False) -> bool:
+def _echo_stays(self: RowWriter, tx: Any, batch: parked.Batch, now_ms: int, *_: Any, **__: Any) -> bool:
     return Materialise(tx).run(batch, now_ms)
 
 
 def _applies_first(original: Callable[..., Any]) -> Callable[..., Any]:
-    def publish(self: Publisher, tx: Any, now_ms: int, **options: Any) -> Any:
+    def publish(self: Publisher, tx: Any, now_ms: int, *more: Any, **options: Any) -> Any:
         while Applier(self._writer).apply_one(tx, now_ms):
             pass
-        return original(self, tx, now_ms, **options)
+        return original(self, tx, now_ms, *more, **options)
 
     return publish
 
 
 def _commits_between(original: Callable[..., Any]) -> Callable[..., Any]:
-    def apply_next(self: Transaction, *args: Any) -> Any:
-        applied = original(self, *args)
+    def apply_next(self: Transaction, *args: Any, **options: Any) -> Any:
+        applied = original(self, *args, **options)
         if applied is not None:
             self.connection.exec_driver_sql("COMMIT")
             self.connection.exec_driver_sql("BEGIN IMMEDIATE")
@@ -181,10 +181,10 @@ def _counts_what_is_missing(original: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _nothing_is_parked(original: Callable[..., Any]) -> Callable[..., Any]:
-    def judged(self: Comparison, *arguments: Any) -> Any:
+    def judged(self: Comparison, *arguments: Any, **options: Any) -> Any:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(parked, "among", lambda *_, **__: set())
-            return list(original(self, *arguments))
+            return list(original(self, *arguments, **options))
 
     return judged
 
@@ -223,7 +223,7 @@ COLLECTIONS, OPEN_DATA, DIDS = (f"core.catalogue.{name}" for name in ("test_coll
 
 
 def _sees_no_archive(original: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda self, *what, **how: [] if what == (new_files.ARCHIVES,) else original(self, *what, **how)
+    return lambda self, *what, **how: [] if what[0] is new_files.ARCHIVES else original(self, *what, **how)
 
 
 def _stages_like_the_first(original: Callable[..., Any]) -> Callable[..., Any]:
@@ -290,7 +290,7 @@ FAULTS = (
     ),
     Fault(
         "a retraction silences what it has not seen",
-        function(crdt.standing, lambda slots, past, silences: [] if any(s.retract for s in slots) else list(slots)),
+        function(crdt.standing, lambda slots, *_, **__: [] if any(s.retract for s in slots) else list(slots)),
         f"{CONCURRENCY}::test_of_an_attachment_added_and_removed_at_once_the_add_wins",
     ),
     Fault(
@@ -519,7 +519,7 @@ FAULTS = (
     ),
     Fault(
         "what does not fit is dropped, not parked",
-        function(parked.park, lambda *_: True),
+        function(parked.park, lambda *_, **__: True),
         f"{CONFLICTS}::test_a_private_scope_of_the_same_name_parks_the_whole_changeset_and_nothing_else",
     ),
     Fault(
@@ -534,7 +534,7 @@ FAULTS = (
     ),
     Fault(
         "a DID is deleted though local users need it",
-        method(removals, "_LOCAL_USES", ()),
+        method(removals.Removal, "_ordered_uses", lambda self, dids: {}),
         f"{CONFLICTS}::test_a_local_rule_survives_that_its_data_are_removed",
     ),
     Fault(
@@ -564,7 +564,7 @@ FAULTS = (
     ),
     Fault(
         "a commit of Rucio does not wake the node",
-        wrapped(Watch, "run", lambda run: lambda self, _wake: run(self, lambda: None)),
+        wrapped(Watch, "run", lambda run: lambda self, _wake, *_, **__: run(self, lambda: None)),
         "rucio_bridge.capture.test_outbox_watch::test_a_commit_of_rucio_wakes",
     ),
     # ---- drift

@@ -139,8 +139,8 @@ def _without_revocations(original: Original) -> Original:
 
 
 def _never_again(original: Original) -> Original:
-    def failed(self: PeerState, now_ms: int, reason: str, rng: Any) -> PeerState:
-        return original(self, now_ms + NEVER_MS, reason, rng)
+    def failed(self: PeerState, now_ms: int, *more: Any, **options: Any) -> PeerState:
+        return original(self, now_ms + NEVER_MS, *more, **options)
 
     return failed
 

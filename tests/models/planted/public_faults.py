@@ -14,7 +14,7 @@ BEHIND = "rucio_bridge.incoming.test_catching_up::"
 PUBLIC_FAULTS = [
     Fault(
         "each link passes PUBLIC on",
-        method(Inheritance, "passing", lambda _, links, **__: set(links)),
+        method(Inheritance, "passing", lambda _, links, *__, **___: set(links)),
         f"{COMPARED}[0]",
     ),
     Fault(

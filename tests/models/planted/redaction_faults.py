@@ -24,7 +24,7 @@ def _only_small_values(original):
     return lambda key, value: value if type(value) is tuple else original(key, value)
 
 
-def _unredacted(frame, _redactions=None, original=segment.decode_frame):
+def _unredacted(frame, redactions=None, original=segment.decode_frame):
     return original(frame)
 
 

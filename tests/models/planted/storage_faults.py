@@ -38,7 +38,9 @@ def _without_column(name):
 
 
 def _no_audit_of_paths(request):
-    return lambda connection, reason, *scope: reason == audit.MOVED or request(connection, reason, *scope)
+    return lambda connection, reason, *more, **options: (
+        reason == audit.MOVED or request(connection, reason, *more, **options)
+    )
 
 
 def _ignores_the_protocol(maker):

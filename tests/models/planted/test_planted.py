@@ -12,6 +12,7 @@ import inspect
 import subprocess
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 import pytest
 
@@ -62,10 +63,28 @@ def find_test(fault: Fault) -> Callable[..., None]:
     return partial(test, **arguments) if isinstance(arguments, dict) else partial(test, *arguments)
 
 
+class CheckingPatch(pytest.MonkeyPatch):
+    """Raises TypeError if the replacement of a function of nsync does not take all its arguments.
+    Optional ones may come by position or by name."""
+
+    def setattr(self, owner: Any, name: str, fake: Any) -> None:  # type: ignore[override]
+        original = getattr(owner, name)
+        if inspect.isfunction(original) and original.__module__.startswith("nsync."):
+            parameters = inspect.signature(original).parameters.values()
+            positional = [one for one in parameters if one.kind is one.POSITIONAL_OR_KEYWORD]
+            required = [one for one in positional if one.default is one.empty]
+            optional = {one.name: None for one in positional if one.default is not one.empty}
+            by_name = {one.name: None for one in parameters if one.kind is one.KEYWORD_ONLY}
+            inspect.signature(fake).bind(*positional, **by_name)
+            inspect.signature(fake).bind(*required, **optional, **by_name)
+        super().setattr(owner, name, fake)
+
+
 @pytest.mark.parametrize("fault", ALL, ids=lambda fault: fault.name)
-def test_a_fault_can_be_planted_and_names_its_test(fault: Fault, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is cheap, and finds what a renamed function or test would break only in the long run."""
-    fault.plant(monkeypatch)
+def test_a_fault_can_be_planted_and_names_its_test(fault: Fault) -> None:
+    """It is cheap, and finds what a new name or parameter would break only in the long run."""
+    with CheckingPatch.context() as patch:
+        fault.plant(patch)
     assert callable(find_test(fault))
 
 

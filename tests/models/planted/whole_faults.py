@@ -51,11 +51,13 @@ WHOLE_FAULTS = [
     Fault("all fields are written at a peer", _overwrites(False), f"{KNOWN}[a note]"),
     Fault(
         "what cannot be shared is dropped in silence",
-        method(withholding.WithheldList, "replace", lambda *_: None),
+        method(withholding.WithheldList, "replace", lambda *_, **__: None),
         f"{KNOWN}[odd values]",
     ),
     Fault(
-        "a large value is not shown", function(large_fields.merged, lambda *_: ({}, [])), f"{KNOWN}[a large document]"
+        "a large value is not shown",
+        function(large_fields.merged, lambda *_, **__: ({}, [])),
+        f"{KNOWN}[a large document]",
     ),
     Fault(
         "a long number is rounded",
