@@ -59,7 +59,7 @@ def unexamined_rules(subject: Subject) -> Iterator[Fault]:
     """Finds that the search for lifetimes has left out some rules."""
     _, is_all = subject.cached(_search)
     if not is_all:
-        yield Fault("so much expires here that the rules of local accounts for private collections were not examined")
+        yield Fault("so much expires here that only 'nsync doctor' examines the rules for private collections")
 
 
 def _search(subject: Subject) -> tuple[list[Fault], bool]:
