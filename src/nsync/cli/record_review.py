@@ -40,7 +40,7 @@ def show_changes(record: UploadedRecord) -> None:
 
 
 def confirm_changes(record: UploadedRecord, yes: bool) -> None:
-    """Asks for these changes. --yes is no answer: older scripts give it, and rely on a refusal."""
+    """Asks for these changes. --yes is no answer: scripts give it, and rely on a refusal."""
     answer = Terminal(yes).offer(f"Change these files of {record.did}?")
     if answer is None:
         raise ConfigError(f"{record.did} has other files, so nothing is changed; if the folder is right, add --replace")

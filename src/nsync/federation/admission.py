@@ -80,7 +80,7 @@ class Admission:
             return
         _require_one_line(self._invited, theirs, theirs, entry)
         applicant = JoinRequest(entry, url)
-        check_applicant(theirs, applicant)  # a node of an older release would store it unchecked
+        check_applicant(theirs, applicant)  # before anything is sent
         try:
             self._post("join", encode(self._invited.secret, applicant))
         except ConfigError:

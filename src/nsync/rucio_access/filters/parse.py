@@ -120,7 +120,7 @@ def parse(text: str) -> Groups:
 def parse_arguments(arguments: Mapping[str, str]) -> Groups:
     """Reads the filter in a request of Rucio's client, which sends groups in Python's notation.
 
-    Older clients send one group, with each condition as an argument of the URL. Raises
+    Old Rucio clients send one group, with each condition as an argument of the URL. Raises
     DIDFilterSyntaxError.
     """
     text = arguments.get("filters")
