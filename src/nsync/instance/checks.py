@@ -49,9 +49,9 @@ class Fault(NamedTuple):
     """Tells whether `text` names the command of the fix, so that `doctor` need not add it."""
 
     @classmethod
-    def advising(cls, finding: str, advice: str, fix: Optional[str] = None, things: int = 1, who: str = "") -> Fault:
+    def advising(cls, finding: str, advice: str, fix: Optional[str] = None, things: int = 1) -> Fault:
         """Returns a fault that ends with advice. The dashboard gives the same advice only once."""
-        return cls(f"{finding}. {advice}", fix, things, who, finding=finding, advice=advice)
+        return cls(f"{finding}. {advice}", fix, things, finding=finding, advice=advice)
 
 
 class Needs(IntEnum):

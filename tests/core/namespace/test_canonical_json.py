@@ -12,15 +12,26 @@ from hypothesis import strategies as st
 from nsync.core.namespace.canonical_json import (
     JSON_BYTES_MAX,
     JSON_DEPTH_MAX,
-    canonical_json,
     check_json,
     check_json_object,
+    written,
 )
 from nsync.errors import RejectedSegment
 from tests.conformance.vocabulary import REFUSED_JSON
 from tests.models.fuzz.oracle import is_json
 
 pytestmark = pytest.mark.quick
+
+
+def canonical_json(value: object) -> str:
+    """Returns the canonical text of `value`. Raises ValueError or TypeError if there is none, or if
+    no peer would accept it."""
+    text = written(value)
+    try:
+        check_json(text)
+    except RejectedSegment as error:
+        raise ValueError(str(error)) from error
+    return text
 
 
 VALUES = st.recursive(

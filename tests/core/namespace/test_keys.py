@@ -21,7 +21,6 @@ from nsync.core.namespace.keys import (
     Rse,
     Scope,
     anchor_of,
-    check_value,
     ends_of,
     fact_of,
     from_key_bytes,
@@ -40,6 +39,12 @@ pytestmark = pytest.mark.quick
 CLOSED, OPEN_DATA, DOI = (Attribute(DATASET, field) for field in (keys.CLOSED, keys.OPENDATA, keys.DOI))
 PROTOCOLS, ATTRIBUTES = (Attribute(DISK, field) for field in (keys.PROTOCOLS, keys.ATTRIBUTES))
 REPLICA = Replica(FILE, DISK)
+
+
+def check_value(key, value):
+    """Checks the wire form of a value, and returns it typed, as a reader of ops does."""
+    fields.check_value(key, value)
+    return fields.typed(key, value)
 
 
 @pytest.mark.parametrize("key", KEY_ROWS.values(), ids=KEY_ROWS.keys())

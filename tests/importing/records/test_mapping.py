@@ -160,7 +160,7 @@ def test_a_root_address_may_gain_its_second_slash_but_not_lose_it():
 def test_each_server_gets_an_rse_of_its_own_with_a_name_that_rucio_takes():
     where = Locations({}, may_add=True)
     hosts = ("a-b.org", "a.b.org", "a_b.org", "on-demand", "[::]", "x" * 250, "x" * 251)
-    names = {where.replica(addresses.parse(f"root://{host}//f")).rse for host in hosts}
+    names = {where.located(addresses.parse(f"root://{host}//f"))[0].rse for host in hosts}
     assert len(names) == len(hosts)
     for name in names:
         validate_schema("rse", f"ATLAS_{name}_ON-DEMAND")
@@ -214,8 +214,8 @@ def test_a_file_lies_at_the_rse_with_the_longest_prefix_however_its_address_is_s
     where = Locations(
         {name: locations.rse_at([addresses.parse(url)]).protocols for name, url in folders.items()}, False
     )
-    assert where.replica(addresses.parse("HTTPS://EOS.example.org//open/a%20b"))[:2] == ("OPEN", "a b")
-    assert where.replica(addresses.parse("https://eos.example.org/opener/a"))[:2] == ("ALL", "opener/a")
+    assert where.located(addresses.parse("HTTPS://EOS.example.org//open/a%20b"))[0][:2] == ("OPEN", "a b")
+    assert where.located(addresses.parse("https://eos.example.org/opener/a"))[0][:2] == ("ALL", "opener/a")
     with pytest.raises(BadRecord, match="is not stored at the RSE ALL, OPEN"):
         mapped(where=where)
 

@@ -149,8 +149,9 @@ def test_each_spelling_of_a_checksum_spares_the_reading(header: str, server: Any
 
 @pytest.mark.parametrize("header", ["", "adler32=", "adler32=é?", "crc32c=00000000", "adler32=deadbeef", f"md5={MD5}"])
 def test_without_the_right_checksum_the_bytes_decide(header: str, server: Any) -> None:
-    found = play(server, digest(header))
-    assert (found.outcome, found.method, found.bytes_read) == (RIGHT, "read", len(DATA))
+    counted: list[int] = []
+    found = play(server, digest(header), on_bytes=counted.append)
+    assert (found.outcome, found.method, sum(counted)) == (RIGHT, "read", len(DATA))
     assert ("deadbeef" in found.text) == ("deadbeef" in header)
     assert play(server, digest(header, ROTTEN)).outcome == DAMAGED
 
@@ -283,7 +284,8 @@ def test_the_caller_counts_the_bytes_and_can_stop(server: Any) -> None:
         raise InterruptedError
 
     counted: list[int] = []
-    assert play(server, has(Reply(ROTTEN)), on_bytes=counted.append).bytes_read == sum(counted) == 2 * len(DATA)
+    play(server, has(Reply(ROTTEN)), on_bytes=counted.append)
+    assert sum(counted) == 2 * len(DATA)
     with pytest.raises(InterruptedError):
         play(server, has(Reply()), on_bytes=stop)
 

@@ -31,7 +31,7 @@ from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Applied, Transaction
 from nsync.transport.protocol import sync_plan
 from tests.support.simulator.workload import PERMANENT_PREFIX
-from tests.support.stores.stored_keys import keys_in
+from tests.support.stores.stored_keys import all_entries, keys_in
 
 _PLACED = (
     "JOIN nsync_branch b ON b.id = t.branch "
@@ -62,7 +62,6 @@ the pasts, which are stored by branch, and the tables of the instance itself.
 """
 
 
-PAGE_FACTS = 5000
 ALL_BYTES = 1 << 30
 """More bytes than any run stores."""
 
@@ -219,8 +218,7 @@ class Peer(PeerLog):
         with self.engine.connect() as connection:
             state = self._transaction(connection).catalogue
             clashing = keys_in(connection, schema.conflict)
-            shown = {fact: entry for page in state.pages(None, PAGE_FACTS) for fact, entry in page.items()}
-            return shown, state.conflicts(clashing)  # type: ignore[arg-type]
+            return all_entries(state), state.conflicts(clashing)  # type: ignore[arg-type]
 
     def revocable(self, name: str) -> list[Revoke]:
         """Returns the revocation for each open grant of the organisation `name`."""

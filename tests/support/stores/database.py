@@ -10,16 +10,14 @@ from typing import Any
 from sqlalchemy import Engine, create_engine, select
 from sqlalchemy.pool import StaticPool
 
-from nsync.core.catalogue.entries import Entry
 from nsync.core.charter.charter import Charter
 from nsync.core.charter.permissions import EFFECTIVE
 from nsync.core.log.heads import Receipt
-from nsync.core.namespace.keys import Attribute, Did, Fact
+from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert, Retract, decode_op
 from nsync.crdt import Slot
 from nsync.signing import verify
 from nsync.store import migrations, schema
-from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records import index as record_index
 from nsync.store.sql.stand_alone import create_tables
 from nsync.store.sql.transactions import writing
@@ -27,7 +25,7 @@ from nsync.store.transaction import Applied, Transaction, decode_batch
 from tests.support.fixed_keys import CHARTER
 from tests.support.stores.memory_namespace import MemoryNamespace
 from tests.support.stores.outcomes import by_the_rules, outcome_of
-from tests.support.stores.stored_keys import keys_in
+from tests.support.stores.stored_keys import all_entries, keys_in
 
 
 def memory_engine() -> Engine:
@@ -93,11 +91,6 @@ def apply_in_groups(engine: Engine, charter: Charter = CHARTER) -> list[Applied]
         log = Transaction(connection, charter)
         with log.applying_several():
             return list(iter(lambda: log.apply_next(1 << 44), None))
-
-
-def all_entries(catalogue: Catalogue) -> dict[Fact, Entry]:
-    """Returns all that a catalogue shows."""
-    return {fact: entry for page in catalogue.pages(None, 5000) for fact, entry in page.items()}
 
 
 def plain(slots: Iterable[Slot]) -> list[Slot]:

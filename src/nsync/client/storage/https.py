@@ -110,15 +110,14 @@ class Connections:
         x509: Optional[X509Files],
         check_host: Callable[[str], None],
         is_strict: bool,
-        policy: HttpPolicy = HttpPolicy.STORAGE,
         retries: Optional[Retries] = None,
         tokens: Optional[Tokens] = None,
     ) -> None:
-        self._policy, self._tokens = policy, tokens or Tokens()
+        self._tokens = tokens or Tokens()
         self.retries = retries or Retries(patience_s=0)
         self._check_host, self._is_strict, self._lock = check_host, is_strict, threading.Lock()
-        self._verified_tls = cache(lambda: _with_x509(net.tls_context(policy), x509))
-        self._proxy_for = cache(lambda host: net.proxy_for(policy, host))
+        self._verified_tls = cache(lambda: _with_x509(net.tls_context(HttpPolicy.STORAGE), x509))
+        self._proxy_for = cache(lambda host: net.proxy_for(HttpPolicy.STORAGE, host))
         self._managers: dict[tuple[Optional[str], ssl.SSLContext], Any] = {}
         self._unverified: dict[str, UnverifiedTls] = {}
         self._x509, self._x509_version = x509, _version_of(x509)
@@ -365,7 +364,7 @@ class Connections:
         body: Body,
     ) -> tuple[Any, str]:
         """Follows all redirects of one try. Only the first host gets the token."""
-        first, chain = origin(url), net.RedirectChain(self._policy, url)
+        first, chain = origin(url), net.RedirectChain(HttpPolicy.STORAGE, url)
         while True:
             answer = self._ask(method, chain.url, token, needs_tls, headers, wait_s, body)
             if not (location := answer.get_redirect_location()):
@@ -448,7 +447,7 @@ class Connections:
             raise AccessRefused(f"{text}; put its CA certificate into the folder X509_CERT_DIR")
         with self._lock:
             if host not in self._unverified:
-                if self._policy is HttpPolicy.STORAGE and not self._is_strict:
+                if not self._is_strict:
                     _log.warning(f"{text}; it gets no token. Set {net.STORAGE_CA} to refuse such storage.")
                 for called in (host, self._proxy_for(host) or host):  # urllib3 names a web proxy in its place
                     peer = re.escape(urlsplit(called).hostname or "")

@@ -32,17 +32,6 @@ _NUL = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
 _STRING, _EXPONENT = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"'), re.compile(r"e[+-](\d+)")
 
 
-def canonical_json(value: Any) -> str:
-    """Returns the canonical text of `value`. Raises ValueError or TypeError if there is none, or if
-    no peer would accept it."""
-    text = written(value)
-    try:
-        check_json(text)
-    except RejectedSegment as error:
-        raise ValueError(str(error)) from error
-    return text
-
-
 def written(value: Any) -> str:
     """Returns the canonical text of `value`, whatever its size is."""
     return json.dumps(value, ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":"))

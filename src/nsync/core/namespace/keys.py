@@ -319,10 +319,3 @@ def check_key(wire: Any) -> None:
     for name, limit in zip(wire[1:], limits):
         if type(name) is not str or not 0 < len(name) <= limit or not name.isprintable():  # saves a call for most names
             check_text(name, "name", limit)
-
-
-def check_value(key: Wire, value: Any) -> Any:
-    """Returns the typed value of an Assert about `key`, given its wire form. Raises RejectedSegment
-    for a value that could harm a reader."""
-    fields.check_value(key, value)
-    return fields.typed(key, value)

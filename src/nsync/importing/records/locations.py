@@ -78,12 +78,9 @@ class Locations:
             if name in self._protocols:
                 self._learn(name, protocols, is_former=True)
 
-    def replica(self, address: FileAddress) -> ImportedReplica:
-        """Returns the replica at the RSE with the longest prefix. Raises ValueError."""
-        return self.located(address)[0]
-
     def located(self, address: FileAddress) -> tuple[ImportedReplica, StorageProtocol]:
-        """Returns that replica, and the protocol that has its address. Raises ValueError."""
+        """Returns the replica at the RSE with the longest prefix, and the protocol that has its
+        address. Raises ValueError."""
         folders = self._folders.get((address.scheme, address.host, address.port), ())
         for folder in folders:
             if address.path.startswith(folder.path):

@@ -65,7 +65,6 @@ class Probed:
     """The name of the RSE, if there is a reason."""
     reason: str = ""
     """Why, for people. It is empty if there is nothing to tell."""
-    bytes_read: int = 0
     is_silent: bool = False
     """Tells whether the storage has not even answered whether it has the file."""
 
@@ -242,7 +241,7 @@ class Examination:
     ) -> None:
         self._rse, self._expected = rse, expected
         self._may_read, self._on_bytes, self._again_s = may_read, on_bytes, again_s
-        self._method, self._bytes_read = BY_CHECKSUM, 0
+        self._method = BY_CHECKSUM
 
     def run(self, addresses: Sequence[tuple[ProtocolClient, str]], by_reading: bool) -> Probed:
         """Returns the outcome for a replica with these addresses. All of them are asked for a
@@ -274,7 +273,7 @@ class Examination:
             outcomes.append(outcome)
             if outcome.outcome == RIGHT:
                 break
-        return replace(_decisive(outcomes), bytes_read=self._bytes_read)
+        return _decisive(outcomes)
 
     def _first_facts(self, client: ProtocolClient, pfn: str, with_checksum: bool) -> Optional[FileFacts]:
         """Returns what the storage says of a file, or None if it answers with an error: it may
@@ -451,7 +450,6 @@ class Examination:
                 chunk = received[: bytes_max - checksum.size]
                 checksum.add(chunk)
                 head += chunk[: HEAD_BYTES - len(head)]
-                self._bytes_read += len(chunk)
                 if self._on_bytes:
                     self._on_bytes(len(chunk))
                 if checksum.size == bytes_max:

@@ -21,6 +21,7 @@ from sqlalchemy.orm import Session
 from nsync.core.catalogue.entries import DidEntry, Entry, metadata_values
 from nsync.core.catalogue.state import DidStatements
 from nsync.core.namespace import fields, keys
+from nsync.core.namespace.blanks import is_json
 from nsync.core.namespace.canonical_json import normal_json, read_as_stored, written
 from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.core.namespace.large_values import large_field
@@ -139,11 +140,6 @@ def differences(one: DidEntry, other: DidEntry) -> dict[str, Any]:
         for field in sorted(ours.keys() | theirs.keys())
         if not (is_json(field) and skips_json) and not agree(field, ours.get(field), theirs.get(field))
     }
-
-
-def is_json(field: str) -> bool:
-    """Tells whether the values of `field` are JSON texts."""
-    return field == fields.OPENDATA_META or field.startswith(fields.JSON_PREFIX)
 
 
 def agree(field: str, one: Any, other: Any) -> bool:

@@ -31,10 +31,10 @@ from nsync.common.wording import printable
 from nsync.core.catalogue.entries import Conflict, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace import fields
+from nsync.core.namespace.blanks import is_json
 from nsync.core.namespace.keys import Did, Fact, Replica, Rse
 from nsync.core.namespace.storage import DOWN
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables.metadata import is_json
 from nsync.rucio_access.tables.opendata import has_too_large_record_id
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.completeness import losses

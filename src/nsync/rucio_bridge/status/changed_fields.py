@@ -41,13 +41,14 @@ from sqlalchemy import ColumnElement, Connection, delete, insert, select
 from nsync.core.catalogue.entries import DidEntry, Entry, changeable_values, row_values
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace import fields
+from nsync.core.namespace.blanks import is_json
 from nsync.core.namespace.canonical_json import normal_json
 from nsync.core.namespace.keys import Attribute, Did, Fact, did_of
 from nsync.crdt import Slot, maximal
 from nsync.errors import some_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import istape
-from nsync.rucio_access.tables.metadata import is_json, was_stated
+from nsync.rucio_access.tables.metadata import was_stated
 from nsync.rucio_access.tables.private_values import PrivateKeys, with_keys
 from nsync.rucio_access.tables.rows import matches
 from nsync.rucio_bridge.status import cited_values, doubtful_rows, parked, waiting_states

@@ -57,15 +57,6 @@ class PackedFiles:
         """Returns all entries of the packed files `dids`, as they are `without` these runs."""
         return self.entries_in(self._statements.packed_ops(dids), without)
 
-    def pages(self, scope: Optional[str], most: int) -> Iterator[dict[Fact, Entry]]:
-        """Yields all entries of packed files, or those in one scope, of at most `most` files at
-        once."""
-        for packed_scope in self._names.scopes(schema.did.c.branch.is_not(None)) if scope is None else [scope]:
-            after = ""
-            while dids := self._names.next_packed(packed_scope, after, most):
-                after = dids[-1].name
-                yield self.entries_of(dids)
-
     def entries_in(self, packed: PackedOps, without: Collection[LogPosition] = ()) -> dict[Fact, Entry]:
         """Returns the entries that follow from ops in sheets, and from the runs after them."""
         changed_by_runs: dict[Did, dict[Wire, Any]] = defaultdict(dict)
