@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 from itertools import count
 
 import pytest
+from rucio.client.didclient import DIDClient
 from rucio.common.config import get_config
 from rucio.common.exception import DataIdentifierNotFound, RucioException
 from rucio.db.sqla import models
@@ -394,6 +395,18 @@ def test_the_listing_of_an_incomplete_record_is_an_error(reader, monkeypatch, is
     assert len(gaps) == 1
     assert cli.run("query", text(WHOLE), "--show", "files").returncode == 1
     assert cli.run("query", text(WHOLE), "--show", "files", "--instance", "atlas").returncode == 1
+
+
+def test_so_is_that_of_a_private_container_around_it(reader, monkeypatch):
+    client, rucio = NsyncClient(), DIDClient()
+    with client.session, rucio.session:
+        rucio.add_container(WHOLE.scope, "around")
+        rucio.attach_dids(WHOLE.scope, "around", [{"scope": WHOLE.scope, "name": WHOLE.name}])
+        assert list(client.list_files(WHOLE.scope, "around"))
+        monkeypatch.setattr("nsync.web.public.holdings._lost_here", lambda view, did: 1)
+        with pytest.raises(DataIncomplete, match="has lost 1"):
+            client.list_files(WHOLE.scope, "around")
+        rucio.detach_dids(WHOLE.scope, "around", [{"scope": WHOLE.scope, "name": WHOLE.name}])
 
 
 def test_a_query_ends_with_an_error_if_an_instance_has_not_answered(reader):

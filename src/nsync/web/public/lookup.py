@@ -64,11 +64,13 @@ def record_with_files(audience: Audience, did: DidName, files_max: int, site: Op
 
 def is_whole(audience: Audience, did: DidName) -> bool:
     """Tells whether a DID that exists is complete, current and has no parts. A private one has no
-    record that could say otherwise."""
+    record that could say otherwise, but the records in a private container may."""
     try:
         record = _shared_record(audience, did)
     except DataIdentifierNotFound:
-        return True
+        with suppress(_NoAnswer):
+            return all(described["type"] != "CONTAINER" for described in _lines(ask_here(did, "")))
+        return False
     return record is not None and not record["incomplete"] and not parts_of(record)
 
 
