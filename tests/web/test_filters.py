@@ -12,10 +12,12 @@ from rucio.common.exception import RucioException
 from rucio.common.types import InternalScope
 from rucio.common.utils import parse_did_filter_from_string_fe
 from rucio.core.did import list_dids
-from sqlalchemy import select, update
+from sqlalchemy import JSON, literal, select, update
+from sqlalchemy.dialects.postgresql import JSONB
 from sqlalchemy.exc import SQLAlchemyError
 
-from nsync.rucio_access.filters import sql
+from nsync.rucio_access.filters import json_keys, sql
+from nsync.rucio_access.filters.parse import parse
 from nsync.rucio_access.tables.metadata import DIDS
 from nsync.store import schema
 from nsync.store.records.rows import document_keys
@@ -156,6 +158,20 @@ def test_a_day_or_a_minute_is_meant_as_a_whole(described: Described, text: str, 
     assert ours(described, f"{text},name!=d1*;{text},name=d1", type_="dataset") - {"d6", "d7", "d8", "d9"} == {
         f"d{number}" for number in numbers
     }
+
+
+def test_a_date_in_json_is_compared_with_its_offset(described: Described) -> None:
+    def meets(stored: str, text: str) -> bool:
+        ((condition,),) = parse(text)
+        with described.atlas.engine.connect() as connection:
+            document = literal({"taken": stored}, JSONB if connection.dialect.name == "postgresql" else JSON)
+            return bool(connection.scalar(select(json_keys.meets(json_keys.values_of(document, "taken"), condition))))
+
+    for time in ("25T23:30Z", "26T00:30:00+01:00", "26 00:30:00.5+01", "25T18:00-0530", "25T23:30"):
+        assert meets(f"2026-12-{time}", "taken=2026-12-25T23:30:00Z"), time
+        assert not meets(f"2026-12-{time}", "taken>2026-12-26T00:30:00+01:00"), time
+    assert not meets("2026-12-25T23:30:00+01:00", "taken=2026-12-25T23:30:00Z")
+    assert not meets("2026-99-99T23:30:00+99:99", "taken=2026-12-25T23:30:00Z")
 
 
 @pytest.mark.parametrize(

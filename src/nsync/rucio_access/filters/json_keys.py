@@ -33,6 +33,8 @@ NUMBER_CHARS_MAX = 400
 
 _FLAGS = {True: ("true", "t", "yes", "y", "on", "1"), False: ("false", "f", "no", "n", "off", "0")}
 """The texts that PostgreSQL, and so Rucio, reads as flags."""
+_OFFSETS = {"[+-][01][0-9]:[0-5][0-9]": 6, "[+-][01][0-9][0-5][0-9]": 5, "[+-][01][0-9]": 3, "Z": 1}
+"""The ways to write an offset from UTC after a time, each with its length."""
 _ELEMENT = literal_column("element.text", Text)
 
 
@@ -95,9 +97,20 @@ def _in_time(text: ColumnElement[str], sign: str, period: Period) -> ColumnEleme
     first, last = (bound.isoformat(" ", "seconds") for bound in period)
     if (first[11:], last[11:]) == ("00:00:00", "23:59:59"):
         return COMPARE[sign](func.substr(text, 1, 10), first[:10])
-    padded = func.replace(text, "T", " ", type_=Text) + func.substr(" 00:00:00", func.length(text) - 9, type_=Text)
+    local, offset = _without_offset(text)
+    padded = func.replace(local, "T", " ", type_=Text) + func.substr(" 00:00:00", func.length(local) - 9, type_=Text)
     is_date = text.regexp_match("^[0-9]{4}-[0-9]{2}-[0-9]{2}")
-    return and_(is_date, within(func.substr(padded, 1, 19), sign, first, last))
+    # The bounds are shifted and not the stored date, which may be invalid.
+    return and_(is_date, within(func.substr(padded, 1, 19), sign, _Shifted(first, offset), _Shifted(last, offset)))
+
+
+def _without_offset(text: ColumnElement[str]) -> tuple[ColumnElement[str], ColumnElement[str]]:
+    """Returns a time without its offset from UTC, and that offset in the form +01:00."""
+    forms = [(text.regexp_match(f":[0-9.]+{form}$"), length) for form, length in _OFFSETS.items()]
+    end = func.length(text) - case(*forms, else_=0)
+    written = func.replace(func.replace(func.substr(text, end + 1), ":", ""), "Z", "", type_=Text)
+    digits = case((written == "", "+0000"), else_=written + "00")
+    return func.substr(text, 1, end), func.substr(digits, 1, 3, type_=Text) + ":" + func.substr(digits, 4, 2)
 
 
 def within(value: ColumnElement[Any], sign: str, first: Any, last: Any) -> ColumnElement[bool]:
@@ -120,6 +133,13 @@ class _Text(FunctionElement[str]):
     type = Text()
 
 
+class _Shifted(FunctionElement[str]):
+    """Holds a time in UTC, and the offset of the zone in which it is wanted."""
+
+    inherit_cache = True
+    type = Text()
+
+
 class _Any(FunctionElement[bool]):
     """Holds a JSON list, and a condition on `_ELEMENT`."""
 
@@ -133,6 +153,8 @@ _SQL: Mapping[tuple[type[Any], str], str] = {
     " WHEN 'false' THEN '[false]' ELSE json_array(value) END FROM json_each({0}) WHERE key = {1})",
     (_Text, "postgresql"): "({0} ->> CAST({1} AS text))",
     (_Text, "sqlite"): "CAST(json_extract({0}, '$.' || {1}) AS TEXT)",
+    (_Shifted, "postgresql"): "to_char(CAST({0} AS timestamp) + CAST({1} AS interval), 'YYYY-MM-DD HH24:MI:SS')",
+    (_Shifted, "sqlite"): "datetime({0}, {1})",
     (_Any, "postgresql"): "(EXISTS (SELECT FROM jsonb_array_elements_text({0}) AS element (text) WHERE {1}))",
     (_Any, "sqlite"): "(EXISTS (SELECT 1 FROM (SELECT CASE WHEN type IN ('true', 'false') THEN type"
     " ELSE CAST(value AS TEXT) END AS text FROM json_each({0})) AS element WHERE {1}))",
@@ -141,6 +163,7 @@ _SQL: Mapping[tuple[type[Any], str], str] = {
 
 @compiles(_Values)
 @compiles(_Text)
+@compiles(_Shifted)
 @compiles(_Any)
 def _compile(element: FunctionElement[Any], compiler: SQLCompiler, **options: Any) -> str:
     parts = [compiler.process(part, **options) for part in element.clauses]
