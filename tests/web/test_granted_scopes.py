@@ -16,6 +16,7 @@ from rucio.common.types import InternalAccount, InternalScope
 from rucio.core import did, permission
 from rucio.core.account import add_account, add_account_attribute
 from rucio.core.account_limit import set_local_account_limit
+from rucio.core.permission import generic
 from rucio.core.rse import get_rse_id
 from rucio.core.scope import add_scope
 from rucio.db.sqla import models
@@ -158,6 +159,25 @@ def test_an_ordinary_account_still_uses_foreign_data_and_her_own(world):
         assert answer.status_code < 300, (request, answer.text)
     assert world.cms.query("SELECT version FROM dids WHERE name = 'hers.f'") == [("also below",)]
     assert at_home(world) == before
+
+
+def test_a_shared_did_of_the_site_is_changed_only_by_those_who_may_set_its_metadata(world, monkeypatch):
+    cms, scope = world.cms, "cms.open"
+    monkeypatch.setitem(permission.permission_modules, DEFAULT_VO, Guarded(generic))
+    cms.add_scope(scope)
+    cms.publish_dataset(scope, "record")
+    with cms.session() as session:
+        did.set_metadata(InternalScope(scope), "record", "licence", "CC0", session=session)
+    cms.add_did(OWN, "reading", DIDType.CONTAINER)
+    cms.attach(OWN, "reading", [(scope, "record")])
+    before = at_home(world)
+    changes = (
+        ("POST", f"/dids/{OWN}/reading/meta/version", {"value": "hers", "recursive": True}),
+        ("DELETE", f"/dids/{scope}/record/meta?key=licence", None),
+    )
+    assert [world.ask("alice", *request).status_code for request in changes] == [403, 403]
+    assert at_home(world) == before
+    assert [world.ask("operator", *request).status_code for request in changes] == [201, 200]
 
 
 def test_a_request_in_an_own_scope_costs_no_statement_more(world, monkeypatch):

@@ -14,6 +14,9 @@ judged by all that it will change, whatever the site's policy has answered about
     resurrect               any DID
 
 Attaching foreign DIDs to own collections, rules, and more replicas of a file change no foreign DID.
+
+The first two gaps would also let anybody change the site's own records at all members. So for any
+other shared DID, the policy is asked whether the account may set its metadata.
 """
 
 from __future__ import annotations
@@ -30,7 +33,8 @@ from rucio.common.utils import is_archive
 from rucio.core import did, did_meta_plugins, opendata, replica
 from rucio.core.account import has_account_attribute
 from rucio.db.sqla import models
-from sqlalchemy import Connection, select
+from rucio.gateway.permission import has_permission
+from sqlalchemy import Connection, Select, func, literal, select, tuple_
 from sqlalchemy.orm import Session
 
 from nsync.rucio_access.host import release
@@ -38,7 +42,7 @@ from nsync.rucio_access.host.engine import searching_schema
 from nsync.rucio_access.tables import own_instance
 from nsync.rucio_access.tables.accounts import account_of, owner_of_scope
 from nsync.rucio_access.tables.scope_names import stored_swaps
-from nsync.rucio_access.tables.visibility import is_parked
+from nsync.rucio_access.tables.visibility import common_scope_of, is_parked, is_shared
 from nsync.store import schema
 from nsync.store.transaction import Transaction
 from nsync.web import rucio_calls
@@ -73,6 +77,24 @@ class Writer:
                 raise rucio_calls.refusal(
                     f"this would change {what} in {scope}, which belongs to another member. To use this instance's"
                     f" grant there, ask for: {release.adapt_commands(command)}"
+                )
+
+    def check_shared(self, dids: Select[Any], key: str, value: Any) -> None:
+        """Raises AccessDenied unless the account may set this key for the shared ones among `dids`,
+        which selects a scope and a name. The policy is asked once for each scope and owner."""
+        with searching_schema(connection := self.session.connection()):
+            is_chosen = tuple_(_DID.scope, _DID.name).in_(dids)
+            shared = is_shared(self.session, common_scope_of(_DID.scope, stored_swaps(connection)), _DID.name)
+            query = select(_DID.scope, func.min(_DID.name)).where(is_chosen, shared).group_by(_DID.scope, _DID.account)
+            examples = self.session.execute(query).all()
+        for scope, name in examples:
+            if _is_granted(self.session, scope.external):
+                continue  # `check` has judged it
+            issuer = self.account.external
+            asked = {"scope": scope.external, "name": name, "key": key, "value": value, "issuer": issuer}
+            if not has_permission(issuer, "set_metadata", asked, session=self.session).allowed:
+                raise rucio_calls.refusal(
+                    f"this would change the shared DID {scope.external}:{name}, whose metadata {issuer} may not set"
                 )
 
     def is_barred(self, scope: str) -> bool:
@@ -131,13 +153,22 @@ def _metadata(writer: Writer, arguments: Arguments) -> None:
     _named(writer, arguments)
     if not arguments.get("recursive") or writer.account.external == "root":
         return
-    if _RECURSIVE.isdisjoint([arguments["key"]] if "key" in arguments else dict(arguments["meta"])):
+    values = {arguments["key"]: arguments["value"]} if "key" in arguments else dict(arguments["meta"])
+    if not (passed_on := sorted(_RECURSIVE.intersection(values))):
         return
     parent = {"scope": arguments["scope"], "name": arguments["name"]}
     # With this lock, nothing is attached between the check and Rucio's update.
     writer.session.execute(select(_DID.name).filter_by(**parent).with_for_update())
     scopes = writer.session.scalars(select(_CONTENT.child_scope).filter_by(**parent).distinct()).all()
     writer.check((scope.external for scope in scopes), f"content of {parent['scope'].external}:{parent['name']}")
+    for key in passed_on:
+        writer.check_shared(select(_CONTENT.child_scope, _CONTENT.child_name).filter_by(**parent), key, values[key])
+
+
+def _deleted_key(writer: Writer, arguments: Arguments) -> None:
+    _named(writer, arguments)
+    named = select(literal(arguments["scope"].internal), literal(arguments["name"]))
+    writer.check_shared(named, arguments["key"], None)
 
 
 def _attachments(writer: Writer, arguments: Arguments) -> None:
@@ -174,7 +205,7 @@ _CHECKS: dict[tuple[Any, str], Callable[[Writer, Arguments], None]] = {
     (did, "set_status"): _named,
     (did_meta_plugins, "set_metadata"): _metadata,
     (did_meta_plugins, "set_metadata_bulk"): _metadata,
-    (did_meta_plugins, "delete_metadata"): _named,
+    (did_meta_plugins, "delete_metadata"): _deleted_key,
     (opendata, "add_opendata_did"): _named,
     (opendata, "update_opendata_did"): _named,
     (opendata, "delete_opendata_did"): _named,
