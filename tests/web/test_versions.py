@@ -21,7 +21,7 @@ from rucio.core import permission
 from rucio.core.account import add_account_attribute
 from rucio.core.account_limit import set_local_account_limit
 from rucio.core.rse import get_rse_id
-from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.cli import texts
 from nsync.cli.publish import publish
@@ -42,6 +42,7 @@ from nsync.web.uploads.request import Upload
 from nsync.web.uploads.rows import UploadRows
 from tests.support import released
 from tests.support.bridge.curating import settle_and_compare
+from tests.support.bridge.taking_back import publish as publish_collection
 from tests.support.bridge.taking_back import taking, withdraw
 from tests.support.databases.instances import settle
 from tests.support.databases.rucio_postgres import PostgresInstance
@@ -307,8 +308,7 @@ def test_a_draft_does_not_bring_back_the_files_of_a_withdrawn_predecessor(site, 
     taking_back.withdraw("oops", with_content=True)
     if plan:
         taking_back.delete_files(plan)
-    assert any(f"spared, since it is also in {versions[2]}: {shared}." in line for line in heard.lines)
-    assert not any("to withdraw," in line for line in heard.lines)
+    assert not any("to withdraw," in line or "content is spared" in line for line in heard.lines)
     with atlas.bridge.database.reading() as tx:
         assert not any(shared in report.spared for report in withdrawn_data.report(tx, atlas.now_ms))
 
@@ -317,6 +317,22 @@ def test_a_draft_does_not_bring_back_the_files_of_a_withdrawn_predecessor(site, 
     assert "no longer its predecessor" in follow(causes[0], versions.planted(files)).stderr
     assert (versions.read(2), versions.stored(2), versions.related(2)) == (files, {"a", "b"}, [])
     assert (shared in atlas.catalogue(), versions.document(2)["_nsync"]) == (False, {"folder": f"{versions[2].name}/"})
+
+
+def test_a_container_does_not_bring_them_back_either(site, tmp_path):
+    versions, rucio = Versions(site, tmp_path, PRIVATE), Client()
+    atlas, top = versions.atlas, Did(*versions[3])
+    versions.upload(1, {"a": "1"})
+    versions.upload(2, {"a": "1", "b": "2"}, after=1, publish=False)
+    atlas.work()
+    taking(atlas, Did(*versions[1])).withdraw("oops", with_content=True)
+    rucio.close(*versions[2])
+    publish_collection(atlas, top, [Did(*versions[2])], DIDType.CONTAINER)
+    atlas.work()
+    assert Did(*versions.file(2, "b")) in atlas.catalogue()
+    assert Did(*versions.file(1, "a")) not in atlas.catalogue()
+    withdraw(atlas, Did(*versions[1]), undo=True)
+    assert Did(*versions.file(1, "a")) in atlas.catalogue()
 
 
 @pytest.mark.long

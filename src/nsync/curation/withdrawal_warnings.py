@@ -56,7 +56,7 @@ def lost_dois(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
 
 def may_return(tx: RucioTransaction, spared: Mapping[Did, str]) -> Iterator[str]:
     """Names the spared content that is out of the namespace only while what else has it is
-    private, such as the files that a draft shares. `spared` has the reason for each DID."""
+    private. `spared` has the reason for each DID."""
     own = {did for did in spared if tx.charter.is_home(tx.me, did.scope)}
     by_reason: dict[str, list[str]] = {}
     for did in sorted(own - withdrawn.among(tx.connection, own)):

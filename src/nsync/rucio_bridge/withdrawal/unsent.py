@@ -21,7 +21,9 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from nsync.core.namespace.keys import Did, did_of
+from nsync.records.versions import predecessors_in
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.tables.private_values import parsed_document
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.withdrawal.own_content import own_content, shared_among, shared_scopes
 from nsync.store import withdrawn
@@ -56,8 +58,22 @@ def hold_back(database: RucioDatabase, roots: Collection[Did], content: Collecti
         _hold(database, dids, withdrawn.WITH_COLLECTION_MS)
 
 
+def hold_borrowed(database: RucioDatabase, spared: Collection[Did]) -> None:
+    """Lists as withdrawn those of some spared content that drafts of new versions have
+    borrowed. A PUBLIC container around such a draft would publish them again (R9.11)."""
+    with database.reading() as tx:
+        links = [link for link in tx.rows.links_above(spared) if link.child in spared]
+        parents = tx.rows.read_dids(list(set(map(did_of, links))))
+        drafts = {did: row for did, row in parents.items() if row.opendata is None}
+        versions = {did for did, row in drafts.items() if predecessors_in(parsed_document(row.opendata_meta))}
+        borrowed = {link.child for link in links if did_of(link) in versions}
+        own = sorted(did for did in borrowed if tx.charter.is_home(tx.me, did.scope))
+    for dids in chunks(own):
+        _hold(database, dids, withdrawn.WITH_COLLECTION_MS)
+
+
 def share_content(database: RucioDatabase, root: Did) -> None:
-    """Lets the next drain share what `hold_back` has listed with `root`."""
+    """Lets the next drain share what `hold_back` and `hold_borrowed` have listed with `root`."""
     with database.reading() as tx:
         if not withdrawn.among(tx.connection, [root]) or not withdrawn.has_unsent_content(tx.connection):
             return
