@@ -447,7 +447,7 @@ def test_the_withdrawal_that_is_advised_for_an_erased_record_clears_the_holders_
     adopt(pair, with_order(atlas, RECORD))
     assert tables_with_address(cms) == {"dids_opendata_meta"}
     withdraw(atlas, RECORD)
-    settle(pair)
-    cms.bridge.retry_parked(cms.now_ms)
+    cms.fetch(atlas)
+    cms.work()  # and no retry: atlas is now told that the withdrawal is in effect
     assert tables_with_address(cms) == set()
     assert plan(atlas, RECORD).erased == []

@@ -1,7 +1,7 @@
 """Lets each instance of a home learn from the logs what its organisation has withdrawn (R7.10).
 
 This matters to a restored database, to an heir, and to a second instance of the organisation.
-Other instances only update the reasons of their leftover rows here.
+Other instances only look after their leftover rows here.
 
 Words:
 
@@ -29,6 +29,19 @@ from nsync.store.sql.queries import chunks
 LOG = logging.getLogger(__name__)
 
 _UNDONE = Reason(ReasonCode.LOCAL, "its withdrawal is undone, but it is not back in the shared namespace")
+
+
+def list_leftovers(tx: RucioTransaction) -> None:
+    """Adds the leftovers that a new withdrawal of another home covers to the changes. So they are
+    cleared with it or parked, and what this instance reports of the withdrawal holds for them."""
+    scopes = {did.scope for did in tx.catalogue.changed_withdrawals}
+    homes = [tx.charter.home(scope) for scope in scopes if not tx.charter.is_home(tx.me, scope)]
+    if not homes:
+        return
+    leftovers = parked.leftovers_not_withdrawn(tx.connection, lambda scope: tx.charter.home(scope) in homes)
+    for dids in chunks(leftovers):
+        if covered := withdrawals.covering(tx.catalogue, dids):
+            tx.catalogue.changes.add(covered)
 
 
 def follow_logs(tx: RucioTransaction) -> None:

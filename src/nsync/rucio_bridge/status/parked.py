@@ -27,13 +27,13 @@ A batch has one of four kinds:
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
 from sqlalchemy import ColumnElement, Connection, Row, case, delete, func, select, text, update
 from sqlalchemy.orm import Session
 
-from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Rse, ends_of, key_bytes
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Rse, did_of, ends_of, key_bytes
 from nsync.errors import ConfigError
 from nsync.store import feed, schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
@@ -376,6 +376,14 @@ def first_attachments(connection: Connection, parents: Collection[Did]) -> dict[
 def leftovers(session: Session) -> Iterator[ParkedFact]:
     """Yields the facts that left the namespace and stay in this Rucio, the oldest first."""
     return _listing(session, _IS_LEFTOVER)
+
+
+def leftovers_not_withdrawn(connection: Connection, is_wanted: Callable[[str], bool]) -> list[Did]:
+    """Returns the leftover DIDs in the wanted scopes of which no withdrawal is noted."""
+    is_plain = _IS_LEFTOVER & _PARKED.scope.is_not(None) & (_PARKED.code != ReasonCode.WITHDRAWN.value)
+    scopes = list(filter(is_wanted, connection.scalars(select(_PARKED.scope).where(is_plain).distinct())))
+    query = select(_PARKED.key, _PARKED.whole).where(is_plain, _PARKED.scope.in_(scopes))
+    return [did_of(_fact(row)) for row in connection.execute(query)]
 
 
 def dids_with_rows(session: Session) -> Iterator[list[Did]]:
