@@ -317,6 +317,8 @@ _NODE_VALUES = (
     "keys listed here",
     "basis of the counts",
     "calls of peers",
+    "peers with readers",
+    "stamp against restores",
     "probes of the nodes",
     "token key",
     "no guests by default",

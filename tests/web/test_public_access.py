@@ -21,18 +21,22 @@ from rucio.core.rse import get_rse_id
 from rucio.core.rule import update_rules_for_lost_replica
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import text
+from sqlalchemy.orm import Session
 
-from nsync.core.log.heads import Head
+from nsync.core.log.heads import Head, PeerStatusReport
 from nsync.core.namespace.keys import Did
 from nsync.instance.server_limits import ServerLimits
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.store import migrations, schema
 from nsync.store.peers import peer_table, running_nodes
 from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.schema.records import WORDS
+from nsync.transport.protocol import headers
 from nsync.web.limits import shares, turns
 from nsync.web.limits.shares import READERS, GuestName, OverLimit
 from nsync.web.public import access, addresses, records
 from nsync.web.public.recent_pages import RecentPages
+from nsync.web.public.view import PublicView
 from tests.support.bridge.curating import key, set_open_data, settle_and_compare
 from tests.support.bridge.storage import restart
 from tests.support.databases.instances import ROOT, Instance, settle
@@ -303,8 +307,12 @@ def test_a_container_is_found_by_the_datasets_that_it_has_now(atlas, cms):
     assert found_everywhere("-410470 345060") == ["release"]
 
 
-def test_all_members_name_the_same_address_of_a_record():
-    def named(*serving):
+def test_all_members_name_the_same_address_of_a_record_at_one_that_admits_readers(atlas):
+    def named(*serving, closed=()):
+        def heard(name):
+            report = PeerStatusReport(bytes(16), 0, 0, 0, (), public=name not in closed)
+            return PeerRecord(name, compared=headers.decode_status_report(headers.encode_status_report(report)))
+
         def published(instance):
             return replace(instance, rucio=f"https://{instance.name}.invalid/" if instance.name in serving else None)
 
@@ -312,10 +320,14 @@ def test_all_members_name_the_same_address_of_a_record():
             replace(member, instances=tuple(map(published, member.instances))) for member in CHARTER.organisations
         ]
         charter = replace(CHARTER, organisations=tuple(members))
-        views = [SimpleNamespace(charter=charter, me=name) for name in serving]
-        return {addresses.canonical(view, {"scope": "cms.open", "name": "d"}) for view in views}
+        with Session(atlas.engine) as session:
+            peer_table.save(session.connection(), map(heard, serving))
+            peer_table.save(session.connection(), map(PeerRecord, serving))  # a starting peer reports nothing
+            views = [PublicView(session, Audience.READER, charter, name) for name in {*serving} - {*closed}]
+            return {addresses.canonical(view, {"scope": "cms.open", "name": "d"}) for view in views}
 
     assert named("atlas", "cms") == {"https://cms.invalid/nsync/public/page?scope=cms.open&name=d"}
+    assert named("atlas", "belle2", "cms", closed=["cms"]) == named("atlas", "belle2")
     assert named("atlas", "belle2") == {"https://atlas.invalid/nsync/public/page?scope=cms.open&name=d"}
 
 

@@ -17,6 +17,7 @@ from nsync.common.clocks import wall_ms
 from nsync.core.charter.charter import Charter
 from nsync.core.log.heads import EXAMPLES_MAX, PeerStatusReport, heads_digest
 from nsync.core.namespace.keys import Did
+from nsync.instance import server_limits
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.node import follow_up
 from nsync.node.follow_up import FollowUp
@@ -228,6 +229,7 @@ def status_report_of(
         reached=tuple((author.hex(), applied.get(author, 0)) for author in authors),
         unwritten=bool(connection.scalar(_ANY_PARKED) or backlog.load(connection).waiting_scopes),
         redacted=blanking.reported(connection, log.branches),
+        public=server_limits.is_public(),
     )
 
 

@@ -143,6 +143,8 @@ class PeerStatusReport(NamedTuple):
     parked_counts: tuple[tuple[str, int], ...] = ()
     """The instances, each with the number of its parked batches. A caller is told only its own.
     Nodes of 0.8.0 send none."""
+    public: bool = False
+    """Whether it admits readers. Nodes of 0.8.0 do not say."""
 
     def for_caller(self, caller: Instance) -> PeerStatusReport:
         """Returns the report as one peer gets it, so that it does not grow with the federation.

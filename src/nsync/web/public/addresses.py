@@ -24,8 +24,12 @@ def own_server(view: PublicView) -> str:
 
 def canonical(view: PublicView, did: Mapping[str, Any]) -> str:
     """Returns the address that all members give for the page of a DID: that at the first instance
-    of its home. If the home has left or has no address, the first other member stands in."""
-    serving = [instance for instance in view.charter.instances if instance.rucio and not instance.is_closed]
+    of its home. If the home has left or admits no readers, the first other member stands in."""
+    serving = [
+        instance
+        for instance in view.charter.instances
+        if instance.rucio and not instance.is_closed and instance.name in view.with_readers
+    ]
     serving.sort(key=lambda instance: instance.name)
     homes = [instance for instance in serving if view.charter.is_home(instance, did["scope"])]
     server = next((instance.rucio for instance in homes or serving), None) or own_server(view)

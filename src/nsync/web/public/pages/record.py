@@ -69,8 +69,8 @@ def show() -> flask.Response:
         keys = RecordKeys(record["document"], record["metadata"])
         texts = texts_of(view, record, keys)
         lacks = record["incomplete"] or _unreadable(view, record) or _missing_parts(record)
+        address = addresses.canonical(view, record)
     rows = table.rows
-    address = addresses.canonical(view, record)
     return render(
         "record.html",
         federation=view.charter.name,
