@@ -350,7 +350,7 @@ class _Session:
         """Applies all that waits, does the duties, and sends the peers what was published."""
         in_writer = partial(asyncio.get_running_loop().run_in_executor, self._writer)
         self._database.clock.note(self._gossip.clock_ahead_ms())
-        while await in_writer(self._apply_some, self._heads_of_peers()):
+        while await in_writer(self._apply_some, self._heads_of_peers(), progress.offers(self._gossip.records())):
             self._gossip.applied()
         own_heads = await in_writer(self._do_duties)
         if own_heads != self._own_heads:
@@ -360,8 +360,8 @@ class _Session:
     def _heads_of_peers(self) -> list[Head]:
         return [*progress.believed_heads(self._gossip.records(), self._charter), *self._gossip.announced()]
 
-    def _apply_some(self, announced: Sequence[Head]) -> bool:
-        self._database.lag_watch.announced = announced
+    def _apply_some(self, announced: Sequence[Head], offers: Sequence[Sequence[Head]]) -> bool:
+        self._database.lag_watch.announced, self._database.lag_watch.offers = announced, offers
         if self._follows_documents:  # first, since they decide which statements are valid
             self._database.adopt_documents(self._me.organisation)
         with self._database.reading() as tx:

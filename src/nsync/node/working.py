@@ -114,8 +114,9 @@ class Working:
     async def transact(self, transaction: Callable[[], WorkReport]) -> WorkReport:
         """Runs a transaction of the bridge that may sign or apply changesets."""
         self._bridge.publisher.why_blocked = clock_problem(self._gossip.clock_ahead_ms())
-        heads = progress.believed_heads(self._gossip.records(), self._bridge.charter)
-        self._bridge.note_announced([*heads, *self._gossip.announced()])
+        peers = self._gossip.records()
+        heads = progress.believed_heads(peers, self._bridge.charter)
+        self._bridge.note_announced([*heads, *self._gossip.announced()], progress.offers(peers))
         self._bridge.publisher.gathers_replicas = self.gathers_replicas()
         if self._attempts.failure(Activity.STORING):
             self._bridge.note_storing_failure()

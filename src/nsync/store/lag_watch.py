@@ -3,7 +3,8 @@
     known ops ──noticed──► a lag with a fixed target ──applied, or out of patience──► states written
 
 A target does not move, so a steady writer does not prolong the wait. Patience runs out only for
-what others owe: ops, their dependencies, or a right clock. Time that is lost here does not count.
+what others owe: ops, their dependencies, or a right clock. Time that is lost here does not count,
+nor does that of a slow or broken network: it runs only while a peer answers that has no more.
 """
 
 from __future__ import annotations
@@ -20,9 +21,9 @@ from nsync.store.logs.branches import Branches
 LOG = logging.getLogger(__name__)
 
 STALLED_MS_MAX = 60_000
-"""How long an idle node waits for a log of which nothing more arrives or can be applied."""
+"""How long an idle node waits for a log of which nothing more can be had or applied."""
 WAITED_MS_MAX = 600_000
-"""How long it waits in all for one target, if the log arrives more slowly than it is applied."""
+"""How long it waits in all for one target that may not exist, while the log keeps growing."""
 
 
 class _Position(NamedTuple):
@@ -52,6 +53,8 @@ class LagWatch:
     def __init__(self) -> None:
         self.announced: Sequence[Head] = ()
         """The heads that peers have reported. The caller sets them before each step."""
+        self.offers: Optional[Sequence[Sequence[Head]]] = None
+        """The heads of each peer whose last exchange has worked; None without a network."""
         self.patient_until_ms = math.inf
         """When it gives up on the next log, if nothing arrives."""
         self._is_starting = True
@@ -80,6 +83,8 @@ class LagWatch:
         """Returns the backlog with the logs that lag now. `is_failing`: a changeset has failed
         here, on which any stored one may depend."""
         positions, lags = _positions(branches), stored.lagging(branches)
+        if not self._has_all_of_a_peer(lags, positions):
+            self._idle_since_ms = None
         self._count_idle_time(branches, positions, now_ms, is_failing)
         for author, lag in self.lags_now(branches).items():
             if author not in lags:
@@ -97,13 +102,21 @@ class LagWatch:
         once."""
         lags, positions = before.lagging(branches), _positions(branches)
         self._patience = {author: self._patience_at(author, positions) for author in lags}
-        self._idle_since_ms = None if is_busy else now_ms
+        self._idle_since_ms = None if is_busy or not self._has_all_of_a_peer(lags, positions) else now_ms
         self.patient_until_ms = now_ms + min((left.left_ms for left in self._patience.values()), default=math.inf)
         return before._replace(lags=lags)
 
     def committed(self) -> None:
         """Notes that the transaction has been committed."""
         self._is_starting = False
+
+    def _has_all_of_a_peer(self, lags: Mapping[bytes, Lag], positions: Mapping[bytes, _Position]) -> bool:
+        """Tells whether a working peer has no more of the lagging logs than is stored here. Only
+        then may the rest not exist, and giving up shows no older state than that peer has."""
+        if self.offers is None:
+            return True
+        stored = {author: positions.get(author, _Position()).stored for author in lags}
+        return any(all(head.seq <= stored.get(head.author, head.seq) for head in heads) for heads in self.offers)
 
     def _count_idle_time(
         self, branches: Branches, positions: Mapping[bytes, _Position], now_ms: int, is_failing: bool

@@ -197,7 +197,8 @@ def test_a_steady_writer_does_not_prolong_the_wait(federation):
 def test_a_peer_that_announces_more_than_it_delivers_delays_states_for_a_stated_time(federation, trickles):
     atlas, cms, _ = federation
     publish(atlas, GOOD)
-    cms.bridge.note_announced([Head(AUTHOR["atlas"], 1 << 40, bytes(32))])
+    made_up = [Head(AUTHOR["atlas"], 1 << 40, bytes(32))]
+    cms.bridge.note_announced(made_up, offers=[made_up, atlas.bridge.peer_log.heads()])
     cms.fetch(atlas)
     cms.work()
     began_ms = cms.now_ms
@@ -211,6 +212,22 @@ def test_a_peer_that_announces_more_than_it_delivers_delays_states_for_a_stated_
         cms.work()
     stated_ms = lag_watch.WAITED_MS_MAX if trickles else lag_watch.STALLED_MS_MAX
     assert stated_ms - 5000 <= cms.now_ms - began_ms <= stated_ms * 1.2
+    assert states(cms) == {"good": "P"}
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_the_wait_is_not_given_up_for_a_slow_or_broken_network(federation, is_cut_off):
+    atlas, cms, _ = federation
+    publish(atlas, MISTAKE, GOOD)
+    withdraw(atlas, MISTAKE)
+    heads = atlas.bridge.peer_log.heads()
+    cms.bridge.note_announced(heads, offers=[] if is_cut_off else [heads])
+    receive(cms, lacking_frames(cms, atlas)[:1])
+    for _ in range(3):
+        cms.work()
+        cms.now_ms += lag_watch.WAITED_MS_MAX
+    assert states(cms) == {}
+    settle(federation)
     assert states(cms) == {"good": "P"}
 
 

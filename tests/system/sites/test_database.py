@@ -12,6 +12,7 @@ from rucio.core import replica, rse
 from sqlalchemy import create_engine
 from sqlalchemy.pool import NullPool
 
+from nsync.store import restores
 from nsync.store.sql.stand_alone import open_store
 from nsync.store.sql.transactions import reading
 from nsync.testbed.site import disk_protocol
@@ -157,7 +158,14 @@ def test_a_dump_with_a_waiting_audit_works_in_a_new_cluster(new_site, tmp_path):
     direct = {"default": url(site.server, site.database, ROLE)}
     configure(site.config, database=direct, nsync={"probe_interval": "0"})  # Apache does not run
     site.connect()
+
+    def is_suspected() -> bool:
+        with site.engine.connect() as connection:
+            return restores.is_suspected(connection)
+
+    assert is_suspected()
     site.serve()
+    wait_for(lambda: not is_suspected(), site)
     lend_another_rse(site, "d1.f0")
     wait_for(lambda: "DISK2" in site.says("log", f"{site.scope}:d1.f0"), site)
     wait_for(lambda: "nothing to do" in site.json("status")["summary"], site)

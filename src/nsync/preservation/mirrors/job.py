@@ -20,6 +20,7 @@ from nsync.preservation.mirrors import moves, plan, rules, tables
 from nsync.preservation.mirrors.plan import MirrorPlan
 from nsync.preservation.mirrors.tables import Mirror
 from nsync.rucio_access.database import RucioDatabase
+from nsync.store import restores
 from nsync.store.sql import lock_waits, single_statements
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
@@ -109,7 +110,7 @@ class Mirroring:
         """Takes one mirror through its steps: adopts moved rules, plans if the datasets
         `may_differ`, and makes the missing rules. With `is_retry`, some refused rules are tried
         again."""
-        if not await self._read(self._is_known):
+        if not await self._read(self._can_trust_rows):
             del self._seen[mirror.name]  # so the next round tries again
             return
         if await self._read(self._has_moved_rules, mirror):  # before the plan, which would take them for deleted
@@ -132,10 +133,11 @@ class Mirroring:
         with single_statements.connect(self._database.engine) as connection:
             return [mirror for mirror in tables.mirrors(connection).values() if not mirror.is_ending]
 
-    def _is_known(self) -> bool:
-        """Tells whether nsync knows this version of Rucio's schema."""
+    def _can_trust_rows(self) -> bool:
+        """Tells whether nsync knows this version of Rucio's schema, and no restore has brought back
+        what is withdrawn (R7.30)."""
         with self._database.quick_read() as tx:
-            return self._database.is_known(tx)
+            return self._database.is_known(tx) and not restores.is_suspected(tx.connection)
 
     def _has_moved_rules(self, mirror: Mirror) -> bool:
         with self._database.reading() as tx:

@@ -10,9 +10,11 @@ Words:
 
 from __future__ import annotations
 
+import logging
 import math
 
 from nsync.core.catalogue.entries import DidEntry
+from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
@@ -21,8 +23,10 @@ from nsync.rucio_bridge.incoming.collections import evaluate_attached
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
 from nsync.rucio_bridge.status import outdated, waiting_states
 from nsync.rucio_bridge.status.parked import Batch, batch_of_state
-from nsync.store import backlog
+from nsync.store import backlog, restores
 from nsync.store.lag_watch import LagWatch
+
+LOG = logging.getLogger(__name__)
 
 POSTPONED_WRITTEN_MAX = 500
 """How many states one transaction writes, so that no suspension waits long behind them."""
@@ -43,6 +47,18 @@ class CatchingUp(LagWatch):
         self._due_ms = math.inf
         self._is_known = False
         """Whether `_due_ms` is that of the stored backlog."""
+        self._lost_logs = self._lost_after_commit = frozenset[bytes]()
+        """After a restore, the logs that have not been current since."""
+
+    def note_restore(self, charter: Charter) -> None:
+        """Notes that the database may be restored. Call it when the peers have announced their
+        heads. The stamp is renewed when each log has once been current (R7.30)."""
+        if not self._lost_logs:
+            LOG.warning("this database may have been restored; readers and mirrors wait until the node has caught up")
+            authors = frozenset(key.author for instance in charter.instances for key in instance.keys)
+            self._lost_logs = self._lost_after_commit = authors
+            self._is_starting = True  # so that the targets of the backup move on
+        self._due_ms, self._is_known = 0, True
 
     def due_ms(self, tx: RucioTransaction) -> float:
         """Returns when a transaction is needed even if no segment arrives."""
@@ -65,6 +81,9 @@ class CatchingUp(LagWatch):
         tx.backlog = self.lags_after(tx.backlog, tx.branches, now_ms, is_busy)
         backlog.save(tx.connection, tx.backlog)
         outdated.end_replayed(tx)
+        self._lost_after_commit = self._lost_logs.intersection(tx.backlog.lags)
+        if self._lost_logs and not self._lost_after_commit:
+            restores.stamp(tx.connection)
         self._due_ms = self.patient_until_ms
         self.can_write_postponed = bool(tx.backlog.free_scopes(tx.catalogue))
 
@@ -126,4 +145,5 @@ class CatchingUp(LagWatch):
     def committed(self) -> None:
         """Notes that the transaction has been committed."""
         super().committed()
+        self._lost_logs = self._lost_after_commit
         self._is_known = True

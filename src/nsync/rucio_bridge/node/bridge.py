@@ -63,7 +63,7 @@ from nsync.rucio_bridge.outgoing.publisher import Publisher
 from nsync.rucio_bridge.status import parked
 from nsync.rucio_bridge.storage import dataset_replicas
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from nsync.store import documents, feed, withheld
+from nsync.store import documents, feed, restores, withheld
 from nsync.store.peer_log import PeerLog
 from nsync.store.sql import lock_waits, single_statements
 from nsync.store.sql.transactions import retried
@@ -298,10 +298,25 @@ class Bridge:
         would still show as PUBLIC."""
         return self._worker.publish_suspensions(missed, now_ms)
 
-    def note_announced(self, heads: Sequence[Head]) -> None:
+    def note_announced(self, heads: Sequence[Head], offers: Optional[Sequence[Sequence[Head]]] = None) -> None:
         """Notes how long the logs are, as peers have reported. New PUBLIC states are not written
-        until this node has come that far, since a later change may suspend them again (R7.21)."""
-        self._worker.catching_up.announced = heads
+        until this node has come that far, since a later change may suspend them again (R7.21).
+        `offers` has the heads of each peer that works."""
+        self._worker.catching_up.announced, self._worker.catching_up.offers = heads, offers
+
+    @retried
+    def look_for_restore(self) -> bool:
+        """Renews the stamp of the database, or returns True if that may be restored. Then `work`
+        renews it, once all is applied that the peers have announced (R7.30)."""
+        with self.database.quick_read() as tx:
+            finding = restores.examine(tx.connection)
+        if finding.is_suspected:
+            self._worker.note_restore()
+        elif finding.needs_stamp:
+            with self.database.writing() as tx:
+                if not restores.is_suspected(tx.connection):  # this may be another server by now
+                    restores.stamp(tx.connection)
+        return finding.is_suspected
 
     def note_storing_failure(self) -> None:
         """Notes that this database fails to store received changes. If a log lags now, its author

@@ -197,6 +197,11 @@ class Worker:
         """Tells whether a step would do nothing, unless the tables have changed since the last."""
         return now_ms in self._resting_ms and not self._is_sweep_due(now_ms)
 
+    def note_restore(self) -> None:
+        """Notes that the database may be restored, so that a step is due."""
+        self.catching_up.note_restore(self.database.charter)
+        self._resting_ms = range(0)
+
     @lock_waits.hurried()
     def step(self, now_ms: int, publish_only: bool, turn: Turn) -> WorkReport:
         """Does the work that is due (see `Bridge.work`). It takes the write lock only if there is

@@ -18,9 +18,10 @@ from functools import cached_property
 from typing import Any, Optional
 
 from rucio.common.exception import ServiceUnavailable
-from sqlalchemy import ColumnElement, exists, select, text
+from sqlalchemy import ColumnElement, Connection, exists, select, text
 
 from nsync.core.catalogue.entries import DidEntry
+from nsync.core.charter.charter import Instance
 from nsync.core.namespace.fields import CONTAINER, OPENDATA, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.database import RucioTransaction
@@ -29,7 +30,7 @@ from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience, Located, as_in_nsync
 from nsync.rucio_bridge.incoming.checks import EntryChecks
 from nsync.rucio_bridge.status import changed_fields, outdated, parked
-from nsync.store import schema, withdrawn
+from nsync.store import restores, schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 
 _RECORD, _OUTDATED = schema.record.c, schema.outdated.c
@@ -38,8 +39,15 @@ _RECORD, _OUTDATED = schema.record.c, schema.outdated.c
 class CannotTell(ServiceUnavailable):  # type: ignore[misc]  # Rucio has no types
     """Tells a reader that public data are outdated here."""
 
-    def __init__(self, member: str) -> None:
-        super().__init__(f"{member} is still applying a change of these data; try again later, or ask another member")
+    def __init__(self, member: str, why: str = "is still applying a change of these data") -> None:
+        super().__init__(f"{member} {why}; try again later, or ask another member")
+
+
+def require_not_restored(connection: Connection, me: Instance) -> None:
+    """Raises CannotTell while all data may be outdated (R7.30). An instance that has left has no
+    peers to wait for."""
+    if not me.is_closed and restores.is_suspected(connection):
+        raise CannotTell(me.name, "may have been restored from a backup, and its node has not caught up since")
 
 
 def is_outdated(common_scope: Any, name: Any) -> ColumnElement[bool]:

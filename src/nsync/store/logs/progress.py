@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, FromClause, exists, func, select
@@ -119,6 +119,11 @@ def believed_heads(records: Iterable[PeerRecord], charter: Charter) -> list[Head
         for head in record.heads or ()
         if charter.key_of(head.author) is not None
     ]
+
+
+def offers(records: Iterable[PeerRecord]) -> list[Sequence[Head]]:
+    """Returns the heads of each peer whose last exchange has worked."""
+    return [record.heads for record in records if record.heads is not None and not record.failures]
 
 
 def progress(connection: Connection, branches: Branches, theirs: Iterable[Head]) -> Progress:

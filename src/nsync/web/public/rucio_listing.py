@@ -30,7 +30,7 @@ from nsync.rucio_access.tables import own_instance, scope_names
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.readers.gate import CannotTell, Gate
+from nsync.rucio_bridge.readers.gate import CannotTell, Gate, require_not_restored
 from nsync.rucio_bridge.status import twins
 from nsync.store import comparisons, withdrawn
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
@@ -86,6 +86,7 @@ def _answer_by(decide: Callable[[RucioTransaction], Optional[flask.Response]]) -
 
 def _instead_of_rucio(tx: RucioTransaction) -> Optional[flask.Response]:
     """Returns a list without what the gate refuses, or Rucio's own answer for an absent record."""
+    require_not_restored(tx.connection, tx.me)
     named = flask.request.view_args
     if not named:
         refused = Gate(tx).refused_rows()
