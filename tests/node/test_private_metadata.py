@@ -5,6 +5,7 @@ import signal
 from contextlib import closing
 
 from nsync.core.namespace.keys import Did
+from nsync.rucio_access.tables import private_values
 from tests.support.bridge.curating import set_meta, signed
 from tests.support.nodes import Federation, nsync
 from tests.support.waiting import wait_until
@@ -47,3 +48,16 @@ def test_a_slip_publishes_nothing_and_the_release_shows_the_values_and_asks(temp
             "keys": [{"kind": "column", "key": "campaign", "dids": 1, "sample": '"hush"', "sample_did": "atlas:d"}],
         }
         wait_until(lambda: "hush" in signed(atlas), node.said)
+
+
+def test_the_tables_are_not_dropped_while_only_they_know_a_pattern(template_database, tmp_path):
+    with closing(Federation(template_database, tmp_path, ["atlas"])) as federation:
+        atlas = federation.site("atlas")
+        with atlas.engine.begin() as connection:
+            private_values.store(connection, ["campaign"])
+        for way in ("--yes", "--dry-run"):
+            refused = nsync(atlas, "bridge", "remove", "--tables", way)
+            assert (refused.returncode, refused.stdout) == (1, "")
+            assert "these keys are private: campaign" in " ".join(refused.stderr.split())
+        atlas.options["private_metadata"] = "campaign"
+        assert nsync(atlas, "bridge", "remove", "--tables", "--yes").returncode == 0

@@ -20,6 +20,7 @@ from nsync.instance.open import bridge_of
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host.engine import any_engine, get_engine
 from nsync.rucio_access.host.schema_version import unknown_schema
+from nsync.rucio_access.tables import private_values
 from nsync.rucio_access.tables.private_values import describe_unlisted, unlisted
 from nsync.rucio_bridge import operations
 from nsync.rucio_bridge.capture import audit, triggers
@@ -27,11 +28,11 @@ from nsync.rucio_bridge.diagnosis import extent
 from nsync.rucio_bridge.diagnosis.reasons import Cause, Waits
 from nsync.rucio_bridge.node.dry_run import DryRun, dry_run
 from nsync.rucio_bridge.operations import BroughtData, Leaving, Removed, still_public
-from nsync.store import charter_upgrade, migrations
+from nsync.store import charter_upgrade, migrations, restores
 from nsync.store.migrations import rights
 from nsync.store.peers import running_nodes
 from nsync.store.sql.transactions import retried, writing
-from nsync.store.withheld import CONFIRMED, REDACTED, WITHDRAWN, Withheld
+from nsync.store.withheld import CONFIRMED, REDACTED, WITHDRAWN, Withheld, release_command
 
 _FOR_A_DBA = """\
 -- Run this on the database {database}, as the role that owns Rucio's tables in the schema {schema}. The role of
@@ -246,7 +247,7 @@ def remove(dialogue: Dialogue, tables: bool = False, data: bool = False) -> Unin
         _require_no_working_node(engine)
         _warn_of_public_data(engine, dialogue)
     if tables:
-        _warn_of_unlisted_patterns(engine, dialogue)
+        _require_listed_patterns(engine)
     dialogue.confirm(question)
     dropped = triggers.remove_live(engine)  # first, so that the deletions below are not captured
     removed = None
@@ -259,6 +260,10 @@ def remove(dialogue: Dialogue, tables: bool = False, data: bool = False) -> Unin
         dialogue.note("The scopes of other organisations stay, since Rucio cannot delete a scope.")
     if tables:  # last: the steps above read them
         migrations.drop(engine)
+    else:
+        with writing(engine) as connection:
+            if migrations.outdated(connection) is None:
+                restores.remove_stamp(connection)  # no node will renew it
     return Uninstalled(dropped, removed)
 
 
@@ -273,18 +278,22 @@ def _warn_of_public_data(engine: Engine, dialogue: Dialogue) -> None:
         )
 
 
-def _warn_of_unlisted_patterns(engine: Engine, dialogue: Dialogue) -> None:
+def _require_listed_patterns(engine: Engine) -> None:
+    """Raises ConfigError if only the tables know of a private pattern."""
     with engine.connect() as connection:
-        patterns = unlisted(connection) if migrations.outdated(connection) is None else ()
-    if patterns:
-        dialogue.warn(
-            f"only the nsync tables say that these keys are private: {', '.join(patterns)}. Put them back into [nsync]"
-            " private_metadata, or a later installation publishes their values"
+        stored = private_values.stored(connection).patterns if migrations.outdated(connection) is None else ()
+    if patterns := [pattern for pattern in stored if pattern not in config.private_metadata()]:
+        raise ConfigError(
+            f"nothing is removed: only the nsync tables say that these keys are private: {', '.join(patterns)}. A later"
+            " installation would publish their values. Put them back into [nsync] private_metadata, or release each:"
+            f" {release_command(patterns[0])}"
         )
 
 
 def remove_sql(tables: bool = False) -> list[str]:
     """Returns the script that drops the triggers, and with `tables` nsync's tables."""
+    if tables:
+        _require_listed_patterns(any_engine())
     with any_engine().connect() as connection:
         sql = [*triggers.removal(connection), *(migrations.removal(connection) if tables else [])]
         return [_dba_comment(connection), *(f"{statement};" for statement in sql)]
