@@ -16,7 +16,7 @@ import posixpath
 import re
 import socket
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
 from itertools import permutations
@@ -217,14 +217,17 @@ def addresses_below(protocols: Iterable[StorageProtocol], path: str) -> set[obje
     return {area._replace(path=_normal(area.path + path)) for protocol in protocols for area in _areas(protocol)}
 
 
-def normal_addresses(pfns: Iterable[str]) -> set[object]:
-    """Returns values that are equal for addresses of one file, whatever their protocols are."""
+def normal_addresses(pfns: Iterable[str], aliases: Callable[[str], Iterable[str]]) -> set[object]:
+    """Returns values that are equal for addresses of one file, whatever their protocols are.
+    `aliases` returns the other names and the IP addresses of a host."""
     found: set[object] = set()
     for pfn in pfns:
         scheme, _, rest = pfn.partition("://")
         authority, _, path = rest.partition("/")
-        host = _MOUNTED if scheme == "file" else _host(authority.rpartition("@")[2])
-        port = authority.rpartition(":")[2] if host == _LOOPBACK else ""
+        named = _MOUNTED if scheme == "file" else _host(authority.rpartition("@")[2])
+        others = () if named in (_MOUNTED, _LOOPBACK) else aliases(named)
         path = re.split(r"\?SFN=", path, maxsplit=1, flags=re.IGNORECASE)[-1]
-        found.add((host, port, _normal(unquote(path.partition("?")[0]))))
+        for host in (named, *map(_host, others)):
+            port = authority.rpartition(":")[2] if host == _LOOPBACK else ""
+            found.add((host, port, _normal(unquote(path.partition("?")[0]))))
     return found

@@ -3,6 +3,9 @@ no old word makes one (R7.17), and that no command relies on another (R7.18)."""
 
 from __future__ import annotations
 
+import socket
+from contextlib import nullcontext
+
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
@@ -17,6 +20,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.preservation import unconfirmed
 from nsync.preservation.copies import checks, count
 from nsync.preservation.releasing import guard, marks
+from nsync.preservation.releasing.outside import Outside
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.incoming.keeping.kept_copies import LockChoice
 from nsync.rucio_bridge.storage.settings import StorageSettings
@@ -127,6 +131,28 @@ def test_one_folder_is_one_copy_and_no_removal_deletes_the_original(federation):
     assert (found.copies, reasons(found)) == (2, {"cms DISK": "same-address"})
     with pytest.raises(ConfigError, match="the same file as at ATLAS_DISK"):
         mirrors.remove(cms, second_too=True)
+
+
+@pytest.mark.parametrize(
+    ("other_host", "is_same"),
+    [(("b.test", "192.0.2.1"), True), (("a.test", "192.0.2.2"), True), (("b.test", "192.0.2.2"), False)],
+    ids=["same IP address", "same canonical name", "another host"],
+)
+def test_no_removal_deletes_the_original_under_another_name_of_its_host(federation, monkeypatch, other_host, is_same):
+    atlas, cms, _ = federation
+    mirrored(federation, cms)
+    dns = {"a.test": ("a.test", "192.0.2.1"), "b.test": other_host}
+    for at, host in ((atlas, "a.test"), (cms, "b.test")):
+        address = "scheme = 'https', impl = 'rucio.rse.protocols.webdav.Default', hostname = :host, prefix = '/open/'"
+        at.edit(f"UPDATE rse_protocols SET {address} WHERE {AT_DISK}", host=host)
+    agreed(federation)
+
+    class WithDns(InProcess):
+        aliases = Outside.aliases
+
+    monkeypatch.setattr(socket, "getaddrinfo", lambda host, *_, **__: [(0, 0, 0, dns[host][0], (dns[host][1], 0))])
+    with pytest.raises(ConfigError, match="the same file as at ATLAS_DISK") if is_same else nullcontext():
+        mirrors.remove(cms, outside=WithDns(cms, [atlas]), second_too=True)
 
 
 def test_a_silent_member_has_no_copy_and_makes_nothing_complete(federation):

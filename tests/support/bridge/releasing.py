@@ -27,6 +27,9 @@ class InProcess(Outside):
 
         yield ask
 
+    def aliases(self, host):
+        return ()
+
     def let_node_work(self):
         settle_and_compare([self.at])
         return True

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from functools import partial
+from functools import cache, partial
 from typing import NamedTuple, Optional
 
 from sqlalchemy import func, select
@@ -65,6 +65,7 @@ class CopyGuard:
         """`refusal` begins the text of each error."""
         self._database, self._dialogue, self._allowed, self._refusal = database, dialogue, allowed, refusal
         self._outside = outside or Outside(database)
+        self._aliases = cache(self._outside.aliases)
         self.marks = ReleaseMarks(database)
 
     def prepare(self, choices: Choices, confirm: Callable[[CopyLoss], None] = lambda _: None) -> CopyLoss:
@@ -134,7 +135,7 @@ class CopyGuard:
                 self._dialogue.note(f"asking the other storages: {counted(remaining.files_seen, 'file')} done")
 
         with self._outside.storages(tick) as ask:
-            remaining = RemainingCopies(self._database, ask, must_read, heard, failed or {})
+            remaining = RemainingCopies(self._database, ask, self._aliases, must_read, heard, failed or {})
             for page in self.marks.pages():
                 remaining.look_at(page)
         if remaining.bystanders:

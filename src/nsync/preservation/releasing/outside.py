@@ -1,7 +1,8 @@
-"""Reaches what lies outside this database: the storages, and through the node the peers."""
+"""Reaches what lies outside this database: storages, the DNS, and through the node the peers."""
 
 from __future__ import annotations
 
+import socket
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -96,6 +97,15 @@ class Outside:
                 bad = BadCopy(rse.id, copy.did, FINDINGS[answer.outcome], answer.reason, wall_ms(), wall_ms())
                 bad_copies.note_found(tx, bad)
         return f"{answer.text}; run 'nsync verify'"
+
+    def aliases(self, host: str) -> Collection[str]:
+        """Returns the canonical name and the IP addresses of a host; none if the DNS does not know
+        it. A copy at such a host cannot be read either."""
+        try:
+            answers = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM, flags=socket.AI_CANONNAME)
+        except (OSError, UnicodeError):
+            return ()
+        return {name for *_, canonical, address in answers for name in (canonical, str(address[0])) if name}
 
     def let_node_work(self) -> bool:
         """Waits for a moment. Tells whether a node runs."""

@@ -7,7 +7,7 @@ storage has just confirmed it.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Optional
 
@@ -80,6 +80,7 @@ class RemainingCopies:
         self,
         database: RucioDatabase,
         ask: AskStorage,
+        aliases: Callable[[str], Collection[str]],
         must_read: bool,
         heard: Optional[Collection[str]],
         failed: Mapping[MarkedReplica, str],
@@ -88,6 +89,8 @@ class RemainingCopies:
         the copies of these instances count. Those that have `failed` before do not."""
         self._database = database
         self._ask = ask
+        self._aliases = aliases
+        """Returns the other names of a host, since two RSEs may name one storage differently."""
         self._must_read = must_read
         self._heard = heard
         self.failed = dict(failed)
@@ -183,11 +186,11 @@ class RemainingCopies:
     ) -> _Search:
         """Sorts the other replicas of a file into those to ask for, and those that do not count."""
         search = _Search(released.copy.did)
-        seen_addresses = normal_addresses(released.copy.pfns)
+        seen_addresses = normal_addresses(released.copy.pfns, self._aliases)
         # If another RSE has the very same file, the reaper would delete that too. Then no replica
         # is asked for, and the release counts as that of a last copy.
         for other in others:
-            if not seen_addresses.isdisjoint(normal_addresses(other.copy.pfns)):
+            if not seen_addresses.isdisjoint(normal_addresses(other.copy.pfns, self._aliases)):
                 search.faults.append(f"it is the same file as at {other.rse.name}, which the reaper would delete too")
                 return search
         if judged.reasons.get(released.rse.id) == SAME_ADDRESS:  # known also where no address can be made
@@ -195,7 +198,7 @@ class RemainingCopies:
             return search
 
         for other in others:
-            addresses = normal_addresses(other.copy.pfns)
+            addresses = normal_addresses(other.copy.pfns, self._aliases)
             if other.rse.fact.instance == self._database.me.name:
                 why = _why_not_here(other, protected)
             else:
