@@ -14,6 +14,7 @@ from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
 from nsync.store.sql.transactions import writing
+from tests.support.bridge import storage
 from tests.support.bridge.curating import causes, key
 from tests.support.bridge.kept_copies import C, D, deleted, found, kept, mirror, rule_of
 from tests.support.bridge.releasing import release
@@ -275,6 +276,21 @@ def test_a_locked_rule_still_holds_off_the_undertaker(either):
     assert cms.query("SELECT expired_at IS NOT NULL FROM dids WHERE name = 'd'") == [(True,)]
 
 
+@pytest.mark.parametrize("is_locked", [True, False])
+def test_a_locked_rule_that_has_moved_prevents_erasing_its_collection(either, is_locked):
+    atlas, cms, _ = either
+    atlas.publish_dataset(*D[1:], files=2)
+    settle(either)
+    mirror(cms, locked=is_locked)
+    detaches(atlas)
+    settle([atlas, cms])
+    with cms.session() as session:
+        core_did.set_metadata(**key(D), key="lifetime", value=-86_400, session=session)
+    tidy(cms)
+    daemons.undertaker(cms)
+    assert deleted(cms) == (set() if is_locked else {"d.f1"})
+
+
 def test_a_file_that_was_not_copied_yet_is_not_kept(either):
     atlas, cms, _ = either
     atlas.publish_dataset(*D[1:], files=2)
@@ -323,6 +339,17 @@ def test_a_foreign_file_that_the_necromancer_here_has_marked_lost_is_found_and_r
     assert cms.query("SELECT DISTINCT state, tombstone FROM replicas WHERE scope = 'atlas'") == [("A", None)]
     assert causes(either, D) == ["", "", ""]
     assert rule_of(cms, mirror(cms))["locks_ok_cnt"] == 2
+
+
+def test_the_copies_that_an_earlier_installation_has_kept_are_listed(mirrored):
+    atlas, cms, rule = mirrored
+    detaches(atlas)
+    settle([atlas, cms])
+    cms.edit("DELETE FROM nsync_keeping", "DELETE FROM nsync_kept_file")
+    storage.restart(cms)
+    assert {did: file.rule for did, file in kept(cms).items()} == {"atlas:d.f0": rule}
+    assert release(cms, "atlas:d") == (1, 0)
+    assert place_of(cms, rule) == D
 
 
 def test_a_rule_that_an_earlier_installation_has_moved_goes_on_keeping(either):

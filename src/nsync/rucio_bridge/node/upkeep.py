@@ -19,6 +19,7 @@ from sqlalchemy import Connection
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release, rows_release
 from nsync.rucio_bridge.capture import stale
+from nsync.rucio_bridge.incoming.keeping import containers
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
 from nsync.rucio_bridge.operations import release_change
 from nsync.rucio_bridge.status.parked import Batch
@@ -47,6 +48,7 @@ class Upkeep:
             or read_only.is_any_wrong(connection)
             or attribute_list.has_changed(connection)
             or sums.must_begin_again(connection)
+            or bool(containers.forgotten(connection))
         )
         return self._is_starting
 
@@ -62,6 +64,7 @@ class Upkeep:
         if tx.upgrade() > 0 or tx.catalogue.changed_withdrawals:
             self._writer.write(tx, Batch("newer rules"), now_ms)
         read_only.correct(tx.session)
+        containers.recover(tx.connection)
         if attribute_list.list_again(tx):
             self._writer.write(tx, Batch(attribute_list.BATCH), now_ms)
         stale.begin_sums(tx)

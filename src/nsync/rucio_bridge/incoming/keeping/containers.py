@@ -87,16 +87,16 @@ def keeping_for(session: Session, rule: models.ReplicationRule) -> Keeping:
     return keeping
 
 
-def recover(session: Session, container: str) -> bool:
-    """Registers a container again if nsync made it before its tables were dropped, and tells
-    whether it has. Such a one is named after its rule, and has the rule's own collection."""
-    origins = [(scope, name) for scope, name in _children(session, container) if scope != KEPT_SCOPE]
-    rules = rules_of(session, KEPT_SCOPE, container)
-    if len(origins) != 1 or not any(container.startswith(f"{rule.id}.") for rule in rules):
-        return False
-    keeping = Keeping(container, *origins[0])
-    session.execute(insert(schema.keeping).values(keeping._asdict()))
-    return True
+def forgotten(connection: Connection) -> list[Keeping]:
+    """Returns the containers that nsync made before its tables were dropped. Such a one is named
+    after a rule, has a rule, and contains one collection of another scope."""
+    return [Keeping(*row) for row in connection.execute(_FORGOTTEN)]
+
+
+def recover(connection: Connection) -> None:
+    """Registers the forgotten containers again."""
+    for keeping in forgotten(connection):
+        connection.execute(insert(schema.keeping).values(keeping._asdict()))
 
 
 def add_dataset(session: Session, keeping: Keeping, account: InternalAccount) -> None:
@@ -122,9 +122,28 @@ def is_taken_over(session: Session, keeping: Keeping) -> bool:
 
 
 def tidy(session: Session) -> None:
-    """Ends the containers whose rules are gone, and those that keep nothing any more."""
+    """Ends the containers whose rules are gone, and those that keep nothing any more. It also
+    protects the collections of locked rules from the undertaker."""
     for keeping in keepings(session.connection()):
+        _cancel_lifetime(session, keeping)
         end_if_unused(session, keeping)
+
+
+def _cancel_lifetime(session: Session, keeping: Keeping) -> None:
+    """Removes a lifetime that the collection of a locked rule has got since the rule was moved. The
+    undertaker spares only the DID that a locked rule is on.
+
+    Unlike an earlier lifetime, it does not move to the container: `rucio did remove --undo` would
+    not find it there.
+    """
+    is_locked = select(_Rule.id).where(_at(_Rule, KEPT_SCOPE, keeping.container), _Rule.locked).exists()
+    is_expiring = _at(DIDS.c, keeping.scope, keeping.name) & DIDS.c.expired_at.is_not(None)
+    if session.execute(select(DIDS.c.name).where(is_expiring, is_locked)).first() is not None:
+        session.execute(update(DIDS).where(is_expiring).values(expired_at=None))
+        LOG.warning(
+            "the lifetime of %s:%s is removed, since a locked rule on %s:%s protects it; unlock that rule first",
+            *(keeping.scope, keeping.name, KEPT_SCOPE, keeping.container),
+        )
 
 
 def end_if_unused(session: Session, keeping: Keeping) -> None:
@@ -266,3 +285,15 @@ _FORGET_FILES = text(
     )
     """
 )
+_FORGOTTEN = text(
+    f"""
+    SELECT c.name, min(c.child_scope), min(c.child_name) FROM contents c
+    WHERE c.scope = '{KEPT_SCOPE}' AND c.child_scope <> '{KEPT_SCOPE}' AND c.name IN (
+        SELECT r.name FROM rules r
+        WHERE r.scope = '{KEPT_SCOPE}' AND CAST(r.did_type AS VARCHAR(1)) = 'C' AND substr(r.name, 33, 1) = '.'
+        AND r.name NOT IN (SELECT container FROM nsync_keeping)
+    )
+    GROUP BY c.name HAVING count(*) = 1
+    """
+)
+"""A name begins with the 32 digits of a rule's id. That rule may have been replaced since."""

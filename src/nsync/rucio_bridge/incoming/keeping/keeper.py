@@ -83,6 +83,8 @@ class Keeper:
         are below them again."""
         if not self._ruled and not self._filled:
             return
+        if any(did.scope == KEPT_SCOPE for did in self._ruled):
+            containers.recover(self._tx.connection)  # a command may write before any node has started
         # Read first: a container that is made below has nothing to give back yet.
         keepings = containers.keepings(self._tx.connection)
         if self._ruled:
@@ -94,8 +96,7 @@ class Keeper:
         self._stage.count(_LEAVING)
         made_by_nsync = {keeping.container for keeping in keepings}
         for did in sorted(self._ruled):
-            is_unknown = did.scope == KEPT_SCOPE and did.name not in made_by_nsync
-            if is_unknown and not containers.recover(self._session, did.name):
+            if did.scope == KEPT_SCOPE and did.name not in made_by_nsync:
                 continue  # users have put this rule on kept files themselves
             for rule in containers.rules_of(self._session, *names_of(did)):
                 self._keep(rule, batch, now_ms)
