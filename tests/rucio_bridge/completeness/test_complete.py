@@ -203,6 +203,17 @@ def test_a_loss_to_the_undertaker_stays_until_the_home_accepts_it(whole, expired
     assert causes(whole, top) == ["", ""]
 
 
+@pytest.mark.parametrize("by_undertaker", [True, False])
+def test_a_node_that_was_down_tells_the_undertaker_from_a_curator(whole, by_undertaker):
+    atlas, _ = whole
+    if by_undertaker:
+        expire(atlas, FILE)
+        undertaker(atlas)
+    else:
+        atlas.detach(*D.names, [FILE.names])
+    assert causes(whole, D) == ["lost" if by_undertaker else ""] * 2
+
+
 def test_the_reaper_of_one_file_takes_its_whole_dataset_out_of_the_containers(whole):
     atlas, _ = whole
     for name in ("second", "third"):

@@ -46,7 +46,15 @@ _SINCE_CLOSED = """
     dids d JOIN contents_history c ON c.scope = d.scope AND c.name = d.name AND c.deleted_at >= d.closed_at
     AND NOT d.is_open LEFT JOIN dids f ON f.scope = c.child_scope AND f.name = c.child_name
     """
-_HAD_EXPIRED = "f.name IS NULL OR f.expired_at <= c.deleted_at"
+_HAD_EXPIRED = """
+    f.name IS NULL OR f.expired_at <= c.deleted_at OR (
+        CAST(f.did_type AS VARCHAR(1)) = 'F' AND f.expired_at IS NULL AND f.updated_at > c.deleted_at
+        AND (SELECT 1 FROM contents p WHERE p.child_scope = f.scope AND p.child_name = f.name LIMIT 1) IS NULL
+    )
+    """
+"""After the undertaker's second round, a file is in no dataset, has no lifetime, and has changed
+since it was detached. A curator can leave the same trace before a drain. That counts as a loss too,
+until the dataset is closed again."""
 _IS_LOST = f"""
     f.availability = 'L' OR (c.did_created_at = c.created_at AND c.did_created_at <> d.created_at)
     OR EXISTS (SELECT 1 FROM nsync_expired e WHERE {" AND ".join(f"e.{column} = c.{column}" for column in _COLUMNS)})
