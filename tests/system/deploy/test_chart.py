@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -109,6 +110,15 @@ def test_the_node_alone_upgrades_the_tables_after_the_old_pods_have_ended(everyt
     assert upgrading == ["nsync"]
     assert everything["Deployment"]["spec"]["strategy"] == {"type": "Recreate"}
     assert "initContainers" not in pods(rendered({"upgradeTables": False}))[0]["spec"]
+
+
+@pytest.mark.parametrize("are_current", [False, True])
+def test_outdated_tables_wait_for_the_old_pods_of_other_programs(everything: dict[str, Any], are_current: bool) -> None:
+    script = containers(everything["Deployment"]["spec"]["template"])["upgrade-tables"]["command"][-1]
+    mocks = f'nsync() {{ echo "$1"; [ "$1" = bridge ] || {str(are_current).lower()}; }}; sleep() {{ echo "$1"; }}'
+    *waits, last = subprocess.check_output(["sh", "-c", f"{mocks}; {script}"], text=True).split()
+    assert (waits, last) == ([] if are_current else ["45"], "bridge")
+    assert not any("terminationGracePeriodSeconds" in pod["spec"] for pod in pods(everything)), "30 s by default"
 
 
 def test_the_answers_of_the_operator_reach_the_node() -> None:

@@ -53,6 +53,10 @@ spec:
         - name: upgrade-tables
           {{- /* A node whose own tables are usable starts in any case: it exchanges logs, and reports what is wrong. */}}
           {{- $script := "nsync bridge install || nsync charter show > /dev/null 2>&1" }}
+          {{- /* Recreate awaits only the node's old pods. Helm stops the others too, and they are killed after 30 s. */}}
+          {{- if gt (len $pods) 1 }}
+          {{- $script = print "nsync charter show > /dev/null 2>&1 || sleep 45; " $script }}
+          {{- end }}
           {{- include "nsync.container" (dict "chart" . "command" (list "sh" "-c" $script)) | nindent 10 }}
         {{- end }}
       {{- end }}
