@@ -43,7 +43,7 @@ def test_the_least_that_works(options: Options) -> None:
     settings = config.read()
     assert (settings.host, settings.port, settings.source_address, settings.metrics) == ("127.0.0.1", 8440, None, None)
     assert (settings.sleep_time_s, settings.gossip_interval_s, settings.replica_interval_s) == (0.5, 5.0, 10.0)
-    assert (settings.polling, settings.audit_interval_s) == (None, 0)
+    assert (settings.polling, settings.audit_interval_s) == (None, 86_400)
 
 
 def test_the_expression_in_rucios_table_is_used_unless_nsync_has_its_own(options: Options) -> None:
