@@ -58,7 +58,7 @@ READERS_OF_STORED_DATA = {
     "store/peers/running_nodes.py": "commands read a node's record before the new node has written one",
     "store/join_requests.py": "a stored request may be unchecked, and only an operator may decide on it",
     "core/charter/requests.py": "it checks such a request",
-    "rucio_bridge/status/parked.py": "several hidden DIDs may share a batch",
+    "rucio_bridge/status/parked.py": "several hidden DIDs may share a batch, and programs may accept that of twins",
     "importing/records/entries.py": "only the next import has the source that tells which addresses were taken",
     "importing/records/mapping.py": "only the next import has the source that tells which files were joined",
     "importing/writer/protocols.py": "only the next import has the source that tells which protocols it stated",

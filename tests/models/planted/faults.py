@@ -223,7 +223,7 @@ COLLECTIONS, OPEN_DATA, DIDS = (f"core.catalogue.{name}" for name in ("test_coll
 
 
 def _sees_no_archive(original: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda self, *what, **how: [] if what[0] is new_files.ARCHIVES else original(self, *what, **how)
+    return lambda self, *what, **how: [] if what == (new_files.ARCHIVES,) else original(self, *what, **how)
 
 
 def _stages_like_the_first(original: Callable[..., Any]) -> Callable[..., Any]:
