@@ -170,6 +170,14 @@ class PeerStatusReport(NamedTuple):
         return None, ""
 
 
+def greatest_seqs(heads: Iterable[Head]) -> dict[bytes, int]:
+    """Returns for each author the last seq of its longest branch."""
+    seqs: dict[bytes, int] = {}
+    for head in heads:
+        seqs[head.author] = max(head.seq, seqs.get(head.author, 0))
+    return seqs
+
+
 def heads_digest(heads: Iterable[Head]) -> bytes:
     """Returns a digest of 16 bytes that is the same for the same heads in any order."""
     return hashlib.blake2b(codec.pack(sorted(heads)), digest_size=ID_BYTES, person=b"nsync heads").digest()

@@ -15,7 +15,7 @@ from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection
 
-from nsync.core.log.heads import Head
+from nsync.core.log.heads import Head, greatest_seqs
 from nsync.store.logs import read
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.progress import LogStatus
@@ -50,19 +50,12 @@ def peer_progress(
 
 def local_progress(logs: Iterable[LogStatus], authors: Collection[bytes], peer_heads: Iterable[Head]) -> PeerProgress:
     """Tells how many ops of the logs of `authors` are missing here, or wait to be applied."""
-    ends = _ends(peer_heads)
+    ends = greatest_seqs(peer_heads)
     ops = sum(max(log.stored, ends.get(log.author, 0)) - log.applied for log in logs if log.author in authors)
     return PeerProgress("behind", ops) if ops else PeerProgress("same")
 
 
 def _beyond(heads: Iterable[Head], others: Iterable[Head]) -> int:
     """Returns by how many ops `heads` are further than `others`."""
-    ends, other_ends = _ends(heads), _ends(others)
+    ends, other_ends = greatest_seqs(heads), greatest_seqs(others)
     return sum(max(0, seq - other_ends.get(author, 0)) for author, seq in ends.items())
-
-
-def _ends(heads: Iterable[Head]) -> dict[bytes, int]:
-    last_seqs: dict[bytes, int] = {}
-    for head in heads:
-        last_seqs[head.author] = max(head.seq, last_seqs.get(head.author, 0))
-    return last_seqs

@@ -19,7 +19,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Optional
 
 from nsync.core.charter.charter import Place
-from nsync.core.log.heads import Head, StoredSegment, heads_digest
+from nsync.core.log.heads import Head, StoredSegment, greatest_seqs, heads_digest
 from nsync.transport.protocol import messages
 
 Have = Mapping[bytes, Sequence[Place]]
@@ -104,15 +104,8 @@ def documents_to_send(mine: Mapping[bytes, str], theirs: Collection[bytes]) -> l
 def count_missing_ops(mine: Iterable[Head], theirs: Iterable[Head]) -> dict[bytes, int]:
     """Returns, for each author in `theirs`, about how many ops `mine` lacks. That is at least 1,
     since a missing branch may be shorter than the one here."""
-    my_ends, their_ends = _greatest_seqs(mine), _greatest_seqs(theirs)
+    my_ends, their_ends = greatest_seqs(mine), greatest_seqs(theirs)
     return {author: max(1, seq - my_ends.get(author, 0)) for author, seq in their_ends.items()}
-
-
-def _greatest_seqs(heads: Iterable[Head]) -> dict[bytes, int]:
-    seqs: dict[bytes, int] = {}
-    for head in heads:
-        seqs[head.author] = max(head.seq, seqs.get(head.author, 0))
-    return seqs
 
 
 def logs_to_push(mine: Iterable[Head], theirs: Iterable[Head], unknown: Iterable[Head]) -> dict[bytes, list[Place]]:
