@@ -40,15 +40,12 @@ def list_(json_: bool) -> None:
 @click.argument("name", type=param_types.NAME)
 @yes_option()
 def approve(name: str, yes: bool) -> None:
-    """Approve the pending number of removals for the next round of the source NAME.
+    """Approve the pending removals of the source NAME, or its restore from a backup.
 
-    Run the import with --dry-run first, to see what would be removed.
+    Run the import with --dry-run first, to see what would change.
     """
     record = library.remotes.approve(library.remotes.own_database(), name, Terminal(yes))
-    click.echo(
-        "Approved. "
-        + ("The running import will apply the removals." if record.runs(wall_ms()) else "Run the import again.")
-    )
+    click.echo("Approved. " + ("The running import goes on." if record.runs(wall_ms()) else "Run the import again."))
 
 
 @click.command(epilog=examples("nsync import source forget rucio.example.org"))

@@ -11,6 +11,7 @@
     suspensions.py follows suspensions, also during a round
     corrections.py lets values follow the source while content waits
     taken_back.py  suspends open data that hold what the source has taken back
+    restores.py    notices that the source was restored from a backup
     rounds.py      plans, reads and writes, once
     advice.py      words the warnings about what a round leaves as it is
     report.py      collects what a round has done

@@ -34,6 +34,7 @@ from nsync.importing.remote.connection import (
     SourceUnreachable,
     UnsureAnswer,
 )
+from nsync.importing.remote.restores import DIDS, OPEN_DATA, SourceTimes
 from nsync.importing.writer.items import OpenDataValues
 from nsync.rucio_access.host import later_columns, open_states, release
 from nsync.rucio_access.tables.rse_names import ORIGIN
@@ -86,8 +87,10 @@ IN_UNKNOWN_STATE = OpenDataValues(fields.SUSPENDED)
 class RucioCalls:
     """Asks one source. Each method raises SourceError if it has no sure answer."""
 
-    def __init__(self, connection: SourceConnection) -> None:
+    def __init__(self, connection: SourceConnection, times: Optional[SourceTimes] = None) -> None:
         self.connection = connection
+        self.times = times or SourceTimes({})
+        """Gets the time of each collection and open-data entry that is read."""
         self.release = ""
         self.unknown_states: dict[Did, str] = {}
         """The DIDs of the last list whose states nsync does not know."""
@@ -124,7 +127,14 @@ class RucioCalls:
                 raise UnsureAnswer("/dids/bulkmeta leaves out a DID that exists")
 
         self.connection.patiently(ask)
+        for did, line in by_did.items():
+            if line["did_type"][0] != fields.FILE:
+                self._note_time(DIDS, did, line)
         return by_did
+
+    def _note_time(self, table: str, did: Did, row: Any) -> None:
+        if row.get("updated_at"):
+            self.times.note(table, did, _time(row["updated_at"]).timestamp())
 
     def _metadata(self, dids: Sequence[Did], plugin: str, keys: str = "") -> dict[Did, Any]:
         """Asks once for the metadata of DIDs. The caller must prove that none is left out.
@@ -152,6 +162,7 @@ class RucioCalls:
             self.connection.document(f"/dids/{_path(did)}/status")
         except SourceRefusal as error:
             if error.kind == "DataIdentifierNotFound" and f"'{did}'" in error.message:
+                self.times.note_erased(did)
                 return True
             raise
         return False
@@ -256,6 +267,7 @@ class RucioCalls:
                     " has no open-data states, give --no-states"
                 ) from error
             raise
+        self._note_time(OPEN_DATA, did, answer)
         if answer["state"] not in open_states.LETTERS:
             return IN_UNKNOWN_STATE
         return OpenDataValues(

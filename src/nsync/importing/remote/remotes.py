@@ -21,7 +21,7 @@ from nsync.common.clocks import wall_ms
 from nsync.common.wording import choices, counted
 from nsync.core.namespace.fields import CONTAINER
 from nsync.errors import ConfigError, NsyncError
-from nsync.importing.remote import removals, tables
+from nsync.importing.remote import removals, restores, tables
 from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import SourceChoice
 from nsync.importing.remote.connection import RequestLimits, SourceConnection, SourceUnreachable
@@ -285,9 +285,20 @@ def listing(database: RucioDatabase) -> list[SourceRecord]:
 
 
 def approve(database: RucioDatabase, name: str, dialogue: Dialogue) -> SourceRecord:
-    """Lets the next round remove as much as waits now. Raises ConfigError if nothing does."""
+    """Lets the next round follow a restored source, or else remove as much as waits now. Raises
+    ConfigError if nothing waits."""
     with database.engine.connect() as connection:
-        record = _named(connection, name)
+        record, older = _named(connection, name), restores.unapproved(connection, name)
+    if older:
+        dialogue.confirm(
+            f"{name} was restored, with an older version of {older}. Publish all as it is there now, even what was"
+            " suspended, detached or corrected after its backup?"
+        )
+        with writing_unlocked(database.engine) as connection:
+            # What is newer than the backup looks erased, so each removal needs its own approval.
+            tables.change(connection, name, pass_ms=None, approved=Amount(), waiting=Amount(), is_rechosen=True)
+            restores.forget(connection, name)
+        return record
     if not any(record.waiting):
         raise ConfigError(f"no removal of {name} waits for approval")
     dialogue.confirm(f"Remove {record.waiting} here and at all members, of {record.holds}?")
@@ -316,6 +327,7 @@ def forget(database: RucioDatabase, name: str, removes: bool, dialogue: Dialogue
         tables.drop_dids(connection, name, [outcome.did for outcome in outcomes if outcome.result != REFUSED])
         if all(outcome.result != REFUSED for outcome in outcomes):
             tables.forget(connection, name)
+            restores.forget(connection, name)
     return outcomes
 
 

@@ -23,7 +23,7 @@ from nsync.common.wording import counted
 from nsync.core.namespace.fields import CONTAINER, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError, some_of
-from nsync.importing.remote import advice, removals, tables
+from nsync.importing.remote import advice, removals, restores, tables
 from nsync.importing.remote.calls import RucioCalls
 from nsync.importing.remote.choice import COLLECTIONS, OPEN_DATA, LocalScopes, SourceChoice, UnfitData
 from nsync.importing.remote.connection import SourceError
@@ -74,6 +74,7 @@ class ImportRound:
         self._database = importer.database
         with self._database.engine.connect() as connection:
             self._rows = {source_did.did: source_did for source_did in tables.dids_of(connection, importer.source)}
+            self._times = calls.times = restores.read(connection, importer.source)
         self._here = importer.known().keys() & self._rows.keys()
         """The DIDs of this source that are imported, by their names here."""
         imported = {self._rows[did].source_scope for did in self._here}
@@ -116,6 +117,10 @@ class ImportRound:
             except BaseException:
                 self._calls.connection.stopped.set()
                 raise
+            finally:
+                self._store_times(is_last=True)
+        if self._times.is_restored:  # in a dry run, or found by the last requests
+            self._report.lack(self._restore_text())
 
     def _run(self) -> None:
         began_s, listed = time.monotonic(), listed_open_data(self._calls, self._terms.choice)
@@ -127,6 +132,8 @@ class ImportRound:
             self._report.warn(f"states that nsync does not know count as SUSPENDED: {some_of(unknown)}")
         with self._suspensions.watched() if has_states(self._calls, self._terms.choice) else nullcontext():
             try:
+                self._store_times()
+                self._refuse_restored()
                 storage = self._write_storage()
                 self._await_recovery(listed)
                 self._claim()
@@ -135,7 +142,7 @@ class ImportRound:
                 self._hide()
                 raise
             self._hide()
-            if not self._terms.is_followed and self._report.read_before:
+            if not self._terms.is_followed and self._report.read_before and not self._only_suspends:
                 self._correct_read_before()
         if not (self._importer.dry_run or self._report.is_cut):
             self._report.warnings += advice.on_unclaimed(self._importer, self._scopes)
@@ -147,6 +154,8 @@ class ImportRound:
         report = self._report
         amount_before = self.amount_here  # removals are compared with this, not with what the round adds
         planner, selected = self._plan(listed, storage)
+        self._refuse_restored()
+        self._store_times()
         self._selected, self._children = selected, {did: set(planned.children) for did, planned in selected.items()}
         if report.preview is not None:  # a dry run attaches no new collection to its container
             public = [did for did, planned in selected.items() if PUBLIC in (planned.state, planned.default_state)]
@@ -177,6 +186,32 @@ class ImportRound:
             self._remove()
         else:
             self._wait(going)
+
+    # ---- a restored source
+
+    @property
+    def _only_suspends(self) -> bool:
+        """A dry run goes on, to show what the operator would approve."""
+        return self._times.is_restored and not self._importer.dry_run
+
+    def _refuse_restored(self) -> None:
+        if self._only_suspends:
+            raise SourceError(self._restore_text())
+
+    def _restore_text(self) -> str:
+        return (
+            "only suspensions are imported, since the source seems restored from a backup: it has an older version of"
+            f" {self._times.older()}; let its curators repeat their changes, read --dry-run, and run 'nsync import"
+            f" source approve {self._importer.source}'"
+        )
+
+    def _store_times(self, is_last: bool = False) -> None:
+        if not self._importer.dry_run:
+            with writing_unlocked(self._database.engine) as connection:
+                tables.find(connection, self._importer.source, locks=True)  # an approval writes them too
+                self._times.store_times(connection, self._importer.source)
+                if is_last:
+                    self._times.store_restore(connection, self._importer.source)
 
     # ---- planning
 
@@ -356,6 +391,7 @@ class ImportRound:
 
     def _write(self, batch: Sequence[tuple[PlannedDid, Reading]], allowed: dict[Did, Amount]) -> None:
         """Writes the DIDs of a batch that are ready, in one transaction, and stores their rows."""
+        self._refuse_restored()
         self._report.done += len(batch)
         ready = self._ready(batch, allowed)
         # A row is stored before its DID is written, so that a later round knows of the DID and its
@@ -583,12 +619,13 @@ class ImportRound:
         hidden = [rows[did].at_source for did in self._importer.hidden() & self._here]
         causes = self._causes({*doubtful, *self._unproven_below(hidden)})
         with self._suspensions.lock:
-            self._hiding.write(causes, {did: rows[did] for did in self._here - self._lowered}, self._report)
+            items = {did: rows[did] for did in self._here - self._lowered}
+            self._hiding.write(causes, items, self._report, may_show=not self._only_suspends)
 
     def _causes(self, rows: Collection[SourceDid]) -> dict[Did, Cause]:
         """Corrects the values of these DIDs. Returns why some must still not be shown."""
         causes = self._hiding.causes(self._asking, rows)
-        for did, cause in self._corrections.write(self._asking, rows).items():
+        for did, cause in self._corrections.write(self._asking, () if self._only_suspends else rows).items():
             if did not in causes or (cause.is_certain and not causes[did].is_certain):
                 causes[did] = cause
         return causes

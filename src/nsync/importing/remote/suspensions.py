@@ -85,7 +85,8 @@ class Suspensions:
         """Goes on following them on a connection of its own, since one answer can take minutes."""
         main = self._calls.connection
         with closing(SourceConnection(main.url, main.login, main.limits._replace(parallel=1))) as connection:
-            watching = threading.Thread(target=self._watch, args=(RucioCalls(connection),), daemon=True)
+            calls = RucioCalls(connection, self._calls.times)
+            watching = threading.Thread(target=self._watch, args=(calls,), daemon=True)
             watching.start()
             try:
                 yield

@@ -56,7 +56,7 @@ class SourceRecord(NamedTuple):
     problem: str = ""
     """Why the last round has failed."""
     is_rechosen: bool = False
-    """Tells whether the choice has changed. Then any removal needs consent."""
+    """Tells whether any removal needs consent, as after a new choice or a restore of the source."""
     removed_ms: int = 0
     """Since when `removed` is counted."""
     holds: Amount = Amount()

@@ -59,7 +59,9 @@ class Hiding:
         """Asks the source about DIDs that may differ from it."""
         return {row.did: cause for row, cause in zip(rows, pool.map(self._cause, rows)) if cause is not None}
 
-    def write(self, causes: Mapping[Did, Cause], items: Mapping[Did, SourceDid], report: RoundReport) -> None:
+    def write(
+        self, causes: Mapping[Did, Cause], items: Mapping[Did, SourceDid], report: RoundReport, may_show: bool
+    ) -> None:
         """Hides those `items` that have a certain cause, and shows those again that have none."""
         hidden_before, report.hidden = self._importer.hidden(), {}
         if not causes and not hidden_before:
@@ -69,7 +71,8 @@ class Hiding:
                 report.fail(did, cause.text)
         inherited = self._with_parents(causes)
         hiding = {did for did, cause in inherited.items() if cause.is_certain and did in items}
-        showing = {did for did in hidden_before - inherited.keys() if did in items and self._is_offered(items[did])}
+        without_cause = hidden_before - inherited.keys() if may_show else set()
+        showing = {did for did in without_cause if did in items and self._is_offered(items[did])}
         for did, state in sorted(self._importer.hide(hiding, showing).items()):
             if state == PUBLIC:
                 report.add(ImportOutcome(did, CHANGED, changes=(f"set to {PUBLIC}",)))
