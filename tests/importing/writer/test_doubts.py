@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+from typing import Optional
+
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 
@@ -10,6 +12,7 @@ from nsync.core.namespace import fields
 from nsync.importing.writer.items import OpenDataValues
 from tests.support.bridge.curating import set_open_data
 from tests.support.bridge.importing import ImportSite
+from tests.support.bridge.taking_back import withdraw
 
 pytestmark = pytest.mark.postgres
 
@@ -91,3 +94,31 @@ def test_a_draft_is_published_once_its_secret_is_out_whatever_rules_end(site: Im
     give_lifetime(site, "a", "rules", "expires_at")
     assert site.write(checked(site, site.at_disk("a"))) == ["changed"]
     assert site.home.children(site.scope, "d") == {"a"}
+
+
+@pytest.mark.parametrize("is_checked", [True, False], ids=["by the import", "by a curator of the source"])
+@pytest.mark.parametrize("was_shared", [True, False])
+def test_withdrawn_bytes_are_not_published_under_a_new_name(site: ImportSite, is_checked: bool, was_shared: bool):
+    def record(name: str, *files: str, state: Optional[str] = fields.PUBLIC):
+        leaked = (site.file(file, adler32="0000dead", md5="ab" * 16 if file == "again" else None) for file in files)
+        return checked(site, f"{name}.clean", *leaked, name=name, state=state)._replace(is_checked=is_checked)
+
+    site.write(record("d", "leak", "duplicate"), record("draft", "drafted", state=None))
+    if was_shared:
+        site.settle()
+    withdraw(site.home, site.did("leak"))
+    assert site.write(record("d", "leak", "duplicate")) == ["unchanged"]
+    if was_shared:  # only the logs know its bytes from here on
+        assert site.write(record("d", "duplicate")) == ["changed"]
+    returning = [record("d", "again"), record("new", "again"), record("draft", "drafted")]
+    assert site.write(*returning, record("clean")) == [*["refused doubt"] * 3, "created"]
+    withdraw(site.home, site.did("leak"), undo=True)
+    assert site.write(*returning) == ["changed", "created", "changed"]
+
+
+def test_the_wrong_checksum_of_a_corrected_file_may_be_right_for_another(site: ImportSite) -> None:
+    site.write(checked(site, site.file("wrong", adler32="0000000b")))
+    site.settle()
+    site.write(checked(site, "right")._replace(replaced=frozenset([site.did("wrong")])))
+    site.settle()
+    assert site.write(checked(site, site.file("other", adler32="0000000b"), name="e")) == ["created"]

@@ -1,4 +1,4 @@
-"""Gathers what checked items would publish, and refuses those about which there is a doubt (R9.9).
+"""Gathers what items would publish, and refuses those about which there is a doubt (R9.9).
 
 the item                                             is refused for
 is or stays SUSPENDED                                nothing
@@ -6,6 +6,8 @@ becomes PUBLIC                                       each doubt
 is PUBLIC already, or lies in PUBLIC data            the doubts that it adds
 has no state, and is meant for a PUBLIC container    each doubt
 is a draft                                           nothing
+
+What a curator has published at the source is not *checked*. Its only doubt is a withdrawal here.
 """
 
 from __future__ import annotations
@@ -20,26 +22,30 @@ from more_itertools import chunked
 
 from nsync.core.catalogue.entries import DidEntry, ReplicaEntry
 from nsync.core.namespace import blanks
-from nsync.core.namespace.fields import CONTAINER, FILE, OPENDATA, OPENDATA_META, PUBLIC, SUSPENDED
+from nsync.core.namespace.fields import CONTAINER, FILE, OPENDATA, OPENDATA_META, PUBLIC, SUSPENDED, Identity
 from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert
 from nsync.errors import some_of
 from nsync.importing.writer.desired_state import AT, Values
 from nsync.importing.writer.items import ImportedDid
 from nsync.importing.writer.parts import AT_ROW, DIDS_MAX, ImportCase, PartStore, remembered
+from nsync.importing.writer.refusals import is_same
 from nsync.importing.writer.reports import ItemReport
 from nsync.records.doubts import File, Kind, Lifetime, Publication, causes, doubt_about, doubts
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import lifetimes
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.store import withdrawn, withdrawn_bytes
 from nsync.store.inheritance import reached_from
 from nsync.store.records.rows import document_of, metadata_of
 from nsync.store.redaction import barred
+from nsync.store.sql.queries import chunks
 
 DOUBT = "doubt"
 """The code of the refusal."""
 _CORRECT_THE_SOURCE = "correct the source. If the value is harmless, set it in Rucio, and see 'nsync did withheld'"
+_TAKE_OUT = "take them out at the source, or if they are harmless, run 'nsync did withdraw --undo' for the old DIDs"
 
 _ADDED_HERE = """(
     SELECT c.scope, c.name, c.child_scope, c.child_name
@@ -66,16 +72,57 @@ class _Review:
     lifetimes: list[Lifetime] = field(default_factory=list)
     redacted: list[str] = field(default_factory=list)
     """The fields to which the item would give a value that an order bars (R5.10)."""
+    returning: list[str] = field(default_factory=list)
+    """The files that have the bytes of a withdrawn one, each with that."""
+
+
+class WithdrawnFiles:
+    """Knows the files whose bytes must not return. It outlives a transaction, since finding them
+    reads all withdrawals."""
+
+    def __init__(self) -> None:
+        self._newest: Optional[list[Did]] = None
+        self._by_size: dict[tuple[str, Optional[int]], list[tuple[Did, Identity]]] = {}
+
+    def renew(self, tx: RucioTransaction) -> bool:
+        """Reads them again if the operator has withdrawn more. Tells whether there are any."""
+        if (newest := withdrawn.newest(tx.connection, 1)) != self._newest:
+            own = [did for did in withdrawn_bytes.named(tx.catalogue) if tx.charter.is_home(tx.me, did.scope)]
+            dids = withdrawn_bytes.without_corrected(tx.catalogue, own)
+            files = set(withdrawn_bytes.claimed(tx.catalogue, dids))
+            for some in chunks(dids):  # no log has those that never left
+                files.update((did, row.identity) for did, row in tx.rows.read_dids(some).items())
+            self._newest, self._by_size = newest, {}
+            for did, identity in files:
+                if withdrawn_bytes.is_telling(identity):
+                    self._by_size.setdefault((did.scope, identity.size), []).append((did, identity))
+        return bool(self._by_size)
+
+    def original_of(self, file: Did, identity: Identity) -> Optional[Did]:
+        """Returns a withdrawn file of the same scope with these bytes. One that is withdrawn itself
+        has none, since the node keeps it at home."""
+        same = {did for did, other in self._by_size.get((file.scope, identity.size), ()) if is_same(identity, other)}
+        return None if file in same else min(same, default=None)
 
 
 class PublishingChecks:
     """Checks one batch: `add` gets all its cases, and then `refuse` decides."""
 
     def __init__(
-        self, tx: RucioTransaction, parts: PartStore, items: Sequence[ImportedDid], reports: Sequence[ItemReport]
+        self,
+        tx: RucioTransaction,
+        parts: PartStore,
+        items: Sequence[ImportedDid],
+        reports: Sequence[ItemReport],
+        withdrawn_files: WithdrawnFiles,
     ) -> None:
-        self._tx, self._parts = tx, parts
-        checked = {index: item for index, item in enumerate(items) if item.is_checked and not reports[index].is_refused}
+        self._tx, self._parts, self._withdrawn = tx, parts, withdrawn_files
+        has_withdrawn = withdrawn_files.renew(tx)
+        checked = {
+            index: item
+            for index, item in enumerate(items)
+            if (item.is_checked or has_withdrawn) and not reports[index].is_refused
+        }
         own_cases = parts.read([ImportCase(item.did) for item in checked.values()]) if checked else []
         stateless = [case.did for case in own_cases if case.row is not None and case.row.opendata is None]
         in_public = public_among(tx, stateless)
@@ -96,6 +143,7 @@ class PublishingChecks:
         written = [
             (self._reviews[index], statement)
             for index in by_item.keys() & self._reviews.keys()
+            if self._reviews[index].item.is_checked
             for case, desired in by_item[index]
             for statement in _new_json_values(case, desired)
         ]
@@ -116,8 +164,11 @@ class PublishingChecks:
             publication = Publication(
                 review.document, review.files, lifetimes=ending, metadata=item.metadata, quotes_values=False
             )
-            if (found := doubts(publication, today(), before)) or review.redacted:
+            found = doubts(publication, today(), before) if item.is_checked else []
+            if found or review.redacted or review.returning:
                 sentences = causes(found)
+                if review.returning:
+                    sentences.append(f"it has the bytes of withdrawn files: {some_of(review.returning)}; {_TAKE_OUT}")
                 if review.redacted:
                     sentences.append(f"{some_of(review.redacted)}: {barred.REASON}; {_CORRECT_THE_SOURCE}")
                 if any(doubt.kind in (Kind.SECRET, Kind.HIDDEN) for doubt in found):
@@ -133,6 +184,10 @@ class PublishingChecks:
             was_published = review.is_correction and review.report.id in case.parts
             identity = case.desired_identity if case.row is None else case.row.identity
             is_file = identity is not None and identity.type == FILE
+            if identity and not was_published and (original := self._withdrawn.original_of(case.did, identity)):
+                review.returning.append(f"{case.did} (as {original})")
+            if not review.item.is_checked:
+                continue
             if is_file and doubt_about(file := _file(review.names, case.did, desired)):
                 review.files.append(file)
                 if was_published:

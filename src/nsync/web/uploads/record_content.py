@@ -15,7 +15,6 @@ from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import open_data_key
-from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.instance import options
 from nsync.records.citation import CITED_KEYS
@@ -23,7 +22,7 @@ from nsync.records.true_names import TrueNames, may_have_true_name
 from nsync.rucio_access.tables.lookup import look_up
 from nsync.rucio_access.tables.metadata import checksum, supports_json
 from nsync.rucio_access.tables.scope_names import stored_swaps
-from nsync.store import documents, schema, withdrawn
+from nsync.store import documents, schema, withdrawn, withdrawn_bytes
 from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import Inheritance
 from nsync.store.records import rows
@@ -113,15 +112,8 @@ class RecordContent:
 
     @cached_property
     def withdrawn(self) -> set[Did]:
-        """Returns the DIDs of the scope that were withdrawn by name, not as the content of another.
-        Only the logs tell a grantee of them, and only the home's list has those that never left."""
-        if self.catalogue is None:
-            return set()
-        scope = self.common(self._did).scope
-        stated = withdrawals.in_effect(self.catalogue, scope)
-        listed = {did for did, _ in withdrawn.listing(self.catalogue.connection) if did.scope == scope}
-        as_content = {did for did, withdrawal in stated.items() if withdrawal.within is not None}
-        return (listed | stated.keys()) - as_content
+        """Returns the DIDs of the scope that were withdrawn by name."""
+        return set() if self.catalogue is None else withdrawn_bytes.named(self.catalogue, self.common(self._did).scope)
 
     def withdrawn_content(self) -> list[dict[str, Any]]:
         """Returns the size and checksums of the withdrawn files that are or were in this dataset,
@@ -139,13 +131,9 @@ class RecordContent:
 
     def _claimed_content(self) -> Iterator[dict[str, Any]]:
         """Yields what the logs say of the withdrawn files. A grantee has no rows of them."""
-        for dids in chunks(self.withdrawn):
-            assert self.catalogue is not None
-            for claim in (claim for about in self.catalogue.about(dids).values() for claim in about.claims):
-                file = Identity(*claim.value)
-                if file.size and (file.adler32 or file.md5):
-                    adler32, md5 = (None if value is None else value.hex() for value in (file.adler32, file.md5))
-                    yield {"bytes": file.size, "adler32": adler32, "md5": md5}
+        for _, file in () if self.catalogue is None else withdrawn_bytes.claimed(self.catalogue, self.withdrawn):
+            adler32, md5 = (None if value is None else value.hex() for value in (file.adler32, file.md5))
+            yield {"bytes": file.size, "adler32": adler32, "md5": md5}
 
     def withdrawal(self) -> Optional[Withdrawal]:
         """Returns the withdrawal that covers the dataset; None if there is none."""
