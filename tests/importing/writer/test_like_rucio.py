@@ -141,16 +141,26 @@ def test_an_rse_of_a_source_can_only_be_read_and_follows_its_source(site: Import
             site.importer().storage([ImportedRse(name, (HTTPS,))])
 
 
-def test_an_import_warns_of_the_subscriptions_that_its_rse_breaks(site: ImportSite) -> None:
+def test_an_import_makes_no_rse_that_breaks_a_subscription_and_warns_of_a_later_one(site: ImportSite) -> None:
+    rses = [ImportedRse("WARNED", (HTTPS._replace(prefix="/warned/"),))]
     try:
         with site.home.session() as session:
             subscribe(session, {"copies": "*", "rse_expression": "*"})
-            subscribe(session, {"copies": "*", "rse_expression": "(*)\\nsync_foreign"}, name="corrected")
         for importer in (site.importer(dry_run=True), site.importer()):
-            importer.storage([ImportedRse("WARNED", (HTTPS._replace(prefix="/warned/"),))])
-            (warning,) = importer.rse_warnings(["WARNED", "DISK"])
-            assert "subscription custodial of root selects the read-only WARNED, so" in warning
-            assert "run: rucio subscription update custodial" in warning
+            with pytest.raises(ConfigError, match="run: rucio subscription update custodial"):
+                importer.storage(rses)
+        assert ("WARNED",) not in site.home.query("SELECT rse FROM rses")
+        site.home.edit("DELETE FROM subscriptions")
+        with site.home.session() as session:
+            subscribe(session, {"copies": "*", "rse_expression": "(*)\\nsync_foreign"}, name="corrected")
+        importer.storage(rses)
+
+        with site.home.session() as session:
+            subscribe(session, {"copies": "*", "rse_expression": "*"})
+        importer.storage(rses)
+        (warning,) = importer.rse_warnings(["WARNED", "DISK"])
+        assert "subscription custodial of root selects the read-only WARNED, so" in warning
+        assert "run: rucio subscription update custodial" in warning
     finally:
         site.home.edit("DELETE FROM subscriptions")
 

@@ -83,6 +83,8 @@ class RseWriter:
                 with protocols.keeping_rows(tx.session, local.id, current, target):
                     foreign_rses.write(tx.session, local.fact, RseEntry(changed, attributes), local)
             tx.rows.forget_rses()
+            if not rows:
+                _require_harmless(tx, rse.name, local.id)
 
     def _merged_protocols(self, rse: ImportedRse, local: LocalRse, rows: Sequence[Any]) -> Protocols:
         """Returns the protocols that an RSE gets, and notes those that the source states."""
@@ -162,6 +164,17 @@ def _require_free(tx: RucioTransaction, name: str, added: Sequence[StorageProtoc
     for overlap in prefixes.overlaps({name: [protocol for protocol in added if address_of(protocol) not in at_twin]}):
         if not overlap.is_allowed:
             raise PrefixTaken(f"the RSE {name} cannot have this folder. With it, {overlap.text}")
+
+
+def _require_harmless(tx: RucioTransaction, name: str, rse_id: str) -> None:
+    """Raises ConfigError if a new RSE would break a subscription. Rucio would not make the missing
+    rules later."""
+    if broken := subscriptions.broken_by(tx.session, [rse_id]):
+        effect = broken[0].harms[0].effect.value
+        raise ConfigError(
+            f"the RSE {name} is not made: it is read-only, and {broken[0]} would select it, so that {effect}. To"
+            f" correct the subscription, run: {broken[0].command}"
+        )
 
 
 def sharing_warnings(tx: RucioTransaction, names: Collection[str], expression: str) -> Iterator[str]:
