@@ -85,6 +85,7 @@ def test_the_exit_code_says_whether_all_is_written(site, options, caplog):
 def test_a_sidecar_whose_node_has_stopped_is_not_up_to_date(site, options, caplog):
     assert (run("--run-once")[0], metric("sidecar_running")) == (0, 1)
     note_node(site.sidecar.log.engine, ended=True)
+    heartbeat.live(f"nsync-follow --vo {VO}", "daemons.example.org", 1)
     for option in ("--run-once", "--status"):
         code, status = run(option)
         assert (code, status["sidecar_running"], status["behind"]) == (3, False, False)
@@ -162,17 +163,20 @@ def test_the_status_says_whether_a_daemon_runs(site, options):
     assert run("--run-once")[1]["daemon_running"] is False
     heartbeat.live("nsync-follow --vo ali", "daemons.example.org", 1)
     heartbeat.live(f"nsync-follow --vo {VO}", socket.getfqdn(), 2**22 + 1)  # no process has this id
-    assert run("--status")[1]["daemon_running"] is False
+    code, status = run("--status")
+    assert (code, status["daemon_running"], status["behind"]) == (3, False, False)
     heartbeat.live(f"nsync-follow --vo {VO}", "daemons.example.org", 1)
+    assert run("--status")[0] == 0
     assert "A daemon runs: process 1 on daemons.example.org" in CliRunner().invoke(command.follow, ["--status"]).stdout
     with site.session() as session:
         session.execute(update(models.Heartbeat).values(updated_at=datetime(2020, 1, 1)))
-    assert run("--status")[1]["daemon_running"] is False
+    assert run("--status")[0] == 3
 
 
 def test_other_scopes_are_a_change_that_waits(site, options):
     site.follow(public("a"))
     options["scopes"] = "none"
+    heartbeat.live(f"nsync-follow --vo {VO}", "daemons.example.org", 1)
     assert [run(option)[0] for option in ("--status", "--run-once", "--status")] == [3, 0, 0]
     assert site.state("a") == "SUSPENDED"
 
@@ -200,6 +204,7 @@ def test_no_address_is_written_that_would_get_a_token(site, options, monkeypatch
             models.Config(section="opendata", opt="eos_proxy_path", value=proxy).save(session=session)
     if place == "file":
         section["eos_proxy_path"] = proxy
+    heartbeat.live(f"nsync-follow --vo {VO}", "daemons.example.org", 1)
     for option in ("--status", "--run-once"):
         code, status = run(option)
         listed = [(misfit["subject"], misfit["code"]) for misfit in status["misfits"]]

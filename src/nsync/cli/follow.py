@@ -53,8 +53,8 @@ def follow(
     SIGTERM and Ctrl-C stop it after the current round.
 
     Exit codes: 0 stopped normally or up to date, 1 failed, 2 wrong usage. With --run-once or
-    --status also 3 changes are not written yet or the sidecar's node is down, 4 something does not
-    fit.
+    --status also 3 changes are not written yet, the sidecar's node is down, or --status finds no
+    daemon, 4 something does not fit.
     """
     if only_status and (run_once or compare or accept_restore):
         raise click.UsageError("--status changes nothing, so it goes with no option that writes")
@@ -72,7 +72,7 @@ def follow(
             as_json(_as_dict(status))
         else:
             _print(status)
-        sys.exit(_exit_code(status))
+        sys.exit(_exit_code(status, needs_daemon=only_status))
 
 
 def _load_daemon(serves_metrics: bool) -> Any:
@@ -149,8 +149,10 @@ def _print(status: Status) -> None:
         click.echo(f"  {misfit.kind.value} {misfit.subject}: {misfit.reason} [{misfit.code.value}]")
 
 
-def _exit_code(status: Status) -> int:
+def _exit_code(status: Status, needs_daemon: bool) -> int:
     if status.misfits or status.position.has_unlisted:
         return exit_codes.ATTENTION
+    if needs_daemon and not status.daemons:
+        return exit_codes.UNFINISHED
     is_up_to_date = status.sidecar_runs and not status.is_behind and not status.waits_for_sidecar
     return exit_codes.OK if is_up_to_date else exit_codes.UNFINISHED
