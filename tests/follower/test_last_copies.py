@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 import pytest
 from rucio.core import replica
 from rucio.db.sqla import models
-from sqlalchemy import delete
+from sqlalchemy import delete, update
 
 import nsync
 from nsync import Did
@@ -74,19 +76,37 @@ def test_an_archive_of_a_user_is_a_copy_too(site):
     assert (reap(site, f"{users.scope}:own.zip"), site.content(THESIS)) == (["own.zip"], ["inputs"])
 
 
-def test_the_removal_of_everything_names_the_collections_one_run_before(site):
+@pytest.mark.parametrize("way", ["rule on the container", "rule on the file", "detachment", "scopes"])
+def test_the_removal_of_everything_waits_for_the_collections_that_it_endangers(site, way):
     site.follow(public("a"))
     site.add_copies(FILE)
     use(site)
     site.options["choice"] = parse("none")
     named = {INPUTS: "last-copy", THESIS: "last-copy"}
-    assert (site.follow(retry=True), site.follow(compare=True), foreign_rows(site)) == (named, named, 1)
-    for _ in range(2):
-        assert (site.follow(retry=True, compare=True), foreign_rows(site)) == ({}, 0)
+    for arguments in ({"retry": True}, {"compare": True}, {"retry": True}):
+        assert (site.follow(**arguments), foreign_rows(site)) == (named, 1)
+    if way == "scopes":
+        site.options["choice"] = parse("*")
+    elif way == "detachment":
+        site.detach(INPUTS, FILE)
+    else:
+        site.add_rule(FILE if way == "rule on the file" else THESIS)
+    assert (site.follow(retry=True), foreign_rows(site)) == ({}, 2 if way == "scopes" else 0)
 
-    site.options["choice"] = parse("*")
-    site.follow(retry=True)
+
+@pytest.mark.parametrize("rule_on", ["a", THESIS])
+def test_a_rule_that_is_about_to_end_protects_no_collection(site, rule_on):
+    site.follow(public("a", 1))
+    site.add_copies(FILE)
+    use(site)
+    rule_id = site.add_rule(rule_on)
+    if rule_on == THESIS:
+        with site.session() as session:
+            session.execute(update(models.ReplicationRule).values(expires_at=datetime(2099, 1, 1)))
     site.options["choice"] = parse("none")
-    assert site.follow(retry=True) == named
-    site.options["choice"] = parse("*")
-    assert site.follow(retry=True) == {}
+    for _ in range(2):
+        assert site.follow(retry=True)[THESIS] == "last-copy"
+    site.end_rule(rule_id)
+    assert "a.000" in site.run_daemons()
+    assert "a.000" in site.content(INPUTS)
+    assert (site.follow(retry=True), foreign_rows(site)) == ({}, 0)

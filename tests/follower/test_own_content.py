@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from rucio.common import config
+from rucio.db.sqla import models
+from sqlalchemy import delete
 
 import nsync
 from nsync.follower import links, own_content, rounds
@@ -67,6 +70,33 @@ def test_the_next_round_hides_what_the_site_does_not_publish(site, change):
     assert (site.follow(compare=True), site.listed_to_anybody(TOP), site.content(ALL)) == (HIDDEN, [], ["run"])
     undo(site)
     assert (site.follow(retry=True), site.listed_to_anybody(TOP)) == ({}, RUN_FILES)
+
+
+@pytest.mark.parametrize(
+    ("api", "is_open"),
+    [
+        ({}, True),
+        ({"endpoints_remove": "dirac"}, True),
+        ({"endpoints": "dids, opendata_public"}, True),
+        ({"endpoints": "dids, opendata"}, False),
+        ({"endpoints_remove": "dirac, opendata_public"}, False),
+    ],
+)
+def test_an_open_route_lists_nothing_of_the_site_even_between_two_rounds(site, monkeypatch, api, is_open):
+    share_run(site)
+    assert site.follow(tree(RUN), public("a")) == {}
+    with site.session() as session:
+        session.execute(delete(models.Config).filter_by(section="api"))
+    monkeypatch.setitem(config.get_config()._sections, "api", api)
+    assert (site.follow(), site.follow(retry=True)) == ((HIDDEN, HIDDEN) if is_open else ({}, {}))
+    assert site.state("a") == "PUBLIC"
+    if is_open:
+        assert "endpoints_remove" in site.report.misfits[0].reason
+        site.collect(RUN, "DATASET", SECRET)
+        assert site.listed_to_anybody(TOP) == site.listed_to_anybody(ALL) == []
+        site.detach(RUN, SECRET)
+        monkeypatch.setitem(config.get_config()._sections, "api", {"endpoints_remove": "opendata_public"})
+        assert (site.follow(retry=True), site.state(TOP)) == ({}, "PUBLIC")
 
 
 @pytest.mark.parametrize("state", [None, "PUBLIC"])

@@ -58,7 +58,7 @@ class ContentCheck:
         if (search := self._own_search) is not None and search.top in self._site.above_own():
             yield from iter(lambda: search.read_page(self._site), None)
             if search.private is not None:
-                self.flaw = Flaw(own_content.flaw_text(search.private), Code.OWN_PRIVATE)
+                self.flaw = Flaw(own_content.flaw_text(self._site, search.private), Code.OWN_PRIVATE)
 
     def _find_missing(self, collection: Did) -> Iterator[int]:
         try:

@@ -207,8 +207,10 @@ class _Page:
         if not exposed or (private := own_content.first_private(self._site, own)) is None:
             return parents
         parent, above = min(exposed.items())
-        reason = f"{parent} contains it, so Rucio's public route would list {private} through your PUBLIC {above}"
-        self._note(own, Code.OWN_PRIVATE, f"{reason}; it is left out, unless a rule keeps it: then suspend {above}")
+        reason = (
+            f"it is left out of {parent} in your PUBLIC {above}, since {own_content.flaw_text(self._site, private)}"
+        )
+        self._note(own, Code.OWN_PRIVATE, f"{reason}; if a rule keeps it there, suspend {above}")
         return [parent for parent in parents if parent not in exposed]
 
     def _add_parents(self, children: Followed) -> dict[Did, DIDType]:

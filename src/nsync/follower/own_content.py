@@ -1,9 +1,12 @@
 """Keeps foreign collections from publishing this site's own DIDs (R9.4).
 
 Rucio's public route lists all files below a PUBLIC collection, and any member can put the site's
-shared data into one. So a foreign collection is PUBLIC here only while readers of the namespace get
-each own DID below it. Local users change that content without a trace in the feed of changes, so it
-is read again and again.
+shared data into one. Local users can change these at any moment, also while no daemon runs. So
+while that route is open, no foreign collection with an own DID below it is PUBLIC here.
+
+The servers may have other options than this host. So even with a closed route, readers of the
+namespace must get each own DID below a PUBLIC one. The feed of changes does not tell what local
+users do, so that content is read again and again.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from sqlalchemy import Row
 from nsync import Did, DidDetails, DidEntry
 from nsync.follower import links, opendata
 from nsync.follower.early_suspensions import locked_misfit
-from nsync.follower.site import PAGE_DIDS, READS_PER_WRITE, Site, is_same_content, pages
+from nsync.follower.site import PAGE_DIDS, PUBLIC_ROUTE, READS_PER_WRITE, Site, is_same_content, pages
 from nsync.follower.state import Code, Kind, Misfit, State
 
 
@@ -28,8 +31,13 @@ def is_shared(site: Site, row: Row[Any], entry: DidEntry) -> bool:
     return is_own and is_same_content(row, entry)
 
 
-def flaw_text(private: Did) -> str:
+def flaw_text(site: Site, private: Did) -> str:
     """Says why a collection cannot be PUBLIC, and what resolves that."""
+    if site.has_public_route:
+        return (
+            f"Rucio's public route would list your {private} through it, even if you take that back; set"
+            f" '[api] endpoints_remove = {PUBLIC_ROUTE}' for your servers and this daemon, and restart them"
+        )
     return (
         f"Rucio's public route would list {private} through it, which this site has not published;"
         " publish that, or take it out, or ask the collection's home to do so"
@@ -77,8 +85,8 @@ class _Place(NamedTuple):
 
 def _published(site: Site, rows: dict[Did, Row[Any]]) -> set[Did]:
     """Returns those local rows that readers of the namespace get. A suspension here counts at once,
-    before the import has passed it on."""
-    if not rows:
+    before the import has passed it on. With an open route, none counts."""
+    if not rows or site.has_public_route:
         return set()
     shown = site.namespace.details(did for did in rows if did.scope in site.scopes.own)
     suspended = {did for did, state in opendata.states(site, rows).items() if state == opendata.SUSPENDED}
@@ -181,6 +189,6 @@ def _suspend(site: Site, state: State, top: Did, private: Did) -> None:
     """Suspends a collection with all above it. As misfits, they are tried again later."""
     public = _public_here(site, site.with_ancestors([top])).foreign
     locked = opendata.suspend(site, public, waits=False)
-    reason = f"it is not PUBLIC here, since {flaw_text(private)}"
+    reason = f"it is not PUBLIC here, since {flaw_text(site, private)}"
     misfits = [Misfit(Kind.COLLECTION, did.scope, did.name, Code.OWN_PRIVATE, reason) for did in public - locked]
     state.replace(Kind.COLLECTION, [], [*misfits, *map(locked_misfit, locked)])

@@ -115,11 +115,13 @@ class Follower:
             if retry or state.position != self._last_position:  # another process may have made links
                 self.holders = None
             note_choice(state.position, self.choice)
-            _note_warning(state, self.choice, is_new_run=retry)
             state.position.must_compare |= compare
             state.position.sleep_s = self.sleep_s or state.position.sleep_s
             if retry:
                 state.position.retry_at_s = 0
+                # Only a comparison finds whether these collections are still endangered.
+                if state.position.task is None and state.misfits(Kind.LOCAL_COLLECTION):
+                    state.position.must_compare = True
             if accept_restore:
                 state.position.applied_ops = {}
             dids_compared, dids_suspended, relisted, bystanders = 0, 0, set[Did](), list[Did]()
@@ -155,19 +157,6 @@ def note_choice(position: Position, choice: Choice) -> None:
     if position.choice != digest(choice.patterns):
         position.choice = digest(choice.patterns)
         position.must_compare, position.must_review, position.reviewed_until = True, True, None
-        position.has_warned = False
-
-
-def _note_warning(state: State, choice: Choice, is_new_run: bool) -> None:
-    """With `scopes = none`, one run names the endangered collections. The next one goes on."""
-    position = state.position
-    if not choice.patterns:
-        if not is_new_run or position.must_compare or position.task is not None:
-            return
-        position.has_warned = True
-    named = [(misfit.scope, misfit.name) for misfit in state.misfits(Kind.LOCAL_COLLECTION)]
-    state.replace(Kind.LOCAL_COLLECTION, named, [])
-    position.must_compare |= bool(named) or (position.has_warned and position.has_unlisted)
 
 
 def is_behind(position: Position, namespace: Namespace) -> bool:
@@ -226,7 +215,6 @@ class _Round:
         self._organisation = me.organisation
         scopes = read_scopes(session, namespace, follower.vo, me.organisation, follower.choice)
         self._site = Site(session, follower.vo, namespace, scopes, max(follower.bulk * READS_PER_WRITE, PAGE_DIDS))
-        self._site.has_warned = state.position.has_warned
         self.dids_compared = 0
         self.bystanders: list[Did] = []
 
@@ -364,6 +352,8 @@ class _Round:
         if changed is not None:
             return Task(changed.until, is_comparison=False)
         position.must_compare, position.has_unlisted = False, False
+        endangered = [(misfit.scope, misfit.name) for misfit in self._state.misfits(Kind.LOCAL_COLLECTION)]
+        self._state.replace(Kind.LOCAL_COLLECTION, endangered, [])
         return Task(self._namespace.cursor(), is_comparison=True)
 
     def _changed_dids(self, until: Optional[str]) -> Optional[ChangedDids]:

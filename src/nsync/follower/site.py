@@ -7,13 +7,14 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
-from functools import cache
+from functools import cache, cached_property
 from typing import Any, NamedTuple, Optional, TypeVar
 
 from more_itertools import chunked
+from rucio.common.config import get_config
 from rucio.common.exception import RucioException
 from rucio.common.types import InternalAccount, InternalScope
-from rucio.db.sqla.models import DataIdentifier, DataIdentifierAssociation
+from rucio.db.sqla.models import Config, DataIdentifier, DataIdentifierAssociation
 from sqlalchemy import Row, Select, literal, select
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
@@ -32,6 +33,9 @@ ORIGIN, SHARED_NAME = "nsync_origin", "nsync_rse"
 operator has added it under another name."""
 FOREIGN = "nsync_foreign"
 """The attribute by which an RSE expression excludes all foreign RSEs."""
+
+PUBLIC_ROUTE = "opendata_public"
+"""The name of Rucio's endpoint that needs no login."""
 
 UNTOUCHED = datetime(1970, 1, 1)
 """The `updated_at` that marks a value as nsync's own. Rucio replaces it with each change."""
@@ -74,8 +78,6 @@ class Site:
     """How many DIDs this round may read for suspensions, and again to check collections."""
     holders: set[Did] = field(default_factory=set)
     """The foreign collections that directly contain a DID of this site, or did so lately."""
-    has_warned: bool = False
-    """As in the position."""
     endangered: set[Did] = field(default_factory=set)
     """The local collections for whose sake foreign replicas stay, although no scope is chosen."""
     children_read: int = 0
@@ -98,6 +100,15 @@ class Site:
     reduced: set[Did] = field(default_factory=set)
     """The collections that have lost content, and the files that have lost an address."""
     _above_own: Optional[set[Did]] = None
+
+    @cached_property
+    def has_public_route(self) -> bool:
+        """Tells whether Rucio's servers list open data without a login, as far as this host
+        shows."""
+        if named := server_option(self.session, "api", "endpoints"):
+            return PUBLIC_ROUTE in map(str.strip, named.split(","))
+        removed = server_option(self.session, "api", "endpoints_remove") or ""
+        return PUBLIC_ROUTE not in map(str.strip, removed.split(","))
 
     def key(self, did: Did) -> dict[str, Any]:
         """Returns the scope and name of a DID, as Rucio's core takes them."""
@@ -185,6 +196,14 @@ class Site:
     def forget_above_own(self) -> None:
         """Lets `above_own` see the links that were added since."""
         self._above_own = None
+
+
+def server_option(session: Session, section: str, name: str) -> Optional[str]:
+    """Reads an option as Rucio does, but past the cache, which `config_get` would also fill."""
+    value: Optional[str] = get_config().get(section, name, raw=True, fallback=None)
+    if value is None:
+        value = session.scalar(select(Config.value).where(Config.section == section, Config.opt == name))
+    return value
 
 
 def is_same_content(row: Row[Any], entry: DidEntry) -> bool:

@@ -85,8 +85,6 @@ class Position:
     compared_at_s: float = 0
     choice: Optional[str] = None
     """The digest of the option `scopes`."""
-    has_warned: bool = False
-    """Whether an earlier run with `scopes = none` has named the collections that it endangers."""
     has_marks: bool = False
     """Whether the follower's own suspensions and distances are marked (`upgrade`)."""
     sleep_s: int = 10
@@ -296,6 +294,7 @@ def _written_position(position: Position) -> str:
 
 def _read_position(text: str) -> Position:
     values = json.loads(text)
+    values.pop("has_warned", None)  # release 0.8.0 has stored it
     if (task := values["task"]) is not None:
         task["phase"] = Phase(task["phase"])
         task["after"], task["after_child"] = _read_did(task["after"]), _read_did(task.get("after_child"))

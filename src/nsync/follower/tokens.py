@@ -11,15 +11,14 @@ import os
 from pathlib import Path
 from typing import Optional
 
-from rucio.common.config import get_config
 from rucio.common.exception import InvalidRSEExpression
 from rucio.core import opendata
-from rucio.db.sqla.models import RSE, Config, RSEAttrAssociation
+from rucio.db.sqla.models import RSE, RSEAttrAssociation
 from sqlalchemy import false, select
 from sqlalchemy.orm import Session
 
 from nsync import foreign
-from nsync.follower.site import FOREIGN, ORIGIN
+from nsync.follower.site import FOREIGN, ORIGIN, server_option
 from nsync.follower.state import Code, Kind, Misfit, State
 
 OPTION = "[opendata] eos_proxy_path"
@@ -46,7 +45,7 @@ def exposed_rses(session: Session, vo: str) -> set[str]:
         return set()
     of_vo = select(RSE.id).where(RSE.vo == vo, RSE.deleted == false(), RSE.id == RSEAttrAssociation.rse_id)
     foreign_ids = set(session.scalars(of_vo.where(RSEAttrAssociation.key == ORIGIN)))
-    if not (expression := _option(session, "rse_expression")):
+    if not (expression := server_option(session, "opendata", "rse_expression")):
         return foreign_ids  # the server may have an expression that this host lacks
     try:
         return foreign_ids & foreign.selected_rses(session, expression)
@@ -58,15 +57,7 @@ def _proxy(session: Session) -> Optional[str]:
     """Returns the certificate with which this Rucio asks for tokens, as far as this host shows."""
     if not hasattr(opendata, "_generate_download_urls"):
         return None
-    proxy = _option(session, "eos_proxy_path")
+    proxy = server_option(session, "opendata", "eos_proxy_path")
     if proxy is None:
         return DEFAULT_PROXY if Path(DEFAULT_PROXY).exists() else None
     return None if proxy in ("", os.devnull) else proxy
-
-
-def _option(session: Session, name: str) -> Optional[str]:
-    """Reads an option as Rucio does, but past the cache, which `config_get` would also fill."""
-    value: Optional[str] = get_config().get("opendata", name, raw=True, fallback=None)
-    if value is None:
-        value = session.scalar(select(Config.value).where(Config.section == "opendata", Config.opt == name))
-    return value

@@ -54,10 +54,12 @@ def postgresql_engine(server: Server) -> Iterator[Engine]:
 
 
 def empty(engine: Engine) -> None:
-    """Deletes all rows of Rucio, and adds the two VOs, each with root, a scope and a disk."""
+    """Deletes all rows of Rucio, and adds the two VOs, each with root, a scope and a disk.
+    Rucio's public route is closed, as the manual asks."""
     with Session(engine) as session, session.begin():
         for table in reversed(models.BASE.metadata.sorted_tables):
             session.execute(table.delete())
+        models.Config(section="api", opt="endpoints_remove", value="opendata_public").save(session=session)
         for vo in (VO, OTHER_VO):
             models.VO(vo=vo, description=vo, email="root@example.org").save(session=session)
             root = InternalAccount("root", vo=vo)
