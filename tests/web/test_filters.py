@@ -167,7 +167,7 @@ def test_a_date_in_json_is_compared_with_its_offset(described: Described) -> Non
             document = literal({"taken": stored}, JSONB if connection.dialect.name == "postgresql" else JSON)
             return bool(connection.scalar(select(json_keys.meets(json_keys.values_of(document, "taken"), condition))))
 
-    for time in ("25T23:30Z", "26T00:30:00+01:00", "26 00:30:00.5+01", "25T18:00-0530", "25T23:30"):
+    for time in ("25T23:30Z", "26T00:30:00+01:00", "26 00:30:00.5+01", "25T18:00-0530", "25 18:00 -0530", "25T23:30"):
         assert meets(f"2026-12-{time}", "taken=2026-12-25T23:30:00Z"), time
         assert not meets(f"2026-12-{time}", "taken>2026-12-26T00:30:00+01:00"), time
     assert not meets("2026-12-25T23:30:00+01:00", "taken=2026-12-25T23:30:00Z")

@@ -106,11 +106,12 @@ def _in_time(text: ColumnElement[str], sign: str, period: Period) -> ColumnEleme
 
 def _without_offset(text: ColumnElement[str]) -> tuple[ColumnElement[str], ColumnElement[str]]:
     """Returns a time without its offset from UTC, and that offset in the form +01:00."""
-    forms = [(text.regexp_match(f":[0-9.]+{form}$"), length) for form, length in _OFFSETS.items()]
+    forms = [(text.regexp_match(f":[0-9.]+ ?{form}$"), length) for form, length in _OFFSETS.items()]
     end = func.length(text) - case(*forms, else_=0)
     written = func.replace(func.replace(func.substr(text, end + 1), ":", ""), "Z", "", type_=Text)
     digits = case((written == "", "+0000"), else_=written + "00")
-    return func.substr(text, 1, end), func.substr(digits, 1, 3, type_=Text) + ":" + func.substr(digits, 4, 2)
+    local = func.rtrim(func.substr(text, 1, end))
+    return local, func.substr(digits, 1, 3, type_=Text) + ":" + func.substr(digits, 4, 2)
 
 
 def within(value: ColumnElement[Any], sign: str, first: Any, last: Any) -> ColumnElement[bool]:
