@@ -167,6 +167,16 @@ def test_a_backup_from_before_a_rotation_gets_a_new_key(request):
     assert [key.ends is None for key in programs.namespaces["lab"].log.charter.by_name("early").keys].count(True) == 1
 
 
+def test_after_a_restore_and_a_rotation_an_older_cursor_reads_all(request):
+    """Its reader may have seen a change that the restore has undone, and that no peer has."""
+    programs = Programs()
+    request.addfinalizer(programs.close)
+    programs.found()
+    cursor = programs.namespaces["early"].cursor()
+    programs.rotate("early")
+    assert any(change.read_all for change in programs.namespaces["early"].changes(cursor))
+
+
 @pytest.fixture
 def cut_off_pair(request):
     """Provides two members of which none gossips. "early" has published what "lab" lacks."""

@@ -19,7 +19,7 @@ from nsync.library.database import LibraryDatabase
 from nsync.library.gossiping import Gossiping
 from nsync.library.member_files import files_in, newest_key, sign_and_store, with_next_key
 from nsync.store import documents as stored
-from nsync.store import restating
+from nsync.store import feed, restating
 from nsync.store.restating import WayBack
 from nsync.store.transaction import Transaction
 from nsync.transport import clone_check
@@ -50,6 +50,7 @@ def rotate(database: LibraryDatabase, new_gossip: Callable[[], Gossiping]) -> No
             )
         else:
             _list_new_key(tx, files, me)
+        feed.add_read_all(tx.connection, "the own key was rotated, as after a restore")
     _use_newest_key(database, tx.charter, files)
 
 

@@ -60,7 +60,7 @@ from nsync.rucio_bridge.outgoing import predecessors, redacted_values
 from nsync.rucio_bridge.outgoing.publisher import Publisher
 from nsync.rucio_bridge.status.parked import Batch
 from nsync.rucio_bridge.upgrades.runner import Moment, StepRunner
-from nsync.store import documents, schema
+from nsync.store import documents, feed, schema
 from nsync.store.catalogue.acknowledgements import owes_acknowledgement
 from nsync.store.peer_log import PeerLog, require_charter
 from nsync.store.sql import direct, lock_waits, query_cache
@@ -482,6 +482,8 @@ class Worker:
         self._writer.write(tx, Batch(f"charter version {charter.version}"), now_ms)
         if _prefixes(previous, self.database.me) != _prefixes(charter, self.database.me):
             audit.request(tx.connection, "the prefixes of scopes have changed")
+        if _keys(previous, self.database.me) != _keys(charter, self.database.me):
+            feed.add_read_all(tx.connection, "the own key was rotated, as after a restore")
         if previous.instances != charter.instances:
             # Another instance may now be the one that publishes the summary of a collection.
             stale.mark_not_complete(tx)
@@ -514,6 +516,12 @@ def _hold_ms_max(tx: RucioTransaction, turn: Turn) -> int:
 
 def _ms_since(began: float) -> float:
     return (time.monotonic() - began) * 1000
+
+
+def _keys(charter: Charter, me: Instance) -> Collection[bytes]:
+    """Returns the ids of all keys that this instance has had."""
+    listed = charter.by_name(me.name)
+    return () if listed is None else {key.author for key in listed.keys}
 
 
 def _prefixes(charter: Charter, me: Instance) -> Collection[str]:
