@@ -132,7 +132,7 @@ def _summary(line: _Line, is_terminal: bool) -> _Cells:
         line.get("did_type") or line.get("type"),
         _size_cell(line.get("bytes"), is_terminal),
         _length_cell(line.get("length")),
-        "incomplete" if line.get("is_incomplete") else "",
+        _completeness_cell(line),
         line.get("state"),
         line.get("home") and f"home {line['home']}",
         line.get("doi") and f"doi:{line['doi']}",
@@ -149,9 +149,16 @@ def print_close(hits: Iterable[_Line]) -> None:
     """Prints close hits on stderr, where no program takes them for an answer."""
     for hit in hits:
         marks = [SUSPENDED] if hit["state"] == SUSPENDED else []
-        if hit.get("is_incomplete"):
-            marks.append("incomplete")
+        if completeness := _completeness_cell(hit):
+            marks.append(completeness)
         click.echo(printable("  ".join(["", did_of(hit), *marks, _guess_cell(hit), hit["title"] or ""])), err=True)
+
+
+def _completeness_cell(line: _Line) -> str:
+    """Only the hit of a search has the key, and None if the server had no time to count it."""
+    if line.get("is_incomplete", False) is None and line.get("state") != SUSPENDED:
+        return "unchecked"
+    return "incomplete" if line.get("is_incomplete") else ""
 
 
 def _guess_cell(line: _Line) -> str:

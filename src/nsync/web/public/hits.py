@@ -1,7 +1,8 @@
 """Marks the hits of a search whose records are incomplete.
 
 To count a record as its page does takes a dozen queries. So the results that the node has stored
-decide, with a few queries for all hits. Only a record that they leave in doubt is counted.
+decide, with a few queries for all hits. Only a record that they leave in doubt is counted, such as
+one that has changed since.
 """
 
 from __future__ import annotations
@@ -14,13 +15,14 @@ from typing import Any, Optional
 
 from sqlalchemy.exc import OperationalError
 
+from nsync.core.namespace.fields import PUBLIC
 from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.records.relations import PART, relations_in
 from nsync.store import comparisons
 from nsync.store.records.documents import may_name_parts, published_documents
 from nsync.web.public.hidden_parts import hides_parts
-from nsync.web.public.holdings import extent
+from nsync.web.public.holdings import Extent, extent
 from nsync.web.public.records import count_missing_parts, describe_related
 from nsync.web.public.view import PublicView
 
@@ -38,10 +40,12 @@ def mark_incomplete(view: PublicView, hits: Sequence[dict[str, Any]]) -> None:
     record, so this one has another name."""
     view.sums_s_max = COUNTING_S_MAX
     dids = [Did(view.rename(hit["scope"]), hit["name"]) for hit in hits]
-    causes = comparisons.last_causes(view.session.connection(), set(dids))
+    public = {did for did, hit in zip(dids, hits) if hit["did_type"] != "FILE" and hit["state"] == PUBLIC}
+    verdicts = comparisons.verdicts(view.session.connection(), public)
+    causes = {did: verdicts.get(did, comparisons.IS_DUE).cause for did in public}
     compared = {did for did, cause in causes.items() if cause != comparisons.DUE}
     hides = hides_parts(view, compared)
-    in_doubt = {did for did in compared if hides[did] or causes[did] not in _IS_INCOMPLETE}
+    in_doubt = {did for did, cause in causes.items() if cause not in _IS_INCOMPLETE or hides[did]}
     counted = _count_in_time(view, [did for did in dict.fromkeys(dids) if did in in_doubt])
     lacking = _lacks_named_parts(view, set(dids))
     for did, hit in zip(dids, hits):
@@ -93,4 +97,14 @@ def _counted(view: PublicView, did: Did) -> dict[str, Any]:
     if located is None:
         return {"is_incomplete": None}
     counted = extent(view, located, dict(published_documents(view.catalogue, [did])).get(did))
-    return {"length": counted.length, "bytes": counted.bytes, "is_incomplete": counted.incomplete is not None}
+    is_incomplete: Optional[bool] = counted.incomplete is not None
+    if not is_incomplete and _may_lack_copies(view, did, counted):
+        is_incomplete = None
+    return {"length": counted.length, "bytes": counted.bytes, "is_incomplete": is_incomplete}
+
+
+def _may_lack_copies(view: PublicView, did: Did, counted: Extent) -> bool:
+    """Tells whether there is a sign of a file without a readable copy. The node must judge it."""
+    if any(view.open_rses.keys().isdisjoint(placement.available_at()) for placement, _ in counted.shown):
+        return True
+    return comparisons.last_causes(view.session.connection(), {did}).get(did) == comparisons.UNREADABLE
