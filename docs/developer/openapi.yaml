@@ -602,7 +602,7 @@ components:
         bytes: {type: integer, nullable: true}
         facets: {type: object, additionalProperties: {type: array, items: {type: string}}, description: The values of each facet. Only a search has them.}
         lacks: {type: array, items: {type: string}, description: 'Only for a hit that is not exact. The words that it lacks, or none if it spells them differently.'}
-        is_incomplete: {type: boolean, nullable: true, description: 'Only for a hit. Whether its record is incomplete, by the last results of the node, or lacks one of its parts; null if that is not known.'}
+        is_incomplete: {type: boolean, nullable: true, description: 'Only for a hit. Whether its record is incomplete, or lacks one of its parts; null if that is not known yet.'}
         excerpt: {type: string, description: 'The start of the description, as plain text.'}
     counts:
       type: object
@@ -697,6 +697,7 @@ components:
               type: array
               description: The parts of the public records in a container that are not in it, in the form of `related`. Only for a container.
               items: *related
+            inner_scopes: {type: array, items: {type: string}, description: 'The other scopes of the collections in a container. Its list also depends on changes in these.'}
             file: {allOf: [{$ref: '#/components/schemas/file'}], description: Only for a file without a login; it saves the request for its listing.}
             within: {type: array, items: {$ref: '#/components/schemas/did'}, description: 'The nearest records that hold it, if it is not a record itself.'}
             suspended: {type: array, items: {$ref: '#/components/schemas/did'}, description: What is SUSPENDED in it; empty without a login.}

@@ -66,6 +66,22 @@ def test_people_and_machines_are_told_of_a_file_without_a_copy(either):
     assert '"creativeWorkStatus": "Incomplete"' in page
 
 
+def test_a_hit_is_not_marked_by_an_outdated_result(either, monkeypatch, capsys):
+    atlas, cms, _ = either
+    for name in ("lost", "short", "whole"):
+        atlas.publish_dataset(SCOPE, name)
+    set_open_data(atlas, Did(SCOPE, "short"), meta={"distribution": {"number_files": 9, "size": 9000}})
+    atlas.edit("DELETE FROM replicas WHERE name = 'lost.f1'")
+    settle_and_compare([atlas, cms])
+    cms.edit("UPDATE nsync_comparison SET state = 'complete', cause = '', due = 1")  # as before the comparison
+    with serving(cms) as client:
+        monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)
+        assert marks(client) == {"lost": None, "short": True, "whole": False}
+        print_close(answer_to(client, "records")["records"])
+        assert "Completeness not checked" in client.get("/nsync/public/").text
+    assert f"{SCOPE}:lost  unchecked" in capsys.readouterr().err
+
+
 def test_no_page_list_or_hit_passes_off_a_record_without_its_parts_as_whole(either, monkeypatch):
     atlas, cms, _ = either
     for name, parts in (("record-1", []), ("record-2", ["1"]), ("record-3", ["1", "999"])):
@@ -93,12 +109,15 @@ def test_a_container_names_the_parts_of_its_records_that_are_not_in_it(either):
         atlas.publish_dataset(SCOPE, did.name, 1)
     set_open_data(atlas, parent, meta={"relations": [{"type": "isParentOf", "recid": "1"}]})
     lacking, whole = container(atlas, Did(SCOPE, "one"), [parent]), container(atlas, Did(SCOPE, "both"), [parent, part])
-    for did in (lacking, whole):
+    mixed = container(atlas, Did("atlas", "mixed"), [part])
+    for did in (lacking, whole, mixed):
         make_public(atlas, did)
     settle_and_compare([atlas, cms])
     with serving(cms) as client:
         assert [inner["name"] for inner in answer_to(client, "record", lacking)["inner_parts"]] == ["record-1"]
         assert answer_to(client, "record", whole)["inner_parts"] == []
+        assert answer_to(client, "record", whole)["inner_scopes"] == []
+        assert answer_to(client, "record", mixed)["inner_scopes"] == [SCOPE]
         assert "--with-parts" in client.get(f"/nsync/public/page?scope={SCOPE}&name=one").text
 
 

@@ -9,13 +9,15 @@ from datetime import datetime, timedelta
 from itertools import count
 
 import pytest
-from rucio.client.didclient import DIDClient
 from rucio.common.config import get_config
 from rucio.common.exception import DataIdentifierNotFound, RucioException
+from rucio.common.types import InternalScope
+from rucio.core import did as core_did
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState, ScopeStatus
 from rucio.db.sqla.session import get_engine
 from sqlalchemy import delete, insert, update
+from sqlalchemy.orm import Session
 from werkzeug import Request, Response
 
 from nsync.client import DataIncomplete, DataNotFound, NsyncClient, Reader, WrongRequest
@@ -371,12 +373,51 @@ def test_a_server_that_may_be_behind_is_compared_with_the_home_while_that_answer
         bed.publish(f"{there}.new", {})
         with pytest.raises(TransportError, match="further records" if doubt == "cut_off" else "may lack"):
             behind.resolve(f"{did}*")
+        for search in (lambda **terms: list(behind.search(**terms)), behind.counts):
+            with pytest.raises(TransportError, match="further records" if doubt == "cut_off" else "may lack"):
+                search(scope=WHOLE.scope, name=f"{WHOLE.name}*")
         del bed.atlas.records[there]
         with pytest.raises(TransportError, match="no longer shows"):
             behind.files(did)
         bed.atlas.stop()
         bed.cms.cut_off = bed.ska.cut_off = True
         assert list(behind.files(did)) == files
+
+
+@pytest.fixture
+def private_container(reader):
+    """Provides the scope and name of a private container that holds WHOLE, in another scope."""
+    scope, name = InternalScope("user.root"), "box"
+    with Session(get_engine()) as session, session.begin():
+        session.merge(models.Scope(scope=scope, account=ROOT, status=ScopeStatus.OPEN))
+        session.flush()
+        core_did.add_did(scope, name, DIDType.CONTAINER, ROOT, session=session)
+        held = [{"scope": InternalScope(WHOLE.scope), "name": WHOLE.name}]
+        core_did.attach_dids(scope, name, held, ROOT, session=session)
+    yield scope.external, name
+    with Session(get_engine()) as session, session.begin():
+        for table in (models.DataIdentifierAssociation, models.DataIdentifier):
+            session.execute(delete(table).filter_by(scope=scope, name=name))
+
+
+def test_each_listing_of_a_private_container_tells_of_an_incomplete_record_in_it(private_container, monkeypatch):
+    with (client := NsyncClient()).session:
+        files = list(client.list_files(*private_container))
+        monkeypatch.setattr("nsync.web.public.holdings._lost_here", lambda view, did: 1)
+        for listing in (client.list_files, client.list_content, client.list_replicas):
+            with pytest.raises(DataIncomplete, match="has lost 1"):
+                listing(*private_container)
+        assert list(client.list_files(*private_container, on_incomplete=str)) == files != []
+
+
+def test_a_container_is_compared_with_the_home_of_what_it_holds(private_container, monkeypatch):
+    with made_up() as bed, Reader() as behind, (client := NsyncClient()).session:
+        home = {"name": "atlas", "rucio": bed.atlas.url, "me": False, "cut_off": True, "common_scope": "s"}
+        monkeypatch.setattr(NsyncClient, "_list_pending", lambda _, scope: [home] if scope != "user.root" else [])
+        with pytest.raises(TransportError, match="no longer shows"):
+            behind.files(":".join(private_container))
+        with pytest.raises(DataIncomplete, match="no longer shows"):
+            client.list_files(*private_container)
 
 
 @pytest.mark.parametrize("is_released", [False, True])
@@ -395,18 +436,6 @@ def test_the_listing_of_an_incomplete_record_is_an_error(reader, monkeypatch, is
     assert len(gaps) == 1
     assert cli.run("query", text(WHOLE), "--show", "files").returncode == 1
     assert cli.run("query", text(WHOLE), "--show", "files", "--instance", "atlas").returncode == 1
-
-
-def test_so_is_that_of_a_private_container_around_it(reader, monkeypatch):
-    client, rucio = NsyncClient(), DIDClient()
-    with client.session, rucio.session:
-        rucio.add_container(WHOLE.scope, "around")
-        rucio.attach_dids(WHOLE.scope, "around", [{"scope": WHOLE.scope, "name": WHOLE.name}])
-        assert list(client.list_files(WHOLE.scope, "around"))
-        monkeypatch.setattr("nsync.web.public.holdings._lost_here", lambda view, did: 1)
-        with pytest.raises(DataIncomplete, match="has lost 1"):
-            client.list_files(WHOLE.scope, "around")
-        rucio.detach_dids(WHOLE.scope, "around", [{"scope": WHOLE.scope, "name": WHOLE.name}])
 
 
 def test_a_query_ends_with_an_error_if_an_instance_has_not_answered(reader):

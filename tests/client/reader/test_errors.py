@@ -166,6 +166,17 @@ def test_a_member_that_is_cut_off_gives_way_to_a_current_one(bed, monkeypatch, u
     assert succeeds(use)
 
 
+def test_a_container_comes_from_a_member_that_is_current_in_each_of_its_scopes(bed):
+    """cms is the home of the container, and lacks a file that atlas has added within it."""
+    bed.publish("c:all", {"a": b"1", "b": b"2"}, did_type="CONTAINER", inner_parts=[], inner_scopes=["s"])
+    bed.cms.records["c:all"] = {**bed.cms.records["c:all"], "length": 1}
+    bed.cms.files["c:all"], bed.cms.behind = bed.cms.files["c:all"][:1], {"atlas"}
+    current = bed.atlas.answer("instances", {})
+    bed.cms.fault = lambda route, asked: current if (route, asked.get("scope")) == ("instances", "c") else None
+    with Reader(bed.cms.url) as reader:
+        assert len(list(reader.files("c:all"))) == 2
+
+
 @pytest.mark.parametrize("is_ska_cut_off", [True, None])
 def test_the_data_of_a_home_that_is_gone_stay_readable(bed, monkeypatch, is_ska_cut_off):
     monkeypatch.setenv("NSYNC_FROM", bed.cms.url)

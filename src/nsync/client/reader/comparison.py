@@ -16,7 +16,6 @@ from nsync.client.reader.errors import DataNotFound, MembersBehind
 from nsync.client.reader.members import Members
 from nsync.client.reader.public import PublicSource, named, query_of
 from nsync.client.reader.shapes import Json, did_of
-from nsync.client.reader.wanted import WantedData, WantedKind
 from nsync.common.wording import printable
 from nsync.records.replica_lists import FileInRucio
 
@@ -50,15 +49,14 @@ class Comparison:
         if has_fewer or not set(map(_identity, list_own())).issuperset(theirs):
             raise self._difference(scope, member, f"lists other files in {did_of(record)}")
 
-    def check_matches(self, pattern: str, dids: Iterable[str]) -> None:
-        """Compares the DIDs that a pattern has matched."""
-        scope, name = pattern.split(":", 1)
-        if not (member := self._current_member(scope)):
+    def check_matches(self, asked: Json, list_own: Callable[[], Iterable[str]]) -> None:
+        """Compares the DIDs that a search within one scope finds."""
+        if not (scope := asked.get("scope")) or not (member := self._current_member(scope)):
             return
         members, common = self._by_scope[scope]
-        theirs = PublicSource(members).find(WantedData(WantedKind.PATTERN, f"{common}:{name}"))
-        if {named(did)["name"] for did in theirs} - {named(did)["name"] for did in dids}:
-            raise self._difference(scope, member, f"has further records that match {pattern}")
+        theirs = PublicSource(members).search({**asked, "scope": common, "limit": 1000})
+        if {record["name"] for record in theirs} - {named(did)["name"] for did in list_own()}:
+            raise self._difference(scope, member, f"has further records in {scope} that match")
 
     def close(self) -> None:
         """Closes the connections."""

@@ -78,10 +78,13 @@ class Members:
         self._thread = threading.local()
         """Its attribute `member` says who has answered this thread last."""
 
-    def ask(self, route: str, query: str, must_exist: bool = False, must_be_whole: bool = False) -> Json:
+    def ask(
+        self, route: str, query: str, must_exist: bool = False, must_be_whole: bool = False, scopes: Sequence[str] = ()
+    ) -> Json:
         """Returns the first usable answer. If the data `must_exist`, a member that lacks them
         is passed over too. So is one that may lack a part of an answer that `must_be_whole`;
-        MembersBehind says that only such members answer."""
+        MembersBehind says that only such members answer. `scopes` are those on which the answer
+        depends, if not only that of the query."""
         failures: dict[str, MemberFailed] = {}
         end = time.monotonic() + self._waits.all_busy_s
         while True:
@@ -91,7 +94,8 @@ class Members:
                     log.warning("%s %s; continuing with %s", last, failures[last], member)
                 try:
                     if must_be_whole:
-                        self._check_current(member, _scope_in(query), is_substitute=bool(_lacked(failures)))
+                        for scope in scopes or [_scope_in(query)]:
+                            self._check_current(member, scope, is_substitute=bool(_lacked(failures)))
                     answer = self._ask_one(member, route, query, must_exist)
                     if must_be_whole and route == "records" and answer.get("changes_pending"):
                         raise _MemberLags(frozenset(answer["changes_pending"]))

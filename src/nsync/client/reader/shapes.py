@@ -54,7 +54,7 @@ ANSWERS: dict[str, Json] = {
         "tombstone?": TOMBSTONE,
         "changes_pending?": [str],
     },
-    "record": {**RECORD, "file?": FILE},
+    "record": {**RECORD, "file?": FILE, "inner_scopes?": [str]},
     "lookup": {"record?": {**RECORD, "files?": [FILE]}},
     "small_records": {"read": int, "records": [{**_WITHOUT_COPIES, "files": [FILE]}]},
     "sums": {"read": int, "parts": [{**_DID, "sums": [{"files": int, "bytes": int, "instead": [_DID]}]}]},

@@ -17,6 +17,7 @@ from rucio.common.exception import DataIdentifierNotFound, InvalidObject
 from rucio.db.sqla import models
 from sqlalchemy import select
 
+from nsync.core.charter.charter import organisation_of
 from nsync.core.namespace.keys import Did
 from nsync.records.relations import parts_of
 from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio
@@ -78,9 +79,11 @@ def _shared_record(audience: Audience, did: DidName) -> Optional[_Json]:
     """Returns a record, but not that of a collection whose changes this member may lack."""
     with access.viewing(audience) as view:
         # This comes first: changes that are applied after the record was read do not make it whole.
-        members = instances.listed(view, view.rename(did.scope), time.time_ns() // 1_000_000)
+        members = instances.listed(view, None, time.time_ns() // 1_000_000)
         record = records.record(view, *did)
-    if record["did_type"] != "FILE" and any(member["changes_pending"] or member["cut_off"] for member in members):
+        homes = [view.charter.home(view.rename(scope)) for scope in (did.scope, *record.get("inner_scopes", ()))]
+    doubted = {organisation_of(member["name"]) for member in members if member["changes_pending"] or member["cut_off"]}
+    if record["did_type"] != "FILE" and doubted and any(home is None or home.name in doubted for home in homes):
         return None
     return record
 
