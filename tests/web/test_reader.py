@@ -354,14 +354,17 @@ def test_the_list_of_replicas_has_a_line_for_a_file_without_any(reader):
 @pytest.mark.parametrize("doubt", ["changes_pending", "cut_off"])
 def test_a_server_that_may_be_behind_is_compared_with_the_home_while_that_answers(reader, monkeypatch, doubt):
     did, files = text(WHOLE), list(reader.files(text(WHOLE)))
-    added = {**files[0], "name": "added"}
+    added, document = {**files[0], "name": "added"}, reader.record(did)["document"]
     monkeypatch.setattr("nsync.client.reader.backlog.CATCH_UP_S", 0)
     monkeypatch.setattr("nsync.web.public.lookup.is_whole", lambda audience, did: False)
     with made_up() as bed, Reader() as behind, (client := NsyncClient()).session:
         home = {"name": "atlas", "rucio": bed.atlas.url, "me": False, doubt: True, "common_scope": "s"}
         monkeypatch.setattr(NsyncClient, "_list_pending", lambda client, scope: [home])
         there = f"s:{WHOLE.name}"
-        bed.publish(there, {})
+        bed.publish(there, {}, document={"title": "corrected"})
+        with pytest.raises(TransportError, match="another document"):
+            behind.record(did)
+        bed.atlas.records[there]["document"] = document
         for changed in ([*files, added], files[1:], [added, *files[1:]]):
             bed.atlas.files[there] = changed
             with pytest.raises(TransportError, match="lists other files"):

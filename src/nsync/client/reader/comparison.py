@@ -33,16 +33,18 @@ class Comparison:
         """The other members, and the name that the scope has among them."""
 
     def check_files(self, record: Json, list_own: Callable[[], Iterable[FileInRucio]]) -> None:
-        """Compares the files of a collection, if it is public."""
+        """Compares the document and the files of a collection, if it is public."""
         scope = record["scope"]
         if record["state"] != "PUBLIC" or not (member := self._current_member(scope)):
             return
         members, common = self._by_scope[scope]
         did = f"{common}:{record['name']}"
         try:
-            members.ask("record", query_of(named(did)))
+            document = members.ask("record", query_of(named(did)))["document"]
         except DataNotFound:
             raise self._difference(scope, member, f"no longer shows {did_of(record)}") from None
+        if document != record["document"] and not record.get("is_draft"):  # it has the true names and the parts
+            raise self._difference(scope, member, f"has another document for {did_of(record)}")
         theirs = [_identity(FileInRucio.of(file)) for file in PublicSource(members).files(did)]
         # The user also sees private files, which `length` does not count, and suspended ones.
         has_fewer = len(theirs) < (record["length"] or 0) and not record["suspended"]
