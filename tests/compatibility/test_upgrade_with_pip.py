@@ -10,15 +10,18 @@ import os
 import re
 import subprocess
 import sys
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from importlib.metadata import version
 
 import pytest
+import zstandard
+from sqlalchemy import NullPool, create_engine, inspect
 
 import nsync
 from nsync.testbed import layout
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.programs import postgresql
+from nsync.testbed.site import lent_rse
 from tests.support import nodes, released
 from tests.support.follower.member import Federation
 from tests.support.preservation.world import Dataset, World
@@ -31,6 +34,7 @@ pytestmark = [pytest.mark.installation, pytest.mark.postgres, pytest.mark.timeou
 
 BEFORE_HEIRS, WITH_HEIRS = "7a2bc27c", "04876da1"
 SERVICES = ("node", "server", "daemons")
+MEMBERS = ("atlas", "cms", "belle2", "ska")
 
 SUPERVISOR = """
 import sys
@@ -47,6 +51,29 @@ def spawn(instance, role, log, command, environment):
 supervisor.spawn = spawn
 supervisor.run(directory / "testbed", supervisor.Plan(members, "postgresql"), {}, True, print, daemons=True)
 """
+
+
+@pytest.fixture(autouse=True)
+def _without_python_path(monkeypatch):
+    """With it, the released programs would import the present source."""
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+
+
+def dump(url, *options):
+    """Returns all that a database holds, with its binary values decoded and decompressed."""
+    if url.startswith("mysql"):
+        with create_engine(url, poolclass=NullPool).connect() as connection:
+            tables = inspect(connection).get_table_names()
+            rows = [tuple(row) for table in tables for row in connection.exec_driver_sql(f"SELECT * FROM `{table}`")]
+        return repr(rows).encode()
+    command = [postgresql.find_binaries() / "pg_dump", *options, "--dbname", re.sub(r"\+\w+:", ":", url, count=1)]
+    parts = [subprocess.run(command, check=True, capture_output=True).stdout]
+    for digits in re.findall(rb"\\x((?:[0-9a-f]{2})+)", parts[0]):
+        parts.append(value := bytes.fromhex(digits.decode()))
+        for frame in re.finditer(re.escape(zstandard.FRAME_HEADER), value):
+            with suppress(zstandard.ZstdError):
+                parts.append(zstandard.ZstdDecompressor().decompressobj().decompress(value[frame.start() :]))
+    return b"\n".join(parts)
 
 
 def install_present(programs):
@@ -69,14 +96,18 @@ class Installed(World):
         return done
 
     def upgrade(self, at):
+        """Follows docs/operator/upgrading.md."""
         self.kill(at, "node")
         at.log("node").rename(at.log("released-node"))
         self.back_up(at)
         install_present(self.programs(at))
         assert nsync.__version__ in self.operate(at, "--version")
         self.operate(at, "bridge", "install")
+        self._postgresql("vacuumdb", "--full", "--table=nsync_imported_part", at.name)
         self.kill(at, "server", "daemons")
         self.start(at, *SERVICES)
+        self.wait(lambda: not re.search("still (catching up|comparing|counting)", self.type(at, "status").stdout))
+        self.type(at, "doctor")
 
     def wait_for_success(self, at, *arguments):
         self.wait(lambda: self.type(at, *arguments).returncode == 0, lambda: self.type(at, *arguments).stdout)
@@ -273,11 +304,11 @@ class CorrectedValues:
     """Has two personal values that the released code has signed and corrected: one in a document of
     the home, and one in a JSON key that a grantee has set."""
 
-    OF_HOME, OF_GRANTEE, RIGHT = "zq7person", "zq7visitor", "desk"
+    RIGHT = ("desk", "desk")
 
-    def __init__(self, world, data, site, sidecar_url):
-        self.world, self.data, self.site = world, data, site
-        self.databases = {**{at.name: at.database_url for at in world.instances}, "ska": sidecar_url}
+    def __init__(self, world, data, site, databases, mark):
+        self.world, self.data, self.site, self.databases = world, data, site, databases
+        self.personal = (f"{mark}person", f"{mark}visitor")
 
     def state(self, of_home, of_grantee):
         """Sets both values, and waits until the members have them."""
@@ -298,31 +329,109 @@ class CorrectedValues:
         return document["title"], self.site.ska.client("get_metadata", **named, plugin="JSON")["contact"]
 
     def holders(self):
-        """Returns the members and old values that a dump of a database has, as text or as bytes."""
-        found = set()
-        for name, url in self.databases.items():
-            command = [postgresql.find_binaries() / "pg_dump", "--dbname", re.sub(r"\+\w+:", ":", url, count=1)]
-            dump = subprocess.run(command, check=True, capture_output=True, text=True).stdout
-            found |= {
-                (name, one) for one in (self.OF_HOME, self.OF_GRANTEE) if one in dump or one.encode().hex() in dump
-            }
-        return found
+        """Returns the databases and old values that a dump has."""
+        dumps = {name: dump(url) for name, url in self.databases.items()}
+        return {(name, value) for name in dumps for value in self.personal if value.encode() in dumps[name]}
+
+    def states(self, at):
+        instances = self.world.ask(at, "did", "status", self.data.did)[1]["redaction"]["instances"]
+        return {name: instance["state"] for name, instance in instances.items()}
 
     def redact(self):
-        """Follows docs/operator/personal_data.md."""
-        world, did = self.world, self.data.did
-        assert len(self.holders()) == 2 * len(self.databases)
-        world.wait_for_success(world.atlas, "did", "redact", did, "--yes")
+        """Follows docs/operator/redaction.md."""
+        world = self.world
+        assert self.holders() == {(name, value) for name in MEMBERS for value in self.personal}
+        world.wait_for_success(world.atlas, "did", "redact", self.data.did, "--yes")
         for voter in (world.cms, world.belle2):
             world.wait_for_success(voter, "approve", "atlas", "--yes")
+        self.assert_redacted()
 
-        def states():
-            instances = world.ask(world.atlas, "did", "status", did)[1]["redaction"]["instances"]
-            return {name: one["state"] for name, one in instances.items()}
-
-        world.wait(lambda: states() == dict.fromkeys(self.databases, "done"), states)
+    def assert_redacted(self):
+        """Waits until the home says so, and then reads the databases."""
+        home = self.world.atlas
+        self.world.wait(lambda: self.states(home) == dict.fromkeys(MEMBERS, "done"), lambda: self.states(home))
         assert self.holders() == set()
-        assert self.shown() == {(self.RIGHT, self.RIGHT)}
+        assert self.shown() == {self.RIGHT}
+        assert self.followed() == self.RIGHT
+
+
+class PrivateData:
+    """Gives atlas private data of each kind beside its public data. Their names and values all have
+    the same mark."""
+
+    MARK = "zq9private"
+
+    def __init__(self, world, public, withdrawn, databases, directory):
+        self.world, self.public, self.databases, self.directory = world, public, databases, directory
+        atlas, mark = world.atlas, self.MARK
+
+        world.kill(atlas, "node")  # so that it never sees two of the records PUBLIC
+        config = atlas.server_config.read_text()
+        atlas.server_config.write_text(config.replace("[nsync]\n", "[nsync]\nprivate_metadata = internal_note\n"))
+        self.datasets = [
+            self.upload("dataset"),
+            self.record("draft"),
+            self.record("suspended", "public", "suspended"),
+            self.record("withdrawn", "public", "suspended"),
+        ]
+        world.operate(atlas, "did", "withdraw", self.datasets[-1].did, "--with-content")
+        world.start(atlas, "node")
+
+        rucio(atlas, "did", "metadata", "set", withdrawn.did, "--key", "remark", "--value", f"{mark}-remark")
+        rucio(atlas, "did", "metadata", "set", public.did, "--key", "internal_note", "--value", f"{mark}-key")
+        document = json.dumps({"title": "for all", "internal_note": f"{mark}-in-document"})
+        rucio(atlas, "opendata", "did", "update", "--meta", document, public.did)
+        sql = "SELECT name FROM dids_opendata_meta WHERE meta ->> 'title' = 'for all'"
+        world.wait(lambda: all(world.query(at, sql) for at in world.instances))
+        world.rest()
+        self.before = self.rows_at_home()
+        assert all(self.before.values()), self.before
+
+    def upload(self, kind):
+        home, name = self.world.atlas, f"{self.MARK}-{kind}"
+        data = Dataset(home, self.public.scope, name, {f"{name}.root": kind.encode()})
+        (path := self.directory / f"{name}.root").write_text(kind)
+        rucio(home, "upload", f"--rse={lent_rse(home)}", f"--scope={data.scope}", str(path), data.did)
+        rucio(home, "did", "update", "--close", data.did)
+        return data
+
+    def record(self, kind, *states):
+        data = self.upload(kind)
+        rucio(data.home, "opendata", "did", "add", data.did)
+        rucio(data.home, "opendata", "did", "update", "--meta", json.dumps({"title": data.name}), data.did)
+        for state in states:
+            rucio(data.home, "opendata", "did", "update", "--state", state, data.did)
+        return data
+
+    def rows_at_home(self):
+        tables = {
+            "dids": "did_type, is_open, bytes",
+            "contents": "child_name",
+            "replicas": "state, lock_cnt, tombstone",
+            "did_meta": "meta",
+            "dids_opendata": "state",
+            "dids_opendata_meta": "meta",
+        }
+        sql = "SELECT name, {} FROM {} t WHERE t::text LIKE :mark ORDER BY name"
+        return {
+            table: self.world.query(self.world.atlas, sql.format(columns, table), mark=f"%{self.MARK}%")
+            for table, columns in tables.items()
+        }
+
+    def assert_private(self):
+        """Their rows are as they were, and no log and no other database has the mark."""
+        assert self.rows_at_home() == self.before
+        public_file = next(iter(self.public.files)).encode()
+        for name, url in self.databases.items():
+            held = dump(url, "--table=*.nsync_op") if name == "atlas" else dump(url)
+            assert public_file in held, f"the dump of {name} would not show a leak"
+            assert re.findall(rf"{self.MARK}[\w.-]*".encode(), held) == [], name
+        for at in (self.world.cms, self.world.belle2):
+            assert not [log for log in at.log("node").parent.iterdir() if self.MARK.encode() in log.read_bytes()]
+
+    def assert_whole(self, downloads):
+        for data in self.datasets:
+            assert self.world.download(data.home, data, downloads) == data.files
 
 
 def test_a_federation_with_mirrors_imports_and_a_withdrawal_stays_whole(archive, tmp_path):
@@ -390,41 +499,77 @@ def test_a_federation_with_grantees_a_sidecar_and_a_follower_stays_whole(commit,
             listed = site.ska.client("list_opendata_dids", state="PUBLIC")["dids"]
             return {f"{did['scope']}:{did['name']}" for did in listed}
 
-        def wait_until_followed(*hidden):
+        def wait_until_followed():
             public = {"open:sky", *(data.did for data in (*world.datasets, *holdings.public) if data not in hidden)}
             world.wait(
                 lambda: follow().returncode == 0 and public_at_ska() == public,
                 lambda: (follow(), public_at_ska(), public),
             )
 
+        def corrected(data, mark):
+            values = CorrectedValues(world, data, site, databases, mark)
+            for stated in (values.personal, values.RIGHT):
+                values.state(*stated)
+                wait_until_followed()
+                world.wait(lambda s=stated: follow().returncode == 0 and values.followed() == s, values.followed)
+            return values
+
+        def suspend(data):
+            wait_until_followed()
+            world.set_state(data, "suspended")
+            hidden.append(data)
+            wait_until_followed()
+
+        def assert_nothing_is_exposed():
+            wait_until_followed()
+            for at in world.instances:
+                assert not any(world.content(at, data) for data in hidden)
+            if commit == released.RELEASE_0_8:
+                private.assert_private()
+                redacted.assert_redacted()
+
+        def work_together():
+            grantees.write()
+            assert_nothing_is_exposed()
+
+        databases = {at.name: at.database_url for at in world.instances} | {"ska": sidecar_url, "follower": site_url}
         holdings = Holdings(world, archive)
+        hidden = [holdings.mistake]
         grantees = Grantees(world)
         grantees.write()
-        values = CorrectedValues(world, grantees.of_home, site, sidecar_url)
-        for stated in ((values.OF_HOME, values.OF_GRANTEE), (values.RIGHT, values.RIGHT)):
-            values.state(*stated)
-            wait_until_followed(holdings.mistake)
-            world.wait(lambda stated=stated: follow().returncode == 0 and values.followed() == stated, values.followed)
-        holdings.upgrade_in_turn(after_each=grantees.write)
-        wait_until_followed(holdings.mistake)
+        suspend(suspended := world.publish(world.atlas, 1))
+        values = corrected(grantees.of_home, "zq7")
+        if commit == released.RELEASE_0_8:  # the first that redacts, and keeps the keys of a document private
+            scope = grantees.of_home.scope
+            private = PrivateData(world, world.publish(world.atlas, 3, scope), holdings.mistake, databases, tmp_path)
+            redacted = corrected(world.publish(world.atlas, 1, scope), "zq8")
+            redacted.redact()
+        assert_nothing_is_exposed()
 
+        holdings.upgrade_in_turn(after_each=work_together)
         site.node.stop()
         install_present(programs)
         assert nsync.__version__ in site.type("--version").stdout
         assert site.type("bridge", "install").returncode == 0
         site.serve("upgraded-node")
         assert site.imported() == {}
+        assert_nothing_is_exposed()
+
         values.redact()
-        later = world.publish(world.cms, 1)
-        wait_until_followed(holdings.mistake)
-        world.set_state(later, "suspended")
-        wait_until_followed(holdings.mistake, later)
+        suspend(world.publish(world.cms, 1))
+        world.operate(world.atlas, "bridge", "audit")  # it compares all rows, also those that nobody has changed
+        world.set_state(suspended, "public")
+        hidden.remove(suspended)
+        wait_until_followed()
 
         assert json.loads(follow().stdout)["misfits"] == []
-        assert values.followed() == (values.RIGHT, values.RIGHT)
+        assert world.download(world.cms, suspended, tmp_path / "suspended") == suspended.files
         assert sorted(site.downloaded(site.user, holdings.mirrored.did)) == sorted(holdings.mirrored.files.values())
         assert site.downloaded(client_environment(world.cms), "ska.open:sky") == [b"radio waves"]
         grantees.assert_whole(tmp_path / "granted")
         holdings.assert_whole(tmp_path)
         for command in ("diff", "status"):
             world.wait(lambda c=command: site.type(c).returncode == 0, lambda c=command: site.type(c).stdout)
+        assert_nothing_is_exposed()
+        if commit == released.RELEASE_0_8:
+            private.assert_whole(tmp_path / "private")
