@@ -83,8 +83,8 @@ class Members:
     ) -> Json:
         """Returns the first usable answer. If the data `must_exist`, a member that lacks them
         is passed over too. So is one that may lack a part of an answer that `must_be_whole`;
-        MembersBehind says that only such members answer. `scopes` are those on which the answer
-        depends, if not only that of the query."""
+        MembersBehind says that only such members answer. The answer also depends on `scopes`,
+        beside that of the query."""
         failures: dict[str, MemberFailed] = {}
         end = time.monotonic() + self._waits.all_busy_s
         while True:
@@ -94,7 +94,7 @@ class Members:
                     log.warning("%s %s; continuing with %s", last, failures[last], member)
                 try:
                     if must_be_whole:
-                        for scope in scopes or [_scope_in(query)]:
+                        for scope in (_scope_in(query), *scopes):
                             self._check_current(member, scope, is_substitute=bool(_lacked(failures)))
                     answer = self._ask_one(member, route, query, must_exist)
                     if must_be_whole and route == "records" and answer.get("changes_pending"):
