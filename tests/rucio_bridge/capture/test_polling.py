@@ -16,8 +16,9 @@ from sqlalchemy import insert, text, update
 
 from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Attachment, Did
+from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.capture import polling as polls
-from nsync.rucio_bridge.capture import triggers
+from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import ROOT, Instance
 from tests.support.databases.polled import ask_for_audit, poll, published, stop_polling, work, work_with_audit
 from tests.support.databases.prepared import Prepared, single_instance
@@ -156,6 +157,28 @@ def test_audits_come_by_themselves(atlas: Instance) -> None:
     atlas.detach("atlas", "d1", [("atlas", "f1")])
     assert published(work(atlas)) == 0
     assert published(work(atlas, later_s=3600)) == 1
+
+
+def test_only_an_audit_with_a_cause_is_work_that_waits(atlas: Instance) -> None:
+    """Otherwise `nsync status` and `nsync copies` would exit with 3 once a day."""
+    atlas.add_files("atlas", [f"g{number}" for number in range(10)])
+    work(atlas)
+
+    def waiting() -> tuple[int, bool]:
+        with atlas.engine.connect() as connection:
+            return len(audit.pending(connection)), audit.waiting_roots(connection) is None
+
+    with writing(atlas.engine) as connection:
+        audit.request(connection, audit.PERIODIC)
+    assert waiting() == (0, False)
+
+    with writing(atlas.engine) as connection:
+        audit.request(connection, audit.GRANTED, "atlas")
+    with atlas.bridge.database.writing() as tx:
+        assert audit.fill_outbox(tx, wall_ms(), 2, ())
+    assert waiting() == (1, True)
+    work(atlas)
+    assert waiting() == (0, False)
 
 
 # ---- a poll in parts

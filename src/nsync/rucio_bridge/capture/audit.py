@@ -132,6 +132,8 @@ _BRANCH_AUDITED = "branch audited"
 """The same for the last one with the reason OWN_BRANCH."""
 
 _AUDITS = select(schema.audit).where(schema.audit.c.kind.not_in(withdrawal_parts.STORED_KINDS))
+_HAS_CAUSE = schema.audit.c.kind != AuditKind.PERIODIC.value
+"""Leaves out the periodic audit. It expects no change, so no report waits for it."""
 
 
 class _Progress(NamedTuple):
@@ -214,9 +216,9 @@ def is_next_full(connection: Connection, now_ms: int) -> bool:
 
 
 def pending(connection: Connection) -> list[str]:
-    """Describes the requested audits, and how far they are."""
+    """Describes the audits that have a cause, and how far they are."""
     lines = withdrawal_parts.describe(connection)
-    for mark in connection.execute(_AUDITS.order_by(schema.audit.c.id)):
+    for mark in connection.execute(_AUDITS.where(_HAS_CAUSE).order_by(schema.audit.c.id)):
         progress = _progress_of(mark)
         scope = "" if mark.scope is None else f" (scope {mark.scope})"
         begun = "" if progress.unit is None else ": begun"
@@ -228,8 +230,8 @@ def pending(connection: Connection) -> list[str]:
 
 
 def waiting_roots(connection: Connection) -> Optional[set[Did]]:
-    """Returns the DIDs in which the requested audits can find changes; None for any."""
-    marks = connection.execute(select(schema.audit.c.roots)).scalars().all()
+    """Returns the DIDs in which the audits with a cause can find changes; None for any."""
+    marks = connection.execute(select(schema.audit.c.roots).where(_HAS_CAUSE)).scalars().all()
     return None if None in marks else {Did(swapped(scope), name) for mark in marks for scope, name in json.loads(mark)}
 
 
@@ -429,7 +431,8 @@ def _begin(tx: RucioTransaction, mark: Row[Any], progress: _Progress) -> bool:
         return False
     if _is_full(mark):
         LOG.info("a full audit begins: %s", mark.reason)
-        _take_over_other_marks(connection, mark)
+        if mark.kind != AuditKind.PERIODIC:  # reports must go on waiting for the other marks
+            _take_over_other_marks(connection, mark)
     return True
 
 
