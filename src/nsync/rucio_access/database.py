@@ -26,6 +26,7 @@ from nsync.errors import ConfigError
 from nsync.rucio_access.host import late, release, rows_release
 from nsync.rucio_access.host.schema_version import unknown_schema
 from nsync.rucio_access.tables import doubtful_values, private_values, scope_names
+from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.doubtful_values import Doubts, KeyNotes
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.rows import Rows
@@ -148,12 +149,16 @@ class RucioTransaction(Transaction):
         next close (R6.5).
 
         A link that the catalogue shows is not late. Its dates may say so: nsync dates the row for a
-        grantee's accepted file when it writes it, which is after the home's close.
+        grantee's accepted file when it writes it, which is after the home's close. But a DID that
+        users have erased and made again has only the name of the one that is shown.
         """
         links = [fact for fact in facts if isinstance(fact, Attachment)]
         reopened = self.rows.reopened({link.parent for link in links})
         recent = self.rows.attached_since_close([link for link in links if link.parent in reopened])
-        return recent.difference(self.catalogue.entries(recent)) if recent else recent
+        shown = recent.intersection(self.catalogue.entries(recent)) if recent else recent
+        if not shown:
+            return recent
+        return (recent - shown) | self.rows.made_again_since_close(shown, but_by=proxy_accounts(self.charter))
 
     def signed_here(self, keys: Collection[AnyKey]) -> set[AnyKey]:
         """Returns the keys for which an Assert stands that this database has signed from its rows.
@@ -164,6 +169,20 @@ class RucioTransaction(Transaction):
         asserted = [key for key in keys if key in last and not last[key].retract]
         reader, slots = SlotReader(self.catalogue.rulings), self.catalogue.slots(asserted)
         return {key for key in asserted if last[key] in reader.standing(key, slots.get(key, ()))}
+
+    def forged(self, keys: Collection[AnyKey]) -> set[AnyKey]:
+        """Returns the keys that this database has never signed, and that another has stated in the
+        name of this instance, in a part of its log that a revocation has made void (R5.1)."""
+        me = self.charter.by_name(self.me.name)
+        if me is None or not keys:
+            return set()
+        statements, void = self.catalogue.statements, set()
+        for key in me.keys:
+            if key.ends is not None:
+                valid_until = self.branches.counted_until(key.author)
+                newest = statements.newest_on({branch.id for branch in self.branches.of(key.author)}, keys)
+                void |= {stated for stated, slot in newest.items() if slot.dot.seq > valid_until[slot.dot.branch]}
+        return {key for key in keys if key in void}.difference(statements.last_statements(me, void))
 
     def may_write_in(self, scope: Optional[str]) -> bool:
         """Tells whether this instance may state more than its replicas in a scope."""

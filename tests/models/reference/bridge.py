@@ -88,6 +88,8 @@ class Model(NamedTuple):
     shared: Facts = frozenset()
     after_reopening: frozenset[tuple[str, Fact]] = frozenset()
     """The links that were made in a reopened record, each with the instance that must close it."""
+    to_erased: Facts = frozenset()
+    """The shared links whose child was erased, until a run, or a close after it was made again."""
     withdrawn: Names = frozenset()
     in_shared_scope: Names = frozenset()
     ever_shared: Names = frozenset()
@@ -108,27 +110,32 @@ class Model(NamedTuple):
         for maker, link in self.after_reopening:
             if link in rows and not (maker == instance and link.name in closed):
                 waiting.add((maker, link))
-        return self._replace(rows=rows, after_reopening=frozenset(waiting))
+        erased = names(before) - names(after)
+        to_erased = self.to_erased | {link for link in links(self.shared) if link.key in erased}
+        to_erased -= {link for link in to_erased if link.name in closed and link.key in names(after)}
+        return self._replace(rows=rows, after_reopening=frozenset(waiting), to_erased=to_erased)
 
     def after_restore(self, backup: Model, shared_since: Facts) -> Model:
         """What is shared comes back (R4.5). A row of the backup that has left the namespace since
         is left over (R5.7)."""
         known = {fact._replace(value="") for fact in shared_since}
         private = {fact for fact in backup.rows if fact._replace(value="") not in known}
-        return self._replace(rows=self.shared | private, after_reopening=backup.after_reopening)
+        return self._replace(
+            rows=self.shared | private, after_reopening=backup.after_reopening, to_erased=backup.to_erased
+        )
 
     def after_run(self) -> Model:
         """Each row between shared DIDs is shared, except a late link."""
         entering = self._entering(self._candidates() - self.too_large())
         dids = entering | self._staying(entering)
         shared = about(as_shared(self.rows - self.late()), dids)
-        return self._replace(shared=shared, ever_shared=self.ever_shared | dids)
+        return self._replace(shared=shared, ever_shared=self.ever_shared | dids, to_erased=frozenset())
 
     # ---- what must be shared
 
     def late(self) -> Facts:
-        """Returns the links that wait for a close. A link that is shared is not late (R6.5)."""
-        return frozenset(link for _, link in self.after_reopening) - self.shared
+        """Returns the links that wait for a close: the new ones, and those to new DIDs (R6.5)."""
+        return frozenset(link for _, link in self.after_reopening) - (self.shared - self.to_erased)
 
     def too_large(self) -> Names:
         """Returns the DIDs that would bring more new files than the limit allows (R7.20)."""

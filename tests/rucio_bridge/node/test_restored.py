@@ -12,6 +12,7 @@ import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import text
 
+from nsync.core.namespace.keys import Did
 from nsync.errors import ConfigError
 from nsync.rucio_access.tables import returned
 from nsync.rucio_bridge.capture import audit, triggers
@@ -19,12 +20,14 @@ from nsync.rucio_bridge.diagnosis.drift.compare import LEFTOVER
 from nsync.rucio_bridge.status import parked
 from nsync.store import migrations
 from nsync.store.logs.progress import branched_logs
+from nsync.store.sql import lock_waits
 from nsync.store.sql.transactions import writing
 from tests.support.bridge.drift import diff
 from tests.support.bridge.restoring import Machines, adopt, amended, machines
 from tests.support.databases.instances import Instance, common_rows, everything, settle
 from tests.support.databases.prepared import SHARED
 from tests.support.fixed_keys import AUTHOR, CHARTER, KEYS, ROOTS, charter_document, known
+from tests.support.plugins.repetitions import sampled
 from tests.support.scenarios.user_actions import reaper, undertaker
 from tests.support.simulator.federation import documents_of
 
@@ -243,6 +246,47 @@ def test_a_stolen_key_is_revoked_and_nothing_of_the_thief_is_valid(either: list[
     settle(either)
     assert names([atlas, belle2]) == [{"x1", "x2", "x4"}] * 2
     assert atlas.children("cms", "x1") == {"x1.f0", "x1.f1", "x1.f2"}
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("is_locked", sampled([True], [True, False]))
+def test_the_record_of_a_thief_is_suspended_at_once_in_the_rucio_of_the_key(
+    pair: list[Instance], machines: Machines, monkeypatch: pytest.MonkeyPatch, is_locked: bool
+) -> None:
+    atlas, cms = pair
+    monkeypatch.setattr(lock_waits, "LONG_WAIT_S", 0.1)
+    adopt(pair, charter_document())
+    cms.publish_dataset("cms", "x1", files=1)
+    settle(pair)
+    ends = [head for head in cms.bridge.peer_log.heads() if head.author == CMS]
+    thief = machines.start(machines.back_up(cms), cms)
+    thief.publish_dataset("cms", "junk", files=1)
+    settle([thief, atlas])
+    cms.publish_dataset("cms", "x2", files=1)  # void too, but its users have published it
+    settle(pair)
+    public = "SELECT name FROM dids_opendata WHERE state = 'P' ORDER BY name"
+    assert cms.query(public) == [("junk",), ("x1",), ("x2",)]
+
+    with cms.engine.connect() as user:
+        if is_locked:
+            user.execute(text("SELECT FROM dids WHERE name = 'junk.f0' FOR UPDATE"))
+        adopt(pair, amended(*ends))
+        assert any("other transactions" in reason for reason in cms.parked().values()) == is_locked
+        assert cms.query(public) == [("x1",), ("x2",)]
+    cms.bridge.retry_parked(cms.now_ms)
+    with writing(cms.engine) as connection:
+        audit.request(connection, "the test wants it")
+    settle(pair)
+    assert cms.query(public) == [("x1",), ("x2",)]
+    assert "signed elsewhere" in cms.parked()[Did("cms", "junk")]
+    assert names([atlas]) == [{"x1"}]
+
+    with cms.sessions() as session:
+        (batch,) = {one.batch for one in parked.leftovers(session)}
+    cms.bridge.publish_again(batch)
+    settle(pair)
+    assert names([atlas]) == [{"x1", "x2"}]
+    assert atlas.query("SELECT name FROM dids WHERE name LIKE 'junk%'") == []
 
 
 def test_documents_only_grow(federation: list[Instance]) -> None:

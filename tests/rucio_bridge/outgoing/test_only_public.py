@@ -23,6 +23,7 @@ from tests.support.bridge.curating import (
     withheld_at,
 )
 from tests.support.databases.instances import settle
+from tests.support.plugins.repetitions import sampled
 
 pytestmark = pytest.mark.postgres
 
@@ -186,3 +187,58 @@ def test_what_was_attached_and_detached_again_never_leaves(federation, into, is_
     assert causes(pair, Did("atlas.private", "top")) == ["", ""]
     assert "SECRET" not in signed(cms)
     assert withheld_at(atlas) == []
+
+
+@pytest.mark.parametrize("is_erased", [True, False])
+def test_a_dataset_that_is_made_again_in_a_reopened_record_waits_for_the_close(federation, is_erased):
+    atlas, cms, _ = federation
+    scope, record = "atlas.private", "record"
+    atlas.add_files(scope, ["old", "new"])
+    atlas.add_did(scope, record, DIDType.CONTAINER)
+    atlas.add_did(scope, "d")
+    atlas.attach(scope, "d", [(scope, "old")])
+    atlas.set_open(scope, "d", False)
+    atlas.attach(scope, record, [(scope, "d")])
+    atlas.set_open(scope, record, False)
+    atlas.add_open_data(scope, record)
+    atlas.set_open_data(scope, record, state=OpenDataDIDState.PUBLIC)
+    settle([atlas, cms])
+
+    atlas.set_open(scope, record, True)
+    atlas.detach(scope, record, [(scope, "d")])
+    if is_erased:
+        atlas.delete_did(scope, "d")
+        atlas.add_did(scope, "d")
+        atlas.attach(scope, "d", [(scope, "new")])
+    atlas.attach(scope, record, [(scope, "d")])
+    settle([atlas, cms])
+    shared = {name for (name,) in cms.query("SELECT name FROM dids")}
+    assert shared == ({record} if is_erased else {record, "d", "old"})
+
+    atlas.set_open(scope, record, False)
+    settle([atlas, cms])
+    assert cms.children(scope, record) == {"d"}
+    assert cms.children(scope, "d") == {"new" if is_erased else "old"}
+
+
+@pytest.mark.parametrize("count", sampled([1], [1, 300]))
+@pytest.mark.postgres
+def test_so_do_files_that_are_made_again(pair, count):
+    atlas, cms = pair
+    scope = "atlas.private"
+    atlas.publish_dataset(scope, "d", files=count + 1)
+    settle(pair)
+    names = sorted(atlas.children(scope, "d") - {"d.f0"})
+    files = [(scope, name) for name in names]
+    atlas.set_open(scope, "d", True)
+    atlas.detach(scope, "d", files)
+    for table in ("replicas", "dids"):
+        atlas.edit(f"DELETE FROM {table} WHERE name NOT IN ('d', 'd.f0')")
+    atlas.add_files(scope, names)
+    atlas.edit("UPDATE dids SET project = 'unreviewed' WHERE name NOT IN ('d', 'd.f0')")
+    atlas.attach(scope, "d", files)
+    settle(pair)
+    assert sorted(cms.query("SELECT name FROM dids")) == [("d",), ("d.f0",)]
+    atlas.set_open(scope, "d", False)
+    settle(pair)
+    assert cms.children(scope, "d") == {"d.f0", *names}

@@ -17,6 +17,7 @@ REPLAYS: Mapping[str, Mapping[str, str]] = {
     },
     "container": {
         "nothing enters after a suspension": "suspend c1, attach d1 f2",
+        "a new dataset in the place of an erased one is late": "erase d1, create d1, reopen c1, attach c1 d1",
         "a withdrawal shares no file": "attach d1 f2, withdraw c1",
     },
     "two": {

@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from typing import Any, Optional, TypeVar
 
 from more_itertools import chunked
+from rucio.common.types import InternalAccount
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import ReplicaState
 from sqlalchemy import Row, Select, Table, bindparam, or_, select
@@ -83,6 +84,11 @@ _REOPENED = (
 _SINCE_CLOSE = (
     f"{CONTENTS.name} c JOIN {DIDS.name} d ON d.scope = c.scope AND d.name = c.name AND c.created_at > d.closed_at"
 )
+_NEWER_CHILD = (
+    f"{_SINCE_CLOSE} JOIN {DIDS.name} k ON k.scope = c.child_scope AND k.name = c.child_name"
+    " AND k.created_at > d.closed_at"
+)
+_DETACHED = f"{models.DataIdentifierAssociationHistory.__tablename__} c"
 _IN_DID = rows_of(f"{CONTENTS.name} c", "c.scope = d.scope AND c.name = d.name")
 _PARENT, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
 _EDGE = ", ".join((*_PARENT, *_CHILD))
@@ -369,6 +375,17 @@ class Rows:
         """Returns those of `links` whose rows are younger than the last close of their parent."""
         names = [(*names_of(link.parent), *names_of(link.child)) for link in links]
         return {_edge(Attachment, row) for row in self._look_up(_EDGE, _SINCE_CLOSE, (*_PARENT, *_CHILD), names)}
+
+    def made_again_since_close(self, links: Collection[Attachment], but_by: Collection[str]) -> set[Attachment]:
+        """Returns those of `links` that were once detached, and whose child is younger than the
+        last close of the parent. It leaves out the children of the accounts `but_by`."""
+        names = [(*names_of(link.parent), *names_of(link.child)) for link in links]
+        rows = self._look_up(f"{_EDGE}, k.account", _NEWER_CHILD, (*_PARENT, *_CHILD), names)
+        accounts = {InternalAccount(account).internal for account in but_by}
+        newer = {_edge(Attachment, edge) for *edge, account in rows if account not in accounts}
+        parents = list({names_of(link.parent) for link in newer})
+        detached = self._look_up(_EDGE, _DETACHED, _PARENT, parents, many=True)
+        return newer.intersection(_edge(Attachment, row) for row in detached)
 
     def ancestors_of(self, dids: Collection[Did]) -> dict[Did, set[Did]]:
         """Returns the collections and archives that contain one of `dids`, at any depth, each with

@@ -642,7 +642,7 @@ class Parking:
                 gone.append(did)
             elif _state(target) == fields.SUSPENDED and is_row_of(actual[did], target):
                 to_suspend.append(did)
-        to_suspend += self._removal.removable(gone)
+        to_suspend += self._removal.removable(gone) | self._tx.forged(gone)
         return self._suspend_unless_refused(to_suspend)
 
     def _suspend_unless_refused(self, dids: list[Did]) -> list[Did]:

@@ -209,11 +209,15 @@ class Removal:
         have made them."""
         named_dids = set(chain.from_iterable(map(_dids_in, facts)))
         covering = withdrawals.covering(self.catalogue, named_dids)
+        forged = self._tx.forged(facts)
         reasons = {}
         for fact in facts:
             text = f"{fact} left the shared namespace and stays here, unshared, since it was made here"
             withdrawal = covering.get(did_of(fact))
-            if withdrawal:
+            if fact in forged:
+                text = f"{fact} was signed elsewhere with a key that is now revoked, and stays here, unshared; erase it"
+                reasons[fact] = Reason(ReasonCode.LOCAL, text)
+            elif withdrawal:
                 reasons[fact] = Reason(ReasonCode.WITHDRAWN, f"{text}; {withdrawal}", str(withdrawal))
             elif isinstance(fact, Attachment) and fact.child in covering:
                 reasons[fact] = Reason(ReasonCode.LOCAL, f"{text}; detach it, since {covering[fact.child]}")
@@ -239,7 +243,8 @@ class Removal:
         return {did: Reason(ReasonCode.LOCAL, text.format(did, author)) for did, author in authors.items()}
 
     def suspend_restored(self, dids: Collection[Did]) -> None:
-        """Suspends the PUBLIC rows whose retraction has just come back in the log of this instance.
+        """Suspends the PUBLIC rows whose retraction has just come back in the log of this instance,
+        and those that a thief has published with its key.
 
         atlas withdraws d, and then restores its database from an older backup, in which d is
         PUBLIC. The retraction comes back from cms. Earlier releases have stated nothing else about
@@ -249,9 +254,10 @@ class Removal:
             return
         public = {did for did, row in self.rows.read_states(dids).items() if row.opendata == PUBLIC}
         slots = self.catalogue.slots(public - parked.among(self.session, public))
+        forged = self._tx.forged(public)
         for did in public:
             authors = {self.charter.name_of(slot.dot.author) for slot in slots.get(did, ()) if slot.retract}
-            if self.instance in authors:
+            if self.instance in authors or did in forged:
                 opendata.suspend(self.session, [did])
 
     def _detached_by_grantees(self, links: Collection[Key]) -> set[Key]:

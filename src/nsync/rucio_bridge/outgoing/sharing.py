@@ -189,9 +189,10 @@ class Sharing:
             leaving = {fact for fact in facts if fact in leaving_dids or not leaving_dids.isdisjoint(ends_of(fact))}
         of_twins, claimed = self._of_twins(facts, rows, shown)
 
-        unshown_links = [link for link in links_among(facts) if link not in shown and link not in of_twins]
+        links = [link for link in links_among(facts) if link not in of_twins]
+        unshown_links = [link for link in links if link not in shown]
         # A link stays late if its child leaves meanwhile: the close will bring that back.
-        late = self._late([link for link in unshown_links if did_of(link) not in leaving_dids])
+        late = self._late([link for link in links if did_of(link) not in leaving_dids])
         # A late link to a shown child has a conflict, by which `unwanted_links` finds it in time.
         unwanted = leaving.union(link for link in late if link.child not in shown)
         hidden = self._tx.signed_here([link for link in unshown_links if link not in rows or link in unwanted])
@@ -518,6 +519,8 @@ class Sharing:
             candidates.update(self.withdrawn(dids))
             named_links = [link for link in links_among(portion) if self._may_leave(link.child)]
             candidates.update(map(child_of, self._detached(named_links)))
+            # A shown link is late only if its child was erased and made again.
+            candidates.update(map(child_of, self._stated.shown(self._late(named_links))))
 
             # Other links may have lost their rows although the outbox does not name them.
             shown = dids.intersection(entries)
