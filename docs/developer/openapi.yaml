@@ -243,9 +243,10 @@ paths:
             application/json:
               schema:
                 type: object
-                required: [read, parts]
+                required: [read, parts, inner_scopes]
                 properties:
                   read: &read {type: integer, description: 'How many of the names were read, from the first on. Ask for the others again.'}
+                  inner_scopes: {type: array, items: {type: string}, description: The other scopes of the collections in these records.}
                   parts:
                     type: array
                     description: The datasets in these records, and the records that are files.

@@ -9,11 +9,14 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.client import DataIncomplete, Reader
 from nsync.client.reader import public
+from nsync.client.reader.backlog import Backlog
 from nsync.client.reader.requesting import Requester
 from nsync.core.namespace.keys import Did
+from nsync.errors import TransportError
 from nsync.web.public import files, totals
 from tests.support import cli
-from tests.support.bridge.curating import set_open_data
+from tests.support.bridge.curating import set_open_data, settle_and_compare
+from tests.support.bridge.foreign_links import container, make_public
 from tests.support.databases.instances import settle
 from tests.support.web.guest_server import listening, serving
 
@@ -60,6 +63,18 @@ def test_each_file_counts_once_however_the_requests_are_cut(members, monkeypatch
 
         assert "secret" not in server.get(f"/nsync/public/sums?scope={SCOPE}&name=x.one&name=y.all").text
         assert server.get(f"/nsync/public/sums?scope={SCOPE}&name=a.secret").status_code == 404
+
+
+def test_a_total_needs_a_member_that_is_current_in_each_scope_of_its_containers(members, monkeypatch):
+    make_public(members[0], container(members[0], Did("atlas", "mixed"), [Did(SCOPE, "x.one")]))
+    settle_and_compare(members)
+    with serving(members[1]), listening() as url, Reader(url) as reader:
+        assert reader.totals(scope="atlas")["files"] == 3
+        monkeypatch.setattr(
+            Backlog, "pending", lambda _, scope, may_wait: frozenset({"atlas"} if scope == SCOPE else ())
+        )
+        with pytest.raises(TransportError, match="may lack changes of atlas"):
+            reader.totals(scope="atlas", on_incomplete=str)
 
 
 def test_a_partial_total_is_an_error(members):

@@ -57,7 +57,11 @@ ANSWERS: dict[str, Json] = {
     "record": {**RECORD, "file?": FILE, "inner_scopes?": [str]},
     "lookup": {"record?": {**RECORD, "files?": [FILE]}},
     "small_records": {"read": int, "records": [{**_WITHOUT_COPIES, "files": [FILE]}]},
-    "sums": {"read": int, "parts": [{**_DID, "sums": [{"files": int, "bytes": int, "instead": [_DID]}]}]},
+    "sums": {
+        "read": int,
+        "parts": [{**_DID, "sums": [{"files": int, "bytes": int, "instead": [_DID]}]}],
+        "inner_scopes": [str],
+    },
     "files": {"files": [FILE], "next": _TEXT},
     "content": {"content": [{**_DID, "did_type": str, "bytes": _COUNT}], "next": _TEXT},
 }

@@ -26,6 +26,7 @@ def sums_of(view: PublicView, records: Sequence[Did]) -> dict[str, Any]:
     are. Raises DataIdentifierNotFound and CannotTell."""
     ends_s = time.monotonic() + ANSWER_S_MAX
     sums: dict[Did, list[dict[str, Any]]] = {}
+    inner_scopes: set[str] = set()
     count = 0
     for record in records:
         located = view.locate(record.scope, record.name)
@@ -35,10 +36,13 @@ def sums_of(view: PublicView, records: Sequence[Did]) -> dict[str, Any]:
             datasets = view.datasets_in(record) if located.did_type == fields.CONTAINER else {record: fields.DATASET}
             for dataset, ranges in view.sums.of(datasets).items():
                 sums[dataset] = _sums(view, dataset, files_in(ranges), is_file=False)
+        if located.did_type == fields.CONTAINER:
+            inner_scopes |= {did.scope for did in view.collections_in(record)} - {record.scope}
         count += 1
         if time.monotonic() >= ends_s:
             break
-    return {"read": count, "parts": [{**view.named(did), "sums": its_sums} for did, its_sums in sums.items()]}
+    parts = [{**view.named(did), "sums": its_sums} for did, its_sums in sums.items()]
+    return {"read": count, "parts": parts, "inner_scopes": sorted(map(view.rename, inner_scopes))}
 
 
 def _sums(
