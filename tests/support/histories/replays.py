@@ -14,10 +14,11 @@ REPLAYS: Mapping[str, Mapping[str, str]] = {
         "an undo shows in a reopened record": "withdraw f1, reopen d1, run, undo f1",
         "a withdrawn file leaves during an upload": "create f3, withdraw f1",
         "a shown link is not late": "detach d1 f1, reopen d1, attach d1 f1",
+        "unless its file was made again": "reopen d1, erase f1, create f1, attach d1 f1",
     },
     "container": {
         "nothing enters after a suspension": "suspend c1, attach d1 f2",
-        "a new dataset in the place of an erased one is late": "erase d1, create d1, reopen c1, attach c1 d1",
+        "a dataset that is made again is late": "erase d1, erase d1, create d1, reopen c1, attach c1 d1",
         "a withdrawal shares no file": "attach d1 f2, withdraw c1",
     },
     "two": {

@@ -35,7 +35,7 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attribute, Did, Fact, Replica, Wire, anchor_of, did_of, key_of
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Replica, Wire, anchor_of, did_of, key_of
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import FILES_MAX, Location, Sheet, SheetParent, encode_sheet, hashed_paths, make_sheet
@@ -309,7 +309,8 @@ class NewFiles:
 
     def _read_parents(self, part: FilePart) -> dict[str, Optional[tuple[SheetParent, ...]]]:
         """Returns the shared collections and archives of each file, sorted. A new file gets None if
-        one of its parents is undecided, and then it goes into no sheet."""
+        one of its parents is undecided, and so does a packed one with a late link. Such a file goes
+        into no sheet."""
         content = _content_by_parent(part)
         shared = self._shared_parents({parent.did for parent in content})
         parents_of: dict[str, Optional[tuple[SheetParent, ...]]] = {}
@@ -323,6 +324,10 @@ class NewFiles:
                     parents_of[name] = None
                 elif (earlier_parents := parents_of.get(name, ())) is not None:
                     parents_of[name] = earlier_parents + this_parent
+        for reopened in self.rows.reopened(shared.perhaps - shared.surely):
+            names = content.get(SheetParent(fields.ATTACHMENT, *reopened.names), [])
+            links = [Attachment(reopened, Did(part.scope, name)) for name in names if parents_of[name] is not None]
+            parents_of.update(dict.fromkeys(link.child.name for link in self.tx.late_among(links)))
         return parents_of
 
     def _read_replicas(self, part: FilePart, sizes: Mapping[str, int]) -> _Replicas:
@@ -390,7 +395,7 @@ def _groups(
 ) -> list[tuple[_SheetGroup, list[int]]]:
     """Returns the groups of files that fit into one sheet, each with its indexes in `names`. Files
     are in one group if they have the same parents and RSEs, are all new or all packed, and have
-    values in the same fields. A new file with an undecided parent is in no group."""
+    values in the same fields. A file whose `parents` are None is in no group."""
     parents_of_each = [parents.get(name, ()) for name in names]
     rse_ids_of_each = [rse_ids.get(name, ()) for name in names]
     is_each_new = [part.positions[name] is None for name in names]
