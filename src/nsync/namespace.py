@@ -324,7 +324,8 @@ class Namespace:
         otherwise with None. It comes again when that may have changed, also through an ancestor,
         its content, or the end of catching up.
 
-        While a restored database has less than it had at `since`, it counts as failing.
+        A restored database counts as failing while it has less than it had at `since`, or would
+        offer everything. Until it has caught up, only DIDs with None come; the others come later.
         """
         return usable_changes.stream(self._database, since, wait, with_content)
 
@@ -342,9 +343,12 @@ class Namespace:
         SUSPENDED. What has arrived during catching up does not count yet. The same must hold for
         each collection in it, and for each file of another home, and no file in it may be
         SUSPENDED. To list a record without copying it, give `with_content=False`.
+
+        Raises TransportError until a restored database has caught up.
         """
         asked = arguments.dids(dids)
         with self._database.reading() as tx:
+            self._database.require_not_restored(tx)
             return Usability(tx, self._database.rucio_rows).usable(asked, with_content)
 
     def __getitem__(self, did: Name) -> DidEntry:
@@ -507,10 +511,10 @@ class Namespace:
             return {author.hex(): seq for author, seq in backlog.applied_seqs(tx.catalogue.branches).items()}
 
     def is_catching_up(self) -> bool:
-        """Tells whether this database is working through a backlog. It may then show data that
-        their home has taken back since. `usable` allows for that."""
+        """Tells whether this database is working through a backlog, or has yet to after a restore.
+        It may then show data that their home has taken back since. `usable` allows for that."""
         with self._database.reading() as tx:
-            return bool(backlog.load(tx.connection).lagging(tx.catalogue.branches))
+            return bool(backlog.load(tx.connection).lagging(tx.catalogue.branches)) or self._database.is_restored(tx)
 
     def has_running_node(self) -> bool:
         """Tells whether a node keeps this database up to date, as at a sidecar. One on another

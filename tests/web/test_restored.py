@@ -2,17 +2,31 @@
 
 from __future__ import annotations
 
-import pytest
-from sqlalchemy import text
+import asyncio
+from contextlib import closing
+from unittest.mock import AsyncMock, Mock
 
+import pytest
+
+from nsync.cli.output import AskingOnStderr
 from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError, TransportError
+from nsync.instance.jobs import JobThreads
+from nsync.node import restores as node_restores
+from nsync.preservation import unconfirmed
 from nsync.store import restores
-from nsync.store.sql import named_values
-from tests.support.bridge.backlogs import announce, lacking_frames, receive
+from nsync.store.peers.peer_record import PeerRecord
+from tests.support.bridge import mirrors
+from tests.support.bridge.backlogs import announce, lacking_frames, library_beside, receive
+from tests.support.bridge.backups import from_a_base_backup, from_a_dump, stamp_before_start
+from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.foreign_links import suspend
+from tests.support.bridge.kept_copies import found
+from tests.support.bridge.releasing import InProcess
 from tests.support.databases.instances import settle
+from tests.support.usable_index import UsableIndex
 from tests.support.web import doors
-from tests.support.web.guest_server import serving
+from tests.support.web.guest_server import ask, guest_token, serving
 
 pytestmark = pytest.mark.postgres
 
@@ -25,7 +39,7 @@ def members(prepared_postgresql, tmp_path):
     with prepared_postgresql.copied(tmp_path) as (atlas, cms, _):
         for record in (MISTAKE, GOOD):
             atlas.publish_dataset(*record.names, files=1)
-        settle([atlas, cms])
+        settle_and_compare([atlas, cms])
         assert not cms.bridge.look_for_restore()
         atlas.add_files("atlas", ["first"])
         atlas.work()
@@ -34,22 +48,14 @@ def members(prepared_postgresql, tmp_path):
         yield atlas, cms
 
 
-def stamp_before_start(at, seconds):
-    with at.engine.begin() as connection:
-        table, _ = named_values.read(connection, restores._NAME).split()
-        started_s = connection.scalar(text("SELECT extract(epoch FROM pg_postmaster_start_time())"))
-        named_values.write(connection, restores._NAME, b"%s %d" % (table, started_s - seconds))
+SILENT, ANSWERING = PeerRecord("atlas", heads=(), failures=1), PeerRecord("atlas", heads=())
 
 
-def from_a_base_backup(at):
-    stamp_before_start(at, 3600)
-
-
-def from_a_dump(at):
-    with at.engine.begin() as connection:
-        connection.execute(text("ALTER TABLE nsync_kept RENAME TO old"))
-        connection.execute(text("CREATE TABLE nsync_kept (LIKE old INCLUDING ALL)"))
-        connection.execute(text("INSERT INTO nsync_kept SELECT * FROM old"))
+def look(at, *peers):
+    """Runs the node's job once, when it knows this of its peers."""
+    with closing(JobThreads()) as threads:
+        asyncio.run(node_restores.job(at.bridge, Mock(records=lambda: peers), threads, AsyncMock()).once())
+    at.work()
 
 
 def all_codes(client):
@@ -79,6 +85,68 @@ def test_neither_a_restart_nor_a_partition_is_an_outage(members):
         stamp_before_start(cms, restores.RENEW_S + 120)
         assert doors.codes(client, GOOD) == {200}
         stamp_before_start(cms, 3600)
-        assert cms.bridge.look_for_restore()  # no peer has answered
-        cms.work()
+        look(cms, SILENT)
         assert doors.codes(client, GOOD) == {200}
+
+
+@pytest.mark.parametrize(
+    "way_forward",
+    [
+        pytest.param(lambda at: look(at, SILENT, ANSWERING), id="a peer answers"),
+        pytest.param(look, id="there are no peers"),
+        pytest.param(lambda at: confirm(at, yes=True), id="the operator confirms"),
+    ],
+)
+def test_a_dump_is_not_served_while_no_peer_answers(members, way_forward):
+    _, cms = members
+    from_a_dump(cms)
+    with serving(cms) as client:
+        look(cms, SILENT)
+        with pytest.raises(ConfigError, match="add --yes"):
+            confirm(cms, yes=False)
+        assert all_codes(client) == {503}
+        assert "'nsync did confirm'" in found(cms, members)["restored"]
+        way_forward(cms)
+        assert doors.codes(client, GOOD) == {200}
+
+
+def confirm(at, yes):
+    unconfirmed.confirm(at.bridge.database, AskingOnStderr(yes), outside=InProcess(at))
+
+
+def test_guests_wait_too(members):
+    _, cms = members
+    with serving(cms) as client:
+        token, path = guest_token("atlas", "cms"), f"/dids/{GOOD.scope}/{GOOD.name}"
+        assert ask(client, token, "GET", path).status_code == 200
+        from_a_dump(cms)
+        assert ask(client, token, "GET", path).status_code == 503
+
+
+def test_mirrors_wait(members):
+    _, cms = members
+    from_a_dump(cms)
+    mirrors.add(cms, organisation="atlas")
+    mirrors.run_node(cms)
+    assert mirrors.ruled(cms) == []
+    announce(cms, members[0])
+    look(cms, ANSWERING)
+    mirrors.run_node(cms, members)
+    assert mirrors.ruled(cms) == ["good"]
+
+
+def test_programs_are_told_only_what_is_taken_back_and_later_miss_nothing(members):
+    atlas, cms = members
+    namespace = library_beside(cms)
+    index = UsableIndex(namespace, "dataset")
+    assert index.follow() == {"good", "mistake"}
+    from_a_dump(cms)
+    assert namespace.is_catching_up()
+    for asking in (lambda: namespace.usable([MISTAKE]), UsableIndex(namespace).follow):
+        with pytest.raises(TransportError, match="restored"):
+            asking()
+    atlas.publish_dataset("atlas.private", "new", files=1)
+    settle_and_compare(members)
+    assert index.follow() == {"good"}
+    look(cms, ANSWERING)
+    assert index.follow() == {"good", "new"}

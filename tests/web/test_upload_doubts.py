@@ -22,6 +22,7 @@ from nsync.client import NsyncClient
 from nsync.client.upload.checks import Doubted
 from nsync.core.namespace.keys import Did
 from nsync.records.doubts import Kind
+from tests.support.bridge.backups import suspected
 from tests.support.bridge.taking_back import publish, withdraw
 from tests.support.databases.instances import everything
 from tests.support.web.guest_server import guest_token
@@ -106,6 +107,16 @@ def test_a_plain_upload_does_not_bring_withdrawn_bytes_back(site, tmp_path):
     withdraw(site.atlas, Did(SCOPE, "slip/a"))
     refusal = refused(site, f"{SCOPE}:d", planted(tmp_path / "again", {"b": "a slip"}))
     assert [doubt.label for doubt in refusal.doubts] == ["withdrawn file"]
+
+
+def test_after_a_restore_an_upload_only_takes_back(site, tmp_path):
+    did, record = f"{PRIVATE}:restored", document(tmp_path, {"title": "Muons"})
+    files_of(record, did, planted(tmp_path / "both" / "restored", {"a": "a", "b": "b"}))
+    with suspected(site.atlas):
+        for arguments in ([f"{SCOPE}:d", planted(tmp_path / "unknown", {"c": "c"})], ["--publish", did]):
+            assert "may have been restored" in str(run("--yes", *arguments).exception)
+        assert files_of(record, "--replace", did, planted(tmp_path / "one" / "restored", {"a": "a"})) == 1
+    assert files_of("--publish", did) == 1
 
 
 def test_a_draft_is_judged_again_when_it_is_published_without_its_folder(site, tmp_path):

@@ -115,8 +115,9 @@ def _print_kept(kept_files: Iterable[KeptFile]) -> None:
 @click.argument("dids", type=param_types.DID, nargs=-1, required=True)
 @click.option("--last-copies", is_flag=True, help="Also release what may be the last copy in the federation.")
 @click.option("--withdrawn", is_flag=True, help="Release only files that their home has withdrawn, even last copies.")
+@yes_option("With --withdrawn: do not ask at a terminal before releasing last copies.")
 @json_option()
-def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, json_: bool) -> None:
+def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, yes: bool, json_: bool) -> None:
     """Release kept copies: of the files DIDS, or all that the rules on the collections DIDS keep.
 
     The command first notifies the other holders, and reads another copy of each file from their
@@ -131,7 +132,7 @@ def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, json_: bo
     database, named = library.mirrors.here().database, list(map(param_types.did_named, dids))
     library.decisions.warn_of_unknown(database.charter, named, Terminal())
     result = library.releasing.release_kept(
-        database, list(map(str, named)), Terminal(), last_copies, only_withdrawn=withdrawn
+        database, list(map(str, named)), Terminal(yes), last_copies, only_withdrawn=withdrawn
     )
     if json_:
         as_json({"released": result.files, "last_copies": result.last})
@@ -149,14 +150,16 @@ def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, json_: bo
     type=param_types.NAME,
     help="A tape RSE whose files you have confirmed yourself, for example in a dump.",
 )
+@yes_option()
 @json_option()
-def confirm(tapes: tuple[str, ...], json_: bool) -> None:
+def confirm(tapes: tuple[str, ...], yes: bool, json_: bool) -> None:
     """Verify your replicas whose rows were restored from a backup or from the log, so that the
-    intact ones count as copies again. Nothing is recalled from tape.
+    intact ones count as copies again. Nothing is recalled from tape. If the node has not caught up
+    with a peer since the restore, it first asks whether to serve the backup as it is.
 
     Exit codes: 0 all are confirmed, 1 failed, 4 some are not.
     """
-    result = library.unconfirmed.confirm(library.mirrors.here().database, Terminal(), tapes)
+    result = library.unconfirmed.confirm(library.mirrors.here().database, AskingOnStderr(yes), tapes)
     if json_:
         as_json(result._asdict())
     else:

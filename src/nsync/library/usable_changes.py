@@ -5,6 +5,7 @@ A DID can become usable without any change of its own (`store.usable`). It is of
     after a change of    by
     a relative           walking the attachments, from the DIDs and links of that change
     the backlog          going back to the first change that came while something waited
+    a restore            the same; meanwhile only what is not usable is passed on (R7.30)
     grants or members    offering everything
 
 Only the cursor remembers anything, so a reader needs no right to write.
@@ -34,7 +35,7 @@ from nsync.store.transaction import Transaction
 
 _READ_ALL = FeedCursor(0, b"\xff" * feed.TOKEN_BYTES)
 """A position that no feed knows, so that all is read again from there."""
-_NOTHING_WAITS, _SEVERAL = b"", b"?"
+_NOTHING_WAITS, _SEVERAL, _RESTORED = b"", b"?", b"r"
 _COLLECTIONS = fields.DATASET + fields.CONTAINER
 _LOG_ID_BYTES = 6
 """How much of a log's id is in a cursor."""
@@ -49,7 +50,8 @@ class UsableCursor(NamedTuple):
     back_to: Optional[FeedCursor] = None
     """The position before the first change that came while something waited."""
     waits: bytes = _NOTHING_WAITS
-    """The digest of what has waited since then; `_SEVERAL` if that has changed."""
+    """The digest of what has waited since then; `_SEVERAL` if that has changed, and `_RESTORED`
+    while all waits."""
     basis: Optional[bytes] = None
     """The digest of the charter and of the grants of `publish` and `suspend`."""
     applied: _Seqs = ()
@@ -80,22 +82,15 @@ def stream(database: LibraryDatabase, since: Optional[str], wait_s: float, with_
     """Returns the changes after the cursor `since`. Raises ValueError for a wrong argument."""
     check_wait(database, wait_s)
     with database.guard(writes=False):
-        return UsableStream(database, since, wait_s, database.rucio_rows, with_content)
+        return UsableStream(database, since, wait_s, with_content)
 
 
 class UsableStream(ChangeStream):
     """Yields each `UsableChange`."""
 
-    def __init__(
-        self,
-        database: LibraryDatabase,
-        since: Optional[str],
-        wait_s: float,
-        rucio: Optional[usable.RucioRows],
-        with_content: bool,
-    ) -> None:
+    def __init__(self, database: LibraryDatabase, since: Optional[str], wait_s: float, with_content: bool) -> None:
         super().__init__(database, UsableCursor() if since is None else UsableCursor.read(since), wait_s)
-        self._rucio, self._with_content = rucio, with_content
+        self._with_content = with_content
 
     def _next(self, tx: Transaction, cursor: UsableCursor) -> Found:
         applied = {author[:_LOG_ID_BYTES]: seq for author, seq in backlog.applied_seqs(tx.branches).items()}
@@ -105,7 +100,7 @@ class UsableStream(ChangeStream):
                 " taken back since. After a restore, wait until it has caught up with its peers. If they lack the"
                 " rest too, or if this is another database, begin without a cursor"
             )
-        basis, waits = _basis(tx), _waits(tx)
+        basis, waits = _basis(tx), _RESTORED if self._database.is_restored(tx) else _waits(tx)
         start, back_to = cursor.position if cursor.basis in (None, basis) else _READ_ALL, cursor.back_to
         found = feed.next_after(tx.connection, start)
         # Only at the end of the feed, so that going back delays no suspension that is there.
@@ -115,11 +110,13 @@ class UsableStream(ChangeStream):
         if found is None:
             return None
 
+        position, record = found
+        if record.read_all:  # a DID that such a change leaves out counts as gone
+            self._database.require_not_restored(tx)
         if back_to is not None:
-            waits = waits if waits == cursor.waits else _SEVERAL
+            waits = waits if waits in (cursor.waits, _RESTORED) else _SEVERAL
         elif waits != _NOTHING_WAITS:
             back_to = start
-        position, record = found
         if start == _READ_ALL:
             record = record._replace(name="there is no cursor yet, or the charter or a grant has changed")
         offered = cursor.applied if cursor.is_at_end and cursor.back_to is None else cursor.offered
@@ -127,7 +124,7 @@ class UsableStream(ChangeStream):
         return UsableCursor(position, back_to, waits, basis, tuple(applied.items()), is_at_end, offered), record
 
     def _change(self, read: reading.Read, cursor: UsableCursor, record: FeedRecord) -> Change:
-        return UsableChange(read, cursor, record, self._rucio, self._with_content)
+        return UsableChange(read, cursor, record, self._database, self._with_content)
 
 
 def _basis(tx: Transaction) -> bytes:
@@ -156,16 +153,20 @@ class UsableChange(Change):
         read: reading.Read,
         cursor: UsableCursor,
         record: FeedRecord,
-        rucio: Optional[usable.RucioRows],
+        database: LibraryDatabase,
         with_content: bool,
     ) -> None:
         super().__init__(read, cursor, record)
-        self._rucio, self._with_content = rucio, with_content
+        self._database, self._with_content = database, with_content
+        self._only_takes_back = cursor.waits == _RESTORED
         self._offered = dict(cursor.offered)
 
     def _entries(self, dids: Collection[Did], types: str, tx: Transaction) -> dict[Did, Optional[DidEntry]]:
         entries = super()._entries(dids, types, tx)
-        allowed = usable.Usability(tx, self._rucio).usable(entries, self._with_content)
+        allowed = usable.Usability(tx, self._database.rucio_rows).usable(entries, self._with_content)
+        if self._only_takes_back:  # the cursor goes back for the others
+            return {did: None for did in entries if did not in allowed}
+        self._database.require_not_restored(tx)
         return {did: entry if did in allowed else None for did, entry in entries.items()}
 
     def _parts(self, files_too: bool) -> Iterator[list[Did]]:

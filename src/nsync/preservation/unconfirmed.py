@@ -17,6 +17,7 @@ from nsync.preservation.verify import local_copies
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.replica_marks import MarkedReplica, is_available_sql, plain_id
+from nsync.store import restores
 from nsync.store.sql.transactions import retried
 
 PAGE_FILES = 1000
@@ -61,6 +62,9 @@ def confirm(
     with database.reading() as tx:
         database.require_known(tx, "nothing is confirmed")
         _require_tapes(tx, tapes)
+        is_waiting = restores.must_wait(tx.connection, tx.me)
+    if is_waiting:
+        _accept_backup(database, dialogue)
     confirmed = unconfirmed = 0
     with (outside or Outside(database)).storages(lambda: None) as ask:
         for files in _pages(database):
@@ -77,6 +81,17 @@ def confirm(
             if len(files) == PAGE_FILES:
                 dialogue.note(f"{confirmed + unconfirmed} replicas done")
     return Confirmation(confirmed, unconfirmed)
+
+
+def _accept_backup(database: RucioDatabase, dialogue: Dialogue) -> None:
+    """Ends the wait of a restored database on the operator's word (R7.30)."""
+    dialogue.warn(
+        "this database may have been restored, and its node has not caught up with a peer. Readers would get all that"
+        " was suspended or withdrawn since the backup. Go on only if no peer will answer again"
+    )
+    dialogue.confirm("Serve the data of the backup?")
+    with database.writing() as tx:
+        restores.stamp(tx.connection)
 
 
 def _require_tapes(tx: RucioTransaction, names: Collection[str]) -> None:

@@ -8,15 +8,17 @@ also a server that starts before the node:
     a base backup, a snapshot, a late standby  is much older than the start of PostgreSQL
 
 A short restart of PostgreSQL shows neither sign. A long one costs the time in which the node asks
-its peers. SQLite has no such signs, and gets no stamp.
+its peers. Only the first sign is certain, so only then must a peer answer. SQLite has no such
+signs, and gets no stamp.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection, delete, text
 
+from nsync.core.charter.charter import Instance
 from nsync.store import schema
 from nsync.store.sql import named_values
 
@@ -24,6 +26,11 @@ GAP_S_MAX = 300
 """How much older than the start of PostgreSQL a stamp may be. A machine reboots in less."""
 RENEW_S = 60
 """The age from which a stamp is written again."""
+
+WHY_WAIT = (
+    "this database may have been restored, so it may lack withdrawals until its node has caught up with a peer. If no"
+    " peer will answer again, its operator runs 'nsync did confirm'"
+)
 
 _NAME = "stamp against restores"
 _SIGNS = text(
@@ -40,6 +47,7 @@ class Finding(NamedTuple):
     """Holds what the stamp says."""
 
     is_suspected: bool = False
+    is_certain: bool = False
     needs_stamp: bool = False
 
 
@@ -53,13 +61,19 @@ def examine(connection: Connection) -> Finding:
     table, value, started_s, now_s = row
     stamped_table, stamped_s = map(int, bytes(value).split())
     if table != stamped_table or started_s - stamped_s > GAP_S_MAX:
-        return Finding(is_suspected=True)
+        return Finding(is_suspected=True, is_certain=table != stamped_table)
     return Finding(needs_stamp=abs(now_s - stamped_s) >= RENEW_S)
 
 
 def is_suspected(connection: Connection) -> bool:
     """Tells whether the database may be restored, and no node has caught up since."""
     return examine(connection).is_suspected
+
+
+def must_wait(connection: Connection, me: Optional[Instance]) -> bool:
+    """Tells whether what hands out or publishes data must wait. An instance that has left has no
+    peers to wait for."""
+    return not (me is not None and me.is_closed) and is_suspected(connection)
 
 
 def stamp(connection: Connection) -> None:

@@ -10,6 +10,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 
 from nsync.core.namespace import fields
 from nsync.importing.writer.items import OpenDataValues
+from tests.support.bridge.backups import suspected
 from tests.support.bridge.curating import set_open_data
 from tests.support.bridge.importing import ImportSite
 from tests.support.bridge.taking_back import withdraw
@@ -114,6 +115,15 @@ def test_withdrawn_bytes_are_not_published_under_a_new_name(site: ImportSite, is
     assert site.write(*returning, record("clean")) == [*["refused doubt"] * 3, "created"]
     withdraw(site.home, site.did("leak"), undo=True)
     assert site.write(*returning) == ["changed", "created", "changed"]
+
+
+def test_after_a_restore_an_import_only_takes_back(site: ImportSite) -> None:
+    site.write(checked(site, "a", "b"), checked(site, "c", name="e"), checked(site, "f", name="grows"))
+    adding = [checked(site, "g", name="new"), checked(site, "f", "h", name="grows")]
+    with suspected(site.home):
+        assert site.write(*adding) == ["refused doubt"] * 2
+        assert site.write(checked(site, "a"), checked(site, "c", name="e", state=fields.SUSPENDED)) == ["changed"] * 2
+    assert site.write(*adding) == ["created", "changed"]
 
 
 def test_the_wrong_checksum_of_a_corrected_file_may_be_right_for_another(site: ImportSite) -> None:

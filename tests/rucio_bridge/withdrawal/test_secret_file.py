@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from rucio.core.rule import update_rule
@@ -12,11 +12,12 @@ from rucio.core.rule import update_rule
 from nsync.core.namespace.keys import Did
 from nsync.curation import listings, withdrawal_warnings, withdrawn_data
 from nsync.errors import ConfigError
+from nsync.preservation.releasing.commands import release_kept
 from tests.support import cli
 from tests.support.bridge import deleting
 from tests.support.bridge.curating import set_open_data, settle_and_compare
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
-from tests.support.bridge.releasing import release
+from tests.support.bridge.releasing import InProcess, release
 from tests.support.bridge.taking_back import change, publish, withdraw
 
 D, SECRET, GOOD = (Did("atlas.private", name) for name in ("d", "d.f0", "d.f1"))
@@ -68,6 +69,18 @@ def test_late_advice_deletes_exactly_what_is_withdrawn_by_then(pair, meanwhile, 
         release(cms, named, last_too=option == "--last-copies", only_withdrawn=option == "--withdrawn")
     assert deleted(cms) == going
     assert "withdrawn-copy" not in found(cms, pair)
+
+
+def test_a_person_is_asked_before_the_last_copy_of_a_withdrawn_file_goes(pair):
+    _, cms = pair
+    mirror(cms, D)
+    play(pair, "detach secret, withdraw secret")
+    declining = Mock(offer=lambda _: False)
+    with pytest.raises(ConfigError, match="nothing is released"):
+        release_kept(cms.bridge.database, [str(D)], declining, outside=InProcess(cms), only_withdrawn=True)
+    assert deleted(cms) == set()
+    release(cms, str(D), only_withdrawn=True)  # nobody is there to be asked
+    assert deleted(cms) == {SECRET.name}
 
 
 def paste(at, line):

@@ -36,7 +36,7 @@ from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import lifetimes
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
-from nsync.store import withdrawn, withdrawn_bytes
+from nsync.store import restores, withdrawn, withdrawn_bytes
 from nsync.store.inheritance import reached_from
 from nsync.store.records.rows import document_of, metadata_of
 from nsync.store.redaction import barred
@@ -74,6 +74,7 @@ class _Review:
     """The fields to which the item would give a value that an order bars (R5.10)."""
     returning: list[str] = field(default_factory=list)
     """The files that have the bytes of a withdrawn one, each with that."""
+    adds_dids: bool = False
 
 
 class WithdrawnFiles:
@@ -117,7 +118,8 @@ class PublishingChecks:
         withdrawn_files: WithdrawnFiles,
     ) -> None:
         self._tx, self._parts, self._withdrawn = tx, parts, withdrawn_files
-        has_withdrawn = withdrawn_files.renew(tx)
+        self._is_restored = restores.must_wait(tx.connection, tx.me)  # then any file may be withdrawn (R7.30)
+        has_withdrawn = self._is_restored or withdrawn_files.renew(tx)
         checked = {
             index: item
             for index, item in enumerate(items)
@@ -165,7 +167,9 @@ class PublishingChecks:
                 review.document, review.files, lifetimes=ending, metadata=item.metadata, quotes_values=False
             )
             found = doubts(publication, today(), before) if item.is_checked else []
-            if found or review.redacted or review.returning:
+            if self._is_restored and review.adds_dids:
+                review.report.refuse(DOUBT, restores.WHY_WAIT)
+            elif found or review.redacted or review.returning:
                 sentences = causes(found)
                 if review.returning:
                     sentences.append(f"it has the bytes of withdrawn files: {some_of(review.returning)}; {_TAKE_OUT}")
@@ -182,6 +186,7 @@ class PublishingChecks:
         existing, unprotected = [], []
         for case, desired in cases:
             was_published = review.is_correction and review.report.id in case.parts
+            review.adds_dids = review.adds_dids or not was_published
             identity = case.desired_identity if case.row is None else case.row.identity
             is_file = identity is not None and identity.type == FILE
             if identity and not was_published and (original := self._withdrawn.original_of(case.did, identity)):

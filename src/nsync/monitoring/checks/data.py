@@ -23,7 +23,7 @@ from nsync.rucio_bridge.completeness import current_sums
 from nsync.rucio_bridge.diagnosis import reasons
 from nsync.rucio_bridge.upgrades import earlier_faults
 from nsync.rucio_bridge.upgrades.earlier_faults import Cause, Leak
-from nsync.store import documents
+from nsync.store import documents, restores
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.damage import list_damage
 from nsync.transport.clone_check import CloneCheck
@@ -32,6 +32,12 @@ CLONE_CHECK_S_MAX = 3.0
 """How long a report waits for the node at the own URL."""
 
 # ---- the logs
+
+
+def restored(subject: Subject) -> Iterator[Fault]:
+    """Finds that readers wait, since the database may be restored (R7.30)."""
+    if restores.must_wait(subject.connection, subject.settings.me):
+        yield Fault(restores.WHY_WAIT, names_fix=True)
 
 
 def branched_logs(subject: Subject) -> Iterator[Fault]:

@@ -96,10 +96,15 @@ def release_kept(
     nothing.
 
     `only_withdrawn` takes only the files that are withdrawn at that moment, which need no other
-    copy (R7.26).
+    copy (R7.26). A person is then asked about last copies, but no script is held up.
     """
-    refusal, last_too = "nothing is released", last_too or only_withdrawn
+    must_ask, refusal = only_withdrawn and not last_too, "nothing is released"
+    last_too = last_too or only_withdrawn
     guard = CopyGuard(database, dialogue, AllowedLoss(second_copies=True, last_copies=last_too), refusal, outside)
+
+    def confirm(loss: CopyLoss) -> None:
+        if must_ask and loss.last and dialogue.offer(f"They are withdrawn, but {risk(loss)}. Release them?") is False:
+            raise ConfigError(refusal)
 
     @retried
     def release() -> int:
@@ -115,7 +120,7 @@ def release_kept(
     with database.reading() as tx:
         database.require_known(tx, refusal)
         choices = keeping.locks_of(tx.session, dids, only_withdrawn)
-    loss = guard.prepare(lambda: choices)
+    loss = guard.prepare(lambda: choices, confirm)
     try:
         return Released(release(), loss.last)
     except Exception:

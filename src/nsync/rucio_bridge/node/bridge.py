@@ -305,13 +305,15 @@ class Bridge:
         self._worker.catching_up.announced, self._worker.catching_up.offers = heads, offers
 
     @retried
-    def look_for_restore(self) -> bool:
+    def look_for_restore(self, is_cut_off: bool = False) -> bool:
         """Renews the stamp of the database, or returns True if that may be restored. Then `work`
-        renews it, once all is applied that the peers have announced (R7.30)."""
+        renews it, once all is applied that the peers have announced (R7.30). `is_cut_off`: there
+        are peers, but none answers, so nothing tells what a dump lacks."""
         with self.database.quick_read() as tx:
             finding = restores.examine(tx.connection)
         if finding.is_suspected:
-            self._worker.note_restore()
+            if not (finding.is_certain and is_cut_off):
+                self._worker.note_restore()
         elif finding.needs_stamp:
             with self.database.writing() as tx:
                 if not restores.is_suspected(tx.connection):  # this may be another server by now

@@ -44,9 +44,8 @@ class CannotTell(ServiceUnavailable):  # type: ignore[misc]  # Rucio has no type
 
 
 def require_not_restored(connection: Connection, me: Instance) -> None:
-    """Raises CannotTell while all data may be outdated (R7.30). An instance that has left has no
-    peers to wait for."""
-    if not me.is_closed and restores.is_suspected(connection):
+    """Raises CannotTell while all data may be outdated (R7.30)."""
+    if restores.must_wait(connection, me):
         raise CannotTell(me.name, "may have been restored from a backup, and its node has not caught up since")
 
 

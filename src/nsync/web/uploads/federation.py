@@ -18,6 +18,7 @@ from nsync.core.charter.charter import Instance
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_access.tables import own_instance
 from nsync.rucio_access.tables.scope_names import stored_swaps
+from nsync.store import restores
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.queries import chunks
@@ -43,6 +44,13 @@ def _member(session: Session) -> Optional[_Member]:
     if (own := own_instance.read(connection)) is None:
         return None
     return _Member(own.me, Transaction(connection, own.charter).catalogue, stored_swaps(connection))
+
+
+def refuse_restored(session: Session) -> None:
+    """Raises UnsupportedOperation while the database may lack withdrawals (R7.30)."""
+    connection = session.connection()
+    if (own := own_instance.read(connection)) is not None and restores.must_wait(connection, own.me):
+        raise UnsupportedOperation(f"try again later: {restores.WHY_WAIT}")
 
 
 def check_grants(session: Session, dataset: DidName, new_files: Sequence[DidName], is_new: bool) -> None:

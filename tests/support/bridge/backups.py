@@ -1,0 +1,40 @@
+"""Gives a stamped database the signs of a restore (R7.30)."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+
+from sqlalchemy import text
+
+from nsync.store import restores
+from nsync.store.sql import named_values
+
+
+def stamp_before_start(at, seconds):
+    with at.engine.begin() as connection:
+        table, _ = named_values.read(connection, restores._NAME).split()
+        started_s = connection.scalar(text("SELECT extract(epoch FROM pg_postmaster_start_time())"))
+        named_values.write(connection, restores._NAME, b"%s %d" % (table, started_s - seconds))
+
+
+def from_a_base_backup(at):
+    stamp_before_start(at, 3600)
+
+
+def from_a_dump(at):
+    with at.engine.begin() as connection:
+        connection.execute(text("ALTER TABLE nsync_kept RENAME TO old"))
+        connection.execute(text("CREATE TABLE nsync_kept (LIKE old INCLUDING ALL)"))
+        connection.execute(text("INSERT INTO nsync_kept SELECT * FROM old"))
+
+
+@contextmanager
+def suspected(at):
+    """Lets the database be suspected within the block."""
+    at.bridge.look_for_restore()
+    from_a_base_backup(at)
+    try:
+        yield
+    finally:
+        with at.engine.begin() as connection:
+            restores.remove_stamp(connection)
