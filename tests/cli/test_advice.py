@@ -26,7 +26,7 @@ WITHOUT_A_COMMAND = {
     *("closed-rse", "token-rse", "no-istape", "unlisted-rse", "erased", "held-record", "rucio-release"),
     *("unshared-metadata", "absent-scope", "pooler", "open-redirect", "peer-stalled", "unknown-state"),
     *("unguarded-server", "unexamined-rules"),
-    *("overlapping-rse", "restored"),
+    "overlapping-rse",
     *("redaction", "late-redaction", "redacted-row"),
     *("server-down", "storage-down", "not-probed"),
 }

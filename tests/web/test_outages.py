@@ -103,6 +103,18 @@ def test_whichever_statement_fails_the_answer_is_503_and_the_token_works_then(
     assert not wrong
 
 
+def test_rucios_public_route_answers_503_while_the_database_fails(atlas: Served) -> None:
+    def fail(*_: Any) -> tuple[str, dict[str, Any]]:
+        return "DO $$ BEGIN RAISE USING ERRCODE = 'admin_shutdown'; END $$", {}
+
+    event.listen(Engine, "before_cursor_execute", fail, retval=True)
+    try:
+        codes = [atlas[1].get(f"/opendata/public/dids{did}").status_code for did in ("", f"/{SHARED}/open")]
+    finally:
+        event.remove(Engine, "before_cursor_execute", fail)
+    assert codes == [503, 503]
+
+
 def test_a_token_that_was_first_used_in_a_read_only_spell_works_after_it(atlas: Served, postgres_server) -> None:
     (instance, client), token = atlas, new_token()
     database = instance.engine.url.database

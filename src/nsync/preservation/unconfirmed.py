@@ -90,6 +90,11 @@ def _accept_backup(database: RucioDatabase, dialogue: Dialogue) -> None:
         " was suspended or withdrawn since the backup. Go on only if no peer will answer again"
     )
     dialogue.confirm("Serve the data of the backup?")
+    _stamp(database)
+
+
+@retried
+def _stamp(database: RucioDatabase) -> None:
     with database.writing() as tx:
         restores.stamp(tx.connection)
 

@@ -21,7 +21,7 @@ from nsync.preservation.verify.request import VerifyWatcher
 from tests.support.bridge import counts, mirrors, storage
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
-from tests.support.bridge.taking_back import withdraw
+from tests.support.bridge.taking_back import taking, withdraw
 from tests.support.scenarios import daemons
 
 
@@ -379,6 +379,21 @@ def test_damage_stays_known_through_a_withdrawal_and_its_undo(pair):
     assert [len(holder.verify().bad) for holder in pair] == [1, 1]
     withdraw(home, counts.D, undo=True)
     assert [(held.is_whole, held.files) for held in counts.agreed(both).holdings] == [(False, 3)] * 2
+
+
+@pytest.mark.parametrize("has_source", [True, False])
+def test_a_withdrawn_file_is_neither_fetched_nor_to_be_put_back(pair, has_source):
+    atlas, cms = pair
+    file = mirrored(atlas, cms)[0]
+    atlas.lose(file)
+    if not has_source:
+        cms.lose(file)
+        assert "put an intact file" in atlas.verify().bad[0].why
+    taking(atlas.instance, counts.D).withdraw("secret", with_content=True)
+    if not has_source:
+        assert "do not put it back" in atlas.status()["bad-file"]
+    (bad,) = atlas.verify().bad
+    assert (bad.declared, "do not put it back" in bad.why, atlas.fetch()) == (False, True, [])
 
 
 def test_repaired_files_count_as_verified_only_after_they_were_read(pair):

@@ -109,6 +109,23 @@ def test_a_restored_home_detaches_a_withdrawn_file_and_follows_an_undo(federatio
     assert deleted(again) == set()
 
 
+def test_a_restored_home_is_not_offered_to_publish_a_withdrawn_file(federation, machines):
+    atlas, cms, _ = federation
+    atlas.publish_dataset(*D.names)
+    settle([atlas, cms])
+    again = machines.start(machines.back_up(atlas), atlas)
+    change(atlas, D, detach=[F0])
+    settle([atlas, cms])
+    settle([again, cms])
+    assert any("conflict publish" in reason for reason in again.parked().values())
+    withdraw(atlas, F0)
+    settle([atlas, cms])
+    settle([again, cms])
+    assert [reason for reason in again.parked().values() if "conflict publish" in reason] == []
+    again.bridge.retry_parked(again.now_ms)
+    assert again.children(*D.names) == {"d.f1", "d.f2"}
+
+
 def test_an_undo_at_a_restored_home_brings_back_nothing_that_had_left_before(federation, machines):
     atlas, cms, _ = federation
     atlas.publish_dataset(*D.names)

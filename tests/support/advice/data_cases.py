@@ -198,6 +198,23 @@ def restored_database(bed):
     bed.advice(bed.atlas, "branched-log").paste("nsync key rotate")
 
 
+@cures("restored", is_slow=True, is_alone=True)
+def dump_without_a_peer(bed):
+    def restore():
+        bed.cms.stop()
+        bed.cms.edit("UPDATE nsync_kept SET value = :stamp WHERE name = 'stamp against restores'", stamp=b"1 1")
+        bed.cms.serve()
+        bed.wait(lambda: "no peer answers" in bed.cms.node.said(), bed.said)
+        return bed.advice(bed.cms, "restored")
+
+    bed.published()
+    bed.atlas.stop()
+    restore().paste("nsync did confirm")
+    bed.wait_for_end(bed.cms, "restored")
+    restore()
+    bed.atlas.serve()
+
+
 # ---- copies
 
 

@@ -21,13 +21,16 @@ from nsync.preservation.verify import local_copies, progress
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import external, names_of
 from nsync.rucio_bridge.capture import stale
-from nsync.store import schema
+from nsync.store import restores, schema, withdrawn
+from nsync.store.catalogue import withdrawals
 from nsync.store.sql import query_cache
 from nsync.store.sql.bound_rows import KeyedSql, are_among
 from nsync.store.sql.queries import chunks, using_indexes
 
 FOUND, UNREPAIRED, DECLARED = "found", "unrepaired", "declared"
 POSTPONED = "held"  # the stored value, which has nothing to do with hold states
+
+_WITHDRAWN = "it is withdrawn, so do not put it back; 'nsync did withdrawn' shows how to delete what is left"
 
 _TABLE = schema.bad_copy
 _KEY = (_TABLE.c.rse_id, _TABLE.c.scope, _TABLE.c.name)
@@ -127,6 +130,19 @@ def with_undeclared(connection: Connection) -> set[tuple[Did, str]]:
     if query_cache.is_known_empty(connection, _TABLE):
         return set()
     return {(Did(external(scope), name), rse_id) for scope, name, rse_id in connection.execute(text(query))}
+
+
+def barred(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, str]:
+    """Returns the files that neither Rucio nor a person should put back, each with the reason."""
+    taken_back = {*withdrawn.among(tx.connection, files), *withdrawals.covering(tx.catalogue, files)}
+    unknown = files if files and restores.must_wait(tx.connection, tx.me) else ()  # R7.30
+    return {**dict.fromkeys(unknown, restores.WHY_WAIT), **dict.fromkeys(taken_back, _WITHDRAWN)}
+
+
+def with_present_advice(tx: RucioTransaction, stored: Sequence[BadCopy]) -> list[BadCopy]:
+    """Replaces the stored advice to repair a file that is `barred` by now."""
+    reasons = barred(tx, {copy.did for copy in stored if copy.state == UNREPAIRED})
+    return [copy._replace(why=reasons.get(copy.did, copy.why)) if copy.state == UNREPAIRED else copy for copy in stored]
 
 
 def note_found(tx: RucioTransaction, bad: BadCopy) -> None:

@@ -143,6 +143,7 @@ def _named_faults(subject: Subject, bad_replicas: Sequence[BadCopy], names_fix: 
     """Yields a fault for each bad replica, with the datasets of its file."""
     with scope_names.in_effect(subject.connection):
         tx = _transaction(subject)
+        bad_replicas = bad_copies.with_present_advice(tx, bad_replicas)
         datasets_of = bad_copies.datasets_of(tx, {bad.did for bad in bad_replicas})
     rses = tx.rows.rses({bad.rse_id for bad in bad_replicas})
     for bad in bad_replicas:

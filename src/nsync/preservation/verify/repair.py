@@ -258,7 +258,9 @@ class Repairer:
             if not own.is_like(rows_now.get((own.rse_id, own.did))):
                 return None
             bad = bad._replace(also_bad=_to_report(tx, also_bad, rows_now))
-            if source is not None:
+            if why := bad_copies.barred(tx, [own.did]).get(own.did):
+                bad = bad._replace(why=why)
+            elif source is not None:
                 bad = self._declare_if_safe(tx, own, bad, source, rows_now.get((source.rse.id, own.did)))
             bad_copies.store(tx, own.rse_id, [bad])
         return bad
@@ -305,6 +307,7 @@ class Repairer:
                 bad_copies.store(tx, rse.id, [], ended=[own.did])
                 return
             advice = why_none if source is None else _how_to_fetch_again(tx, own, source)
+            advice = bad_copies.barred(tx, [own.did]).get(own.did, advice)
             updated = earlier._replace(why=f"Rucio could not fetch it: {advice}", checked_ms=self._now_ms())
             bad_copies.store(tx, rse.id, [updated])
         if updated.why != earlier.why:

@@ -35,6 +35,8 @@ def known_bad(database: RucioDatabase, scope: VerifyScope, after: Optional[BadCo
             return
         after = page[-1]
         current = _update(database, page) if is_outdated else page
+        with database.reading() as tx:
+            current = bad_copies.with_present_advice(tx, current)
         covered = [copy for copy in current if copy.rse_id in scope.rses and scope.covers(datasets_of[copy.did])]
         for _, at_one_rse in groupby(covered, lambda copy: copy.rse_id):
             yield list(at_one_rse)

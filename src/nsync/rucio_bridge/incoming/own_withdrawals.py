@@ -15,14 +15,16 @@ Words:
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 
-from nsync.core.namespace.keys import Did, did_of
+from nsync.core.namespace.keys import Did, did_of, ends_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_bridge.status import parked
 from nsync.rucio_bridge.status.shared_rows import SharedRows
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
+from nsync.store.catalogue.withdrawals import StatedWithdrawal
 from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql.queries import chunks
 
@@ -60,10 +62,22 @@ def follow_logs(tx: RucioTransaction) -> None:
         LOG.warning("%s, so it is withdrawn at this instance too", stated[did])
     rows = SharedRows(tx).read_states(learnt)
     opendata.suspend_unlocked(tx.session, [did for did, row in rows.items() if row.opendata is not None])
+    if learnt and parked.has_any(tx.session):
+        _reword_leftovers(tx, {did: stated[did] for did in learnt})
 
     for did in withdrawn_here - stated.keys():
         if _was_stated(tx, did):
             withdrawn.remove(tx.connection, did)
+
+
+def _reword_leftovers(tx: RucioTransaction, learnt: Mapping[Did, StatedWithdrawal]) -> None:
+    """Ends the advice to publish own rows again that had left before their withdrawal arrived. The
+    next retry detaches them."""
+    for dids in chunks(learnt):
+        for fact, reason in parked.leftover_reasons(tx.connection, {*dids, *tx.rows.links_of(dids)}).items():
+            if reason.code is ReasonCode.LOCAL:
+                withdrawal = next(learnt[end] for end in (fact, *ends_of(fact)) if end in learnt)
+                parked.change_reason(tx.session, [fact], Reason(reason.code, f"{fact} stays here, but {withdrawal}"))
 
 
 def _follow_foreign(tx: RucioTransaction) -> None:

@@ -57,9 +57,12 @@ def ask_gate() -> None:
 def filter_answer(response: flask.Response) -> flask.Response:
     """Runs after each request. If it cannot tell what is public, the answer is 503."""
     request = flask.request
-    if request.blueprint != PUBLIC_BLUEPRINT or request.method == "OPTIONS" or response.status_code not in (200, 404):
+    if request.blueprint != PUBLIC_BLUEPRINT or request.method == "OPTIONS":
         return response
     instead = flask.g.get("nsync_answer")
+    if response.status_code not in (200, 404):  # Rucio calls a failure of the database a bad request
+        instead = instead or _answer_by(_instead_of_rucio)
+        return response_headers(instead) if instead is not None and instead.status_code == 503 else response
     if instead is None and request.view_args:
         instead = _answer_by(lambda tx: _instead_of_rucio(tx) or _with_public_files(tx, _hide_keys(tx, response)))
     return response if instead is None else response_headers(instead)
