@@ -76,7 +76,9 @@ def _reword_leftovers(tx: RucioTransaction, learnt: Mapping[Did, StatedWithdrawa
     for dids in chunks(learnt):
         for fact, reason in parked.leftover_reasons(tx.connection, {*dids, *tx.rows.links_of(dids)}).items():
             if reason.code is ReasonCode.LOCAL:
-                withdrawal = next(learnt[end] for end in (fact, *ends_of(fact)) if end in learnt)
+                withdrawal = next(
+                    learnt[end] for end in (fact, *ends_of(fact)) if isinstance(end, Did) and end in learnt
+                )
                 parked.change_reason(tx.session, [fact], Reason(reason.code, f"{fact} stays here, but {withdrawal}"))
 
 
