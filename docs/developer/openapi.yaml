@@ -392,7 +392,9 @@ paths:
           description: >-
             `bytes` says how much the RSE would get. `doubts` has the `kind`, `subject` and `cause` of each reason for
             which the next requests would refuse to share the files. Without `bytes_before` and `record`, also whether
-            the dataset `is_shared`, and the sizes and checksums of `withdrawn` files.
+            the dataset `is_shared`, and the DIDs, sizes and checksums of files that were `withdrawn` by name. If it says
+            `asks_sizes`, a request with `sizes` in the place of `files` returns as `withdrawn` the files of these sizes
+            that have left with a collection (`within`).
           content: {application/json: {schema: {type: object}}}
         default: {$ref: '#/components/responses/error'}
   /nsync/uploads:
@@ -753,6 +755,7 @@ components:
       required: [rse, dataset]
       properties:
         create: {type: boolean, description: Makes the dataset if it is missing.}
+        sizes: {type: array, maxItems: 10000, items: {type: integer, minimum: 0}, description: For `/nsync/uploads/check`; the sizes of the files to upload.}
         bytes_before: {type: integer, minimum: 0, description: For `/nsync/uploads/check`; the sum of `bytes` of the earlier parts.}
         record: {type: string, enum: [draft, public], description: What the dataset becomes if the files are those of a record.}
         is_part: {type: boolean, description: For the POST; its answer then has the id `part`.}

@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule, run_state_machine_as_test
 from rucio.client import Client
 
+from nsync.client.upload.choice import escaped
 from nsync.client.upload.requests import UploadRequests
 from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
@@ -158,6 +159,8 @@ class RecordLife(RuleBasedStateMachine):
         choice = [f"--exclude={pattern}" for pattern in self.patterns] + (
             [f"--include=/{included}"] if included else []
         )
+        # A withdrawn record, also of another life, may have had the same bytes.
+        options += [f"--include=/{escaped(name)}" for name in self.wanted(None, becomes_public=True)[0]]
         for _ in range(10):
             command = [*options, "--doi", self.doi, self.did, *([*choice, *self.typed] if with_folder else [])]
             with pytest.MonkeyPatch.context() as patch:

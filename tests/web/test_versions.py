@@ -280,9 +280,10 @@ def refusals(versions, number):
     return [str(refusal.value) for refusal in (by_upload, by_release, by_rucio)]
 
 
-def follow(advice, folder):
+def follow(advice, folder, *options):
     """Runs the upload at the end of a refusal, and publishes."""
     *arguments, _ = shlex.split(advice.rpartition("nsync upload --rse RSE")[2])
+    arguments += options
     pasted, published = run(*arguments, folder), run(*arguments, folder, "--publish", "--yes")
     assert (pasted.exit_code, published.exit_code) == (0, 0), (pasted.exception, published.exception)
     return pasted
@@ -314,7 +315,7 @@ def test_a_draft_does_not_bring_back_the_files_of_a_withdrawn_predecessor(site, 
 
     causes = refusals(versions, 2)
     assert all(f"has withdrawn {versions[1]} (reason: oops)" in cause for cause in causes), causes
-    assert "no longer its predecessor" in follow(causes[0], versions.planted(files)).stderr
+    assert "no longer its predecessor" in follow(causes[0], versions.planted(files), "--include=/a").stderr
     assert (versions.read(2), versions.stored(2), versions.related(2)) == (files, {"a", "b"}, [])
     assert (shared in atlas.catalogue(), versions.document(2)["_nsync"]) == (False, {"folder": f"{versions[2].name}/"})
 

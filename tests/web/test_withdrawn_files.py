@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from itertools import count
 
 import pytest
 from rucio.core.rule import delete_rule
 
 from nsync.client import NsyncClient
+from nsync.client.upload.files import UploadRefused
 from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.curation.taking_back import TakingBack
@@ -30,7 +32,8 @@ class Record:
     def __init__(self, site, folder, scope=PRIVATE, option="--publish"):
         self.site, self.did = site, Did(scope, f"muons{next(NUMBERS)}")
         self.secret, self.text = Did(scope, f"{self.did.name}--patients"), f"the secret of {self.did.name}"
-        self.folder = planted(folder, {"README": "harmless", "patients": self.text})
+        self.harmless = f"harmless in {self.did.name}"
+        self.folder = planted(folder, {"README": self.harmless, "patients": self.text})
         assert run(option, "--yes", self.did, self.folder).exit_code == 0
 
     def withdraw(self, *dids):
@@ -66,12 +69,12 @@ def test_a_withdrawn_file_that_stays_in_the_folder_is_refused_or_skipped(site, t
     name = record.did.name + version
 
     refused = record.upload(name=name)
-    assert f"{path}' (withdrawn file)" in str(refused.exception)
-    assert record.texts(name) == ([] if version else ["harmless"])
+    assert f"{path}' (withdrawn file) has the bytes of the withdrawn {record.secret}" in str(refused.exception)
+    assert record.texts(name) == ([] if version else [record.harmless])
 
     done = record.upload("--skip", "--json", name=name)
     assert json.loads(done.stdout)["skipped"] == [{"path": str(tmp_path / path), "kind": "withdrawn file"}]
-    assert record.texts(name) == ["harmless", "x" * len(record.text)]
+    assert record.texts(name) == [record.harmless, "x" * len(record.text)]
 
 
 @pytest.mark.long
@@ -82,15 +85,48 @@ def test_a_corrected_file_passes_and_so_does_one_that_the_curator_includes(site,
     planted(tmp_path, {"patients": record.text.upper(), "renamed": record.text})
     assert record.upload("--include", "renamed").exit_code == 0
     assert record.upload().exit_code == 0
-    assert record.texts() == [record.text.upper(), "harmless", record.text]
+    assert record.texts() == [record.text.upper(), record.harmless, record.text]
 
 
 @pytest.mark.parametrize("scope", [SCOPE, pytest.param(PRIVATE, marks=pytest.mark.long)])
-def test_the_successor_of_a_withdrawn_record_loses_only_the_files_that_were_named(site, tmp_path, scope):
+def test_the_successor_of_a_withdrawn_record_keeps_only_the_files_that_the_curator_includes(site, tmp_path, scope):
     record = Record(site, tmp_path, scope)
-    record.withdraw(record.did, record.secret)
-    assert record.upload("--skip", name=f"{record.did.name}-clean").exit_code == 0
-    assert record.texts(f"{record.did.name}-clean") == ["harmless"]
+    name = f"{record.did.name}-clean"
+    record.withdraw(record.did)
+    refusal = str(record.upload(name=name).exception)
+    assert f"has the bytes of {record.secret}, which was withdrawn with {record.did}" in refusal
+    assert "withdrawn file" in str(run("--create", Did(PRIVATE, f"{name}-plain"), tmp_path / "patients").exception)
+
+    advised = shlex.split(re.search("'README' .* add (.*)", refusal)[1])
+    assert record.upload("--skip", *advised, name=name).exit_code == 0
+    assert record.texts(name) == [record.harmless]
+    assert record.upload("--skip", f"--predecessor={scope}:{name}", name=f"{name}-v3").exit_code == 0
+    assert record.texts(f"{name}-v3") == [record.harmless]
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+def test_a_draft_is_not_published_with_a_copy_of_what_was_withdrawn_since(site, tmp_path, is_named):
+    record = Record(site, tmp_path)
+    draft = Did(PRIVATE, f"{record.did.name}-v2")
+    assert run("--record", "--yes", draft, tmp_path).exit_code == 0
+    record.withdraw(record.secret if is_named else record.did)
+    for refused in (record.upload(name=draft.name), run("--publish", "--yes", draft)):
+        assert "'patients' (withdrawn file)" in str(refused.exception)
+    with pytest.raises(UploadRefused, match=re.escape(str(record.secret))):
+        NsyncClient().publish([str(draft)])
+    assert NsyncClient().publish([str(draft)], include=["/README", "/patients"]).records
+
+
+def test_the_content_of_a_deleted_record_is_refused_and_told_only_by_size(site, tmp_path):
+    record = Record(site, tmp_path, option="--record")
+    taking_back = TakingBack(site.atlas.bridge, [record.did], Dialogue())
+    confirmed = taking_back.confirm_deletion()
+    taking_back.withdraw("", with_content=True)
+    taking_back.delete_files(confirmed)
+    site.atlas.detach(*record.did.names, [record.secret.names])  # as the reaper does
+    assert "'patients' (withdrawn file)" in str(record.upload(name="again").exception)
+    told = NsyncClient()._upload_target(RSE, PRIVATE, "again", create=True).server.withdrawn([len(record.text)])
+    assert {file["bytes"] for file in told} == {len(record.text)}
 
 
 def test_a_file_of_a_private_draft_is_refused_after_its_row_is_deleted(site, tmp_path):
@@ -103,7 +139,7 @@ def test_a_file_of_a_private_draft_is_refused_after_its_row_is_deleted(site, tmp
     assert record.secret.name in deleted(site.atlas)
     for name in (record.did.name, f"{record.did.name}-v2"):
         assert "patients' (withdrawn file)" in str(record.upload(name=name).exception)
-    assert record.texts() == ["harmless"]
+    assert record.texts() == [record.harmless]
 
 
 @pytest.mark.parametrize("scope", [SCOPE, PRIVATE])
@@ -118,7 +154,7 @@ def test_a_withdrawn_draft_takes_no_files(site, tmp_path, scope):
     assert f"--undo {record.did}" in str(run("--record", "--yes", record.did, tmp_path).exception)
     if scope == SCOPE:
         assert f"--undo {record.did}" in str(run(record.did, tmp_path / "README").exception)
-    assert record.texts() == ["harmless"]
+    assert record.texts() == [record.harmless]
 
 
 @pytest.mark.parametrize("scope", [pytest.param(SCOPE, marks=pytest.mark.long), PRIVATE])
@@ -172,7 +208,7 @@ def test_files_that_wait_for_their_deletion_are_neither_published_nor_saved(site
 
     assert record.upload().exit_code == 0
     assert deleted(site.atlas) == set()
-    assert record.texts() == ["harmless", record.text]
+    assert record.texts() == [record.harmless, record.text]
 
 
 def test_an_upload_protects_a_stored_file_whose_rule_has_ended(site, tmp_path):
@@ -194,7 +230,7 @@ def test_a_draft_is_published_only_without_its_withdrawn_file(site, tmp_path):
         assert f"not published with withdrawn files: {record.secret}" in str(refused.exception)
     (tmp_path / "patients").unlink()
     assert record.upload("--replace").exit_code == 0
-    assert record.texts() == ["harmless"]
+    assert record.texts() == [record.harmless]
 
 
 @pytest.mark.parametrize("is_detached", [False, True])

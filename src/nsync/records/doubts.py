@@ -71,6 +71,8 @@ class File(NamedTuple):
     """The target of a link that leaves the folder, or that leads to a hidden file."""
     missed_by: Optional[str] = None
     """A pattern of --exclude that matches the file except for its capitals."""
+    withdrawn: Optional[str] = None
+    """Says of which withdrawn file it has the bytes."""
 
 
 class Lifetime(NamedTuple):
@@ -139,6 +141,8 @@ def doubt_about(file: File) -> Optional[Doubt]:
         if kind is not None:
             path = "/".join(names[:depth])
             return Doubt(Kind.SECRET, path, f"{path!r} ({kind}) looks like a secret", kind)
+    if file.withdrawn is not None:
+        return Doubt(Kind.SECRET, file.path, f"{file.path!r} (withdrawn file) {file.withdrawn}", "withdrawn file")
     if file.link is not None:
         return Doubt(Kind.LINK, file.path, f"{file.path!r} is a link to {file.link!r}", "link")
     for depth, name in enumerate(names, 1):

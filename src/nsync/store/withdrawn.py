@@ -6,8 +6,9 @@ The list is local, and no drain or audit changes it.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from typing import Optional
 
-from sqlalchemy import Connection, delete, insert, select, update
+from sqlalchemy import Connection, delete, func, insert, select, update
 
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
@@ -45,6 +46,12 @@ def newest(connection: Connection, most: int) -> list[Did]:
     """Returns the DIDs that were withdrawn last."""
     query = select(_ROW.scope, _ROW.name).order_by(_ROW.since_ms.desc()).limit(most)
     return [Did(*row) for row in connection.execute(query)]
+
+
+def version(connection: Connection) -> tuple[int, Optional[int]]:
+    """Returns a value that changes with each withdrawal and each undo."""
+    count, newest_ms = connection.execute(select(func.count(), func.max(_ROW.since_ms))).one()
+    return count, newest_ms
 
 
 def has_unsent_content(connection: Connection) -> bool:

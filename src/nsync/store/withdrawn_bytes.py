@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from nsync.common.peer_texts import is_correction
 from nsync.core.namespace.fields import Identity
@@ -14,11 +14,20 @@ from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.queries import chunks
 
 
-def named(catalogue: Catalogue, scope: Optional[str] = None) -> set[Did]:
+class WithdrawnFile(NamedTuple):
+    """Describes a file whose bytes must not return."""
+
+    did: Did
+    identity: Identity
+    within: Optional[Did] = None
+    """The collection with which it has left; None if it was withdrawn by name."""
+
+
+def named(catalogue: Catalogue) -> set[Did]:
     """Returns the DIDs that were withdrawn by name, not as the content of another. Only the logs
     tell a grantee of them, and only the home's list has those that never left."""
-    stated = withdrawals.in_effect(catalogue, scope)
-    listed = {did for did, _ in withdrawn.listing(catalogue.connection) if scope in (None, did.scope)}
+    stated = withdrawals.in_effect(catalogue)
+    listed = {did for did, _ in withdrawn.listing(catalogue.connection)}
     as_content = {did for did, withdrawal in stated.items() if withdrawal.within is not None}
     return (listed | stated.keys()) - as_content
 

@@ -21,7 +21,7 @@ from nsync.signing import SigningKey
 
 def chosen(paths, on_skipped=None, choice=None, stored=(), is_record=False, is_private=True):
     checks, found = UploadChecks("s:d"), find(paths, choice or FileChoice(), is_record)
-    files = checks.sort_out(found, on_skipped, is_private, lambda file: False, stored.__contains__)
+    files = checks.sort_out(found, on_skipped, is_private, lambda file: None, stored.__contains__)
     checks.refuse()
     return files
 

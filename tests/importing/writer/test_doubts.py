@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from typing import Optional
+from zlib import crc32
 
 import pytest
 from rucio.db.sqla.constants import OpenDataDIDState
@@ -13,7 +14,7 @@ from nsync.importing.writer.items import OpenDataValues
 from tests.support.bridge.backups import suspected
 from tests.support.bridge.curating import set_open_data
 from tests.support.bridge.importing import ImportSite
-from tests.support.bridge.taking_back import withdraw
+from tests.support.bridge.taking_back import change, taking, withdraw
 
 pytestmark = pytest.mark.postgres
 
@@ -124,6 +125,57 @@ def test_after_a_restore_an_import_only_takes_back(site: ImportSite) -> None:
         assert site.write(*adding) == ["refused doubt"] * 2
         assert site.write(checked(site, "a"), checked(site, "c", name="e", state=fields.SUSPENDED)) == ["changed"] * 2
     assert site.write(*adding) == ["created", "changed"]
+
+
+def own_file(site: ImportSite, name: str, content: str = ""):
+    """Returns a file whose bytes no other test has, since a withdrawal counts in all scopes."""
+    return site.file(name, adler32=f"{crc32(f'{site.scope}:{content or name}'.encode()):08x}")
+
+
+def test_a_withdrawn_file_returns_neither_to_its_record_nor_in_another(site: ImportSite) -> None:
+    a, b = own_file(site, "a"), own_file(site, "b")
+    site.write(checked(site, a, b))
+    site.settle()
+    change(site.home, site.did("d"), detach=[site.did("a")])
+    withdraw(site.home, site.did("a"))
+    assert site.write(checked(site, a, b), checked(site, a, name="new")) == ["refused doubt"] * 2
+    assert site.home.children(site.scope, "d") == {"b"}
+    elsewhere = site._replace(scope=f"{site.scope}.other")
+    assert elsewhere.write(checked(elsewhere, elsewhere.file("copy", adler32=a.adler32))) == ["refused doubt"]
+    assert site.write(checked(site, b)) == ["changed"]
+
+
+@pytest.mark.parametrize("was_shared", [True, False])
+def test_the_content_of_a_withdrawn_record_returns_only_by_the_operators_word(site: ImportSite, was_shared: bool):
+    secret, harmless, staying = (own_file(site, name) for name in ("secret", "harmless", "staying"))
+    old = checked(site, secret, harmless, staying)
+    site.write(old, checked(site, staying, name="other"))
+    if was_shared:
+        site.settle()
+    taking(site.home, site.did("d")).withdraw("", with_content=True)
+    assert site.write(old) == ["unchanged"]
+    set_open_data(site.home, site.did("d"), state=OpenDataDIDState.SUSPENDED)
+    site.settle()
+    assert site.write(checked(site, staying, name="third")) == ["created"]
+    returning = checked(site, secret, name="same"), checked(site, own_file(site, "copy", "secret"), name="copied")
+    assert site.write(*returning, checked(site, harmless, name="v2")) == ["refused doubt"] * 3
+
+    assert site.write(checked(site, harmless, name="v2", state="DRAFT")) == ["created"]
+    set_open_data(site.home, site.did("v2"), state=OpenDataDIDState.PUBLIC)
+    site.settle()
+    assert "refused doubt" not in site.write(checked(site, harmless, name="v2"), checked(site, harmless, name="v3"))
+    assert site.write(*returning) == ["refused doubt"] * 2
+
+
+def test_a_dataset_of_a_withdrawn_container_returns_in_no_other(site: ImportSite) -> None:
+    dataset = site.dataset("d", own_file(site, "a"), opendata=None, is_checked=True)
+    site.write(dataset, site.container("c", "d"))
+    site.settle()
+    set_open_data(site.home, site.did("c"), state=OpenDataDIDState.SUSPENDED)
+    withdraw(site.home, site.did("c"))
+    assert site.write(dataset) == ["unchanged"]
+    copy = checked(site, own_file(site, "copy", "a"), name="e")
+    assert site.write(copy, site.container("c2", "d")) == ["refused doubt"] * 2
 
 
 def test_the_wrong_checksum_of_a_corrected_file_may_be_right_for_another(site: ImportSite) -> None:

@@ -15,6 +15,7 @@ from rucio.common.exception import RucioException
 
 from nsync.client.upload.choice import FileChoice, OnSkipped
 from nsync.client.upload.files import FileToUpload, FoundFiles, UploadRefused, refuse_too_many
+from nsync.client.upload.withdrawn_bytes import Original, WithdrawnBytes, marked
 from nsync.errors import some_of
 from nsync.records.doubts import (
     LISTED_MAX,
@@ -74,7 +75,7 @@ class UploadChecks:
         found: FoundFiles,
         on_skipped: Optional[OnSkipped],
         is_private: bool,
-        is_withdrawn: Callable[[FileToUpload], bool],
+        original_of: Callable[[FileToUpload], Optional[Original]],
         is_there: Callable[[FileToUpload], bool] = lambda file: False,
     ) -> list[FileToUpload]:
         """Returns the files that can be uploaded. The others are skipped, or else noted as doubts.
@@ -82,8 +83,8 @@ class UploadChecks:
         doubtful, new = [], []
         for found_file in found.files:
             file, is_readable = found_file, os.access(found_file.path, os.R_OK)
-            if is_readable and file.secret is None and is_withdrawn(file):
-                file = file._replace(secret=(file.name, "withdrawn file"))
+            if is_readable and file.secret is None:
+                file = marked(file, original_of(file))
             if doubt_about_file(file, found.choice) is not None:
                 doubtful.append(file)
                 if not (is_readable and is_there(file)):
@@ -107,9 +108,17 @@ class UploadChecks:
             _refuse_unfit(files)
         return files
 
-    def judge_stored(self, true_names: Iterable[str], choice: FileChoice) -> None:
-        """Notes the doubts about the files of a draft, of which only the names are at hand."""
-        files = [FileToUpload(name, "", 0, 0, name) for name in true_names]
+    def judge_stored(self, answer: Mapping[str, Any], withdrawn: WithdrawnBytes, choice: FileChoice) -> None:
+        """Notes the doubts about the files of a draft, of which only the server's answer is at
+        hand: the true name, size and checksums of each DID."""
+        described, shared = answer.get("files", {}), set(answer.get("shared", ()))
+        files = []
+        for did, stored in sorted(described.items(), key=lambda entry: entry[1]["path"]):
+            file = FileToUpload(stored["path"], "", 0, 0, stored["path"])
+            original = withdrawn.with_content(stored["bytes"], stored)
+            # The server refuses a named or shared withdrawn DID, whatever --include says.
+            is_refused = original and original.get("did", did) == did and ("within" not in original or did in shared)
+            files.append(file if is_refused else marked(file, original))
         self.judge(Publication(files=[_facts(file) for file in files if doubt_about_file(file, choice)]))
         self._advice = [_SKIP_STORED]
 
@@ -142,7 +151,7 @@ def doubt_about_file(file: FileToUpload, choice: FileChoice) -> Optional[Doubt]:
 
 
 def _facts(file: FileToUpload) -> File:
-    return File(file.name, file.secret, file.link, file.missed_by)
+    return File(file.name, file.secret, file.link, file.missed_by, file.withdrawn)
 
 
 def _as_skipped(file: FileToUpload) -> tuple[str, str]:

@@ -140,7 +140,7 @@ class FileChoice:
                 alike = set(get_close_matches(part, set(folded.values()), MEANT_MAX + 1, ALIKE))
             if any(set(re.findall(_BETWEEN_PATTERNS, part)).difference(name) for name in alike):
                 return []  # these are several patterns in one, and one name would stand for them all
-            if meant := sorted(_escaped(name) for name in folded if folded[name] in alike):
+            if meant := sorted(escaped(name) for name in folded if folded[name] in alike):
                 return meant if len(meant) <= MEANT_MAX else []
         return []
 
@@ -168,7 +168,7 @@ def _is_specific(pattern: str) -> bool:
     return any(map(str.isalnum, re.sub(r"\[.*?\]", "", _last_name(pattern))))
 
 
-def _escaped(path: str) -> str:
+def escaped(path: str) -> str:
     """Returns the pattern that matches a path literally."""
     return re.sub(r"[][*?\\]|^[!#]", r"\\\g<0>", path).replace(" ", "[ ]")
 
@@ -192,7 +192,7 @@ def _without_folder(pattern: str, top: str, shown: str) -> Iterator[str]:
         if rest != "." and any(_is_folder(spelling, top, shown) for spelling in (start, unescaped)):
             line = f"/{rest}/" if pattern.endswith("/") else f"/{rest}"
             yield line
-            yield _escaped(line)  # a completed path, such as `run[1]`
+            yield escaped(line)  # a completed path, such as `run[1]`
 
 
 def _is_folder(spelling: str, top: str, shown: str) -> bool:

@@ -57,6 +57,8 @@ class FileToUpload(NamedTuple):
     known_checksums: Optional[dict[str, Any]] = None
     shared: Optional[tuple[str, str]] = None
     """If an older version of the record has this file: the scope of the file, and that version."""
+    withdrawn: Optional[str] = None
+    """Says of which withdrawn file it has the bytes."""
 
     def checksums(self) -> dict[str, Any]:
         """Returns the checksums that Rucio keeps. Reads the whole file, once."""

@@ -11,8 +11,8 @@ from rucio.common.exception import RucioException
 from nsync.client.upload.checks import UploadChecks, doubt_about_file
 from nsync.client.upload.choice import OnSkipped
 from nsync.client.upload.files import FileToUpload, FoundFiles
-from nsync.client.upload.record_files import WithdrawnBytes
 from nsync.client.upload.steps import OnUploadStep, UploadTarget, check
+from nsync.client.upload.withdrawn_bytes import WithdrawnBytes
 from nsync.records.doubts import Kind, Publication
 from nsync.records.file_lists import UNKNOWN_LENGTH
 
@@ -35,7 +35,9 @@ def checked(
 
     checks, is_private = UploadChecks(did), not dataset["is_shared"]
     checks.judge(Publication(dataset.get("document"), unused_excludes=found.choice.unused(), is_private=is_private))
-    files = checks.sort_out(found, on_skipped, is_private, WithdrawnBytes(dataset).has)
+    withdrawn = WithdrawnBytes(dataset)
+    withdrawn.ask(target.server, (file.bytes for file in found.files))
+    files = checks.sort_out(found, on_skipped, is_private, withdrawn.original_of)
     if not {file.name for file in asked}.issuperset(file.name for file in files):
         with checks.first():
             answers = check(target, files, progress)

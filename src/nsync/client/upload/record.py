@@ -96,7 +96,7 @@ class RecordUpload:
     def __init__(self, target: UploadTarget, dataset: str, request: Mapping[str, Any], progress: OnUploadStep) -> None:
         self._target, self._progress = target, progress
         first_look = target.server.try_record({**request, "length": UNKNOWN_LENGTH})
-        self.stored = StoredFiles(target.scope, dataset, first_look)
+        self._first_look, self.stored = first_look, StoredFiles(target.scope, dataset, first_look)
         self._request = {**request, "keeps_files": True, "length": len(self.stored.dids)}
         self._files: Optional[RecordFiles] = None
         self._checks = UploadChecks(self.stored.did(dataset))
@@ -114,7 +114,8 @@ class RecordUpload:
     def keep_files(self, choice: FileChoice) -> None:
         """Lets the record keep its files."""
         if self._becomes_public:
-            self._checks.judge_stored(self.stored.sizes, choice)
+            self.stored.withdrawn.ask(self._target.server, self.stored.sizes.values())
+            self._checks.judge_stored(self._first_look, self.stored.withdrawn, choice)
 
     def choose(self, found: FoundFiles, on_skipped: Optional[OnSkipped], replace: bool) -> None:
         """Lets the record have exactly these files. Raises UploadRefused."""
@@ -126,7 +127,8 @@ class RecordUpload:
         there: Container[FileToUpload] = () if judges_all else stored
         unused = found.choice.unused()
         checks.judge(Publication(unused_excludes=unused, is_private=not self._becomes_public))
-        chosen = checks.sort_out(found, on_skipped, is_private, stored.is_withdrawn, there.__contains__)
+        stored.withdrawn.ask(self._target.server, (file.bytes for file in found.files))
+        chosen = checks.sort_out(found, on_skipped, is_private, stored.original_of, there.__contains__)
         with checks.first():
             self._files = files = RecordFiles(chosen, stored, self._request.get("predecessor"), self._progress)
             if files.has_new and not self._is_private:

@@ -15,6 +15,7 @@ from typing import Any, Optional
 from nsync.client.upload.files import FileToUpload, UploadRefused
 from nsync.client.upload.steps import OnUploadStep, with_checksums
 from nsync.client.upload.unchanged_files import UnchangedFiles
+from nsync.client.upload.withdrawn_bytes import Original, WithdrawnBytes
 from nsync.errors import some_of
 from nsync.records.file_lists import ADDED
 from nsync.records.true_names import MARK_CHARS, TrueNames, is_plain, mark_of, name_for
@@ -25,26 +26,6 @@ NAME_CHARS_MAX = 240
 LISTED_FILES_MAX = 1000
 """Limits a version whose document lists the true names of its own files. In a larger one they
 might not fit, so each name begins with the hash from which readers derive it."""
-
-
-class WithdrawnBytes:
-    """Holds the sizes and checksums of withdrawn files, from an answer of the server."""
-
-    def __init__(self, answer: Mapping[str, Any]) -> None:
-        self._by_size: dict[int, list[Mapping[str, Any]]] = {}
-        for content in answer.get("withdrawn", ()):
-            self._by_size.setdefault(content["bytes"], []).append(content)
-
-    def content_of(self, file: FileToUpload) -> Optional[dict[str, Any]]:
-        """Returns the size and checksums of a file if a withdrawn one has them. Reads it only if
-        one has its size."""
-        if file.bytes not in self._by_size:
-            return None
-        local = {**file.checksums(), "bytes": file.bytes}
-        return local if any(_is_same(content, local) for content in self._by_size[file.bytes]) else None
-
-    def has(self, file: FileToUpload) -> bool:
-        return self.content_of(file) is not None
 
 
 class StoredFiles:
@@ -75,7 +56,10 @@ class StoredFiles:
         self.older: Mapping[str, Mapping[str, Any]] = older.get("files", {})
         """The files of the predecessor, each also with `why_not` if it cannot be shared."""
         self.has_hashed_names = False
-        self._withdrawn = WithdrawnBytes({"withdrawn": [*answer.get("withdrawn", ()), *older.get("withdrawn", ())]})
+        self.withdrawn = WithdrawnBytes(answer, older)
+        self._public_md5s = {
+            file["md5"] for file in self.older.values() if older.get("is_public") and not file["why_not"]
+        }
 
     def __contains__(self, file: object) -> bool:
         """Tells whether the dataset has the bytes of a file under its true name. Reads the file
@@ -95,10 +79,18 @@ class StoredFiles:
             md5s.setdefault(file["path"], set()).add(file["md5"])
         return md5s
 
-    def is_withdrawn(self, file: FileToUpload) -> bool:
-        """Tells whether a file would bring the bytes of a withdrawn one into the record."""
-        content = self._withdrawn.content_of(file)
-        return content is not None and self.did(self.name_of_content(file.name, content)) not in self.dids
+    def original_of(self, file: FileToUpload) -> Optional[Original]:
+        """Returns the withdrawn file whose bytes a file would bring into the record, or publish."""
+        if (original := self.withdrawn.original_of(file)) is None:
+            return None
+        content = {**file.checksums(), "bytes": file.bytes}
+        did = self.did(self.name_of_content(file.name, content))
+        if self.is_published and did in self.dids:
+            return None
+        if "within" in original:
+            return None if content["md5"] in self._public_md5s else original
+        # The server refuses to publish the withdrawn DID itself, whatever --include says.
+        return None if did in self.dids and original.get("did", did) == did else original
 
     @cached_property
     def sizes(self) -> dict[str, int]:

@@ -10,6 +10,7 @@ from nsync.client.upload.checks import INCLUDE, Doubted, UploadChecks
 from nsync.client.upload.choice import FileChoice
 from nsync.client.upload.files import UploadRefused
 from nsync.client.upload.record import UploadedRecord, log_warnings
+from nsync.client.upload.withdrawn_bytes import WithdrawnBytes
 from nsync.common.wording import counted, printable
 from nsync.records.doubts import LISTED_MAX, Doubt, causes
 
@@ -64,7 +65,7 @@ def judged(answers: Sequence[Mapping[str, Any]], choice: FileChoice) -> Release:
 def _doubts(answer: Mapping[str, Any], choice: FileChoice) -> list[Doubt]:
     """Makes the checks of an upload that publishes a draft without its folder."""
     checks = UploadChecks(answer["did"])
-    checks.judge_stored((file["path"] for file in answer.get("files", {}).values()), choice)
+    checks.judge_stored(answer, WithdrawnBytes(answer), choice)
     checks.hear([answer])
     try:
         checks.refuse()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Callable
 
 from more_itertools import chunked
@@ -13,6 +13,8 @@ from rucio.common import exception
 
 from nsync.errors import TransportError
 
+SIZES_MAX = 10_000
+"""How many sizes a server takes in one question for withdrawn files."""
 FILES_MAX = 1000
 """Limits the files of a request, as the server does."""
 RENEW_S = 6 * 3600
@@ -50,6 +52,11 @@ class UploadRequests:
             answers.append(self._send("POST", "/check", files=part, bytes_before=needed).json())
             report(len(part))
         return answers
+
+    def withdrawn(self, sizes: Collection[int]) -> list[dict[str, Any]]:
+        """Returns the files of these sizes that have left with a withdrawn collection."""
+        answers = (self._send("POST", "/check", sizes=part).json() for part in chunked(sorted(sizes), SIZES_MAX))
+        return [file for answer in answers for file in answer["withdrawn"]]
 
     def reserve(self, files: DescribedFiles, report: Callable[[int], object]) -> set[str]:
         """Reserves the names of all files. Returns the DIDs of those that are not at the RSE."""

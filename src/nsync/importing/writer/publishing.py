@@ -16,6 +16,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timezone
+from shlex import quote
 from typing import Any, Optional
 
 from more_itertools import chunked
@@ -23,7 +24,7 @@ from more_itertools import chunked
 from nsync.core.catalogue.entries import DidEntry, ReplicaEntry
 from nsync.core.namespace import blanks
 from nsync.core.namespace.fields import CONTAINER, FILE, OPENDATA, OPENDATA_META, PUBLIC, SUSPENDED, Identity
-from nsync.core.namespace.keys import Attribute, Did
+from nsync.core.namespace.keys import Attachment, Attribute, Did
 from nsync.core.namespace.ops import Assert
 from nsync.errors import some_of
 from nsync.importing.writer.desired_state import AT, Values
@@ -34,13 +35,16 @@ from nsync.importing.writer.reports import ItemReport
 from nsync.records.doubts import File, Kind, Lifetime, Publication, causes, doubt_about, doubts
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import lifetimes
+from nsync.rucio_access.tables import lifetimes, withdrawn_content
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_bridge.outgoing.corrections import corrected_among
 from nsync.store import restores, withdrawn, withdrawn_bytes
+from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import reached_from
 from nsync.store.records.rows import document_of, metadata_of
 from nsync.store.redaction import barred
 from nsync.store.sql.queries import chunks
+from nsync.store.withdrawn_bytes import WithdrawnFile
 
 DOUBT = "doubt"
 """The code of the refusal."""
@@ -72,38 +76,63 @@ class _Review:
     lifetimes: list[Lifetime] = field(default_factory=list)
     redacted: list[str] = field(default_factory=list)
     """The fields to which the item would give a value that an order bars (R5.10)."""
-    returning: list[str] = field(default_factory=list)
-    """The files that have the bytes of a withdrawn one, each with that."""
+    returning: dict[Did, WithdrawnFile] = field(default_factory=dict)
+    """The DIDs that it would add although they are withdrawn, or have the bytes of such a file."""
     adds_dids: bool = False
 
 
 class WithdrawnFiles:
-    """Knows the files whose bytes must not return. It outlives a transaction, since finding them
-    reads all withdrawals."""
+    """Knows what must not return. It outlives a transaction, since finding the named DIDs reads all
+    withdrawals."""
 
     def __init__(self) -> None:
-        self._newest: Optional[list[Did]] = None
-        self._by_size: dict[tuple[str, Optional[int]], list[tuple[Did, Identity]]] = {}
+        self._version: Optional[tuple[int, Optional[int]]] = None
+        self._named: Optional[set[Did]] = None
+        self._by_size: dict[Optional[int], list[WithdrawnFile]] = {}
 
     def renew(self, tx: RucioTransaction) -> bool:
-        """Reads them again if the operator has withdrawn more. Tells whether there are any."""
-        if (newest := withdrawn.newest(tx.connection, 1)) != self._newest:
-            own = [did for did in withdrawn_bytes.named(tx.catalogue) if tx.charter.is_home(tx.me, did.scope)]
-            dids = withdrawn_bytes.without_corrected(tx.catalogue, own)
-            files = set(withdrawn_bytes.claimed(tx.catalogue, dids))
-            for some in chunks(dids):  # no log has those that never left
+        """Forgets what it has read if the withdrawals have changed. Tells whether there are any."""
+        if (version := withdrawn.version(tx.connection)) != self._version:
+            self._version, self._named = version, None
+        return withdrawn.has_any(tx.connection)
+
+    def originals(self, tx: RucioTransaction, added: Mapping[Did, Identity]) -> dict[Did, WithdrawnFile]:
+        """Returns those of some DIDs that are withdrawn, or have the bytes of a withdrawn
+        file, each with that. A file that was withdrawn by name goes before other content."""
+        if not added or not (named := self._read_named(tx)):
+            return {}
+        listed = withdrawn.among(tx.connection, added)
+        covered = withdrawals.covering(tx.catalogue, added.keys() - listed)
+        by_operator = listed - corrected_among(tx, listed)
+        sizes = {identity.size for identity in added.values() if identity.size}
+        content = defaultdict(list)
+        for file in withdrawn_content.of_sizes(tx.session, tx.catalogue, named, sizes):
+            content[file.identity.size].append(file)
+
+        originals = {}
+        for did, identity in added.items():
+            # The node keeps a withdrawn collection at home, and no document has its address.
+            found = [WithdrawnFile(did, identity)] if did in by_operator and identity.type == FILE else []
+            found += [file for file in self._by_size.get(identity.size, ()) if is_same(identity, file.identity)]
+            if did in covered and covered[did].did in named:
+                found.append(WithdrawnFile(did, identity, covered[did].did))
+            found += [file for file in content.get(identity.size, ()) if is_same(identity, file.identity)]
+            if found:
+                originals[did] = min(found, key=lambda file: (file.within is not None, file.did != did, file.did))
+        return originals
+
+    def _read_named(self, tx: RucioTransaction) -> set[Did]:
+        """Returns what the operator has withdrawn by name, and notes the bytes of these files."""
+        if self._named is None:
+            own = {did for did in withdrawn_bytes.named(tx.catalogue) if tx.charter.is_home(tx.me, did.scope)}
+            self._named, self._by_size = own - corrected_among(tx, own), {}
+            files = set(withdrawn_bytes.claimed(tx.catalogue, self._named))
+            for some in chunks(self._named):  # no log has those that never left
                 files.update((did, row.identity) for did, row in tx.rows.read_dids(some).items())
-            self._newest, self._by_size = newest, {}
             for did, identity in files:
                 if withdrawn_bytes.is_telling(identity):
-                    self._by_size.setdefault((did.scope, identity.size), []).append((did, identity))
-        return bool(self._by_size)
-
-    def original_of(self, file: Did, identity: Identity) -> Optional[Did]:
-        """Returns a withdrawn file of the same scope with these bytes. One that is withdrawn itself
-        has none, since the node keeps it at home."""
-        same = {did for did, other in self._by_size.get((file.scope, identity.size), ()) if is_same(identity, other)}
-        return None if file in same else min(same, default=None)
+                    self._by_size.setdefault(identity.size, []).append(WithdrawnFile(did, identity))
+        return self._named
 
 
 class PublishingChecks:
@@ -119,11 +148,11 @@ class PublishingChecks:
     ) -> None:
         self._tx, self._parts, self._withdrawn = tx, parts, withdrawn_files
         self._is_restored = restores.must_wait(tx.connection, tx.me)  # then any file may be withdrawn (R7.30)
-        has_withdrawn = self._is_restored or withdrawn_files.renew(tx)
+        self._has_withdrawn = withdrawn_files.renew(tx) or self._is_restored
         checked = {
             index: item
             for index, item in enumerate(items)
-            if (item.is_checked or has_withdrawn) and not reports[index].is_refused
+            if (item.is_checked or self._has_withdrawn) and not reports[index].is_refused
         }
         own_cases = parts.read([ImportCase(item.did) for item in checked.values()]) if checked else []
         stateless = [case.did for case in own_cases if case.row is not None and case.row.opendata is None]
@@ -140,13 +169,15 @@ class PublishingChecks:
         for case in cases if self._reviews else ():
             for index, state in case.desired:
                 by_item[index].append((case, state.values))
-        for index in by_item.keys() & self._reviews.keys():
-            self._look_at(self._reviews[index], by_item[index])
+        reviewed = [(self._reviews[index], by_item[index]) for index in by_item.keys() & self._reviews.keys()]
+        for review, its_cases in reviewed:
+            self._look_at(review, its_cases)
+        self._find_returning([(review, case) for review, its_cases in reviewed for case, _ in its_cases])
         written = [
-            (self._reviews[index], statement)
-            for index in by_item.keys() & self._reviews.keys()
-            if self._reviews[index].item.is_checked
-            for case, desired in by_item[index]
+            (review, statement)
+            for review, its_cases in reviewed
+            if review.item.is_checked
+            for case, desired in its_cases
             for statement in _new_json_values(case, desired)
         ]
         found = set(barred.among(self._tx.catalogue, (statement for _, statement in written))) if written else ()
@@ -158,6 +189,7 @@ class PublishingChecks:
         """Refuses each doubtful item, with all its causes."""
         for review, cases in self._added_here():
             self._look_at(review, [(case, {}) for case in cases])
+            self._find_returning([(review, case) for case in cases])
         for review in self._reviews.values():
             item, row, before = review.item, review.row, None
             if review.is_correction and row is not None:
@@ -172,7 +204,7 @@ class PublishingChecks:
             elif found or review.redacted or review.returning:
                 sentences = causes(found)
                 if review.returning:
-                    sentences.append(f"it has the bytes of withdrawn files: {some_of(review.returning)}; {_TAKE_OUT}")
+                    sentences += _about_returning(review)
                 if review.redacted:
                     sentences.append(f"{some_of(review.redacted)}: {barred.REASON}; {_CORRECT_THE_SOURCE}")
                 if any(doubt.kind in (Kind.SECRET, Kind.HIDDEN) for doubt in found):
@@ -181,18 +213,37 @@ class PublishingChecks:
                     sentences.append("it stays public as it was, unless you suspend it")
                 review.report.refuse(DOUBT, "; ".join(sentences))
 
+    def _find_returning(self, cases: Sequence[tuple[_Review, ImportCase]]) -> None:
+        """Notes the withdrawn data among what the items would add to public data. The links decide
+        what is there already, since the operator detaches a withdrawn file."""
+        if not self._has_withdrawn:
+            return
+        links = [Attachment(review.item.did, case.did) for review, case in cases if case.row and review.row]
+        attached = self._tx.rows.read(links) if links else {}
+        added, identities = [], {}
+        for review, case in cases:
+            is_own = case.did == review.item.did
+            is_there = is_own or Attachment(review.item.did, case.did) in attached
+            identity = case.desired_identity if case.row is None else case.row.identity
+            if identity and not (is_there and review.is_correction) and (identity.type == FILE or not is_own):
+                added.append((review, case.did, is_there))
+                identities[case.did], review.adds_dids = identity, True
+        originals = self._withdrawn.originals(self._tx, identities)
+        for review, did, is_there in added:
+            # A dataset without a state does not publish the files that it has. Its container does.
+            if did in originals and not (is_there and review.item.opendata is None and originals[did].did == did):
+                review.returning[did] = originals[did]
+
     def _look_at(self, review: _Review, cases: Sequence[tuple[ImportCase, Values]]) -> None:
         """Notes the doubtful names and the lifetimes of DIDs, each with its desired values."""
         existing, unprotected = [], []
         for case, desired in cases:
             was_published = review.is_correction and review.report.id in case.parts
             review.adds_dids = review.adds_dids or not was_published
-            identity = case.desired_identity if case.row is None else case.row.identity
-            is_file = identity is not None and identity.type == FILE
-            if identity and not was_published and (original := self._withdrawn.original_of(case.did, identity)):
-                review.returning.append(f"{case.did} (as {original})")
             if not review.item.is_checked:
                 continue
+            identity = case.desired_identity if case.row is None else case.row.identity
+            is_file = identity is not None and identity.type == FILE
             if is_file and doubt_about(file := _file(review.names, case.did, desired)):
                 review.files.append(file)
                 if was_published:
@@ -218,6 +269,34 @@ class PublishingChecks:
         for draft, dids in added.items():
             for some in chunked(sorted(dids), DIDS_MAX):
                 yield drafts[draft], self._parts.read(list(map(ImportCase, some)))
+
+
+def _about_returning(review: _Review) -> Iterator[str]:
+    """Names the withdrawn data of an item, and says how harmless ones can be published."""
+    named, content, roots = [], [], set()
+    for did, original in sorted(review.returning.items()):
+        text = str(did) if original.did == did else f"{did} (as {original.did})"
+        if original.within is None:
+            named.append(text)
+        else:
+            content.append(text)
+            roots.add(str(original.within))
+    if named:
+        yield f"it has withdrawn files or their bytes: {some_of(named)}; {_TAKE_OUT}"
+    if content:
+        has = f"it has content of the withdrawn {some_of(sorted(roots))}: {some_of(content)}"
+        if named:  # each way forward would publish these too
+            yield has
+        elif review.item.is_checked and review.item.opendata and not review.is_correction:
+            yield (
+                f"{has}; take the secret files out at the source. If all others are harmless, import it without"
+                f" --publish, and run: rucio opendata did update --state public {quote(str(review.item.did))}"
+            )
+        else:
+            yield (
+                f"{has}; take that out at the source. To keep harmless files, withdraw the secret ones by name,"
+                " suspend the old record, and run 'nsync did withdraw --undo' for it"
+            )
 
 
 def public_among(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:

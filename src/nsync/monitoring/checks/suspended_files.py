@@ -74,9 +74,10 @@ def _public_records(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[tup
 
 
 def _former_links(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[Attachment]:
-    """Yields the links that withdrawn DIDs had, unless an import has only corrected them."""
+    """Yields the links that withdrawn DIDs have or had, unless an import has corrected them."""
     by_operator = [
         did for did, stated in withdrawals.of(tx.catalogue, dids).items() if not is_correction(stated.reason)
     ]
+    yield from (link for link in tx.rows.links_of(by_operator) if isinstance(link, Attachment))  # never shared
     for about in tx.catalogue.about(by_operator).values():
         yield from (key for key in about.slots if isinstance(key, Attachment))

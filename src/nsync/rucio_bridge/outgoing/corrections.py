@@ -67,16 +67,22 @@ def still_in_use(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[
 def undo_corrections(tx: RucioTransaction, listed: FileRecords) -> None:
     """Shares files again that a correction has withdrawn, and that a later one has brought back.
     What the operator has withdrawn stays so."""
-    if not (files := withdrawn.among(tx.connection, listed)):
-        return
+    corrected = corrected_among(tx, withdrawn.among(tx.connection, listed))
+    for file in sorted(corrected):
+        withdrawn.remove(tx.connection, file)
+    if corrected:
+        _capture(tx, {file: listed[file] for file in corrected})
+
+
+def corrected_among(tx: RucioTransaction, files: set[Did]) -> set[Did]:
+    """Returns those of some withdrawn files that only a correction has withdrawn."""
+    if not files:
+        return set()
     stated, box = withdrawals.of(tx.catalogue, files), schema.outbox.c
     waiting = files_in(tx.connection.execute(select(box.kind, box.a, box.b, box.c, box.d).where(box.kind == CORRECTED)))
     corrected = {file for file, withdrawal in stated.items() if is_correction(withdrawal.reason)}
     # A correction that no drain has stated yet is known only by its row in the outbox.
-    corrected |= files.intersection(waiting).difference(stated)
-    for file in sorted(corrected):
-        withdrawn.remove(tx.connection, file)
-    _capture(tx, {file: listed[file] for file in corrected})
+    return corrected | files.intersection(waiting).difference(stated)
 
 
 def _capture(tx: RucioTransaction, files: FileRecords) -> None:

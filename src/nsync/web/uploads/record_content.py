@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable
 from functools import cached_property
 from shlex import quote
 from typing import Any, NamedTuple, Optional
@@ -15,10 +15,12 @@ from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import open_data_key
+from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.instance import options
 from nsync.records.citation import CITED_KEYS
 from nsync.records.true_names import TrueNames, may_have_true_name
+from nsync.rucio_access.tables import scope_names, withdrawn_content
 from nsync.rucio_access.tables.lookup import look_up
 from nsync.rucio_access.tables.metadata import checksum, supports_json
 from nsync.rucio_access.tables.scope_names import stored_swaps
@@ -112,28 +114,52 @@ class RecordContent:
 
     @cached_property
     def withdrawn(self) -> set[Did]:
-        """Returns the DIDs of the scope that were withdrawn by name."""
-        return set() if self.catalogue is None else withdrawn_bytes.named(self.catalogue, self.common(self._did).scope)
+        """Returns the DIDs of the dataset's home that were withdrawn by name."""
+        if self.catalogue is None:
+            return set()
+        home, scope = self.catalogue.charter.home, self.common(self._did).scope
+        return {did for did in withdrawn_bytes.named(self.catalogue) if home(did.scope) == home(scope)}
 
-    def withdrawn_content(self) -> list[dict[str, Any]]:
-        """Returns the size and checksums of the withdrawn files that are or were in this dataset,
-        or in another of its scope. An upload would publish the same bytes under a new DID."""
-        scope = self._key["scope"]
+    def local(self, did: Did) -> DidName:
+        """Returns the name that a DID of the shared namespace has in this Rucio."""
+        return DidName(self._swaps.get(did.scope, did.scope), did.name)
+
+    def about_withdrawn(self) -> dict[str, Any]:
+        """Returns `named_files`, and whether the client must also ask for `left_files`."""
+        return {"withdrawn": self.named_files(), "asks_sizes": bool(self.withdrawn) and not is_guest()}
+
+    def named_files(self) -> list[dict[str, Any]]:
+        """Returns the DID, size and checksums of the files that were withdrawn by name. An upload
+        would publish the same bytes under a new DID."""
+        if self.catalogue is None:
+            return []
         of_other_datasets = not is_guest()  # she may not see them
-        within = {"scope": scope} if of_other_datasets else self._key
-        rows: set[Any] = set()
-        # A former link keeps its size and checksums, also after the reaper has deleted the file.
-        for link in (_LINK, _FORMER):
-            query = select(link.bytes, link.adler32, link.md5).filter_by(**within, child_scope=scope)
-            for names in chunks([did.name for did in self.withdrawn]):
-                rows.update(self._session.execute(query.where(link.child_name.in_(names), link.bytes > 0)))
-        return [*map(_content_of, rows), *(self._claimed_content() if of_other_datasets else ())]
+        named = withdrawn_bytes.without_corrected(self.catalogue, self.withdrawn)
+        local, files = set(map(self.local, named)), {}
+        for scope in {did.scope for did in local}:
+            within = {"scope": InternalScope(scope)} if of_other_datasets else self._key
+            # A former link keeps its size and checksums, also after the deletion of the file.
+            for link in (_LINK, _FORMER):
+                query = select(link.child_name, link.bytes, link.adler32, link.md5).where(link.bytes > 0)
+                query = query.filter_by(**within, child_scope=InternalScope(scope))
+                for names in chunks([did.name for did in local if did.scope == scope]):
+                    for row in self._session.execute(query.where(link.child_name.in_(names))):
+                        files[scope, row] = {"did": f"{scope}:{row.child_name}", **_content_of(row)}
+        claimed = withdrawn_bytes.claimed(self.catalogue, named) if of_other_datasets else ()  # a grantee has no rows
+        return [*files.values(), *(self._described(did, file) for did, file in claimed)]
 
-    def _claimed_content(self) -> Iterator[dict[str, Any]]:
-        """Yields what the logs say of the withdrawn files. A grantee has no rows of them."""
-        for _, file in () if self.catalogue is None else withdrawn_bytes.claimed(self.catalogue, self.withdrawn):
-            adler32, md5 = (None if value is None else value.hex() for value in (file.adler32, file.md5))
-            yield {"bytes": file.size, "adler32": adler32, "md5": md5}
+    def left_files(self, sizes: Collection[int]) -> list[dict[str, Any]]:
+        """Returns the same of the files of these sizes that have left with a withdrawn collection,
+        each also with that."""
+        if self.catalogue is None:
+            return []
+        with scope_names.in_effect(self._session.connection()):
+            files = withdrawn_content.of_sizes(self._session, self.catalogue, self.withdrawn, sizes)
+        return [{**self._described(did, file), "within": str(self.local(root))} for did, file, root in files if root]
+
+    def _described(self, did: Did, file: Identity) -> dict[str, Any]:
+        adler32, md5 = (None if value is None else value.hex() for value in (file.adler32, file.md5))
+        return {"did": str(self.local(did)), "bytes": file.size, "adler32": adler32, "md5": md5}
 
     def withdrawal(self) -> Optional[Withdrawal]:
         """Returns the withdrawal that covers the dataset; None if there is none."""

@@ -216,6 +216,9 @@ class Release:
         if is_trial:
             told = ("files", "shared", "document", "doi", "metadata", "warnings", "doubts")
             self._answers[did].update({key: written[key] for key in told})
+            sizes = {file["bytes"] for file in files.values() if file["bytes"]}
+            named = [file for file in written["withdrawn"] if file["bytes"] in sizes]
+            self._answers[did]["withdrawn"] = named + RecordContent(self._session, did).left_files(sizes)
 
     @contextmanager
     def _as_node(self) -> Iterator[RucioTransaction]:

@@ -20,6 +20,8 @@ FILES_MAX = 1000
 """Limits the files of a request. With the longest names they take 400 kB; nginx admits 1 MiB."""
 PARTS_MAX = 100
 """Limits the parts of an upload, and so the rows of its one transaction."""
+SIZES_MAX = 10_000
+"""Limits the sizes of one question for withdrawn files to 200 kB."""
 BYTES_MAX = 2**63 - 1
 """Limits a size, as Rucio's columns do."""
 
@@ -125,6 +127,16 @@ def bytes_before() -> int:
     if not isinstance(given, int) or given < 0:
         raise InvalidObject("bytes_before should be a number of bytes")
     return given
+
+
+def sizes() -> set[int]:
+    """Returns the sizes of files that the request asks about. Raises InvalidObject."""
+    given = body()["sizes"]
+    if not isinstance(given, list) or len(given) > SIZES_MAX:
+        raise InvalidObject(f"sizes should be a list of at most {SIZES_MAX} sizes")
+    if not all(type(size) is int and 0 <= size <= BYTES_MAX for size in given):
+        raise InvalidObject("each of the sizes should be a number of bytes")
+    return set(given)
 
 
 def check_names(dids: UploadedFiles, kind: str) -> None:

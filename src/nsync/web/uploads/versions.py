@@ -107,7 +107,8 @@ class Predecessor:
         return {
             "folder": TrueNames(document).folder,
             "files": described,
-            "withdrawn": self._content.withdrawn_content() if knows_withdrawn else [],
+            "withdrawn": self._content.named_files() if knows_withdrawn else [],
+            "is_public": self._state is OpenDataDIDState.PUBLIC,
         }
 
     def check_shared(self, files: request.UploadedFiles) -> None:

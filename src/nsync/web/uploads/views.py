@@ -138,6 +138,8 @@ def _answered(work: Callable[[], Any]) -> flask.Response:
 def _check() -> dict[str, Any]:
     """Returns the doubts, which `_reserve` raises. With the first part, the client also learns what
     it needs to judge its folder."""
+    if "sizes" in request.body():
+        return _withdrawn_of_sizes()
     upload = request.upload(request.files(request.NAMED))
 
     def describe(session: Session) -> Iterator[dict[str, Any]]:
@@ -145,11 +147,25 @@ def _check() -> dict[str, Any]:
         answer = {"bytes": missing.bytes, "doubts": checks.as_json(doubts)}
         if not request.bytes_before() and upload.record is None:
             content = RecordContent(session, DidName(upload.scope, upload.dataset))
-            answer.update(is_shared=content.is_shared(), withdrawn=content.withdrawn_content())
+            answer.update(is_shared=content.is_shared(), **content.about_withdrawn())
         yield answer
         raise _Undo
 
     *_, answer = _giving_way(upload, describe)
+    return answer
+
+
+def _withdrawn_of_sizes() -> dict[str, Any]:
+    """Returns the content of withdrawn collections that files of some sizes may be copies of."""
+    upload, sizes = request.upload([]), request.sizes()
+    if request.is_guest():
+        raise AccessDenied("only the users of this instance are told of withdrawn collections")
+
+    def describe(session: Session) -> Iterator[dict[str, Any]]:
+        yield {"withdrawn": RecordContent(session, DidName(upload.scope, upload.dataset)).left_files(sizes)}
+        raise _Undo
+
+    *_, answer = _giving_way(None, describe)
     return answer
 
 
