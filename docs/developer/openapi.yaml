@@ -695,6 +695,7 @@ components:
                   description: {type: string, nullable: true}
                   recid: {type: string, nullable: true}
                   doi: {type: string, nullable: true}
+                  did: {type: string, nullable: true, description: 'SCOPE:NAME, if the document states it.'}
                   retracted: {type: object, description: Only if the record has a tombstone here; its `scope` and `name`.}
             inner_parts:
               type: array

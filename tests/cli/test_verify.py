@@ -10,6 +10,8 @@ from pathlib import Path
 from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.rse.translation import RSEDeterministicTranslation
 
+from nsync.cli.verify import _summary
+from nsync.preservation.verify.request import VerifyReport
 from tests.compatibility.observed import json_lines
 from tests.support import json_page
 from tests.support.bridge.held_files import Shelf
@@ -36,6 +38,12 @@ def publish(site: Site, disk: Path) -> list[Path]:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(BYTES)
     return paths
+
+
+def test_the_counts_of_the_summary_add_up() -> None:
+    report = VerifyReport(15, 15, right=15, by_checksum=False, bad_files=2, bad=(), unchecked=(), stop_reasons=())
+    assert _summary(report).endswith("15 right; other checks have found 2 bad files")
+    assert _summary(report._replace(right=13)).endswith("13 right, 2 bad")
 
 
 def test_the_exit_code_tells_right_bad_and_unchecked_apart(template_database: Path, tmp_path: Path) -> None:

@@ -8,6 +8,7 @@ from nsync.core.namespace.keys import Did
 from nsync.web.public import hits
 from tests.support.bridge.curating import set_open_data, settle_and_compare, status
 from tests.support.bridge.foreign_links import answer_to, collection, container, files, make_public, suspend
+from tests.support.bridge.taking_back import withdraw
 from tests.support.web.guest_server import serving
 
 # Rucio cannot write a document on SQLite.
@@ -165,6 +166,28 @@ def test_the_home_is_told_while_a_document_names_a_suspended_file(either, docume
         assert told() == expected
     set_open_data(atlas, Did(SCOPE, "d"), meta={"title": "d"})
     assert not told()
+
+
+def test_a_part_that_is_not_public_keeps_the_did_that_the_document_states(either):
+    atlas, cms, _ = either
+    atlas.publish_dataset(SCOPE, "d", 1)
+    set_open_data(atlas, Did(SCOPE, "d"), meta={"relations": [{"type": "hasPart", "did": "atlas:gone"}]})
+    settle_and_compare([atlas, cms])
+    with serving(cms) as client:
+        assert [part["did"] for part in answer_to(client, "record", Did(SCOPE, "d"))["related"]] == ["atlas:gone"]
+        assert "atlas:gone <small>(not found here)" in client.get(f"/nsync/public/page?scope={SCOPE}&name=d").text
+
+
+def test_the_route_of_rucio_marks_a_record_whose_home_has_withdrawn_an_attached_file(either):
+    atlas, cms, _ = either
+    atlas.publish_dataset(SCOPE, "d")
+    settle_and_compare([atlas, cms])
+    withdraw(atlas, Did(SCOPE, "d.f0"))
+    settle_and_compare([atlas, cms])
+    with serving(cms) as client:
+        answer = client.get(f"/opendata/public/dids/{SCOPE}/d?files=1").json
+        assert answer_to(client, "record", Did(SCOPE, "d"))["incomplete"]
+    assert (len(answer["files"]), "incomplete" in answer) == (2, True)
 
 
 def test_the_route_of_rucio_marks_a_record_of_which_a_file_is_hidden(either):

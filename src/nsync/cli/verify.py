@@ -298,10 +298,12 @@ def _summary(report: VerifyReport) -> str:
         return "there is no copy of public data to verify here"
     counts = {
         "present" if report.by_checksum else "right": report.right,
-        "bad": max(report.bad_files, report.files - report.right),
+        "bad": report.files - report.right,
         "not verified": unchecked_files,
     }
     outcome = ", ".join(f"{count} {label}" for label, count in counts.items() if count)
+    if (others := report.bad_files - counts["bad"]) > 0:  # found before or after their dataset's check
+        outcome += f"{'; ' if outcome else ''}other checks have found {counted(others, 'bad file')}"
     files = counted(report.files, "file")
     if not report.files:
         return f"verified {files}: {outcome}"

@@ -164,6 +164,12 @@ def test_the_advice_works_when_it_is_pasted(capsys):
     assert (worker.ls("s:lost", detail=False), worker.exists("s:lost/b.csv")) == (["s:a.csv"], False)
 
 
+def test_a_part_that_is_not_public_is_named_by_its_did(bed):
+    bed.publish("s:top", {"t.csv": b"1"}, related=[{"relation": "HasPart", "name": None, "did": "s:gone"}])
+    with pytest.raises(DataIncomplete, match="its part s:gone is not public here"):
+        sum_by_reader("s:top", with_parts=True)
+
+
 def test_parts_are_folders_of_a_tree():
     found = NsyncFileSystem(with_parts=True).find("tree/s:parent")
     assert found == ["tree/s:parent/p.csv", "tree/s:parent/whole/w.csv", "tree/s:parent/whole/x.csv"]

@@ -15,6 +15,7 @@ from nsync.preservation.copies import count
 from nsync.preservation.verify import pages, repair, scan
 from nsync.preservation.verify.request import VerifyWatcher
 from tests.support.bridge import storage
+from tests.support.bridge.curating import set_open_data
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
 
 HOUR_MS = 3_600_000
@@ -155,6 +156,24 @@ def test_kept_and_suspended_data_are_checked_and_nothing_is_signed_about_them(pa
     exchange(atlas, cms)
     cms.verify()
     assert cms.signed("old", "cms").bad_files == 1
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("either", ["postgresql"], indirect=True)
+def test_the_suspended_parts_of_a_named_record_are_checked(either):
+    with holders(either[:2]) as (atlas, cms):
+        atlas.publish("top", 1)
+        (file,) = mirrored(atlas, cms, "part", 1)
+        parts = [{"type": "hasPart", "did": did} for did in ("atlas:part", "atlas:unknown")]
+        set_open_data(atlas.instance, Did("atlas", "top"), meta={"relations": parts})
+        cms.damage(file)
+        for name in ("part", "top"):
+            atlas.instance.set_open_data("atlas", name, state=OpenDataDIDState.SUSPENDED)
+            exchange(atlas, cms)
+            watcher, warnings = VerifyWatcher(), []
+            watcher.warn = warnings.append
+            assert [bad.did.name for bad in cms.verify("atlas:top", watcher=watcher).bad] == [file]
+            assert "this leaves out 1 part (atlas:unknown)" in warnings[0]
 
 
 def test_a_repair_keeps_the_published_address_or_says_what_to_put_where(pair):

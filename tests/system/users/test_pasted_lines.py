@@ -67,6 +67,13 @@ def test_a_cut_file_without_a_checksum_is_not_saved(paste, tmp_path, capfd):
     assert "./atlas_d/a.csv: wrong size\n" in capfd.readouterr().err
 
 
+def test_the_line_says_what_it_has_not_fetched(paste, tmp_path, capfd):
+    with (tmp_path / "served/nsync/public/page").open("a") as listed:
+        listed.write("parts://see-the-pages-of-the-parts ./atlas_d/UNLISTED\n")
+    assert paste() == (123, FILES)
+    assert "the download is incomplete: parts://see-the-pages-of-the-parts" in capfd.readouterr().err
+
+
 ODD = {**FILES, 'a"μ #1 [1-2] {x,y} %PATH%&.csv': b"odder"}
 
 

@@ -203,7 +203,7 @@ class Selection:
 def _label(related: Json) -> str:
     if related.get("name"):
         return f"{related.get('scope')}:{related['name']}"
-    return str(related.get("doi") or related.get("recid") or related.get("title"))
+    return str(next(filter(None, map(related.get, ("doi", "did", "recid", "title"))), "without a name"))
 
 
 def _labels(related: list[Json]) -> str:

@@ -13,7 +13,7 @@ common one.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple, Optional
 
@@ -74,23 +74,25 @@ def datasets(tx: RucioTransaction, named: Iterable[NamedData]) -> Iterator[Publi
             yield stored.get(did) or PublicDataset(did, types[did], home.name if home else "", is_due=True)
 
 
-def parts_of(tx: RucioTransaction, records: Collection[Did]) -> tuple[set[Did], list[str]]:
+def parts_of(
+    tx: RucioTransaction, records: Collection[Did], states: Collection[str] = (fields.PUBLIC,)
+) -> tuple[set[Did], list[str]]:
     """Returns the other records that are parts of these at any depth, and the names of the parts
-    that are not PUBLIC here."""
+    that have none of these states here."""
     seen = set(records)
     missing = []
     level = sorted(records)
     while level:
         next_level = []
         for parent, document in published_documents(tx.catalogue, level):
-            for relation, part in related_records(tx.connection, tx.charter, parent, relations_in(document)):
-                if relation.kind != PART:
-                    continue
-                if part is None:
-                    missing.append(relation.recid or relation.doi or relation.title)
-                elif part.did not in seen:
-                    seen.add(part.did)
-                    next_level.append(part.did)
+            unfound = [relation for relation in relations_in(document) if relation.kind == PART]
+            for state in states:
+                related = list(related_records(tx.connection, tx.charter, parent, unfound, state))
+                unfound = [relation for relation, part in related if part is None]
+                new = {part.did for _, part in related if part is not None} - seen
+                seen |= new
+                next_level += sorted(new)
+            missing += [relation.did or relation.recid or relation.doi or relation.title for relation in unfound]
         level = next_level
     return seen.difference(records), missing
 
@@ -110,8 +112,12 @@ def parts_left_out(
 ) -> list[str]:
     """Returns a sentence if these records have parts that are not among them."""
     parts, missing = parts_of(tx, {data.did for data in named if data.file is None})
-    left = [*map(str, sorted(parts)), *missing]
-    return [f"this leaves out {counted(len(left), 'part')} ({some_of(left)}); {advice}"] if left else []
+    return leaving_out([*map(str, sorted(parts)), *missing], advice)
+
+
+def leaving_out(parts: Sequence[str], advice: str) -> list[str]:
+    """Returns a sentence if there are parts that a command leaves out."""
+    return [f"this leaves out {counted(len(parts), 'part')} ({some_of(parts)}); {advice}"] if parts else []
 
 
 def common_scope(tx: RucioTransaction, scope: str) -> str:

@@ -74,7 +74,7 @@ def scope_of(tx: RucioTransaction, request: VerifyRequest) -> VerifyScope:
             raise ConfigError(f"{name!r} is not an RSE of this instance; it has {choices(name, sorted(own_rses))}")
     all_not_public = not_public.datasets(tx)
     if request.names:
-        public, datasets = _typed(tx, request.names, all_not_public)
+        public, datasets, _ = _typed(tx, request.names, all_not_public)
     else:
         public, datasets = _unlisted(tx), dict(all_not_public)
     for dataset in selection.datasets(tx, public):
@@ -84,30 +84,47 @@ def scope_of(tx: RucioTransaction, request: VerifyRequest) -> VerifyScope:
 
 
 def parts_left_out(tx: RucioTransaction, names: Collection[str]) -> list[str]:
-    """Returns a sentence if the public records among these names have parts that are not public."""
-    public = []
-    for name in names:
-        with suppress(ConfigError):  # `scope_of` judges the names
-            public += selection.resolve(tx, [name])
-    return selection.parts_left_out(tx, selection.with_parts(tx, public))
+    """Returns a sentence if these records have parts that this Rucio does not know."""
+    *_, unknown = _typed(tx, names, not_public.datasets(tx) if names else {})
+    return selection.leaving_out(unknown, "this Rucio has no such open data")
 
 
 def _typed(
     tx: RucioTransaction, names: Collection[str], all_not_public: dict[Did, str]
-) -> tuple[list[NamedData], dict[Did, str]]:
-    """Returns the public data that these names stand for, and their datasets in `all_not_public`.
-    Raises ConfigError for a name that stands for neither."""
-    public = []
-    named_not_public = {}
-    for name in names:
+) -> tuple[list[NamedData], dict[Did, str], list[str]]:
+    """Returns the public data that these names and their parts stand for, their datasets in
+    `all_not_public`, and the parts that are neither. Raises ConfigError for such a name."""
+    public: list[NamedData] = []
+    named_not_public: dict[Did, str] = {}
+
+    def add(name: str) -> None:
         its_not_public = not_public.named(tx, name, all_not_public)
         named_not_public.update(its_not_public)
         try:
-            public += selection.resolve(tx, [name])
+            public.extend(selection.resolve(tx, [name]))
         except ConfigError:
             if not its_not_public:
                 raise
-    return selection.with_parts(tx, public), named_not_public
+
+    for name in names:
+        add(name)
+    records = {data.did for data in public if data.file is None}
+    # A suspended record has parts too.
+    typed = (name.partition(":") for name in names)
+    records.update(Did(selection.common_scope(tx, scope), name) for scope, _, name in typed if name)
+    parts, missing = selection.parts_of(tx, records, (fields.PUBLIC, fields.SUSPENDED))
+    unknown = []
+    for part in map(str, sorted(parts)):
+        try:
+            add(part)
+        except ConfigError:
+            unknown.append(part)
+    for part in missing:  # a withdrawn one may be kept
+        kept = not_public.named(tx, part, all_not_public)
+        named_not_public.update(kept)
+        if not kept:
+            unknown.append(part)
+    return public, named_not_public, unknown
 
 
 def _unlisted(tx: RucioTransaction) -> list[NamedData]:

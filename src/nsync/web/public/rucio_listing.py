@@ -30,6 +30,7 @@ from nsync.rucio_access.tables import own_instance, scope_names
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge import completeness
 from nsync.rucio_bridge.readers.gate import CannotTell, Gate, require_not_restored
 from nsync.rucio_bridge.status import twins
 from nsync.store import comparisons, withdrawn
@@ -143,12 +144,7 @@ def _with_public_files(tx: RucioTransaction, response: flask.Response) -> Option
         return None
     did = _did(answer)
     shown, hidden = _shown_files(tx, did, answer["files"]) if answer["files"] else ([], 0)
-    if comparisons.last_causes(tx.connection, {did}).get(did) in (
-        comparisons.PARKED,
-        comparisons.HIDDEN,
-        comparisons.REMOVED,
-        comparisons.LOST,
-    ):
+    if _lacks_files(tx, did, len(answer["files"])):
         answer["incomplete"] = "this Rucio lacks a part of it"
     elif len(shown) == len(answer["files"]):
         return None
@@ -158,6 +154,14 @@ def _with_public_files(tx: RucioTransaction, response: flask.Response) -> Option
     if "files_summary" in answer:
         answer["files_summary"].update(_summary(shown))
     return flask.Response(json.dumps(answer), mimetype="application/json")
+
+
+def _lacks_files(tx: RucioTransaction, did: Did, listed: int) -> bool:
+    """Tells whether this Rucio has fewer files in a record than its home, or has lost some."""
+    lacking = (comparisons.PARKED, comparisons.HIDDEN, comparisons.REMOVED, comparisons.LOST)
+    if comparisons.last_causes(tx.connection, {did}).get(did) in lacking:
+        return True
+    return any(stated and listed < stated.files for stated, _ in completeness.inventories(tx.catalogue, [did]).values())
 
 
 def _shown_files(tx: RucioTransaction, root: Did, files: list[dict[str, Any]]) -> tuple[list[dict[str, Any]], int]:

@@ -69,7 +69,9 @@ _VERIFY = (
 """Compares its input with a checksum, since no common tool computes an adler32. It has no quotes,
 because it stands within both kinds of them."""
 _SAVES_FILE = (
-    'part="${{1%/*}}/.part$$"; mkdir -p "${{1%/*}}" && {fetches}'
+    'case "$0" in unavailable:*|incomplete:*|parts:*|next-list+*)'
+    ' printf "%s: the download is incomplete: %s\\n" "$1" "$0" >&2; exit 1;; esac;'
+    ' part="${{1%/*}}/.part$$"; mkdir -p "${{1%/*}}" && {fetches}'
     ' && {{ [ $(wc -c < "$part") -eq "$2" ] || ! printf "%s: wrong size\\n" "$1" >&2; }}'
     ' && if [ -e "$1" ]; then cmp "$part" "$1"; else mv "$part" "$1"; fi; code=$?; rm -f "$part"; exit $code'
 )
