@@ -37,7 +37,7 @@ from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import lifetimes, withdrawn_content
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
-from nsync.rucio_bridge.outgoing.corrections import corrected_among
+from nsync.rucio_bridge.operations.own_rows import corrected_among
 from nsync.store import restores, withdrawn, withdrawn_bytes
 from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import reached_from

@@ -24,7 +24,7 @@ from nsync.rucio_bridge.incoming.collections import CollectionWriter
 from nsync.rucio_bridge.incoming.inserts import Inserts
 from nsync.rucio_bridge.incoming.keeping.keeper import Keeper
 from nsync.rucio_bridge.incoming.removals import Removal
-from nsync.rucio_bridge.outgoing.corrections import still_in_use, undo_corrections, withdraw_corrected
+from nsync.rucio_bridge.outgoing.corrections import corrected_among, still_in_use, undo_corrections, withdraw_corrected
 from nsync.rucio_bridge.outgoing.forecast import forecast
 from nsync.rucio_bridge.outgoing.publish_limit import PublishLimit, as_paused, limit_of_node
 
@@ -36,6 +36,7 @@ __all__ = [
     "Removal",
     "as_paused",
     "capture_again",
+    "corrected_among",
     "forecast",
     "limit_of_node",
     "still_in_use",
