@@ -34,7 +34,8 @@ class Provider:
     def token(self, **more: str) -> str:
         now = int(time.time())
         claims = {"iss": self.url, "sub": "alice", "aud": "rucio", "scope": "openid profile"}
-        return jwt.encode({**claims, "iat": now, "exp": now + 3600, **more}, KEY, "RS256", {"kid": "1"})
+        key = jwt.Key.load(KEY, "RS256")
+        return jwt.encode({**claims, "iat": now, "exp": now + 3600, **more}, key, "RS256", {"kid": "1"})
 
     def approve(self, asked: str) -> str:
         """Logs alice in, as she would do in her browser.

@@ -50,7 +50,8 @@ def token(key: TokenKey, algorithm: str = "EdDSA", secret: Any = None, **changed
     }
     header = {"typ": "nsync", "cert": base64.urlsafe_b64encode(key.certificate).decode()}
     secret = Ed25519PrivateKey.from_private_bytes(key.seed) if secret is None else secret
-    return jwt.encode({name: v for name, v in claims.items() if v is not None}, secret, algorithm, header)
+    loaded = None if algorithm == "none" else jwt.Key.load(secret, algorithm)
+    return jwt.encode({name: v for name, v in claims.items() if v is not None}, loaded, algorithm, header)
 
 
 def accepted(text: str, me: Instance = ATLAS, charter: Charter = CHARTER) -> bool:

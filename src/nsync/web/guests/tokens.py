@@ -61,7 +61,8 @@ def issue(key: TokenKey, home: str, account: str, to: str) -> tuple[str, int]:
     until_s = min(now_s + LIFETIME_S, key.until_s)
     claims = {"iss": home, "aud": to, "sub": account, "iat": now_s, "exp": until_s, "jti": uuid.uuid4().hex}
     header = {"typ": _TYPE, "cert": urlsafe_b64encode(key.certificate).decode()}
-    return jwt.encode(claims, Ed25519PrivateKey.from_private_bytes(key.seed), _ALGORITHM, header), until_s
+    secret = jwt.Key.load(Ed25519PrivateKey.from_private_bytes(key.seed), _ALGORITHM)
+    return jwt.encode(claims, secret, _ALGORITHM, header), until_s
 
 
 def opaque(token: str) -> str:
@@ -112,7 +113,7 @@ def check(charter: Charter, me: Instance, token: str) -> Visitor:
             raise NotAuthorised("it is for users of other instances, and this is their own")
         claims = jwt.decode(
             token,
-            Ed25519PublicKey.from_public_bytes(certificate.public),
+            jwt.Key.load(Ed25519PublicKey.from_public_bytes(certificate.public), _ALGORITHM),
             [_ALGORITHM],
             {"require": [*_CLAIMS], "strict_aud": True},
             audience=me.name,
