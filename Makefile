@@ -99,7 +99,8 @@ bench: .venv/dev.stamp  ## every measurement at full size, recorded in the docum
 
 constraints: .venv/dev.stamp  ## the newest versions of everything, for each Python that is supported: test with them, then commit the file
 	$(BIN)/python -m pip install --quiet uv
-	$(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.9 --no-annotate --upgrade --quiet --output-file constraints.txt
+	echo 'rucio>=41' > .venv/rucio.txt  # or an old Rucio is chosen, since it caps fewer packages
+	$(BIN)/uv pip compile pyproject.toml --constraint .venv/rucio.txt --all-extras --universal --python-version 3.9 --no-annotate --upgrade --quiet --output-file constraints.txt
 
 clean:  ## what the other targets made; testbeds stay
 	rm -rf dist site .venv .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
@@ -120,6 +121,12 @@ $(OLDEST)/stamp: pyproject.toml constraints.txt
 	$(OLDEST_PYTHON) -m venv --clear $(OLDEST)
 	$(OLDEST)/bin/python -m pip install --quiet --upgrade pip
 	$(OLDEST)/bin/python -m pip install --quiet --constraint constraints.txt --editable '.[testbed]' pytest pytest-timeout pytest-xdist hypothesis matplotlib
+	touch $@
+
+# Rucio's server in Apache. Debian's mod_wsgi embeds Debian's Python, whichever one runs the tests.
+.venv/apache/stamp: pyproject.toml constraints.txt
+	/usr/bin/python3 -m venv --clear .venv/apache
+	.venv/apache/bin/python -m pip install --quiet --constraint constraints.txt --editable . 'rucio[postgresql]'
 	touch $@
 
 # Compose, and the parts of Kubernetes on which the chart is installed.

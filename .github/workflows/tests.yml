@@ -1,4 +1,4 @@
-# The checks and the whole suite, on each Python and each PostgreSQL that nsync supports.
+# The checks and the whole suite, from the oldest to the newest Python and PostgreSQL.
 # A job prepares its machine, and then calls only targets of the Makefile.
 name: tests
 on:
@@ -18,10 +18,10 @@ jobs:
       matrix:
         include:
           - {python: "3.9", postgresql: 14}
-          - {python: "3.10", postgresql: 15}
-          - {python: "3.11", postgresql: 16}
-          - {python: "3.12", postgresql: 17}
-          - {python: "3.13", postgresql: 18}
+          - {python: "3.11", postgresql: 15}
+          - {python: "3.12", postgresql: 16}
+          - {python: "3.14", postgresql: 17}
+          - {python: "3.15", postgresql: 18}
     steps:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}  # tests/compatibility runs older commits
@@ -32,11 +32,10 @@ jobs:
           sudo apt-get install --yes postgresql-common memcached nginx-light pgbouncer tinyproxy-bin
           sudo /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
           sudo apt-get install --yes postgresql-${{ matrix.postgresql }}
-      - run: make check
       - run: make --keep-going test test-system ${{ github.event_name == 'schedule' && 'test-installation test-random' || '' }}
         env:
           NSYNC_PG_BIN: "/usr/lib/postgresql/${{ matrix.postgresql }}/bin"
-          CI: ""  # mod_wsgi is built for one Python, so some tests are left out here; `whole` runs them
+          CI: ""  # some programs are missing here, so their tests are left out; `whole` runs them
 
   long:
     if: github.event_name == 'schedule'
@@ -50,7 +49,7 @@ jobs:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}
       - uses: actions/setup-python@v5
-        with: {python-version: "3.12"}
+        with: {python-version: "3.15"}
       - run: sudo apt-get update && sudo apt-get install --yes postgresql memcached nginx-light pgbouncer tinyproxy-bin
       - run: make test-long-${{ matrix.part }}
         env: {CI: ""}
@@ -63,7 +62,7 @@ jobs:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}
       - uses: actions/setup-python@v5
-        with: {python-version: "3.12"}
+        with: {python-version: "3.15"}
       - run: sudo apt-get update && sudo apt-get install --yes postgresql memcached nginx-light pgbouncer tinyproxy-bin
       - run: make test-newest-rucio
         env: {CI: ""}
@@ -73,11 +72,12 @@ jobs:
     container: debian:12
     timeout-minutes: 90
     steps:
-      - run: apt-get update && apt-get install --yes git make curl bzip2 python3-venv python3-dev gcc
+      - run: apt-get update && apt-get install --yes git make curl bzip2 gcc
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}
       - uses: mamba-org/setup-micromamba@v2
-      - run: git config --global safe.directory "$PWD" && make ci
+      - run: micromamba create --yes --prefix /opt/python --channel conda-forge python=3.15
+      - run: git config --global safe.directory "$PWD" && PATH="$PATH:/opt/python/bin" make ci
 
   containers:  # the only run on Rucio's real images
     runs-on: ubuntu-24.04
@@ -86,7 +86,7 @@ jobs:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}  # a member is upgraded from an older commit
       - uses: actions/setup-python@v5
-        with: {python-version: "3.11"}
+        with: {python-version: "3.15"}
       - uses: mamba-org/setup-micromamba@v2
       - run: make .venv/dev.stamp .venv/cluster/stamp
       - run: sudo --preserve-env env "PATH=$PATH" make test-containers
@@ -102,7 +102,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
-        with: {python-version: "3.12"}
+        with: {python-version: "3.15"}
       - run: make test-readers PYTHON=python
         shell: bash
 
@@ -112,7 +112,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
-        with: {python-version: "3.11"}
+        with: {python-version: "3.15"}
       - run: make docs
       - uses: actions/upload-artifact@v4
         with: {name: site, path: site}
@@ -122,7 +122,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
-        with: {python-version: "3.11"}
+        with: {python-version: "3.15"}
       - run: make dist
       - uses: actions/upload-artifact@v4
         with: {name: dist, path: dist}

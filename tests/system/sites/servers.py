@@ -8,7 +8,6 @@ import os
 import socket
 import subprocess
 import sys
-import sysconfig
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
@@ -26,6 +25,8 @@ PACKAGES = {
     "tinyproxy": "tinyproxy-bin",
 }
 MODULES = Path("/usr/lib/apache2/modules")
+SERVER_VENV = Path(sys.prefix) / "apache"
+"""Has Rucio and nsync for the Python that mod_wsgi embeds."""
 PROCESSES, THREADS = 2, 4
 """Rucio's image has four processes of four threads. Each one takes seconds to import Rucio."""
 
@@ -75,11 +76,12 @@ def apache(
 ) -> AbstractContextManager[None]:
     """Serves Rucio as its image does. `slashes` is the value of AllowEncodedSlashes."""
     program = _program("apache2")
-    wsgi = MODULES / f"mod_wsgi.so-{sys.version_info.major}.{sys.version_info.minor}"
+    wsgi = MODULES / "mod_wsgi.so"
     if not wsgi.exists():
         left_out.without(wsgi.name, "apt: libapache2-mod-wsgi-py3")
-    packages = sysconfig.get_path("purelib")
-    python = f"home={home} python-home=/usr python-path={packages}"
+    if not (SERVER_VENV / "stamp").exists():
+        left_out.without("Rucio for Debian's Python", "make .venv/apache/stamp")
+    python = f"home={home} python-home={SERVER_VENV}"
     modules = (
         "mpm_event",
         "authz_core",

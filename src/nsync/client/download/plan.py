@@ -62,7 +62,7 @@ class DownloadPlan:
         self._paths: dict[str, tuple[str, ...]] = {}
         self._spool = TemporaryFile("w+", encoding="ascii")  # noqa: SIM115 - `close` closes it
         try:
-            records = []
+            records: list[Json] = []
             for record in selection.records(reader._to_list(what)):
                 check_suspension(record, allow_suspended)
                 # All are found before the first is listed, so their large values are dropped.

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from rucio.db.sqla import models
-from sqlalchemy import Row, bindparam, inspect, literal_column, select
+from sqlalchemy import ColumnElement, Row, bindparam, inspect, literal_column, select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import RseEntry
@@ -43,7 +43,7 @@ now."""
 PROTOCOLS = models.RSEProtocol.__table__
 _WRITING = ("write_lan", "write_wan", "delete_lan", "delete_wan", "third_party_copy_write")
 PRIORITIES = ("read_lan", "read_wan", "third_party_copy_read", *_WRITING)
-_MEANT = [
+_MEANT: list[ColumnElement[Any]] = [
     literal_column(release.priority_sql(column.name)).label(column.name) if column.name in PRIORITIES else column
     for column in PROTOCOLS.c
 ]

@@ -44,7 +44,7 @@ def _round(daemon: Any, **arguments: Any) -> Callable[[], object]:
     """Returns one round of the module `daemon`. An argument `dict` is made anew for each round."""
 
     def run() -> object:
-        fresh = {name: {} if value is dict else value for name, value in arguments.items()}
+        fresh: dict[str, Any] = {name: {} if value is dict else value for name, value in arguments.items()}
         return daemon.run_once(heartbeat_handler=OnlyWorker(daemon.DAEMON_NAME), **fresh)
 
     return run

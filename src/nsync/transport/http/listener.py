@@ -96,7 +96,7 @@ _LOGGER = logging.getLogger("nsync.transport.http")
 def _is_worth_logging(record: logging.LogRecord) -> bool:
     """Drops aiohttp's log records about malformed requests, and counts them. Each has a traceback,
     and anybody can cause any number of them."""
-    malformed = record.exc_info is not None and isinstance(record.exc_info[1], HttpProcessingError)
+    malformed = isinstance(record.exc_info, tuple) and isinstance(record.exc_info[1], HttpProcessingError)
     if malformed:
         metrics.LIMIT_HITS.labels("malformed").inc()
     return not malformed
