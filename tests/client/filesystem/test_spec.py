@@ -81,7 +81,8 @@ def test_released_spellings_take_true_names_and_give_dids(bed, fs, tmp_path):
     assert fs.glob("10.5072/d1/a*.root") == fs.glob("s:d1/mc/a*") == ["s:eos--mc--a.root"]
     assert fs.ls("7", detail=False) == ["s:eos--README", "s:eos--mc--2012--b.root", "s:eos--mc--a.root"]
     fs.get("s:eos--README", f"{tmp_path}/")
-    assert contents_of(tmp_path) == {"eos--README": b"read me"}
+    fs.get("nsync://s:eos--README", f"{tmp_path}/new/")
+    assert contents_of(tmp_path) == {"eos--README": b"read me", "new/eos--README": b"read me"}
 
 
 def test_each_file_has_a_place_in_the_folder_whatever_its_name(bed, fs, tmp_path):

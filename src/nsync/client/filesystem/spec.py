@@ -301,9 +301,13 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             fetched = dict(zip(needed, self._shared.ranges.parts(file, needed))) if needed else {}
         return [fetched.get(part, b"") for part in ranges]
 
-    def get(self, *args: Any, **options: Any) -> None:
-        """Copies files. fsspec puts those of a list into one folder, where two names can meet."""
-        super().get(*args, **options, written={})
+    def get(self, rpath: Any, lpath: Any, *args: Any, **options: Any) -> None:
+        """Copies files. fsspec puts those of a list into one folder, where two names can meet. A
+        single DID gets its name without the scope, whatever the release of fsspec."""
+        is_one_did = isinstance(rpath, str) and not has_magic(rpath) and "/" not in self._strip_protocol(rpath)
+        if is_one_did and _is_folder(lpath) and isinstance(file := self._find(rpath), KnownFile):
+            rpath, lpath = [rpath], [_in_folder(lpath, file)]
+        super().get(rpath, lpath, *args, **options, written={})
 
     def get_file(
         self, rpath: str, lpath: Any = None, callback: Any = DEFAULT_CALLBACK, outfile: Any = None, **options: Any
@@ -315,8 +319,8 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             if self._in_tree(rpath):
                 Path(lpath).mkdir(parents=True, exist_ok=True)
             return
-        if isinstance(lpath, str) and Path(lpath).is_dir():  # fsspec finds no name in a DID without a slash
-            lpath = str(Path(lpath, Path(file.did.partition(":")[2]).name))
+        if _is_folder(lpath):
+            lpath = _in_folder(lpath, file)
         # `get` passes in `written` the targets of its earlier files.
         if (other := options.get("written", {}).setdefault(folded(str(lpath)), file.did)) != file.did:
             text = f"{other} and {file.did} would both be {lpath}; get their dataset, or name a path for each"
@@ -416,6 +420,14 @@ class _CheckedFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no
         data: bytes = self.fs.cat_file(self.path, start, end)
         self._is_checked = len(data) == self.size and not self._checksum.size  # `cat_file` has compared them
         return data
+
+
+def _is_folder(lpath: Any) -> bool:
+    return isinstance(lpath, (str, Path)) and (str(lpath).endswith("/") or Path(lpath).is_dir())
+
+
+def _in_folder(folder: Union[str, Path], file: KnownFile) -> str:
+    return str(Path(folder, Path(file.did.partition(":")[2]).name).expanduser())
 
 
 def _connect(options: ReadOptions) -> _PerProcess:
