@@ -63,7 +63,7 @@ COLUMNS = {
         "availability_delete availability_read availability_write deleted deterministic id rse rse_type staging_area"
         " updated_at volatile"
     ),
-    "rules": "account copies deleted_at expires_at id locked name rse_expression scope",
+    "rules": "account copies deleted_at did_type expires_at id locked name rse_expression scope",
     "scopes": "account scope updated_at",
     "sources": "name rse_id scope",
     "subscriptions": "account filter lifetime name replication_rules state",
