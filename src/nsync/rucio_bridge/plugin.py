@@ -16,6 +16,7 @@ nsync at the first question.
 from __future__ import annotations
 
 import logging
+import traceback
 from collections.abc import Iterator
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, NoReturn, Optional
@@ -56,8 +57,10 @@ class NsyncDidMeta(DidMetaPlugin):  # type: ignore[misc]  # Rucio's classes are 
                 return plugin_answers.about(connection, str(scope.external), name)
         except OperationalError:
             raise  # an outage, which Rucio reports
-        except Exception:
-            LOG.exception("the plugin %s cannot answer; run 'nsync doctor'", NAME)
+        except Exception as cause:
+            # With `exception`, Python 3.15 would import a broken package again, and raise.
+            frames = "".join(traceback.format_tb(cause.__traceback__))
+            LOG.error("the plugin %s cannot answer; run 'nsync doctor': %r\n%s", NAME, cause, frames)
             return {"nsync_error": "nsync cannot answer here; the log of this server says why"}
 
     def set_metadata(

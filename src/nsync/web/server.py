@@ -8,6 +8,7 @@ the rest of nsync only where an error is caught. Without nsync, Rucio knows no g
 from __future__ import annotations
 
 import logging
+import traceback
 
 from flask import Blueprint, Flask, Response, jsonify, request
 
@@ -28,11 +29,14 @@ def blueprint() -> Blueprint:
         made = routes.blueprint()
         Flask(__name__).register_blueprint(made)  # Flask finds a wrong rule only here
         routes.hook_into_rucio()  # last, since it is not undone
-    except Exception:
-        LOG.exception(
+    except Exception as cause:
+        # With `exception`, Python 3.15 would import a broken package again, and raise.
+        LOG.error(
             "nsync cannot be loaded, so this server runs as Rucio alone: it refuses users of other instances, and the"
             " paths below /nsync and /opendata/public answer 503. Install releases of nsync and Rucio that fit"
-            " together, and restart it"
+            " together, and restart it: %r\n%s",
+            cause,
+            "".join(traceback.format_tb(cause.__traceback__)),
         )
         return _unavailable()
     return made

@@ -5,14 +5,20 @@ it. An error here would stop the whole server.
 """
 
 import logging
+import traceback
 from typing import Optional
 
 from flask import Blueprint, request
 
 try:
     from nsync.web.server import blueprint as blueprint
-except Exception:
-    logging.getLogger("nsync").exception("nsync cannot be imported, so this server runs as Rucio alone")
+except Exception as cause:
+    # With `exception`, Python 3.15 would import a broken package again, and raise.
+    logging.getLogger("nsync").error(
+        "nsync cannot be imported, so this server runs as Rucio alone: %r\n%s",
+        cause,
+        "".join(traceback.format_tb(cause.__traceback__)),
+    )
 
     def blueprint() -> Blueprint:
         """Returns a blueprint that only closes what nothing filters now: Rucio's public route, and
