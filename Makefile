@@ -123,10 +123,10 @@ $(OLDEST)/stamp: pyproject.toml constraints.txt
 	$(OLDEST)/bin/python -m pip install --quiet --constraint constraints.txt --editable '.[testbed]' pytest pytest-timeout pytest-xdist hypothesis matplotlib
 	touch $@
 
-# Rucio's server in Apache. Debian's mod_wsgi embeds Debian's Python, whichever one runs the tests.
-.venv/apache/stamp: pyproject.toml constraints.txt
-	/usr/bin/python3 -m venv --clear .venv/apache
-	.venv/apache/bin/python -m pip install --quiet --constraint constraints.txt --editable . 'rucio[postgresql]'
+# Debian builds mod_wsgi and gfal2 for its own Python, whichever one runs the tests.
+.venv/debian/stamp: pyproject.toml constraints.txt
+	/usr/bin/python3 -m venv --clear .venv/debian
+	.venv/debian/bin/python -m pip install --quiet --constraint constraints.txt --editable . 'rucio[postgresql]'
 	touch $@
 
 # Compose, and the parts of Kubernetes on which the chart is installed.

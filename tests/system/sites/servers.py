@@ -25,8 +25,6 @@ PACKAGES = {
     "tinyproxy": "tinyproxy-bin",
 }
 MODULES = Path("/usr/lib/apache2/modules")
-SERVER_VENV = Path(sys.prefix) / "apache"
-"""Has Rucio and nsync for the Python that mod_wsgi embeds."""
 PROCESSES, THREADS = 2, 4
 """Rucio's image has four processes of four threads. Each one takes seconds to import Rucio."""
 
@@ -66,6 +64,14 @@ def certificates(directory: Path) -> Certificates:
     return made
 
 
+def debian_venv() -> Path:
+    """Returns the folder with Rucio and nsync for the Python of Debian's mod_wsgi and gfal2."""
+    folder = Path(sys.prefix) / "debian"
+    if not (folder / "stamp").exists():
+        left_out.without("Rucio for Debian's Python", "make .venv/debian/stamp")
+    return folder
+
+
 def apache(
     home: Path,
     port: int,
@@ -79,9 +85,7 @@ def apache(
     wsgi = MODULES / "mod_wsgi.so"
     if not wsgi.exists():
         left_out.without(wsgi.name, "apt: libapache2-mod-wsgi-py3")
-    if not (SERVER_VENV / "stamp").exists():
-        left_out.without("Rucio for Debian's Python", "make .venv/apache/stamp")
-    python = f"home={home} python-home={SERVER_VENV}"
+    python = f"home={home} python-home={debian_venv()}"
     modules = (
         "mpm_event",
         "authz_core",

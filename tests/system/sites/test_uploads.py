@@ -30,6 +30,7 @@ from nsync.client.upload import sender
 from nsync.client.upload.files import SMALL_BYTES
 from nsync.client.upload.sender import NotStored
 from nsync.testbed.layout import LOOPBACK, free_ports
+from tests.support.documentation import ROOT
 from tests.support.plugins import left_out
 from tests.support.programs import storage_servers
 from tests.support.programs.storage_servers import S3_ACCOUNT, SIGNED_FOLDER, S3Server
@@ -266,13 +267,13 @@ class Lab:
         arguments = [client, rse, SCOPE, str(path), *(["damage"] if case.is_damaged else [])]
         if not any("gfal" in way.impl for way in case.ways):
             return both_uploads.exit_code(*arguments)
-        command = [sys.executable, "-m", both_uploads.__name__, *arguments]
+        command = [servers.debian_venv() / "bin/python", "-m", both_uploads.__name__, *arguments]
         return subprocess.run(command, env={**os.environ, **self._with_gfal}, check=False).returncode
 
     @cached_property
     def _with_gfal(self) -> dict[str, str]:
         left_out.program("gfal-copy", "gfal2-util-scripts gfal2-plugin-xrootd")
-        name, home = f"gfal2.{sys.implementation.cache_tag}-*.so", self.site.directory
+        name, home = "gfal2.*.so", self.site.directory
         modules = list(Path("/usr/lib/python3/dist-packages").glob(name)) or left_out.without(
             name, "apt: python3-gfal2"
         )
@@ -281,7 +282,7 @@ class Lab:
         (home / "client.cfg").write_text(f"[client]\n{options}")
         (home / "gfal2.conf").write_text("[BDII]\nENABLED=false\n")  # the installed one names a server at CERN
         return {
-            "PYTHONPATH": os.pathsep.join([str(home), *sys.path]),
+            "PYTHONPATH": os.pathsep.join([str(home), str(ROOT / "src"), str(ROOT)]),
             "RUCIO_CONFIG": str(home / "client.cfg"),
             "GFAL_CONFIG_DIR": str(home),
         }
