@@ -67,6 +67,9 @@ def test_a_late_link_changes_no_answer_until_the_close(either):
     assert answers(atlas, dids) == at_home, "before the node has run"
     settle_and_compare(both)
     assert answers(atlas, dids) == at_home
+    # The home's inventory counts what it withholds, so a peer learns that something is missing.
+    for did in (FIRST, TOP):
+        at_peer[did]["incomplete"] = "this Rucio lacks a part of it"
     assert answers(cms, dids) == at_peer
 
     for did in (FIRST, TOP):

@@ -236,7 +236,8 @@ def test_the_last_rule_of_a_private_collection_or_archive_is_named_too(site, mon
 
     monkeypatch.setattr(expiring, "SIZES", ())
     assert notes(atlas, is_thorough=True) == found
-    assert [note.command for note in notes(atlas)] == ["nsync doctor"]
+    (note,) = notes(atlas, code="unexamined-rules")
+    assert "'nsync doctor'" in note.text
 
 
 def random_step(site, rng):

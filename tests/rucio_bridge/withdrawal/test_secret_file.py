@@ -41,6 +41,8 @@ def play(pair, acts):
         file = {"secret": SECRET, "good": GOOD, "record": D}[which]
         if verb == "detach":
             change(atlas, D, detach=[file])
+        elif verb == "share":
+            publish(atlas, Did(D.scope, "other"), [file])
         elif verb == "rescue":  # the advice for a last copy
             mirror(cms, Did(*kept(cms)[str(file)].dataset.split(":")))
         else:
@@ -103,7 +105,9 @@ def paste(at, line):
     [
         (SECRET, "withdraw record", "undo record", set()),
         (THEIRS, "withdraw secret", "withdraw good", {SECRET.name}),
-        (D, "withdraw record", "undo record, detach good, withdraw record", set()),
+        (D, "withdraw record", "undo record, share good, withdraw record", set()),
+        # A file belongs to the withdrawal of the collection that it left last (ADR 45).
+        (D, "withdraw record", "undo record, detach good, withdraw record", {SECRET.name, GOOD.name}),
         pytest.param(SECRET, "withdraw secret", "withdraw good", {SECRET.name}, marks=pytest.mark.long),
         pytest.param(THEIRS, "withdraw secret", "undo secret", set(), marks=pytest.mark.long),
         pytest.param(THEIRS, "detach secret, withdraw secret", "undo secret", set(), marks=pytest.mark.long),

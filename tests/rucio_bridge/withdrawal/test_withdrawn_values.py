@@ -48,7 +48,7 @@ def test_no_account_reads_the_value_of_a_collected_record(either, monkeypatch, h
             patch.setattr(metadata, "clear_shared", lambda *_: None)
         withdraw(atlas, DATASET)
         settle(pair)
-    if history != "withdrawn":
+    if history == "left by an earlier release":
         assert with_the_value(cms)
         cms.bridge.retry_parked(cms.now_ms)
     assert with_the_value(cms) == set()

@@ -190,10 +190,15 @@ def test_the_follower_can_run_among_the_daemons_of_rucio():
     assert "--status" in run(Path(sys.executable).with_name(f"rucio-{variables['RUCIO_DAEMON']}"), "--help")
 
 
+def node_containers(made):
+    """Leaves out the migration, which waits longer if there are other pods."""
+    return made["Deployment"]["spec"]["template"]["spec"]["containers"]
+
+
 def test_the_chart_can_run_verify_beside_the_node() -> None:
     made = rendered({"verify": {"enabled": True, "replicas": 3}})
     assert made["ska-verify"]["spec"]["replicas"] == 3
-    assert made["Deployment"] == rendered({})["Deployment"]
+    assert node_containers(made) == node_containers(rendered({}))
     assert "ska-verify" not in rendered({})
     pod = made["ska-verify"]["spec"]["template"]
     assert not made["Service"]["spec"]["selector"].items() <= pod["metadata"]["labels"].items()
@@ -204,7 +209,7 @@ def test_the_chart_can_run_verify_beside_the_node() -> None:
 
 def test_the_chart_can_follow_a_source_beside_the_node() -> None:
     made = rendered({"imports": {"atlas": "https://rucio.example.org"}})
-    assert made["Deployment"] == rendered({})["Deployment"]
+    assert node_containers(made) == node_containers(rendered({}))
     kubernetes_validate.validate(made["ska-import-atlas"], "1.30", strict=True)
     pod = made["ska-import-atlas"]["spec"]["template"]
     assert not made["Service"]["spec"]["selector"].items() <= pod["metadata"]["labels"].items()
