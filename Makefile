@@ -1,6 +1,8 @@
 # Needs python3 >= 3.9 with venv, and a pip index. Everything else is installed into .venv.
 PYTHON ?= python3
 OLDEST_PYTHON ?= python3.9
+# Older Rucios, the oldest dependencies and coffea have no builds for the newest Python.
+INSTALLATION_PYTHON ?= python3.11
 BIN := .venv/bin
 OLDEST := .venv/oldest
 PROGRAMS := .venv/cluster
@@ -38,8 +40,8 @@ test-long-%: .venv/dev.stamp  ## one part of that, such as test-long-core; docs/
 # These parts have few files, whose tests share no state. So several processes work on one file.
 test-long-simulation test-long-sharing test-long-walks test-long-histories test-long-private test-long-deletions test-long-following test-long-planted: SPREAD = --dist worksteal
 
-test-installation: .venv/dev.stamp  ## installs from the package index: other Rucios, other Pythons, the oldest dependencies, the images
-	NSYNC_LONG=1 $(PYTEST) --tier=installation $(TESTS)
+test-installation: .venv/installation/stamp  ## installs from the package index: other Rucios, other Pythons, the oldest dependencies, the images
+	NSYNC_LONG=1 .venv/installation/bin/python -m pytest $(PYTEST_OPTIONS) --tier=installation $(TESTS)
 
 test-containers: .venv/dev.stamp $(PROGRAMS)/stamp  ## as root: builds the images, and runs compose and the chart in a network of their own
 	PATH="$(CURDIR)/$(BIN):$$PATH:$(CURDIR)/$(PROGRAMS)/bin" $(BIN)/python -m tests.system.containers $(BIN)/python -m pytest -rfE --tier=containers $(or $(TESTS),tests/system/containers)
@@ -55,7 +57,7 @@ test-readers:  ## the client alone, also on Windows and macOS
 
 test-newest-rucio: .venv/dev.stamp  ## both tiers with Rucio's newest release or candidate; the next target installs the usual one again
 	rm .venv/dev.stamp
-	$(BIN)/python -m pip install --quiet --pre --upgrade 'rucio[postgresql]'
+	$(BIN)/python -m pip install --quiet --pre --upgrade rucio
 	$(PYTEST) $(TESTS)
 
 coverage: export CHECKOUT = $(CURDIR)
@@ -121,6 +123,11 @@ $(OLDEST)/stamp: pyproject.toml constraints.txt
 	$(OLDEST_PYTHON) -m venv --clear $(OLDEST)
 	$(OLDEST)/bin/python -m pip install --quiet --upgrade pip
 	$(OLDEST)/bin/python -m pip install --quiet --constraint constraints.txt --editable '.[testbed]' pytest pytest-timeout pytest-xdist hypothesis matplotlib
+	touch $@
+
+.venv/installation/stamp: pyproject.toml constraints.txt
+	$(INSTALLATION_PYTHON) -m venv --clear .venv/installation
+	.venv/installation/bin/python -m pip install --quiet --constraint constraints.txt --editable '.[testbed,dev]'
 	touch $@
 
 # Debian builds mod_wsgi and gfal2 for its own Python, whichever one runs the tests.

@@ -32,7 +32,7 @@ jobs:
           sudo apt-get install --yes postgresql-common memcached nginx-light pgbouncer tinyproxy-bin
           sudo /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y
           sudo apt-get install --yes postgresql-${{ matrix.postgresql }}
-      - run: make --keep-going test test-system ${{ github.event_name == 'schedule' && 'test-installation test-random' || '' }}
+      - run: make --keep-going test test-system ${{ github.event_name == 'schedule' && (matrix.python == '3.11' && 'test-installation test-random' || 'test-random') || '' }}
         env:
           NSYNC_PG_BIN: "/usr/lib/postgresql/${{ matrix.postgresql }}/bin"
           CI: ""  # some programs are missing here, so their tests are left out; `whole` runs them

@@ -234,7 +234,7 @@ def _connection_parameters(url: str) -> dict[str, str]:
     try:
         from psycopg import Error, conninfo
     except ImportError as error:
-        raise ConfigError("a sidecar needs PostgreSQL's driver; run: pip install 'rucio[postgresql]'") from error
+        raise ConfigError("a sidecar needs PostgreSQL's driver; run: pip install 'psycopg[binary]'") from error
     try:
         parameters = {name: str(value) for name, value in conninfo.conninfo_to_dict(url).items()}
     except (Error, UnicodeError):
