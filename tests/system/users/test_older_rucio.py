@@ -337,6 +337,7 @@ def test_rucio_is_upgraded_under_nsync(first: str) -> None:
         assert cms.wan_schemes(cms) == ["davs"] * (not is_mended) + ["file", "root"]
         assert atlas.wan_schemes(cms) == ["file", "root"]
         assert ("NOT NULL" in (said["rucio"]["problem"] or "")) != is_mended
-        assert [name for name, one in said.items() if one["problem"] and not one["is_note"]] == []
+        (problem,) = [one["problem"] for one in said.values() if one["problem"] and not one["is_note"]]
+        assert cms.rse in problem, "no storage listens at the protocols that this test has added"
         foreign = "SELECT DISTINCT write_wan FROM rse_protocols p JOIN rses s ON s.id = p.rse_id AND rse LIKE 'ATLAS%'"
         assert cms.sql(foreign) == [(None if is_mended else PRIORITY_MAX,)], "0 would be the best for writing"
