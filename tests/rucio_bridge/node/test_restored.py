@@ -289,6 +289,35 @@ def test_the_record_of_a_thief_is_suspended_at_once_in_the_rucio_of_the_key(
     assert atlas.query("SELECT name FROM dids WHERE name LIKE 'junk%'") == []
 
 
+def test_the_revocation_of_its_key_overwrites_no_change_that_cannot_be_signed(
+    either: list[Instance], machines: Machines
+) -> None:
+    atlas, cms, _ = either
+    adopt(either, charter_document())
+    cms.publish_dataset("cms", "x1", files=1)
+    settle(either)
+    ends = [head for head in cms.bridge.peer_log.heads() if head.author == CMS]
+    thief = machines.start(machines.back_up(cms), cms)
+    thief.add_did("cms", "junk")
+    thief.edit("UPDATE dids SET project = 'thief' WHERE name = 'x1'")
+    settle([thief, atlas])
+    settle([atlas, cms])
+    project = "SELECT project FROM dids WHERE name = 'x1'"
+    assert cms.query(project) == [("thief",)]
+
+    cms.edit("UPDATE dids SET project = 'ours' WHERE name = 'x1'")
+    cms.bridge.adopt(amended(*ends), cms.now_ms)
+    assert cms.query(project) == [("ours",)]
+    cms.bridge.retry_parked(cms.now_ms)
+    assert cms.query(project) == [("ours",)]
+
+    adopt([atlas, cms], amended(*ends))
+    settle([atlas, cms])
+    cms.bridge.retry_parked(cms.now_ms)
+    assert atlas.query(project) == cms.query(project) == [("ours",)]
+    assert names([atlas]) == [{"x1"}]
+
+
 def test_documents_only_grow(federation: list[Instance]) -> None:
     """Older documents take nothing away, and documents of another federation are refused."""
     _, cms, _ = federation

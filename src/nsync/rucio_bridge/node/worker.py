@@ -472,10 +472,10 @@ class Worker:
         redacted_values.judge_again(tx)
         if previous is None or previous.hash == charter.hash:
             return True
-        if not self._can_publish_before(previous, charter):
+        if tx.overwrite_guard is not None and not self._can_publish_before(previous, charter):
             # Local changes cannot be published first. The new charter may revoke a key, which must
-            # not wait, so its rows may overwrite them.
-            tx.overwrite_guard = None
+            # not wait, so its rows are parked at once if they would overwrite any.
+            tx.overwrite_guard = tx.overwrite_guard._replace(is_last_try=True)
         # The rows were written under the previous charter, so the changes are computed from there.
         tx.branches.use_charter(previous)
         tx.adopt(charter)

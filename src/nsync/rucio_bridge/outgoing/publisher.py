@@ -305,7 +305,7 @@ class Publisher:
             except UnpublishedChanges as unpublished:
                 facts = {*unpublished.facts, *examined}
             is_last_try = tries_left == 1
-            if self.why_blocked is not None:
+            if not self.may_sign():  # the changes wait for a valid key or clock
                 continue
             # Only now that the transaction is rolled back, since a drain needs a snapshot.
             published, examined = self._examine(facts, now_ms)
