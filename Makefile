@@ -38,7 +38,7 @@ test-long-%: .venv/dev.stamp  ## one part of that, such as test-long-core; docs/
 	NSYNC_LONG=1 $(PYTEST) --numprocesses 3 --part=$* $(SPREAD) $(TESTS)
 
 # These parts have few files, whose tests share no state. So several processes work on one file.
-test-long-simulation test-long-sharing test-long-walks test-long-histories test-long-private test-long-deletions test-long-following test-long-planted: SPREAD = --dist worksteal
+test-long-simulation test-long-sharing test-long-walks test-long-histories test-long-twins test-long-private test-long-deletions test-long-following test-long-planted: SPREAD = --dist worksteal
 
 test-installation: .venv/installation/stamp  ## installs from the package index: other Rucios, other Pythons, the oldest dependencies, the images
 	NSYNC_LONG=1 .venv/installation/bin/python -m pytest $(PYTEST_OPTIONS) --tier=installation $(TESTS)

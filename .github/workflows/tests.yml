@@ -44,7 +44,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [core, simulation, sharing, walks, histories, private, values, visibility, users, copies, deletions, imports, following, bridge, commands, nodes, planted, sites]
+        part: [core, simulation, sharing, walks, histories, twins, private, values, visibility, users, copies, deletions, imports, following, bridge, commands, nodes, planted, sites]
     steps:
       - uses: actions/checkout@v4
         with: {fetch-depth: 0}

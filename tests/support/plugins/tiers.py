@@ -31,8 +31,8 @@ PARTS = {
         "rucio_bridge/incoming/test_rows_in_use.py",
         "rucio_bridge/outgoing/test_runs.py",
     ),
+    "twins": ("rucio_bridge/status/",),
     "private": (
-        "rucio_bridge/status/",
         "rucio_bridge/values/test_private_values.py::test_private_values_stay_whole_and_at_home_in_random_histories",
     ),
     "values": tuple(f"rucio_bridge/{name}/" for name in ("completeness", "diagnosis", "storage", "sums", "values")),
@@ -87,11 +87,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> Optional[bool]:
-    """Spares the quick tier the import of files that have no test for it."""
-    is_test_file = collection_path.match("test_*.py") and collection_path.is_relative_to(ROOT / "tests")
-    if config.getoption("tier") != ["quick"] or not is_test_file:
+    """Spares the quick tier, and a part of the long run, the import of files that have no test for
+    them."""
+    if not (collection_path.match("test_*.py") and collection_path.is_relative_to(ROOT / "tests")):
         return None
-    path = collection_path.relative_to(ROOT / "tests").as_posix()
+    path, part = collection_path.relative_to(ROOT / "tests").as_posix(), config.getoption("part")
+    if part and part != part_of(path) and not any(prefix.startswith(f"{path}::") for prefix in PARTS[part]):
+        return True
+    if config.getoption("tier") != ["quick"]:
+        return None
     if any(test.startswith(f"tests/{path}::") for test in tests_of_promises()):
         return None
     return None if "mark.quick" in collection_path.read_text(encoding="utf-8") else True
