@@ -14,7 +14,7 @@ from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.rucio_bridge.capture import triggers
-from tests.support.bridge.taking_back import withdraw
+from tests.support.bridge.taking_back import taking, withdraw
 from tests.support.databases.instances import settle
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.web.uploaded_records import SCOPE, planted, run, site
@@ -122,6 +122,14 @@ def test_a_grantee_brings_back_nothing_of_a_withdrawn_file(draft, same):
     planted(draft.folder, {"patients": "other"} if same == "name" else {"renamed": draft.text})
     assert "withdrawn" in str(draft.upload("--record").exception)
     assert draft.at_home() == (set(), False)
+
+
+def test_a_grantee_brings_back_no_content_of_a_withdrawn_record(draft):
+    taking(draft.cms, draft.did).withdraw("", with_content=True)
+    draft.settle()
+    planted(draft.folder, {"renamed": draft.text})
+    refused = run("--record", "--yes", f"{draft.did}-v2", draft.folder)
+    assert f"which was withdrawn with {draft.did}" in str(refused.exception)
 
 
 def test_the_document_of_the_homes_draft_is_not_replaced_by_none(draft):

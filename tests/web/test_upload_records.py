@@ -29,7 +29,7 @@ from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Grant, encode_grant
 from nsync.rucio_access.host.release import adapt_commands
 from nsync.rucio_access.tables import private_values
-from tests.support.bridge.taking_back import change, publish, withdraw
+from tests.support.bridge.taking_back import change, publish, taking, withdraw
 from tests.support.databases.instances import everything
 from tests.support.web.guest_server import application, ask, guest_token
 from tests.support.web.storage_site import SCOPE, SESSION, Patch, Site
@@ -386,6 +386,30 @@ def test_a_guest_learns_of_withdrawn_files_only_in_her_own_dataset(site: Site, t
     assert told["md5"] == md5(b"her secret").hexdigest()
     refused = run("--record", f"{SCOPE}:her-slip", planted(tmp_path, {"copy": "her secret"}))
     assert "copy' (withdrawn file)" in str(refused.exception)
+
+
+@pytest.mark.usefixtures("first_answer")
+@pytest.mark.parametrize("withdrawn", ["record", "file"])
+def test_a_guest_publishes_no_copy_of_what_was_withdrawn_from_another_dataset(
+    site: Site, tmp_path: Path, request: Any, withdrawn: str
+) -> None:
+    request.addfinalizer(lambda: site.log_in(SESSION))
+    original, draft, new = (Did(SCOPE, f"{kind}-of-{withdrawn}") for kind in ("original", "draft", "new"))
+    folder = planted(tmp_path, {"a": f"in {withdrawn}"})
+    assert run("--record", original, folder).exit_code == 0
+    site.log_in(guest_token("cms", "atlas"), "guest-cms")
+    assert run("--record", draft, folder).exit_code == 0
+    site.atlas.work()
+    did = original if withdrawn == "record" else Did(SCOPE, f"{original.name}--a")
+    taking(site.atlas, did).withdraw("", with_content=True)
+
+    for arguments in (("--record", new, folder), ("--create", new, folder / "a"), ("--publish", "--yes", draft)):
+        refusal = str(run(*arguments).exception)
+        assert "has the bytes of a withdrawn file" in refusal
+        assert original.name not in refusal
+    assert new.name not in site.atlas.names(SCOPE)
+    planted(folder, {"a": "corrected"})
+    assert run("--publish", "--replace", "--yes", draft, folder).exit_code == 0
 
 
 @pytest.mark.usefixtures("first_answer")

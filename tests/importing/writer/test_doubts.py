@@ -167,6 +167,16 @@ def test_the_content_of_a_withdrawn_record_returns_only_by_the_operators_word(si
     assert site.write(*returning) == ["refused doubt"] * 2
 
 
+def test_the_content_of_a_withdrawn_record_is_known_after_its_rows_are_removed(site: ImportSite) -> None:
+    site.write(checked(site, own_file(site, "secret")))
+    site.settle()
+    set_open_data(site.home, site.did("d"), state=OpenDataDIDState.SUSPENDED)
+    withdraw(site.home, site.did("d"))
+    assert site.remove("d") == ["removed"]
+    assert site.home.names(site.scope) == set()
+    assert site.write(checked(site, own_file(site, "copy", "secret"), name="e")) == ["refused doubt"]
+
+
 def test_a_dataset_of_a_withdrawn_container_returns_in_no_other(site: ImportSite) -> None:
     dataset = site.dataset("d", own_file(site, "a"), opendata=None, is_checked=True)
     site.write(dataset, site.container("c", "d"))

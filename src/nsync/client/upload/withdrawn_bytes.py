@@ -9,6 +9,7 @@ from typing import Any, Optional
 from nsync.client.upload.choice import escaped
 from nsync.client.upload.files import FileToUpload
 from nsync.client.upload.requests import UploadRequests
+from nsync.records.doubts import has_checksums_of
 
 Original = Mapping[str, Any]
 """A withdrawn file: its size and checksums, its `did` (not from a server of 0.8.0), and unless it
@@ -40,8 +41,7 @@ class WithdrawnBytes:
 
     def with_content(self, size: int, checksums: Mapping[str, Any]) -> Optional[Original]:
         """Does the same for a size and checksums, of which some may be None."""
-        known = {kind: checksums[kind] for kind in ("adler32", "md5") if checksums[kind] is not None}
-        same = (old for old in self._by_size.get(size, ()) if all(old[kind] in (None, known[kind]) for kind in known))
+        same = (old for old in self._by_size.get(size, ()) if has_checksums_of(checksums, old))
         return min(same, key=lambda old: ("within" in old, old.get("did", "")), default=None)
 
 

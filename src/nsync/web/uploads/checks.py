@@ -7,34 +7,38 @@ that the client lists them together with those about its folder.
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from operator import itemgetter
 from shlex import quote
 from typing import Any, Optional
 
+from more_itertools import map_reduce
 from rucio.common.exception import UnsupportedOperation
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
-from nsync.records.doubts import Doubt, Kind, Lifetime, Publication, causes, distinct, doubts, refusal
+from nsync.records.doubts import Doubt, Kind, Lifetime, Publication, causes, distinct, doubts, has_checksums_of, refusal
 from nsync.rucio_access.tables import lifetimes
 from nsync.web.guests.rights import DidName
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.record_content import RecordContent
-from nsync.web.uploads.request import Upload, UploadedFiles, is_guest
+from nsync.web.uploads.request import Upload, UploadedFiles, is_guest, to_store
 
 _UNTOLD = Doubt(
     Kind.RESTRICTED, "", "the stored description states an embargo or restricted access; its curator can correct it"
 )
 """Stands for what a guest may not read: the document of a draft, or a private key (R7.2)."""
+_NO_COPY = "take it out, or if anybody may have it, ask a user of this Rucio to upload it with --include"
 
 
 def of_files(session: Session, upload: Upload, missing: Missing) -> list[Doubt]:
     """Returns the doubts about the files that a dataset gains, after their rows were written."""
     dataset = DidName(upload.scope, upload.dataset)
     content = RecordContent(session, dataset)
+    copies = withdrawn_copies(content, {file["name"]: file for file in to_store(missing.to_attach) if "md5" in file})
     if not missing.to_attach or not (upload.record == "public" or content.is_shared()):
-        return []
+        return copies
     gained, stored = _dids(missing.to_attach), set(map(str, _dids(missing.to_store)))
     # A trial leaves out the new rules of files that have lost theirs.
     with_rules = gained - _dids(missing.to_protect)
@@ -45,7 +49,7 @@ def of_files(session: Session, upload: Upload, missing: Missing) -> list[Doubt]:
         for rule in lifetimes.of_last_rules(session, with_rules)
     ]
     ending = [*lifetimes.of_dids(session, {Did(*dataset), *gained}), *of_rules]
-    found = judged(Publication(lifetimes=ending))
+    found = copies + judged(Publication(lifetimes=ending))
     # The requests of a record judge the document that it brings. A guest's word is not enough.
     if content.is_shared() and (upload.record is None or is_guest()):
         correction = f"nsync upload --document FILE {quote(str(dataset))}"
@@ -53,6 +57,23 @@ def of_files(session: Session, upload: Upload, missing: Missing) -> list[Doubt]:
             found.append(doubt._replace(cause=f"{doubt.cause}, with: {correction}"))
         found += judged(Publication(metadata=content.metadata()))
     return found
+
+
+def withdrawn_copies(content: RecordContent, files: Mapping[str, Mapping[str, Any]]) -> list[Doubt]:
+    """Returns a doubt for each file of a guest that has withdrawn bytes. `files` has the size and
+    checksums of each name.
+
+    The clients of other users compare these themselves. A guest is not told what was withdrawn from
+    other datasets, since a short secret can be guessed from its checksum.
+    """
+    if not is_guest() or not files:
+        return []
+    originals = map_reduce(content.untold_files({file["bytes"] for file in files.values()}), itemgetter("bytes"))
+    return [
+        Doubt(Kind.SECRET, name, f"{name!r} has the bytes of a withdrawn file; {_NO_COPY}")
+        for name, file in sorted(files.items())
+        if any(has_checksums_of(file, original) for original in originals.get(file["bytes"], ()))
+    ]
 
 
 def lifetimes_of_record(

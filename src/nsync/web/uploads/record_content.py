@@ -130,10 +130,18 @@ class RecordContent:
 
     def named_files(self) -> list[dict[str, Any]]:
         """Returns the DID, size and checksums of the files that were withdrawn by name. An upload
-        would publish the same bytes under a new DID."""
+        would publish the same bytes under a new DID. A guest gets only those of this dataset."""
+        return self._named_files(of_other_datasets=not is_guest())
+
+    def untold_files(self, sizes: Collection[int]) -> list[dict[str, Any]]:
+        """Returns the withdrawn files of these sizes of which a guest is not told."""
+        told = {file["did"] for file in self._named_files(of_other_datasets=False)}
+        files = [*self._named_files(of_other_datasets=True), *self.left_files(sizes)]
+        return [file for file in files if file["bytes"] in sizes and file["did"] not in told]
+
+    def _named_files(self, of_other_datasets: bool) -> list[dict[str, Any]]:
         if self.catalogue is None:
             return []
-        of_other_datasets = not is_guest()  # she may not see them
         named = withdrawn_bytes.without_corrected(self.catalogue, self.withdrawn)
         local, files = set(map(self.local, named)), {}
         for scope in {did.scope for did in local}:
