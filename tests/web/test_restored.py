@@ -23,6 +23,7 @@ from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.foreign_links import suspend
 from tests.support.bridge.kept_copies import found
 from tests.support.bridge.releasing import InProcess
+from tests.support.bridge.taking_back import taking, withdraw
 from tests.support.databases.instances import settle
 from tests.support.usable_index import UsableIndex
 from tests.support.web import doors
@@ -150,3 +151,30 @@ def test_programs_are_told_only_what_is_taken_back_and_later_miss_nothing(member
     assert index.follow() == {"good"}
     look(cms, ANSWERING)
     assert index.follow() == {"good", "new"}
+
+
+def test_until_it_has_caught_up_a_home_publishes_only_what_takes_data_back(members):
+    atlas, cms = members
+    for name in ("suspended", "withdrawn"):
+        cms.publish_dataset("cms.private", name, files=1)
+    settle(members)
+    from_a_dump(cms)
+
+    cms.publish_dataset("cms.private", "new", files=1)
+    suspend(cms, Did("cms.private", "suspended"))
+    look(cms, SILENT)
+    settle(members)
+    public = "SELECT name FROM dids_opendata WHERE scope = 'cms.private' AND state = 'P'"
+    assert atlas.query(public) == [("withdrawn",)]
+
+    suspend(cms, Did("cms.private", "withdrawn"))
+    withdraw(cms, Did("cms.private", "withdrawn"))
+    with pytest.raises(ConfigError, match="restored"):
+        taking(cms, Did("cms.private", "withdrawn")).undo()
+    settle(members)
+    assert atlas.names("cms.private") == {"suspended", "suspended.f0"}
+
+    look(cms, ANSWERING)
+    settle(members)
+    assert atlas.query(public) == [("new",)]
+    assert atlas.children("cms.private", "new") == {"new.f0"}

@@ -61,7 +61,7 @@ def read(bridge: Bridge) -> Optional[FollowUp]:
         digester = RowDigester(tx)
         sums = Sums(tx, digester)
         # While the changes of users cannot be published, nobody knows whether a result is right.
-        publishes_all = bridge.publisher.may_sign() and not bridge.publisher.options.misread
+        publishes_all = bridge.publisher.may_sign() and not bridge.publisher.options.why_only_taking_back(tx)
         compared = comparer.read_due(sums, digester) if publishes_all and due.comparisons else []
         recount = counting.read_due(sums, has_marks=due.counts > 0)
         renewed = sums.renew_due() if due.sums else sums.renewed()

@@ -62,7 +62,7 @@ def confirm(
     with database.reading() as tx:
         database.require_known(tx, "nothing is confirmed")
         _require_tapes(tx, tapes)
-        is_waiting = restores.must_wait(tx.connection, tx.me)
+        is_waiting = tx.may_be_restored
     if is_waiting:
         _accept_backup(database, dialogue)
     confirmed = unconfirmed = 0

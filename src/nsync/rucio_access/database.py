@@ -31,7 +31,7 @@ from nsync.rucio_access.tables.doubtful_values import Doubts, KeyNotes
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_access.tables.visibility import Audience, Visibility
-from nsync.store import schema
+from nsync.store import restores, schema
 from nsync.store.backlog import StoredBacklog
 from nsync.store.backlog import load as load_backlog
 from nsync.store.inheritance import AnyLink, Inheritance
@@ -87,6 +87,11 @@ class RucioTransaction(Transaction):
     def backlog(self) -> StoredBacklog:
         """Returns what the node has still to apply. While it applies, it sets this itself."""
         return load_backlog(self.connection)
+
+    @cached_property
+    def may_be_restored(self) -> bool:
+        """Tells whether the database may lack withdrawals until its node has caught up (R7.30)."""
+        return restores.must_wait(self.connection, self.me)
 
     @property
     def is_applying_own_log(self) -> bool:

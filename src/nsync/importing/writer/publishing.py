@@ -147,7 +147,7 @@ class PublishingChecks:
         withdrawn_files: WithdrawnFiles,
     ) -> None:
         self._tx, self._parts, self._withdrawn = tx, parts, withdrawn_files
-        self._is_restored = restores.must_wait(tx.connection, tx.me)  # then any file may be withdrawn (R7.30)
+        self._is_restored = tx.may_be_restored  # then any file may be withdrawn (R7.30)
         self._has_withdrawn = withdrawn_files.renew(tx) or self._is_restored
         checked = {
             index: item

@@ -27,7 +27,7 @@ from nsync.rucio_access.tables.metadata import CONTENTS
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import RUCIO_ROWS
 from nsync.rucio_bridge.node.bridge import HOLD_MS_MAX
-from nsync.store import restores, schema
+from nsync.store import schema
 from nsync.store.sql.transactions import is_lock_timeout, retried
 from nsync.store.usable import Usability
 
@@ -79,7 +79,7 @@ def examined(database: RucioDatabase, mirror: Mirror, dids: Sequence[Did]) -> de
     leaves out those that only have to wait, as for a lagging log (R7.29). It only reads, since it
     is too slow to run under the write lock."""
     with database.reading() as tx:
-        if restores.must_wait(tx.connection, tx.me):  # R7.30
+        if tx.may_be_restored:
             return deque()
         usable = Usability(tx, RUCIO_ROWS).usable(dids)
         rows = []

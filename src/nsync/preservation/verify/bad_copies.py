@@ -135,7 +135,7 @@ def with_undeclared(connection: Connection) -> set[tuple[Did, str]]:
 def barred(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, str]:
     """Returns the files that neither Rucio nor a person should put back, each with the reason."""
     taken_back = {*withdrawn.among(tx.connection, files), *withdrawals.covering(tx.catalogue, files)}
-    unknown = files if files and restores.must_wait(tx.connection, tx.me) else ()  # R7.30
+    unknown = files if files and tx.may_be_restored else ()
     return {**dict.fromkeys(unknown, restores.WHY_WAIT), **dict.fromkeys(taken_back, _WITHDRAWN)}
 
 

@@ -330,6 +330,11 @@ class Bridge:
         since they ran. It reads nothing, and does not block."""
         return self._worker.can_rest(now_ms) and self.grants.can_rest(now_ms)
 
+    def why_only_taking_back(self) -> Optional[str]:
+        """Says why nothing new is published; None if all is."""
+        with self.database.quick_read() as tx:
+            return self.publisher.options.why_only_taking_back(tx)
+
     def blocked_audit(self) -> Optional[str]:
         """Describes an audit that waits for open transactions; None if none does."""
         with self.database.quick_read() as tx:

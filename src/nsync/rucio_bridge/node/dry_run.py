@@ -39,7 +39,7 @@ from nsync.rucio_bridge.outgoing.grants.upkeep import GrantUpkeep
 from nsync.rucio_bridge.outgoing.preview import Preview, kinds_in
 from nsync.rucio_bridge.status import parked
 from nsync.rucio_bridge.storage import offers
-from nsync.store import documents, misread_options, schema, withheld
+from nsync.store import documents, schema, withheld
 from nsync.store.sql.giving_way import GaveWay, giving_way, time_limit
 from nsync.store.sql.queries import using_indexes
 from nsync.store.sql.transactions import StaleSnapshot, retried
@@ -91,12 +91,13 @@ def dry_run(
     may_sign = publisher.may_sign()  # before the lock, since it may ask the network
     with bridge.database.writing_known_rucio("nothing can be tried") as tx:
         tx.is_dry_run = True
+        why_only_taking_back = publisher.options.why_only_taking_back(tx)
         result = _Rehearsal(bridge, tx, shared_scopes, now_ms, tell_progress).run(scope_map)
         tx.session.rollback()
     if not may_sign:
         result.incomplete = f"local changes are not listed while they cannot be signed: {publisher.why_not_signing}"
-    elif publisher.options.misread:
-        result.incomplete = misread_options.describe(publisher.options.misread)
+    elif why_only_taking_back:
+        result.incomplete = why_only_taking_back
     return result
 
 
@@ -166,7 +167,7 @@ class _Rehearsal:
         """Publishes until the node would be idle. That ends, since the snapshot gets no new
         rows."""
         tx, now_ms = self._tx, self._now_ms
-        while self._publisher.may_sign():
+        while self._publisher.may_sign() and not tx.may_be_restored:
             mine, audited, sweep_goes_on = self._worker.publish_in(tx, now_ms, self._sweeper)
             self._note_published(mine)
             if not sweep_goes_on:

@@ -91,8 +91,8 @@ def plan_merge(tx: RucioTransaction, did: Did) -> MergePlan:
 def merge_twin(database: RucioDatabase, commands: Commands, confirmed: MergePlan, now_ms: int) -> None:
     """Carries out the plan that the operator has `confirmed`. Raises ConfigError."""
     publisher, twin = commands.publisher, confirmed.twin
-    publisher.options.require_none_misread("nothing is merged")
     with database.writing_known_rucio("nothing is merged") as tx:
+        publisher.options.require_publishing_all(tx, "nothing is merged")
         publisher.publish(tx, now_ms)  # publishes local changes before rows are written
         if plan_merge(tx, twin.did) != confirmed:
             raise ConfigError(f"nothing is merged, since {twin.did} has changed meanwhile; run the command again")

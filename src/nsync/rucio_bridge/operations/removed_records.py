@@ -63,10 +63,10 @@ def restore_record(
     database: RucioDatabase, publisher: Publisher, record: Did, confirmed: set[Fact], now_ms: int
 ) -> None:
     """Publishes the `restorable` facts that the operator has `confirmed`. Raises ConfigError."""
-    publisher.options.require_none_misread("nothing is restored")
     if not publisher.may_sign():
         raise ConfigError(f"nothing is restored: {publisher.why_not_signing}")
     with database.writing_known_rucio("nothing is restored") as tx:
+        publisher.options.require_publishing_all(tx, "nothing is restored")
         publisher.publish(tx, now_ms)  # publishes local changes before rows are written
         if restorable(tx, record) != confirmed:
             raise ConfigError(f"nothing is restored, since {record} has changed meanwhile; run the command again")

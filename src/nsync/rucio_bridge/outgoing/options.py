@@ -30,7 +30,7 @@ from nsync.rucio_bridge.status.parked import Batch
 from nsync.rucio_bridge.storage import own_storage, read_only, settings, transfers
 from nsync.rucio_bridge.storage.own_storage import OwnStorage
 from nsync.rucio_bridge.storage.settings import StorageSettings
-from nsync.store import misread_options
+from nsync.store import misread_options, restores
 
 LOG = logging.getLogger(__name__)
 
@@ -64,10 +64,17 @@ class SharingOptions:
         self.expression_problem: Optional[str] = None
         """The fault of the expression for RSEs, as last logged."""
 
-    def require_none_misread(self, otherwise: str) -> None:
-        """Raises ConfigError while an option is misread. Its text begins with `otherwise`."""
+    def why_only_taking_back(self, tx: RucioTransaction) -> Optional[str]:
+        """Says why drains publish nothing new: an option is misread (R7.24), or the database may be
+        restored (R7.30). None if they publish all."""
         if self.misread:
-            raise ConfigError(f"{otherwise}: {misread_options.describe(self.misread)}")
+            return misread_options.describe(self.misread)
+        return restores.WHY_WAIT if tx.may_be_restored else None
+
+    def require_publishing_all(self, tx: RucioTransaction, otherwise: str) -> None:
+        """Raises ConfigError while drains only take back. Its text begins with `otherwise`."""
+        if reason := self.why_only_taking_back(tx):
+            raise ConfigError(f"{otherwise}: {reason}")
 
     def share(self, tx: RucioTransaction, shared_scopes: Sequence[str]) -> None:
         """Puts the options into effect, as far as that needs no foreign rows (`Bridge.share`)."""

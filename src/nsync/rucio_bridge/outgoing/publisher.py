@@ -219,7 +219,7 @@ class Publisher:
         if catalogue and plan.links_max is None:
             plan = plan._replace(links_max=self.links_max, description=withdrawal_parts.REMOVED_LEAVES)
 
-        drain = Drain(tx, plan, limit, only_takes_back=bool(self.options.misread))
+        drain = Drain(tx, plan, limit, only_takes_back=bool(self.options.why_only_taking_back(tx)))
         drained = drain.drain(named_by, None if part is None else backlog.take(tx, part))
         failpoint("publish-drained")
         if drained is None:
@@ -230,7 +230,8 @@ class Publisher:
         has_misfits = offers.note_misfits(tx.rows)
 
         published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
-        drain.forget(drained.until)
+        if not tx.may_be_restored:  # or else what is new waits in the outbox (R7.30)
+            drain.forget(drained.until)
         losses.note_erased(tx.connection, drained.erased, now_ms)
         if has_misfits:  # after `forget`, since the renewal names RSEs for the next drain
             self.options.renew_shared_rses(tx)
@@ -272,6 +273,11 @@ class Publisher:
         )
         return self._suspend(tx, missed, now_ms)
 
+    def publish_only_suspensions(self, tx: RucioTransaction, now_ms: int) -> list[Applied]:
+        """Publishes the suspensions of users, and leaves the outbox as it is."""
+        suspended = missed_suspensions.find(tx) if self.may_sign() else []
+        return self._suspend(tx, suspended, now_ms) if suspended else []
+
     def _suspend(self, tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> list[Applied]:
         stale.mark_facts(tx, dids)
         return self._publish(tx, missed_suspensions.ops(tx, dids), now_ms, is_captured=True)
@@ -310,8 +316,6 @@ class Publisher:
             # Only now that the transaction is rolled back, since a drain needs a snapshot.
             published, examined = self._examine(facts, now_ms)
             committed.extend(published)
-            if self.options.misread:  # new values still wait, so they must not be overwritten
-                examined = {}
         raise AssertionError("it returns or raises")
 
     @retried
@@ -321,6 +325,8 @@ class Publisher:
         with self._database.writing_rucio() as tx:
             outbox.capture_again(tx.connection, facts, tx.me.name)
             published = self.publish(tx, now_ms)
+            if self.options.why_only_taking_back(tx):  # new values still wait, and must not be overwritten
+                return published, {}
             rows = tx.rows.read(facts)
         return published, {fact: rows.get(fact) for fact in facts}
 

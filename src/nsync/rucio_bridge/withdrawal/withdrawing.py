@@ -276,10 +276,10 @@ def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, t
         notes.clear()  # the transaction may be repeated
         _undo_root(tx, publisher, did, now_ms, notes.append)
 
-    publisher.options.require_none_misread("nothing is shared again")
-    # A withdrawal that is still under way is finished first: content must leave before it returns.
     with database.reading() as tx:
+        publisher.options.require_publishing_all(tx, "nothing is shared again")
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
+    # A withdrawal that is still under way is finished first: content must leave before it returns.
     if is_leaving:
         _commit_with_parts(database, publisher, did, now_ms, lambda _: None, tell)
     # The content returns before the DID, so that the DID is complete when it is PUBLIC again.
