@@ -167,5 +167,6 @@ def test_few_records_are_checked_for_their_visibility_however_many_have_a_word(
             event.listen(server_engine(), "before_cursor_execute", explain)
             for asked in ("muon evnts homework", "muon events 77"):
                 assert len(search(client, text=asked, closest="true")["records"]) >= 10
-    assert max(scan["Actual Loops"] for scan in scans if scan["Relation Name"] == "dids_opendata") <= 50
+    # The search counts up to 200 visible records of a word, to tell whether it is rare.
+    assert max(scan["Actual Loops"] for scan in scans if scan["Relation Name"] == "dids_opendata") <= 200
     assert max(scan.get("Rows Removed by Filter", 0) for scan in scans) < 100

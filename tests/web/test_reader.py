@@ -151,6 +151,7 @@ WHOLE = next(did for did in WORLD.records if len(WORLD.files(did)) > 1 and not W
 
 @pytest.fixture
 def fs(reader):
+    NsyncFileSystem.clear_instance_cache()  # one without a URL may still have the server of another file
     yield NsyncFileSystem(reader.url)
     NsyncFileSystem.clear_instance_cache()
 

@@ -177,12 +177,12 @@ class RecordLife(RuleBasedStateMachine):
             elif taking_out := re.search(r"out of the draft, add (.*)", said):
                 with_folder = True
                 options += [option for option in re.findall(r"--[a-z-]+", taking_out[1]) if option != "--rse"]
-            elif option := re.search(r"(?<=add )--[a-z-]+", said):
+            elif option := re.search(r"(?<=add )--(?!predecessor)[a-z-]+", said):
                 options.append(option[0])
             elif re.search("(the record's|its|a) folder|the whole command", said):
                 with_folder = True
             else:
-                assert (self.did in self.public, "another name" in said) == (True, True), said
+                assert (self.did in self.public, "another name" in said) == (True, True), said + done.stderr
                 self.rename(self.did.scope)
         else:
             pytest.fail(f"the advice does not work: {said}")
@@ -298,3 +298,13 @@ def test_a_draft_with_an_included_key_is_judged_again_when_it_is_published(site,
     life.include_a_key_once("sub/.env")
     life.add_a_key_by_a_plain_upload()
     assert KEY not in life.drafted.values()
+
+
+@pytest.mark.long
+def test_a_key_that_is_included_in_a_public_record_needs_a_new_version(site, cms):
+    life = RecordLife(site, cms)
+    life.begin(SCOPE)
+    life.add_a_key_by_a_plain_upload()
+    life.include_a_key_once("a")
+    assert life.did not in life.public
+    assert life.drafted["a"] == KEY
