@@ -42,6 +42,7 @@ def test_an_import_after_one_of_0_7_0_signs_nothing(new_history):
         played.curator.publish("PUBLIC")
         played.curator.publish(None)
         played.round_of(RELEASE_0_7)
+        played.upgrade()
         before = played.ops()
         assert played.round(Weather())
         assert played.ops() == before
@@ -55,6 +56,7 @@ def test_an_import_publishes_again_what_0_7_0_has_suspended_for_its_container(ne
         played.curator.collect("PUBLIC")
         played.round_of(RELEASE_0_7)
         assert played.oracle.peer["d1"].state == "SUSPENDED"
+        played.upgrade()
         assert played.round(Weather())
         assert played.oracle.peer["d1"].state == "PUBLIC"
 

@@ -207,7 +207,7 @@ def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_it
     imported(atlas, [first, {**first, "recid": "51"}], "--publish")
     settle(sites)
     assert "--allow-corrections" in imported(atlas, second, "--allow-removals", code=4)
-    assert "old size or checksum in atlas.open:record-51" in imported(atlas, second, "--allow-corrections")
+    assert "old size or checksum in atlas.open:record-51" in imported(atlas, second, "--allow-corrections", code=4)
     assert atlas.query("SELECT name FROM nsync_withdrawn") == []
     assert "1 changed, 1 unchanged" in imported(atlas, [second, {**second, "recid": "51"}], "--allow-corrections")
     assert atlas.query("SELECT name FROM nsync_withdrawn") == [("eos--open--fix--a.txt",)]
@@ -217,7 +217,7 @@ def test_a_corrected_file_gets_a_new_did_at_its_address_and_the_first_content_it
     assert "1 unchanged" in imported(atlas, second)
 
     assert "--allow-corrections" in imported(atlas, first, "--allow-removals", code=4)
-    assert "1 file replaced" in imported(atlas, first, "--allow-corrections")
+    assert "1 file replaced" in imported(atlas, first, "--allow-corrections", code=4)  # record 51 stays
     assert causes(sites, did) == ["", ""]
     assert replicas(cms, did) == [(7, "0000000a", address)]
     assert "eos--open--fix--a.txt" in cms.names("atlas.open")

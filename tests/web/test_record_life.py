@@ -127,8 +127,9 @@ class RecordLife(RuleBasedStateMachine):
         self.let_in.add((name, KEY))
         self.upload(True, with_folder=False)
 
-    def wanted(self, included, becomes_public):
-        """Returns the text at each true name that the record should have, and its secrets."""
+    def wanted(self, included):
+        """Returns the text at each true name that the record should have, and its secrets. With
+        --skip, only a published record keeps a secret that is not included again."""
         harmless, secrets = {}, {}
         for typed, folder in zip(self.typed, (self.folder, self.more)):
             for path in folder.rglob("*"):
@@ -139,7 +140,7 @@ class RecordLife(RuleBasedStateMachine):
                 is_outside = len(self.typed) == 1 and self.folder not in path.resolve().parents
                 if KEY not in text and not str(path.resolve()).endswith(SECRETS) and not is_outside:
                     harmless[name] = text
-                elif inner == included or ((name, text) in self.let_in and not becomes_public):
+                elif inner == included or ((name, text) in self.let_in and self.did in self.public):
                     secrets[name] = text
         return {**harmless, **secrets}, set(secrets.items())
 
@@ -160,7 +161,8 @@ class RecordLife(RuleBasedStateMachine):
             [f"--include=/{included}"] if included else []
         )
         # A withdrawn record, also of another life, may have had the same bytes.
-        options += [f"--include=/{escaped(name)}" for name in self.wanted(None, becomes_public=True)[0]]
+        files, secrets = self.wanted(None)
+        options += [f"--include=/{escaped(name)}" for name, text in files.items() if (name, text) not in secrets]
         for _ in range(10):
             command = [*options, "--doi", self.doi, self.did, *([*choice, *self.typed] if with_folder else [])]
             with pytest.MonkeyPatch.context() as patch:
@@ -187,7 +189,7 @@ class RecordLife(RuleBasedStateMachine):
         else:
             pytest.fail(f"the advice does not work: {said}")
         if done.exit_code == 0 and with_folder:
-            self.drafted, self.let_in = self.wanted(included, "--publish" in options and self.did not in self.public)
+            self.drafted, self.let_in = self.wanted(included)
         if done.exit_code == 0 and "--publish" in options:
             listed = dict(re.findall(r"^  (.+)  (\d+) B$", listing, re.MULTILINE))
             assert listed == {path: str(len(text)) for path, text in self.drafted.items()}
@@ -306,5 +308,5 @@ def test_a_key_that_is_included_in_a_public_record_needs_a_new_version(site, cms
     life.begin(SCOPE)
     life.add_a_key_by_a_plain_upload()
     life.include_a_key_once("a")
-    assert life.did not in life.public
+    assert len(life.public) == 2
     assert life.drafted["a"] == KEY

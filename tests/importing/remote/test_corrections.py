@@ -166,7 +166,7 @@ def test_the_files_of_a_waiting_dataset_lose_their_outdated_values(site):
     set_keys(site, "d.f1", contact="the team")
     site.run("--metadata", "all", code=4)
     assert contacts(site, "d.f1") == [None, None, "kept"]
-    site.run("--metadata", "all", "--max-removals", "100")
+    site.run("--metadata", "all", "--max-removals", "100", code=4)  # a file has no replica
     assert contacts(site, "d.f1") == [None, "the team", "kept"]
 
 

@@ -24,6 +24,7 @@ from rucio.core.account import add_account
 from rucio.core.identity import add_account_identity
 from rucio.db.sqla.constants import AccountType, IdentityType
 
+from nsync.store import migrations
 from nsync.testbed.fork_server import WarmProcess
 from tests.support import released
 from tests.support.bridge.remote import SourceServer, protocol
@@ -49,6 +50,7 @@ _SELECTIONS = {
     "no-states": ["--select", "scope", "--scope", SCOPE, "--publish", "--no-states"],
 }
 
+_SET_REVISION = "UPDATE nsync_alembic_version SET version_num = :revision"
 _PROGRAM = """
 import signal
 signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job would ignore it
@@ -169,12 +171,22 @@ class ImportHistory:
         return all(verdicts)
 
     def round_of(self, commit: str) -> None:
-        """Runs the command of a release, which is not judged. The peer takes the result."""
+        """Runs the command of a release with tables 0018, which is not judged. The peer takes the
+        result. Call `upgrade` after the last of these rounds."""
         arguments = ["import", "rucio", self._proxy.url, "--user", "reader", *self._imports[0].options()]
         environment = {**self._home.environment(), "NSYNC_PASSWORD": "secret"}
+        ((revision,),) = self._home.query("SELECT version_num FROM nsync_alembic_version")
+        self._home.edit(_SET_REVISION, revision="0018")
         released.python(commit, _PROGRAM.format(planted=""), *arguments, environment=environment)
+        self._home.edit(_SET_REVISION, revision=revision)
         settle([self._home, self._peer])
         self.oracle.peer = seen_at(self._peer, SCOPE)
+
+    def upgrade(self) -> None:
+        """Migrates what `round_of` has stored."""
+        self._home.edit("DROP TABLE nsync_redacted")
+        self._home.edit(_SET_REVISION, revision="0018")
+        migrations.upgrade(self._home.engine)
 
     def ops(self) -> int:
         """Counts the ops that the importing instance has."""
