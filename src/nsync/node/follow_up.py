@@ -61,8 +61,9 @@ def read(bridge: Bridge) -> Optional[FollowUp]:
         digester = RowDigester(tx)
         sums = Sums(tx, digester)
         # While the changes of users cannot be published, nobody knows whether a result is right.
-        publishes_all = bridge.publisher.may_sign() and not bridge.publisher.options.why_only_taking_back(tx)
-        compared = comparer.read_due(sums, digester) if publishes_all and due.comparisons else []
+        publisher = bridge.publisher
+        compares = due.comparisons and publisher.may_sign() and not publisher.options.why_only_taking_back(tx)
+        compared = comparer.read_due(sums, digester) if compares else []
         recount = counting.read_due(sums, has_marks=due.counts > 0)
         renewed = sums.renew_due() if due.sums else sums.renewed()
         public = set() if recount is None else recount.dids
@@ -70,7 +71,7 @@ def read(bridge: Bridge) -> Optional[FollowUp]:
         results = FollowUp(compared, recount, renewed, holds)
         if results.counted and signed_results.outdated(tx, results.counted, ()):
             results = results._replace(corrects_checks=True)
-        if results.needs_signature and bridge.publisher.why_blocked is not None:
+        if results.needs_signature and publisher.why_blocked is not None:
             return None  # all stays due until it can be signed
     return results if results.compared or results.has_numbers else None
 

@@ -21,6 +21,7 @@ from sqlalchemy import Connection, delete, text
 from nsync.core.charter.charter import Instance
 from nsync.store import schema
 from nsync.store.sql import named_values
+from nsync.store.sql.watch import BY_KEY
 
 GAP_S_MAX = 300
 """How much older than the start of PostgreSQL a stamp may be. A machine reboots in less."""
@@ -34,10 +35,10 @@ WHY_WAIT = (
 
 _NAME = "stamp against restores"
 _SIGNS = text(
-    """
+    f"""
     SELECT CAST(tableoid AS bigint), value,
         CAST(extract(epoch FROM pg_postmaster_start_time()) AS bigint), CAST(extract(epoch FROM now()) AS bigint)
-    FROM nsync_kept WHERE name = :name
+    FROM nsync_kept WHERE name = :name {BY_KEY}
     """
 )
 _NEW_STAMP = text("SELECT CAST(CAST('nsync_kept' AS regclass) AS bigint), CAST(extract(epoch FROM now()) AS bigint)")

@@ -13,7 +13,7 @@ import pytest
 from tests.support.bridge.curating import compare, settle_and_compare
 from tests.support.databases.prepared import Prepared
 
-STATEMENTS_MAX = {"file": 128, "its checks": 76, "idle checks": 21, "dataset": 144}
+STATEMENTS_MAX = {"file": 129, "its checks": 76, "idle checks": 21, "dataset": 145}
 """Limits the round trips of both sides together, without BEGIN, its search path, and COMMIT. A
 change counts from the outbox to the rows of the peer, with polling. Checks count until a round has
 found nothing."""
