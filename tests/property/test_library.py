@@ -194,6 +194,20 @@ TestHistories = Histories.TestCase
 TestHistories.settings = settings(max_examples=times(5, 100), stateful_step_count=times(10, 25))
 
 
+def test_a_call_with_other_content_and_a_new_replica_can_be_repeated():
+    history = Histories()
+    history.begin(with_files=False)
+    history.say("atlas", [many_files("atlas.o:d", 2)], strict=False, repeated=False)
+    history.pull("cms", "atlas")
+    history.say("cms", [DISK, many_files("atlas.o:d", 2)], strict=False, repeated=False)
+    again = [many_files("cms.o:d", 1), nsync.remove(FILES[0], recursive=True), nsync.replica(FILES[0], "DISK", "b")]
+    publish(history.namespaces["cms"], again)
+    once = shown(history.namespaces["cms"])
+    publish(history.namespaces["cms"], again)
+    assert shown(history.namespaces["cms"]) == once
+    history.teardown()
+
+
 # ---- one home, beside a plain model
 
 F, D, C = ([f"atlas.o:{letter}{number}" for number in range(2)] for letter in "fdc")
