@@ -23,7 +23,21 @@ from nsync.rucio_bridge.capture.audit import OWN_BRANCH_PAUSE_MS
 from nsync.rucio_bridge.outgoing import publish_limit
 from nsync.store import withdrawn, withheld
 from nsync.store.sql import lock_waits
-from tests.models.reference.bridge import DID, LINK, OPEN, REPLICA, Fact, Facts, Model, about, as_shared, names, records
+from tests.models.reference.bridge import (
+    DID,
+    LINK,
+    OPEN,
+    REPLICA,
+    STATE,
+    SUSPENDED,
+    Fact,
+    Facts,
+    Model,
+    about,
+    as_shared,
+    names,
+    records,
+)
 from tests.models.reference.grantee import Grantee, for_readers_of
 from tests.support.bridge import foreign_links
 from tests.support.bridge.taking_back import withdraw
@@ -242,12 +256,17 @@ class Player:
         self.instances[OTHER].bridge.share([])
 
     def repair(self) -> None:
-        """Runs `nsync diff --repair` at cms, which must bring back all that it lacks."""
+        """Runs `nsync diff --repair` at cms, which must bring back all that it lacks. A DID that
+        its users have suspended stays as it is."""
         self._run_if_needed()
+        suspensions = {fact for fact in self.now.grantee.extra if (fact.kind, fact.value) == (STATE, SUSPENDED)}
         self.instances[OTHER].bridge.repair_drift(None, self.home.now_ms)
         self.run()
         lacking = (fact for fact in self.model.shared - self.now.rows[OTHER] if fact.kind != REPLICA)
+        suspended = {fact.name for fact in suspensions}
+        lacking = (fact for fact in lacking if fact.kind == LINK or fact.name not in suspended)
         self._require_none("after a repair, cms lacks", lacking)
+        self._require_none("a repair has lifted", suspensions - self.now.rows[OTHER])
 
     def _hold(self, act: Act) -> None:
         """Lets the nodes run while a session holds a row."""

@@ -57,6 +57,9 @@ REPLAYS: Mapping[str, Mapping[str, str]] = {
         "a lost file stays in its record": "grant-remove, cms: lose f3, cms: reap f4",
         "a file outside open data leaves": "cms: detach d2 f3, cms: reap f3, cms: reap f5",
     },
+    "granted-mirror": {
+        "a repair lifts no local suspension": "cms: suspend d2, repair",
+    },
     "grants": {
         "a grant that returns publishes no edit": "revoke, cms: set f1, cms: create f4, cms: put d2 f4, grant-write",
         "nor a wider one": "cms: suspend d2, cms: detach d2 f2, grant-publish, grant-remove, restart, cms: unset d2",
