@@ -209,11 +209,12 @@ class _Group:
         return keys
 
     def _unseen_stored(self, branch: int, organisation: str, other: int, after: int) -> Sequence[int]:
+        if query_cache.is_known_empty(self._connection, schema.decider):
+            return ()
         if (branch, other) not in self._stored_decided:
             is_unseen = (_DECIDER.branch == other, _DECIDER.seq > after, _DECIDER.home == organisation)
             query = select(_DECIDER.seq).where(*is_unseen).order_by(_DECIDER.seq)
-            is_empty = query_cache.is_known_empty(self._connection, schema.decider)
-            self._stored_decided[branch, other] = () if is_empty else self._connection.scalars(query).all()
+            self._stored_decided[branch, other] = self._connection.scalars(query).all()
         return self._stored_decided[branch, other]
 
     def _read_ahead(self, branch: int, header: Header) -> None:
