@@ -39,7 +39,7 @@ _SIGNS = text(
     SELECT CAST(tableoid AS bigint), value,
         CAST(extract(epoch FROM pg_postmaster_start_time()) AS bigint), CAST(extract(epoch FROM now()) AS bigint)
     FROM nsync_kept WHERE name = :name {BY_KEY}
-    """
+    """  # noqa: S608 - a constant
 )
 _NEW_STAMP = text("SELECT CAST(CAST('nsync_kept' AS regclass) AS bigint), CAST(extract(epoch FROM now()) AS bigint)")
 
