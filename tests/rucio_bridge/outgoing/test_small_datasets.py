@@ -151,7 +151,7 @@ def test_no_statement_is_sent_for_each_dataset(scope: str, federation: list[Inst
     """In the shared scope, the datasets are closed after they were published."""
     atlas, cms, _ = federation
     counts = []
-    for prefix, count in (("first", 2), ("few", 4), ("many", 16)):
+    for prefix, count in (("first", 2), ("few", 12), ("many", 24)):  # above 8 DIDs, their sizes are read first
         names = add_small_datasets(atlas, scope, count, prefix)
         if scope == SHARED:
             settle([atlas, cms])
