@@ -214,6 +214,30 @@ def test_a_plain_cursor_goes_on_and_a_damaged_one_is_refused(atlas):
             atlas.usable_changes(damaged)
 
 
+def any_change(rng, home, did, child):
+    """Returns statements that change a link or a state."""
+    if rng.random() < 0.45:
+        is_attached = child in {str(member) for member, _ in home.content(did)}
+        return [(detach if is_attached else attach)(did, child), close(did)]
+    if rng.random() < 0.4:
+        did = f"{home.instance}:3"
+        return state(did, "SUSPENDED" if home[did].opendata == "PUBLIC" else "PUBLIC")
+    return [close(did), state(did, "SUSPENDED" if home[did].opendata == "PUBLIC" else "PUBLIC")]
+
+
+def test_a_lagging_log_that_repeats_a_state_takes_nothing_from_a_follower(atlas, cms):
+    atlas.publish(public("atlas:run"))
+    cms.pull(atlas)
+    index = UsableIndex(cms)
+    assert index.follow() == {"run"}
+    atlas.publish(state("atlas:run", "PUBLIC"), strict=False)
+    atlas.publish(opendata("atlas:run", "SUSPENDED"))
+    pull_one(cms, atlas)
+    assert (index.follow(), usable(cms)) == ({"run"}, set())
+    cms.pull(atlas)
+    assert index.follow() == set()
+
+
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 8))])
 def test_who_follows_the_changes_has_exactly_what_is_usable(atlas, cms, seed):
     rng, homes = random.Random(seed), {"atlas": atlas, "cms": cms}
@@ -227,10 +251,7 @@ def test_who_follows_the_changes_has_exactly_what_is_usable(atlas, cms, seed):
             cms.pull(atlas)
             name, level = rng.choice(sorted(homes)), rng.randrange(3)
             did, child = f"{name}:{level}", f"{rng.choice(sorted(homes))}:{level + 1}"
-            acts = [[attach(did, child), close(did)]] * 3 + [[close(did), state(did, "PUBLIC")]] * 2
-            acts += [[detach(did, child), close(did)], [close(did), state(did, "SUSPENDED")]]
-            acts += [opendata(f"{name}:3", "SUSPENDED"), opendata(f"{name}:3", "PUBLIC", republish=True)]
-            homes[name].publish(rng.choice(acts), strict=False)
+            homes[name].publish(any_change(rng, homes[name], did, child), strict=False)
             if rng.random() < 0.4:
                 continue
             if len(lacking(here, homes[name])) > 1 and rng.random() < 0.8:

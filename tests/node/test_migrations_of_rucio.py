@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from urllib.error import HTTPError
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 import pytest
@@ -62,9 +63,12 @@ def run_sql(instance: RucioInstance, *statements: str) -> object:
 
 def ask_health(instance: RucioInstance) -> None:
     context = ssl._create_unverified_context()
-    with suppress(OSError):  # it may well answer that it is not ready
-        opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
-        opener.open(f"{instance.node_url}/health/ready", timeout=30).close()
+    opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
+    with suppress(OSError):
+        try:
+            opener.open(f"{instance.node_url}/health/ready", timeout=30).close()
+        except HTTPError as not_ready:
+            not_ready.close()
 
 
 def alembic(instance: RucioInstance, *arguments: str) -> None:
