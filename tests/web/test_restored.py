@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import closing
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
+from rucio.db.sqla.constants import DIDType
 
 from nsync.cli.output import AskingOnStderr
 from nsync.core.namespace.keys import Did
@@ -14,6 +15,8 @@ from nsync.errors import ConfigError, TransportError
 from nsync.instance.jobs import JobThreads
 from nsync.node import restores as node_restores
 from nsync.preservation import unconfirmed
+from nsync.rucio_bridge.outgoing.drain import Drain
+from nsync.rucio_bridge.outgoing.publisher import Publisher
 from nsync.store import restores
 from nsync.store.peers.peer_record import PeerRecord
 from tests.support.bridge import mirrors
@@ -23,7 +26,7 @@ from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.foreign_links import suspend
 from tests.support.bridge.kept_copies import found
 from tests.support.bridge.releasing import InProcess
-from tests.support.bridge.taking_back import taking, withdraw
+from tests.support.bridge.taking_back import change, publish, taking, withdraw
 from tests.support.databases.instances import settle
 from tests.support.usable_index import UsableIndex
 from tests.support.web import doors
@@ -178,3 +181,60 @@ def test_until_it_has_caught_up_a_home_publishes_only_what_takes_data_back(membe
     settle(members)
     assert atlas.query(public) == [("new",)]
     assert atlas.children("cms.private", "new") == {"new.f0"}
+
+
+@pytest.mark.parametrize("links_max", [1000, 1], ids=["whole", "in parts"])
+def test_what_users_detach_or_erase_does_not_wait(members, links_max):
+    atlas, cms = members
+    kept, erased, shelf = (Did("cms.private", name) for name in ("kept", "erased", "shelf"))
+    cms.publish_dataset(*kept.names, files=2)
+    cms.publish_dataset(*erased.names, files=3)
+    cms.add_files("cms.private", ["part.f0", "part.f1", "new"])
+    cms.add_did("cms.private", "part")
+    cms.attach("cms.private", "part", [("cms.private", "part.f0"), ("cms.private", "part.f1")])
+    cms.set_open("cms.private", "part", False)
+    publish(cms, shelf, [kept, Did("cms.private", "part")], DIDType.CONTAINER)
+    settle(members)
+    from_a_dump(cms)
+    cms.bridge.publisher.links_max = links_max
+
+    change(cms, kept, attach=[Did("cms.private", "new")], detach=[Did("cms.private", "kept.f0")])
+    change(cms, shelf, detach=[Did("cms.private", "part")])
+    cms.delete_did(*erased.names)
+    settle(members)
+    assert atlas.names("cms.private") == {"shelf", "kept", "kept.f1"}
+
+    look(cms, ANSWERING)
+    settle_and_compare(members)
+    assert atlas.children(*kept.names) == {"kept.f1", "new"}
+
+
+def test_an_interrupted_withdrawal_goes_on_and_an_undo_waits(members):
+    atlas, cms = members
+    leaving, returning = Did("cms.private", "leaving"), Did("cms.private", "returning")
+    for did in (leaving, returning):
+        cms.publish_dataset(*did.names)
+    settle(members)
+    withdraw(cms, returning)
+    cms.bridge.publisher.links_max = 1
+    with patch.object(Publisher, "continue_withdrawal", side_effect=KeyboardInterrupt):
+        for did, undo in ((returning, True), (leaving, False)):
+            with pytest.raises(KeyboardInterrupt):
+                withdraw(cms, did, undo)
+    from_a_dump(cms)
+    settle(members)
+    assert atlas.names("cms.private") <= {"returning"}
+
+    look(cms, ANSWERING)
+    settle_and_compare(members)
+    assert atlas.children(*returning.names) == {"returning.f0", "returning.f1", "returning.f2"}
+
+
+def test_what_waits_is_compared_only_when_users_have_changed_something(members):
+    _, cms = members
+    from_a_dump(cms)
+    cms.publish_dataset("cms.private", "new")
+    with patch.object(Drain, "drain", autospec=True, side_effect=Drain.drain) as drain:
+        for _ in range(3):
+            cms.work()
+    assert drain.call_count == 1

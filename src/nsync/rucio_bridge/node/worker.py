@@ -337,8 +337,8 @@ class Worker:
         # Where there are no triggers, a sweep fills the outbox.
         sweep_goes_on = sweeper is not None and sweeper.sweep(tx, now_ms)
         if tx.may_be_restored:  # a user may have attached a file whose withdrawal has yet to arrive
-            suspensions = self.publisher.publish_only_suspensions(tx, now_ms)
-            return Published(suspensions, audited=False, sweep_goes_on=sweep_goes_on)
+            mine, had_part = self.publisher.publish_while_restored(tx, now_ms)
+            return Published(mine, audited=had_part, sweep_goes_on=sweep_goes_on)
         mine, has_backlog = self.publisher.publish_next(tx, now_ms)
         if has_backlog:
             return Published(mine, audited=True, sweep_goes_on=sweep_goes_on)

@@ -41,7 +41,7 @@ from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.capture.polling import Poller, PollingSettings
 from nsync.rucio_bridge.completeness import losses
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
-from nsync.rucio_bridge.outgoing import backlog, missed_suspensions
+from nsync.rucio_bridge.outgoing import backlog, missed_suspensions, restored_outbox
 from nsync.rucio_bridge.outgoing.drain import Drain, Drained, NamedBy, outbox_is_empty
 from nsync.rucio_bridge.outgoing.forgetting import next_retractions
 from nsync.rucio_bridge.outgoing.options import SharingOptions
@@ -230,7 +230,9 @@ class Publisher:
         has_misfits = offers.note_misfits(tx.rows)
 
         published = self._publish(tx, drained.ops, now_ms, is_captured=True, catalogue=catalogue)
-        if not tx.may_be_restored:  # or else what is new waits in the outbox (R7.30)
+        if tx.may_be_restored:  # what is new waits in the outbox (R7.30)
+            restored_outbox.forget_detached(tx.connection, drained.until)
+        else:
             drain.forget(drained.until)
         losses.note_erased(tx.connection, drained.erased, now_ms)
         if has_misfits:  # after `forget`, since the renewal names RSEs for the next drain
@@ -273,10 +275,20 @@ class Publisher:
         )
         return self._suspend(tx, missed, now_ms)
 
-    def publish_only_suspensions(self, tx: RucioTransaction, now_ms: int) -> list[Applied]:
-        """Publishes the suspensions of users, and leaves the outbox as it is."""
-        suspended = missed_suspensions.find(tx) if self.may_sign() else []
-        return self._suspend(tx, suspended, now_ms) if suspended else []
+    def publish_while_restored(self, tx: RucioTransaction, now_ms: int) -> tuple[list[Applied], bool]:
+        """Publishes what users have taken back, and the next part of a withdrawal (R7.30). Returns
+        the changesets, and whether a part was due."""
+        if not self.may_sign():
+            return [], False
+        published = []
+        if restored_outbox.has_changed(tx.connection):
+            published += self.publish(tx, now_ms)
+            restored_outbox.note_drained(tx.connection)
+        leaves = withdrawal_parts.remaining(tx.connection).keys() & {withdrawal_parts.LEAVES, withdrawal_parts.EMPTIED}
+        if not leaves or self.rest_s():
+            return published, False
+        published += self.continue_withdrawal(tx, now_ms, bool(published)) or []
+        return published, True
 
     def _suspend(self, tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> list[Applied]:
         stale.mark_facts(tx, dids)
