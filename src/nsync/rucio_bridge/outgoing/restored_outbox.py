@@ -22,7 +22,7 @@ _DETACHED = text(
     DELETE FROM nsync_outbox o WHERE kind = '{ATTACHMENT}' AND id <= :until AND NOT EXISTS (
         SELECT 1 FROM contents c WHERE c.scope = o.a AND c.name = o.b AND c.child_scope = o.c AND c.child_name = o.d
     )
-    """  # noqa: S608 - a constant
+    """
 )
 
 
