@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import nsync
+from nsync.store import restores
 from tests.support.follower.site import files, public
 
 NAMES = ("old", "top", "inner", "draft", "mistake", "good")
@@ -30,3 +31,15 @@ def test_the_follower_publishes_exactly_the_usable_records(site):
 
     site.sidecar.pull(site.atlas)
     assert published() == {"old", "top", "good"}
+
+
+def test_until_a_restored_sidecar_has_caught_up_the_follower_only_suspends(site, monkeypatch):
+    site.publish(public("old"))
+    site.follow()
+    with monkeypatch.context() as patch:
+        patch.setattr(restores, "is_suspected", lambda _: True)
+        site.publish(public("good"), nsync.opendata("atlas.open:old", "SUSPENDED"))
+        site.follow()
+        assert (site.state("old"), site.state("good")) == ("SUSPENDED", None)
+    site.follow()
+    assert site.state("good") == "PUBLIC"

@@ -395,7 +395,7 @@ def test_a_guest_publishes_no_copy_of_what_was_withdrawn_from_another_dataset(
 ) -> None:
     request.addfinalizer(lambda: site.log_in(SESSION))
     original, draft, new = (Did(SCOPE, f"{kind}-of-{withdrawn}") for kind in ("original", "draft", "new"))
-    folder = planted(tmp_path, {"a": f"in {withdrawn}"})
+    folder = planted(tmp_path / "copy", {"a": f"in {withdrawn}"})
     assert run("--record", original, folder).exit_code == 0
     site.log_in(guest_token("cms", "atlas"), "guest-cms")
     assert run("--record", draft, folder).exit_code == 0
@@ -403,7 +403,10 @@ def test_a_guest_publishes_no_copy_of_what_was_withdrawn_from_another_dataset(
     did = original if withdrawn == "record" else Did(SCOPE, f"{original.name}--a")
     taking(site.atlas, did).withdraw("", with_content=True)
 
-    for arguments in (("--record", new, folder), ("--create", new, folder / "a"), ("--publish", "--yes", draft)):
+    first = Did(SCOPE, f"first-of-{withdrawn}")
+    assert run("--publish", "--yes", first, planted(tmp_path / "first", {"a": "harmless"})).exit_code == 0
+    ways = [("--record", new, folder), ("--create", new, folder / "a"), ("--publish", "--yes", draft)]
+    for arguments in (*ways, ("--publish", "--yes", "--predecessor", first, new, folder)):
         refusal = str(run(*arguments).exception)
         assert "has the bytes of a withdrawn file" in refusal
         assert original.name not in refusal

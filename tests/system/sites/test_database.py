@@ -164,6 +164,7 @@ def test_a_dump_with_a_waiting_audit_works_in_a_new_cluster(new_site, tmp_path):
             return restores.is_suspected(connection)
 
     assert is_suspected()
+    assert "may have been restored" in site.says("serve", "--dry-run", codes=(3,))
     site.serve()
     wait_for(lambda: not is_suspected(), site)
     lend_another_rse(site, "d1.f0")
