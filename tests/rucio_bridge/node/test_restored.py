@@ -318,6 +318,29 @@ def test_the_revocation_of_its_key_overwrites_no_change_that_cannot_be_signed(
     assert names([atlas]) == [{"x1"}]
 
 
+def test_a_record_that_a_thief_has_erased_is_public_again_while_other_changes_wait(
+    either: list[Instance], machines: Machines
+) -> None:
+    atlas, cms, _ = either
+    adopt(either, charter_document())
+    cms.publish_dataset("cms", "x1", files=1)
+    settle(either)
+    ends = [head for head in cms.bridge.peer_log.heads() if head.author == CMS]
+    thief = machines.start(machines.back_up(cms), cms)
+    thief.delete_did("cms", "x1")
+    settle([thief, atlas])
+    settle([atlas, cms])
+    public = "SELECT name FROM dids_opendata WHERE state = 'P' ORDER BY name"
+    assert cms.query(public) == []
+
+    cms.publish_dataset("cms", "x2", files=1)
+    cms.bridge.adopt(amended(*ends), cms.now_ms)
+    adopt([atlas, cms], amended(*ends))
+    settle([atlas, cms])
+    cms.bridge.retry_parked(cms.now_ms)
+    assert atlas.query(public) == cms.query(public) == [("x1",), ("x2",)]
+
+
 def test_documents_only_grow(federation: list[Instance]) -> None:
     """Older documents take nothing away, and documents of another federation are refused."""
     _, cms, _ = federation
