@@ -112,7 +112,9 @@ def relist(public: bytes, signing: Signing, dialogue: Dialogue) -> list[Document
     else:
         dialogue.note("this key is listed correctly; nothing is signed")
         return []
-    return _sign_manifest(settings, known, [entry], signing, dialogue)
+    states = _sign_manifest(settings, known, [entry], signing, dialogue)
+    stored.record_key(get_engine(), settings.me.name, public)
+    return states
 
 
 def _is_listed_elsewhere(settings: Settings, public: bytes) -> bool:
