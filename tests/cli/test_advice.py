@@ -134,8 +134,10 @@ def test_leaving_waits_for_the_counts_and_removing_names_what_stays_public(beds)
     bed.wait(lambda: "waiting until the node has counted" in leaving.said(), leaving.said)
     bed.atlas.node.send(signal.SIGCONT)
     assert leaving.ended() == 0, leaving.said()
-    assert new.did in leaving.said()
-    assert mirrored.did not in leaving.said()
+    without_copy, _, unverified = leaving.said().partition("NO OTHER COPY IS VERIFIED")
+    assert new.did in without_copy
+    assert mirrored.did not in without_copy
+    assert mirrored.did in unverified
     assert "cannot tell" not in leaving.said()
 
     bed.cms.stop()

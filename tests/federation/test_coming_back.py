@@ -33,6 +33,8 @@ for file in list_replicas([{"scope": InternalScope(scope), "name": "d1"} for sco
 OLD_REMOVAL = """
 from nsync.store import migrations
 migrations.current = lambda connection: migrations.newest()  # the tables may be of a later revision
+from nsync.store.peers import peer_table
+peer_table.load = lambda connection: {}  # the reports of peers have grown
 from nsync.federation import installation
 from nsync.instance.dialogue import Dialogue
 Dialogue.confirm = lambda *_: None
