@@ -308,8 +308,8 @@ def test_the_demo_ends_well_and_leaves_a_stopped_testbed(directory: Path) -> Non
 
 @pytest.mark.long
 def test_a_testbed_of_a_release_with_older_tables_starts(directory: Path) -> None:
-    command = [sys.executable, "-m", "nsync", "testbed", "up", "--detach", "--dir", directory, "--instances", "1"]
-    subprocess.run(command, env=released.environment_of("f5adebe9"), check=True, capture_output=True)
-    control.down(layout.load(directory))
+    for arguments in (["up", "--detach", "--instances", "1"], ["down"]):
+        command = [sys.executable, "-m", "nsync", "testbed", *arguments, "--dir", directory]
+        subprocess.run(command, env=released.environment_of("f5adebe9"), check=True, capture_output=True)
     done = up(directory)
     assert done.returncode == 0, done.stderr

@@ -11,6 +11,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -146,7 +147,12 @@ def test_a_curator_publishes_a_folder_and_changes_it_later(bed: Layout, curator:
     # The other tests need the folder as it is, so this one works on a copy.
     play(curator, "mkdir later && cp -r muons muons.json later && cd later")
     folder, document = directory / "later/muons", directory / "later/muons.json"
-    upload, look = f"{adapted(page.block('nsync upload'))} --yes", adapted(page.block("nsync cite"))
+    upload, look = f"{adapted(page.block('nsync upload'))} --yes", adapted(page.block("nsync cite 10."))
+    change(upload.replace("--publish ", ""))
+    for review in page.block("nsync query").splitlines():
+        assert "DRAFT" in play(curator, review)
+    shutil.rmtree(directory / "later/muons-v1")
+    play(curator, page.inline("nsync grant add"))
     change(upload)
     assert TITLE in play(curator, look)
     assert files_in(directory / "later/muons-v1") == files_in(folder)
