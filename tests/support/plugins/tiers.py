@@ -33,6 +33,7 @@ PARTS = {
     ),
     "twins": ("rucio_bridge/status/",),
     "private": (
+        "rucio_bridge/values/test_doubtful_values.py::test_doubtful_values_stay_whole_and_at_home_in_random_histories",
         "rucio_bridge/values/test_private_values.py::test_private_values_stay_whole_and_at_home_in_random_histories",
     ),
     "values": tuple(f"rucio_bridge/{name}/" for name in ("completeness", "diagnosis", "storage", "sums", "values")),
