@@ -238,3 +238,17 @@ def test_what_waits_is_compared_only_when_users_have_changed_something(members):
         for _ in range(3):
             cms.work()
     assert drain.call_count == 1
+
+
+def test_a_suspension_goes_ahead_of_all_that_waits(members):
+    atlas, cms = members
+    cms.publish_dataset("cms.private", "suspended", files=1)
+    settle(members)
+    from_a_dump(cms)
+    cms.publish_dataset("cms.private", "new")
+    suspend(cms, Did("cms.private", "suspended"))
+    with patch.object(Drain, "drain", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
+        cms.work()
+    receive(atlas, lacking_frames(atlas, cms))
+    atlas.work()
+    assert atlas.query("SELECT name, state FROM dids_opendata WHERE scope = 'cms.private'") == [("suspended", "S")]

@@ -148,6 +148,15 @@ class LocalChanges:
         return fact in self._examined and _agree(self._examined[fact], row, written)
 
 
+def leftover_rows(tx: RucioTransaction) -> dict[Fact, Entry]:
+    """Returns the rows that have stayed when their facts left. No drain publishes them.
+
+    A thief has erased d with the key of this instance, and its row has stayed, suspended. If the
+    revocation were parked for that row, the suspension would later be taken for a user's.
+    """
+    return tx.rows.read([leftover.fact for leftover in parked.leftovers(tx.session)])
+
+
 def _agree(expected: Optional[Entry], row: Optional[Entry], written: Optional[set[str]]) -> bool:
     """Tells whether a row is as expected: in the fields `written`, or else in all."""
     if matches(expected, row):

@@ -43,9 +43,8 @@ from sqlalchemy import case, exists, func, select
 from sqlalchemy.exc import DBAPIError
 
 from nsync.common.failpoints import failpoint
-from nsync.core.catalogue.entries import Entry
 from nsync.core.charter.charter import Charter, Instance
-from nsync.core.namespace.keys import Did, Fact
+from nsync.core.namespace.keys import Did
 from nsync.errors import DamagedSegment
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_bridge import upgrades
@@ -55,11 +54,11 @@ from nsync.rucio_bridge.diagnosis.drift import new_grants
 from nsync.rucio_bridge.incoming.applier import Applier
 from nsync.rucio_bridge.incoming.catching_up import CatchingUp
 from nsync.rucio_bridge.incoming.row_locks import unless_in_use
+from nsync.rucio_bridge.incoming.local_changes import leftover_rows
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
 from nsync.rucio_bridge.node.upkeep import Upkeep
 from nsync.rucio_bridge.outgoing import predecessors, redacted_values
 from nsync.rucio_bridge.outgoing.publisher import Publisher
-from nsync.rucio_bridge.status import parked
 from nsync.rucio_bridge.status.parked import Batch
 from nsync.rucio_bridge.upgrades.runner import Moment, StepRunner
 from nsync.store import documents, feed, schema
@@ -480,7 +479,7 @@ class Worker:
         if tx.overwrite_guard is not None and not self._can_publish_before(previous, charter):
             # Local changes cannot be published first. The new charter may revoke a key, which must
             # not wait, so its rows are parked at once if they would overwrite any.
-            tx.overwrite_guard = tx.overwrite_guard._replace(is_last_try=True, examined=_leftover_rows(tx))
+            tx.overwrite_guard = tx.overwrite_guard._replace(is_last_try=True, examined=leftover_rows(tx))
         # The rows were written under the previous charter, so the changes are computed from there.
         tx.branches.use_charter(previous)
         tx.adopt(charter)
@@ -505,15 +504,6 @@ class Worker:
         signer = None if me is None else me.with_key(self.database.me.key)
         stays_valid = signer is not None and not signer.is_closed
         return stays_valid and previous.hash == self.database.charter.hash and self.publisher.may_sign()
-
-
-def _leftover_rows(tx: RucioTransaction) -> dict[Fact, Entry]:
-    """Returns the rows that have stayed when their facts left. No drain publishes them.
-
-    A thief has erased d with the key of this instance, and its row has stayed, suspended. If the
-    revocation were parked for that row, the suspension would later be taken for a user's.
-    """
-    return tx.rows.read([leftover.fact for leftover in parked.leftovers(tx.session)])
 
 
 def _has_unapplied(tx: RucioTransaction) -> bool:

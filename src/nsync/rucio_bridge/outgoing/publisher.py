@@ -277,11 +277,13 @@ class Publisher:
 
     def publish_while_restored(self, tx: RucioTransaction, now_ms: int) -> tuple[list[Applied], bool]:
         """Publishes what users have taken back, and the next part of a withdrawal (R7.30). Returns
-        the changesets, and whether a part was due."""
+        the changesets, and whether more is waiting."""
         if not self.may_sign():
             return [], False
         published = []
         if restored_outbox.has_changed(tx.connection):
+            if suspended := missed_suspensions.find(tx):  # they go ahead, since the drain reads all that waits
+                return self._suspend(tx, suspended, now_ms), True
             published += self.publish(tx, now_ms)
             restored_outbox.note_drained(tx.connection)
         leaves = withdrawal_parts.remaining(tx.connection).keys() & {withdrawal_parts.LEAVES, withdrawal_parts.EMPTIED}
