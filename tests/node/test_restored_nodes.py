@@ -13,7 +13,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.bridge.backups import from_a_dump
 from tests.support.fixed_keys import NAMES
+from tests.support.network.postgres_nodes import places
 from tests.support.nodes import Federation, Process, Site, ask, nsync
 from tests.support.waiting import wait_until
 
@@ -86,3 +88,23 @@ def test_what_a_restored_instance_had_published_comes_back_from_peers_that_retur
     assert status(cms)["returned"], "the status must list the files that came back without a rule"
     for node in nodes.values():
         node.stop()
+
+
+@pytest.mark.long
+@pytest.mark.postgres
+def test_run_once_fails_while_new_data_wait_after_a_restore(bed, postgres_server, rucio_on_postgres):
+    with postgres_server.database(template=rucio_on_postgres) as url:
+        (cms,) = places(bed, url, "cms", ["cms"], 1)
+        cms.add_scope("cms")
+        assert not cms.bridge.look_for_restore()
+        from_a_dump(cms)
+        cms.publish_dataset("cms", "new")
+        once = cms.start("--run-once")
+        assert once.ended() == 1, once.said()
+        assert "may have been restored" in once.said().splitlines()[-1]
+
+        atlas = bed.site("atlas")
+        atlas.serve()
+        once = cms.start("--run-once")
+        assert once.ended() == 5, once.said()  # belle2 is down
+        wait_until(lambda: ask(atlas.path, "SELECT name FROM dids_opendata") == [("new",)], once.said)

@@ -289,15 +289,19 @@ def test_the_record_of_a_thief_is_suspended_at_once_in_the_rucio_of_the_key(
     assert atlas.query("SELECT name FROM dids WHERE name LIKE 'junk%'") == []
 
 
-def test_the_revocation_of_its_key_overwrites_no_change_that_cannot_be_signed(
-    either: list[Instance], machines: Machines
-) -> None:
+@pytest.fixture
+def theft(either, machines):
+    """Provides atlas, cms, a thief with the key of cms, and the documents that revoke his work."""
     atlas, cms, _ = either
     adopt(either, charter_document())
     cms.publish_dataset("cms", "x1", files=1)
     settle(either)
     ends = [head for head in cms.bridge.peer_log.heads() if head.author == CMS]
-    thief = machines.start(machines.back_up(cms), cms)
+    return atlas, cms, machines.start(machines.back_up(cms), cms), amended(*ends)
+
+
+def test_the_revocation_of_its_key_overwrites_no_change_that_cannot_be_signed(theft):
+    atlas, cms, thief, revocation = theft
     thief.add_did("cms", "junk")
     thief.edit("UPDATE dids SET project = 'thief' WHERE name = 'x1'")
     settle([thief, atlas])
@@ -306,38 +310,37 @@ def test_the_revocation_of_its_key_overwrites_no_change_that_cannot_be_signed(
     assert cms.query(project) == [("thief",)]
 
     cms.edit("UPDATE dids SET project = 'ours' WHERE name = 'x1'")
-    cms.bridge.adopt(amended(*ends), cms.now_ms)
+    cms.bridge.adopt(revocation, cms.now_ms)
     assert cms.query(project) == [("ours",)]
     cms.bridge.retry_parked(cms.now_ms)
     assert cms.query(project) == [("ours",)]
 
-    adopt([atlas, cms], amended(*ends))
+    adopt([atlas, cms], revocation)
     settle([atlas, cms])
     cms.bridge.retry_parked(cms.now_ms)
     assert atlas.query(project) == cms.query(project) == [("ours",)]
     assert names([atlas]) == [{"x1"}]
 
 
-def test_a_record_that_a_thief_has_erased_is_public_again_while_other_changes_wait(
-    either: list[Instance], machines: Machines
-) -> None:
-    atlas, cms, _ = either
-    adopt(either, charter_document())
-    cms.publish_dataset("cms", "x1", files=1)
-    settle(either)
-    ends = [head for head in cms.bridge.peer_log.heads() if head.author == CMS]
-    thief = machines.start(machines.back_up(cms), cms)
+@pytest.mark.parametrize("is_parked", [False, True])
+def test_a_record_that_a_thief_has_erased_is_public_again_while_other_changes_wait(theft, is_parked):
+    atlas, cms, thief, revocation = theft
     thief.delete_did("cms", "x1")
+    thief.add_did("cms", "junk")
     settle([thief, atlas])
     settle([atlas, cms])
     public = "SELECT name FROM dids_opendata WHERE state = 'P' ORDER BY name"
     assert cms.query(public) == []
 
     cms.publish_dataset("cms", "x2", files=1)
-    cms.bridge.adopt(amended(*ends), cms.now_ms)
-    adopt([atlas, cms], amended(*ends))
+    if is_parked:
+        cms.edit("UPDATE dids SET project = 'ours' WHERE name = 'junk'")
+    cms.bridge.adopt(revocation, cms.now_ms)
+    assert (Did("cms", "x1") in cms.parked()) == is_parked
+    adopt([atlas, cms], revocation)
     settle([atlas, cms])
     cms.bridge.retry_parked(cms.now_ms)
+    settle([atlas, cms])
     assert atlas.query(public) == cms.query(public) == [("x1",), ("x2",)]
 
 

@@ -53,8 +53,8 @@ from nsync.rucio_bridge.capture.polling import Poller
 from nsync.rucio_bridge.diagnosis.drift import new_grants
 from nsync.rucio_bridge.incoming.applier import Applier
 from nsync.rucio_bridge.incoming.catching_up import CatchingUp
-from nsync.rucio_bridge.incoming.row_locks import unless_in_use
 from nsync.rucio_bridge.incoming.local_changes import leftover_rows
+from nsync.rucio_bridge.incoming.row_locks import unless_in_use
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
 from nsync.rucio_bridge.node.upkeep import Upkeep
 from nsync.rucio_bridge.outgoing import predecessors, redacted_values
