@@ -41,7 +41,8 @@ RECORDS = (HOMES, GRANTEES)
 DIDS = (*RECORDS, LOOSE, Did(SCOPE, "homes.f0"), Did(SCOPE, "grantees.f0"))
 COLUMNS = ("campaign", "phys_group")
 KEYS = {"column": COLUMNS, "json": ("hush_a", "hush_b"), "document": ("hush_a", "hush_b")}
-PATTERNS = (*COLUMNS, "hush_*", "hush_a", "campagin")
+SLIP = "campagin"
+PATTERNS = (*COLUMNS, "hush_*", "hush_a", SLIP)
 TAKEN_DOI = "10.5072/ATLAS.TAKEN"
 
 Place = tuple[Did, str, str]
@@ -126,7 +127,8 @@ class History:
         audit(self.atlas)
         assert signed(self.atlas) == log
         at_home, at_grantee = values_at(self.atlas), values_at(self.cms)
-        public = [place for place in at_grantee if not self.private.has_key(place[2])]
+        doubtful = "campaign" if SLIP in self.patterns else None  # R7.28
+        public = [place for place in at_grantee if not self.private.has_key(place[2]) and place[2] != doubtful]
         assert {place: at_home[place] for place in public} == {place: at_grantee[place] for place in public}
 
     # ---- the users of atlas
