@@ -40,6 +40,8 @@ SUPERVISOR = """
 import sys
 from pathlib import Path
 
+import psutil
+
 source, directory, members = Path(sys.argv[1]), Path(sys.argv[2]), int(sys.argv[3])
 sys.path.insert(0, str(source / "src"))
 from nsync.testbed import process, supervisor
@@ -48,6 +50,10 @@ def spawn(instance, role, log, command, environment):
     python = directory / instance / "bin/python"
     return process.spawn(instance, role, log, [python, *command[1:]], environment)
 
+def since_boot(cls, pid):  # releases before 0.6.0 note the time of day, which the present tests cannot read
+    return cls(pid, psutil.Process(pid).create_time() - psutil.boot_time())
+
+process.ProcessId.of = classmethod(since_boot)
 supervisor.spawn = spawn
 supervisor.run(directory / "testbed", supervisor.Plan(members, "postgresql"), {}, True, print, daemons=True)
 """
