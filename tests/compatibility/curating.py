@@ -168,3 +168,12 @@ def _curate(atlas: RucioInstance, folder: Path, notes: Notes) -> None:
     notes.run(curator, "cite", did, "--from", atlas.server_url)  # without a document, parts are missing
     testbeds.rucio(atlas, "opendata", "did", "update", "--state", "suspended", did)
     notes.run(server_environment(atlas), "did withdraw", did, "--with-content", "--delete-files", "--yes")
+    _publish_a_draft(atlas, folder.with_name("draft"), notes)
+
+
+def _publish_a_draft(atlas: RucioInstance, folder: Path, notes: Notes) -> None:
+    curator, did = client_environment(atlas), "atlas.curated:guide"
+    folder.mkdir()
+    (folder / "guide.txt").write_text("a guide")
+    Notes().run(curator, "upload", "--rse", lent_rse(atlas), "--record", did, folder)
+    notes.run(curator, "publish", did, "--yes")
