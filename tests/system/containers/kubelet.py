@@ -43,7 +43,7 @@ class Pod(threading.Thread):
         super().__init__(name=f"{stored['metadata']['namespace']}-{stored['metadata']['name']}")
         self.deleted = threading.Event()
         self._cluster, self._network, self._spec = cluster, network, stored["spec"]
-        self._metadata, self._context = stored["metadata"], stored["spec"]["securityContext"]
+        self._metadata, self._security = stored["metadata"], stored["spec"]["securityContext"]
         self._namespace = f"/api/v1/namespaces/{self._metadata['namespace']}"
         self._path = f"{self._namespace}/pods/{self._metadata['name']}"
         self._directory = cluster.directory / "pods" / self._metadata["namespace"] / self._metadata["name"]
@@ -93,8 +93,8 @@ class Pod(threading.Thread):
         for item in source.get("items") or [{"key": key, "path": key} for key in data]:
             file = folder / "..1" / item["path"]
             file.write_bytes(base64.b64decode(data[item["key"]]))
-            file.chmod(source["defaultMode"] | (0o440 if "fsGroup" in self._context else 0))
-            os.chown(file, 0, self._context.get("fsGroup", 0))
+            file.chmod(source["defaultMode"] | (0o440 if "fsGroup" in self._security else 0))
+            os.chown(file, 0, self._security.get("fsGroup", 0))
             (folder / item["path"]).symlink_to(f"..data/{item['path']}")
 
     def _mounts(self, container: dict[str, Any]) -> Iterator[str]:
@@ -145,7 +145,7 @@ class Pod(threading.Thread):
         return base64.b64decode(data[source["key"]]).decode()
 
     def _rights(self, container: dict[str, Any]) -> Iterator[str]:
-        context = {**self._context, **container.get("securityContext", {})}
+        context = {**self._security, **container.get("securityContext", {})}
         yield f"--user={context.get('runAsUser', 0)}:{context.get('runAsGroup', 0)}"
         if "fsGroup" in context:
             yield f"--group-add={context['fsGroup']}"
