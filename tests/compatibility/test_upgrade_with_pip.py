@@ -161,6 +161,14 @@ class InstalledHeir(Sidecar):
         assert nsync.__version__ in self.says("--version")
         self.says("bridge", "install")
         self.serve()
+        self.confirm_the_ended_keys()
+
+    def confirm_the_ended_keys(self):
+        """Follows the changelog's step for releases before 0.7.0."""
+        organisations = json.loads(self.says("charter", "show", "--json"))["organisations"]
+        (ended,) = (one for listed in organisations for one in listed["instances"] if one["name"] == self.ended.name)
+        for listed in ended["keys"]:
+            self.says("key", "relist", listed["key"], "--yes")
 
 
 @contextmanager
