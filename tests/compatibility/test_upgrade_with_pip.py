@@ -15,6 +15,7 @@ from importlib.metadata import version
 
 import pytest
 import zstandard
+from packaging.version import Version
 from sqlalchemy import NullPool, create_engine, inspect
 
 import nsync
@@ -493,6 +494,7 @@ def test_a_federation_that_also_has_an_heir_stays_whole(archive, tmp_path):
 
 @pytest.mark.parametrize("commit", list(released.RELEASES)[4:])  # from 0.5.0, which has the follower
 def test_a_federation_with_grantees_a_sidecar_and_a_follower_stays_whole(commit, archive, postgres_server, tmp_path):
+    can_redact = Version(released.RELEASES[commit]) >= Version("0.8.0")
     with released_federation(commit) as world, ExitStack() as stack:
         directory, packages = world.bed.directory.parent, (f"rucio=={version('rucio')}", "psycopg[binary]", "pymysql")
         programs = venvs.fresh(sys.executable, tmp_path / "venv", str(released.source(commit)), *packages).parent
@@ -538,7 +540,7 @@ def test_a_federation_with_grantees_a_sidecar_and_a_follower_stays_whole(commit,
             wait_until_followed()
             for at in world.instances:
                 assert not any(world.content(at, data) for data in hidden)
-            if commit == released.RELEASE_0_8:
+            if can_redact:
                 private.assert_private()
                 redacted.assert_redacted()
 
@@ -553,7 +555,7 @@ def test_a_federation_with_grantees_a_sidecar_and_a_follower_stays_whole(commit,
         grantees.write()
         suspend(suspended := world.publish(world.atlas, 1))
         values = corrected(grantees.of_home, "zq7")
-        if commit == released.RELEASE_0_8:  # the first that redacts, and keeps the keys of a document private
+        if can_redact:  # these releases also keep the keys of a document private
             scope = grantees.of_home.scope
             private = PrivateData(world, world.publish(world.atlas, 3, scope), holdings.mistake, databases, tmp_path)
             redacted = corrected(world.publish(world.atlas, 1, scope), "zq8")
@@ -585,5 +587,5 @@ def test_a_federation_with_grantees_a_sidecar_and_a_follower_stays_whole(commit,
         for command in ("diff", "status"):
             world.wait(lambda c=command: site.type(c).returncode == 0, lambda c=command: site.type(c).stdout)
         assert_nothing_is_exposed()
-        if commit == released.RELEASE_0_8:
+        if can_redact:
             private.assert_whole(tmp_path / "private")
