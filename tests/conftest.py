@@ -30,7 +30,9 @@ from tests.support.programs import postgres
 pytest_plugins = [f"tests.support.plugins.{name}" for name in ("costs", "repetitions", "tiers", "whole_run")]
 
 # An `assert` in these helpers shows its values when it fails, as one in a test does.
-pytest.register_assert_rewrite(*(f"tests.support.{name}" for name in ("bridge", "network", "scenarios", "stores", "web")))
+pytest.register_assert_rewrite(
+    *(f"tests.support.{name}" for name in ("bridge", "network", "scenarios", "stores", "web"))
+)
 
 gc.set_threshold(OBJECTS_BEFORE_GC)  # as in a node
 os.environ["NSYNC_PATIENCE"] = "0"  # many tests read from storage that fails for good
