@@ -103,7 +103,6 @@ def test_each_released_output_of_json_is_pinned() -> None:
     commands = {line[8:].partition(" --json")[0] for line in pinned("commands") if " --json " in line}
     # It needs a Rucio of its own, so follower/test_daemon.py compares all its keys.
     commands.remove("rucio-nsync-follow")
-    commands.remove("nsync charter put-out")  # another name of 'nsync charter expel'
     lines = [line for section in ("operators", "users", "curators", "demo") for line in pinned(section)]
     assert len(commands) > 30
     assert commands - {line[5:].partition(": ")[0] for line in lines} == set()
