@@ -17,8 +17,6 @@ from itertools import islice
 from typing import Optional
 
 from rucio.db.sqla.constants import DIDType
-from rucio.db.sqla.models import OpenDataDid
-from sqlalchemy import select
 
 from nsync import Did, DidEntry, Namespace
 from nsync.follower import opendata, withdrawals
@@ -29,7 +27,7 @@ LOG = logging.getLogger(__name__)
 
 BESIDE_S = 5.0
 """How often it runs beside a round that takes longer."""
-_LOCKED = "it must be suspended, but a transaction in this Rucio holds its row of dids_opendata; end that"
+_LOCKED = "it must be suspended, but a transaction in this Rucio holds its open-data state; end that"
 
 
 def write(site: Site, state: State, position: Position) -> None:
@@ -117,8 +115,7 @@ def _may_have_ended(entry: Optional[DidEntry]) -> bool:
 
 def _review(site: Site, state: State, position: Position) -> None:
     """Compares the next DIDs that are PUBLIC here with the namespace."""
-    query = select(OpenDataDid.scope, OpenDataDid.name).where(OpenDataDid.state == opendata.PUBLIC)
-    public_here = list(islice(site.dids_after(query, OpenDataDid, position.reviewed_until), site.reads_max))
+    public_here = list(islice(opendata.in_state(site, opendata.PUBLIC, position.reviewed_until), site.reads_max))
     for page in pages(public_here):
         shown = site.details(page)
         still_public = {did for did, details in shown.items() if details.entry.opendata == "PUBLIC"}

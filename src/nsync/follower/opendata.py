@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from functools import partial
 from typing import Any, Optional
 
@@ -17,7 +17,7 @@ from rucio.core.opendata import add_opendata_dids
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.db.sqla.models import OpenDataDid, OpenDataMeta
-from sqlalchemy import JSON, ColumnElement, Dialect, bindparam, case, delete, insert, literal, select, update
+from sqlalchemy import JSON, Dialect, bindparam, case, delete, insert, literal, select, update
 
 from nsync import Did, DidEntry
 from nsync.follower.site import UNTOUCHED, Followed, Note, Site, at, did_of, refusal_of
@@ -41,6 +41,12 @@ def states(site: Site, dids: Iterable[Did]) -> dict[Did, OpenDataDIDState]:
     return {did_of(row): row.state for row in site.rows(query, OpenDataDid.scope, OpenDataDid.name, dids)}
 
 
+def in_state(site: Site, state: OpenDataDIDState, after: Optional[Did] = None) -> Iterator[Did]:
+    """Yields in their order the DIDs that have a state here."""
+    query = select(OpenDataDid.scope, OpenDataDid.name).where(OpenDataDid.state == state)
+    return site.dids_after(query, OpenDataDid, after)
+
+
 def suspended_by_operator(site: Site, dids: Iterable[Did]) -> set[Did]:
     """Returns those of `dids` that somebody else has suspended here."""
     query = select(OpenDataDid.scope, OpenDataDid.name).where(_BY_OPERATOR)
@@ -61,18 +67,18 @@ def suspend(site: Site, dids: Collection[Did], waits: bool = True) -> set[Did]:
     followed = {did for did, row in site.did_rows(public).items() if site.is_followed(row)}
     locking = select(OpenDataDid.scope, OpenDataDid.name).with_for_update(skip_locked=not waits, key_share=True)
     free = set(map(did_of, site.rows(locking, OpenDataDid.scope, OpenDataDid.name, followed)))
-    mark_suspended(site, free, OpenDataDid.state == PUBLIC)
+    mark_suspended(site, free, PUBLIC)
     site.relisted |= free
     site.suspended_count += len(free)
     return followed - free
 
 
-def mark_suspended(site: Site, dids: Collection[Did], condition: ColumnElement[bool]) -> None:
-    """Writes suspensions of the follower. It names each row by its key: for a list, MySQL might
-    read other rows, and wait for them."""
+def mark_suspended(site: Site, dids: Collection[Did], state: OpenDataDIDState) -> None:
+    """Writes suspensions of the follower into the rows that have `state`. It names each row by its
+    key: for a list, MySQL might read other rows, and wait for them."""
     key: dict[str, Any] = {"scope": bindparam("its_scope"), "name": bindparam("its_name")}
     if keys := [{"its_scope": site.key(did)["scope"], "its_name": did.name} for did in sorted(dids)]:
-        rows = update(OpenDataDid.__table__).where(*at(OpenDataDid, key), condition)
+        rows = update(OpenDataDid.__table__).where(*at(OpenDataDid, key), OpenDataDid.state == state)
         site.session.execute(rows.values(state=SUSPENDED, updated_at=UNTOUCHED), keys)
 
 

@@ -6,9 +6,9 @@ Without the mark, a suspension or a distance counts as the operator's, and stays
 
 from __future__ import annotations
 
-from rucio.db.sqla.models import Distance, OpenDataDid
+from rucio.db.sqla.models import Distance
 from rucio.db.sqla.models import RSEAttrAssociation as Attribute
-from sqlalchemy import select, update
+from sqlalchemy import update
 
 from nsync import Did
 from nsync.follower import changes, opendata
@@ -31,12 +31,10 @@ def _mark_suspensions(site: Site, state: State) -> None:
     explained = {Did(misfit.scope, misfit.name) for misfit in state.misfits(Kind.COLLECTION)}
     if state.position.cursor is not None and (waiting := changes.read(site.namespace, state.position.cursor, None)):
         explained.update(waiting.dids)
-    is_suspended = OpenDataDid.state == opendata.SUSPENDED
-    query = select(OpenDataDid.scope, OpenDataDid.name).where(is_suspended)
-    for page in pages(site.dids_after(query, OpenDataDid, None)):
+    for page in pages(opendata.in_state(site, opendata.SUSPENDED)):
         public = {did for did, details in site.namespace.details(page).items() if details.entry.opendata == "PUBLIC"}
         followed = {did for did, row in site.did_rows(page).items() if site.is_followed(row)}
-        opendata.mark_suspended(site, followed - (public - explained), is_suspended)
+        opendata.mark_suspended(site, followed - (public - explained), opendata.SUSPENDED)
 
 
 def _mark_transfers(site: Site, options: StorageOptions) -> None:

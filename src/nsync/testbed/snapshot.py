@@ -73,7 +73,7 @@ _QUERIES = {
         """,
     "dids_opendata": f"SELECT o.scope, o.name, o.state FROM dids_opendata o {_shown('o')} WHERE o.state <> 'D'",
     "dids_opendata_doi": f"SELECT o.scope, o.name, o.doi FROM dids_opendata_doi o {_OPEN}",
-    release.RECORD_TABLE: f"SELECT o.scope, o.name, o.record_id FROM {release.RECORD_TABLE} o {_OPEN}",
+    "dids_opendata_record": f"SELECT o.scope, o.name, o.record_id FROM dids_opendata_record o {_OPEN}",
 }
 
 _JSON = {
@@ -117,7 +117,7 @@ def _shared_rows(connection: Connection, instance: str) -> SharedRows:
     rows = {
         table: frozenset(map(tuple, connection.execute(_in_catalogue_names(query))))
         for table, query in _QUERIES.items()
-        if release.has_table(table)
+        if table != "dids_opendata_record" or release.keeps_record_ids()
     }
     if connection.dialect.name == "postgresql":
         rows.update((table, frozenset(_documents(connection, table, query))) for table, query in _JSON.items())

@@ -14,7 +14,6 @@ from typing import Any
 
 from rucio.core import opendata
 from rucio.core.did import list_files
-from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import select
 
@@ -22,6 +21,7 @@ from nsync.records.file_lists import ADDED
 from nsync.records.true_names import TrueNames
 from nsync.records.versions import predecessors_in, with_versions_of
 from nsync.rucio_access.host.engine import searching_schema
+from nsync.rucio_access.host.opendata_tables import OpenData, OpenDataDocument
 from nsync.rucio_access.tables.metadata import supports_json
 from nsync.web import rucio_calls
 from nsync.web.guests.rights import DidName
@@ -43,9 +43,9 @@ def _leading_on(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
     session, did = arguments["session"], {"scope": arguments["scope"], "name": arguments["name"]}
     if arguments.get("state") is not OpenDataDIDState.PUBLIC or not supports_json(session):
         return update(**arguments)
-    was_draft = session.scalar(select(models.OpenDataDid.state).filter_by(**did)) is OpenDataDIDState.DRAFT
+    was_draft = session.scalar(select(OpenData.state).filter_by(**did)) is OpenDataDIDState.DRAFT
     result = update(**arguments)  # first, since it can change the document too; a refusal undoes it
-    document = session.scalar(select(models.OpenDataMeta.meta).filter_by(**did))
+    document = session.scalar(select(OpenDataDocument.meta).filter_by(**did))
     if not predecessors_in(document):
         return result
     record = DidName(did["scope"].external, did["name"])
@@ -63,7 +63,7 @@ def _with_true_names(update: Callable[..., Any], arguments: dict[str, Any]) -> A
     if not isinstance(given, dict) or ADDED in given:  # Rucio refuses what is no object
         return update(**arguments)
     did = {"scope": arguments["scope"], "name": arguments["name"]}
-    document = session.scalar(select(models.OpenDataMeta.meta).filter_by(**did).with_for_update())
+    document = session.scalar(select(OpenDataDocument.meta).filter_by(**did).with_for_update())
     stored, given = TrueNames(document), with_versions_of(document, given)
     if stored.folder is None and not stored.stored:
         return update(**{**arguments, "meta": given})

@@ -15,6 +15,7 @@ from nsync.importing.writer.parts import AT_ROW
 from nsync.importing.writer.prefixes import ON_DEMAND
 from nsync.importing.writer.refusals import is_same, shared_identities
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import DOIS, OPEN
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.completeness import current_sums
@@ -82,9 +83,9 @@ def mirrors_of(tx: RucioTransaction, did: Did) -> list[str]:
 
 
 _COLUMNS = "o.scope, o.name, i.doi, c.child_scope, c.child_name AS file, s.rse, p.path"
-_PUBLISHED = """
-    (SELECT scope, name FROM dids_opendata WHERE state <> 'D') o
-    LEFT JOIN dids_opendata_doi i ON i.scope = o.scope AND i.name = o.name
+_PUBLISHED = f"""
+    (SELECT scope, name FROM {OPEN.name} WHERE state <> 'D') o
+    LEFT JOIN {DOIS.name} i ON i.scope = o.scope AND i.name = o.name
     LEFT JOIN contents c ON c.scope = o.scope AND c.name = o.name
     LEFT JOIN replicas p ON p.scope = c.child_scope AND p.name = c.child_name AND p.lock_cnt > 0
     LEFT JOIN rses s ON s.id = p.rse_id

@@ -23,6 +23,7 @@ from nsync.importing.writer.parts import AT_ROW, DIDS_MAX, ImportCase, ImportedP
 from nsync.importing.writer.rses import source_mark
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import sidecar
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.rse_names import SOURCE
@@ -176,8 +177,8 @@ def _sources(case: ImportCase) -> set[str]:
 
 
 _RECORDS = text(
-    """
-    SELECT scope COLLATE "C", name COLLATE "C" FROM dids_opendata WHERE scope = ANY(CAST(:scopes AS text[]))
+    f"""
+    SELECT scope COLLATE "C", name COLLATE "C" FROM {OPEN.name} WHERE scope = ANY(CAST(:scopes AS text[]))
     EXCEPT SELECT scope, name FROM nsync_imported
     """
 )

@@ -18,6 +18,7 @@ from nsync.instance.checks import Fault, Subject
 from nsync.records.file_lists import ADDED
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.lookup import external
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
@@ -30,7 +31,7 @@ WITHDRAWN_MAX = 100
 """The same for withdrawn DIDs, whose former records are read from the logs."""
 _IS_FILE = has_row("dids", "d", f"{same('d', 'scope', 'name', of='o')} AND d.did_type = 'F'")
 _SUSPENDED = text(
-    f"SELECT o.scope, o.name FROM dids_opendata o WHERE o.state = 'S' AND {_IS_FILE}"  # noqa: S608 - constants
+    f"SELECT o.scope, o.name FROM {OPEN.name} o WHERE o.state = 'S' AND {_IS_FILE}"  # noqa: S608 - constants
     f" ORDER BY o.updated_at DESC LIMIT {FILES_MAX}"
 )
 

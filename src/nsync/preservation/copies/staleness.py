@@ -14,6 +14,7 @@ from nsync.preservation.copies import job
 from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.completeness import concerned_by_outbox
@@ -71,7 +72,7 @@ class Staleness:
         made PUBLIC."""
         tx = self._tx
         changed = list(map(names_of, self.changed))
-        rows = look_up(tx.session, "o.scope, o.name, o.state = 'P'", "dids_opendata o", ("o.scope", "o.name"), changed)
+        rows = look_up(tx.session, "o.scope, o.name, o.state = 'P'", f"{OPEN.name} o", ("o.scope", "o.name"), changed)
         changed_public = [Did(external(scope), name) for scope, name, is_public in rows if is_public]
         if not copies.basis(tx.connection) or copies.has_due_containers(tx.connection, home):
             return True

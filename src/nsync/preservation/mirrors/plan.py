@@ -41,6 +41,7 @@ from nsync.preservation.mirrors.tables import (
     MirroredDataset,
 )
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.lookup import external, internal
 from nsync.rucio_access.tables.metadata import DIDS, supports_json
@@ -394,7 +395,7 @@ _PARENTS = text(
     JOIN contents o ON o.child_scope = f.scope AND o.child_name = f.name AND (o.scope <> :scope OR o.name <> :name)
     UNION ALL
     SELECT f.scope, f.name, f.bytes, o.scope, o.name FROM {FILES} f
-    JOIN dids_opendata o ON o.scope = f.scope AND o.name = f.name
+    JOIN {OPEN.name} o ON o.scope = f.scope AND o.name = f.name
     ORDER BY 1, 2
     """
 ).execution_options(yield_per=FETCHED_ROWS)

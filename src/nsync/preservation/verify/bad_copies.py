@@ -19,6 +19,7 @@ from nsync.core.namespace import checks
 from nsync.core.namespace.keys import Did
 from nsync.preservation.verify import local_copies, progress
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.lookup import external, names_of
 from nsync.rucio_bridge.capture import stale
 from nsync.store import restores, schema, withdrawn
@@ -125,7 +126,7 @@ def with_undeclared(connection: Connection) -> set[tuple[Did, str]]:
     query = f"""
         SELECT c.scope, c.name, b.rse_id FROM nsync_bad_copy b {parents} WHERE b.standing <> '{DECLARED}'
         UNION SELECT CAST(d.scope AS text), CAST(d.name AS text), b.rse_id FROM nsync_bad_copy b
-        JOIN dids_opendata d ON d.scope = b.scope AND d.name = b.name WHERE b.standing <> '{DECLARED}'
+        JOIN {OPEN.name} d ON d.scope = b.scope AND d.name = b.name WHERE b.standing <> '{DECLARED}'
         """
     if query_cache.is_known_empty(connection, _TABLE):
         return set()

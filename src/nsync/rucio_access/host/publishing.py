@@ -6,9 +6,10 @@ from rucio.common.exception import DuplicateRule
 from rucio.common.types import InternalScope
 from rucio.core.opendata import update_opendata_state
 from rucio.db.sqla.constants import OpenDataDIDState
-from rucio.db.sqla.models import OpenDataDid
 from sqlalchemy import update
 from sqlalchemy.orm import Session
+
+from nsync.rucio_access.host.opendata_tables import OpenData
 
 
 def publish_with_rule(session: Session, scope: InternalScope, name: str) -> None:
@@ -22,4 +23,4 @@ def publish_with_rule(session: Session, scope: InternalScope, name: str) -> None
         with session.begin_nested():
             update_opendata_state(scope=scope, name=name, state=OpenDataDIDState.PUBLIC, session=session)
     except DuplicateRule:  # the state had passed Rucio's checks by then
-        session.execute(update(OpenDataDid).filter_by(scope=scope, name=name).values(state=OpenDataDIDState.PUBLIC))
+        session.execute(update(OpenData).filter_by(scope=scope, name=name).values(state=OpenDataDIDState.PUBLIC))

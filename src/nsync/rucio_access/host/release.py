@@ -2,7 +2,7 @@
 
 | what                             | 38                     | 39 and later            |
 |----------------------------------|------------------------|-------------------------|
-| record ids of open data          | no table               | `dids_opendata_record`  |
+| record ids of open data          | no table               | a table of their own    |
 | priority 0 of a protocol         | off, and the default   | the best; None is off   |
 | its columns, in a new database   | NOT NULL               | may be NULL             |
 | `rules.deleted_at`               | no column              | Rucio's core needs it   |
@@ -128,23 +128,9 @@ def lets_anybody_publish() -> bool:
 # ---- tables
 
 
-RECORD_TABLE = "dids_opendata_record"
-
-
 def keeps_record_ids() -> bool:
     """Tells whether open data can have a record id in this Rucio."""
     return _line(installed()) >= 39
-
-
-def has_table(table: str) -> bool:
-    """Tells whether this release has one of the tables that nsync uses."""
-    return table != RECORD_TABLE or keeps_record_ids()
-
-
-def own_columns(columns: Mapping[str, str]) -> dict[str, str]:
-    """Returns those of `columns`, by table, that this release has."""
-    existing = {table: names for table, names in columns.items() if has_table(table)}
-    return existing if keeps_record_ids() else {**existing, "rules": existing["rules"].replace(" deleted_at", "")}
 
 
 # ---- priorities of protocols. nsync means them as Rucio 39 does.

@@ -16,6 +16,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from nsync.rucio_access.host import later_columns, release
+from nsync.rucio_access.host.opendata_tables import DOCUMENTS, DOIS, OPEN, RECORD_TABLE, has_table
 from nsync.store.sql import direct
 from nsync.store.sql.watch import BY_KEY
 
@@ -46,10 +47,10 @@ COLUMNS = {
         " transient updated_at version"
     ),
     "dids_followed": "name scope",
-    "dids_opendata": "created_at name scope state updated_at",
-    "dids_opendata_doi": "created_at doi name scope updated_at",
-    "dids_opendata_meta": "created_at meta name scope updated_at",
-    "dids_opendata_record": "created_at name record_id scope updated_at",
+    OPEN.name: "created_at name scope state updated_at",
+    DOIS.name: "created_at doi name scope updated_at",
+    DOCUMENTS.name: "created_at meta name scope updated_at",
+    RECORD_TABLE: "created_at name record_id scope updated_at",
     "distances": "created_at dest_rse_id distance src_rse_id updated_at",
     "locks": "name rse_id rule_id scope state",
     "replicas": "adler32 bytes created_at lock_cnt md5 name path rse_id scope state tombstone updated_at",
@@ -73,7 +74,10 @@ COLUMNS = {
 """All columns of Rucio that nsync names in its own SQL, by table. `rules.deleted_at` is for Rucio's
 core: it shows that the database was migrated to the installed release."""
 
-_COLUMNS = release.own_columns({**COLUMNS, "dids": " ".join((COLUMNS["dids"], *later_columns.HERE))})
+_COLUMNS = {table: names for table, names in COLUMNS.items() if has_table(table)}
+_COLUMNS["dids"] = " ".join((COLUMNS["dids"], *later_columns.HERE))
+if not release.keeps_record_ids():
+    _COLUMNS["rules"] = COLUMNS["rules"].replace(" deleted_at", "")
 
 _NAMED = " OR ".join(
     f"EXISTS (SELECT {columns.replace(' ', ', ')} FROM {table} WHERE FALSE)" for table, columns in _COLUMNS.items()

@@ -18,10 +18,10 @@ from nsync.core.namespace.canonical_json import normal_json
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.host import later_columns, open_states, release
+from nsync.rucio_access.host.opendata_tables import DOCUMENTS, DOIS, OPEN, RECORD_TABLE
 from nsync.rucio_access.tables import metadata
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.metadata import DID_META, DIDS, NoJsonEntry, supports_json
-from nsync.rucio_access.tables.opendata import DOCUMENTS, DOIS, OPEN
 from nsync.rucio_access.tables.private_values import UnknownStateEntry
 from nsync.store.catalogue.sizes import SMALL_BYTES
 from nsync.store.sql.bound_rows import FETCHED_ROWS
@@ -39,9 +39,7 @@ def _left_join(table: str, alias: str, on: str) -> str:
     return f" LEFT JOIN {table} {alias} ON {alias}.scope = {on}.scope AND {alias}.name = {on}.name"
 
 
-_RECORD, _RECORDS = (
-    ("r.record_id", _left_join(release.RECORD_TABLE, "r", "o")) if release.keeps_record_ids() else ("NULL", "")
-)
+_RECORD, _RECORDS = ("r.record_id", _left_join(RECORD_TABLE, "r", "o")) if release.keeps_record_ids() else ("NULL", "")
 STATE_COLUMNS = "d.scope, d.name, d.did_type, d.is_open, d.bytes, d.adler32, d.md5, o.state"
 STATE_SOURCE = f"{DIDS.name} d{_left_join(OPEN.name, 'o', 'd')}"
 _STATE = f"{STATE_COLUMNS}, n.doi, {_RECORD}"

@@ -11,7 +11,6 @@ from collections.abc import Collection, Iterator, Mapping
 from functools import cache
 from typing import Any, Callable, NamedTuple, Optional
 
-from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import Connection, bindparam, text
 from sqlalchemy.orm import Session
@@ -20,16 +19,13 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.opendata import UniqueName, unique_name
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Did, Fact
-from nsync.rucio_access.host import open_states, release
+from nsync.rucio_access.host import open_states
+from nsync.rucio_access.host.opendata_tables import DOCUMENTS, DOIS, OPEN, RECORD_TABLE, has_table
 from nsync.rucio_access.tables.lookup import external, names_of
 from nsync.rucio_access.tables.metadata import differences, supports_json
 from nsync.store.sql import lock_waits
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, same
 from nsync.store.sql.queries import chunks
-
-OPEN = models.OpenDataDid.__table__
-DOIS = models.OpenDataDOI.__table__
-DOCUMENTS = models.OpenDataMeta.__table__
 
 DOCUMENTS_MAX = 50
 """How many documents one statement writes. Each can have megabytes."""
@@ -37,10 +33,10 @@ DOCUMENTS_MAX = 50
 _EntriesWithRows = Collection[tuple[Did, DidEntry, DidEntry]]
 """DIDs, each with the entry that is to be written and with its present row."""
 
-_PUBLIC = """
+_PUBLIC = f"""
     SELECT o.scope, o.name,
         (SELECT CAST(d.did_type AS TEXT) FROM dids d WHERE d.scope = o.scope AND d.name = o.name) AS kind
-    FROM dids_opendata o WHERE o.state = 'P'
+    FROM {OPEN.name} o WHERE o.state = 'P'
     """
 """Looks up the type of each PUBLIC DID. For a join, PostgreSQL may read all private DIDs."""
 
@@ -89,8 +85,8 @@ class UniqueColumn(NamedTuple):
     column: str
 
 
-_UNIQUE = (UniqueColumn(fields.DOI, DOIS.name, "doi"), UniqueColumn(fields.RECORD, release.RECORD_TABLE, "record_id"))
-UNIQUE_COLUMNS = tuple(column for column in _UNIQUE if release.has_table(column.table))
+_UNIQUE = (UniqueColumn(fields.DOI, DOIS.name, "doi"), UniqueColumn(fields.RECORD, RECORD_TABLE, "record_id"))
+UNIQUE_COLUMNS = tuple(column for column in _UNIQUE if has_table(column.table))
 """Those that this Rucio has."""
 
 

@@ -30,9 +30,9 @@ from typing import Any
 from nsync.core.namespace import fields
 from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.rucio_access.host import later_columns
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.archives import ARCHIVES
 from nsync.rucio_access.tables.metadata import COLUMNS, DID_META, FLAGS, shared_values
-from nsync.rucio_access.tables.opendata import OPEN
 from nsync.store.sql.bound_rows import has_row
 
 FIELDS = (*fields.FILE_IDENTITY, *COLUMNS)

@@ -30,6 +30,7 @@ from nsync.core.catalogue.entries import (
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, Scope, did_of
 from nsync.rucio_access.host import release
+from nsync.rucio_access.host.opendata_tables import DOCUMENTS, OPEN
 from nsync.rucio_access.tables import metadata, rse_rows
 from nsync.rucio_access.tables.archives import ARCHIVES
 from nsync.rucio_access.tables.did_rows import AT_DID, STATE_COLUMNS, STATE_SOURCE, DidRows, DidState, SharedRecords
@@ -45,8 +46,6 @@ from nsync.rucio_access.tables.lookup import (
 )
 from nsync.rucio_access.tables.metadata import CONTENTS as CONTENTS
 from nsync.rucio_access.tables.metadata import DIDS as DIDS
-from nsync.rucio_access.tables.opendata import DOCUMENTS
-from nsync.rucio_access.tables.opendata import OPEN as OPEN
 from nsync.rucio_access.tables.paths import PathRule
 from nsync.rucio_access.tables.rse_names import FORMER, ORIGIN, SHARED_NAME, rse_name, shared_rse
 from nsync.rucio_access.tables.rse_rows import (

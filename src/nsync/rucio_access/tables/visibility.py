@@ -32,6 +32,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace.fields import DATASET, FILE, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Attachment, Did, did_of
 from nsync.rucio_access.host import open_states
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.differing_rows import differing
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_access.tables.scope_names import in_effect, swapped_sql
@@ -355,7 +356,7 @@ def _own_states(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, Option
 def _links_to_taken_back(catalogue: Catalogue) -> set[Attachment]:
     """Returns the rows that attach a file with a suspended row, or a withdrawn DID. The latter stay
     at its home (ADR 38)."""
-    suspended = text(f"SELECT scope, name FROM dids_opendata WHERE {open_states.is_suspended_sql('state')}")
+    suspended = text(f"SELECT scope, name FROM {OPEN.name} WHERE {open_states.is_suspended_sql('state')}")
     columns, child = "c.scope, c.name, c.child_scope, c.child_name", ("c.child_scope", "c.child_name")
     with in_effect(catalogue.connection), Session(bind=catalogue.connection) as session:
         withdrawn = set(withdrawals.in_effect(catalogue))
@@ -385,7 +386,7 @@ def _read_walk(rows: Iterable[Any]) -> tuple[list[Did], dict[Did, str], list[Att
 
 
 def _public_rows_sql(sql: KeyedSql) -> str:
-    return f"dids_opendata o {sql.join('dids', 'd', same('d', 'scope', 'name', of='o'))} WHERE o.state = 'P'"
+    return f"{OPEN.name} o {sql.join('dids', 'd', same('d', 'scope', 'name', of='o'))} WHERE o.state = 'P'"
 
 
 def all_public_sql(session: Session) -> str:
@@ -412,7 +413,7 @@ def _located(did: Did, did_type: str, nearest: Mapping[Did, str]) -> Located:
 
 
 def _row_state_sql(scope: str, name: str) -> str:
-    return f"(SELECT CAST(o.state AS TEXT) FROM dids_opendata o WHERE o.scope = {scope} AND o.name = {name})"
+    return f"(SELECT CAST(o.state AS TEXT) FROM {OPEN.name} o WHERE o.scope = {scope} AND o.name = {name})"
 
 
 def _as_text(*columns: str) -> str:

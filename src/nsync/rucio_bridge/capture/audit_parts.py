@@ -40,6 +40,7 @@ from nsync.core.namespace.keys import (
     key_of,
     scope_of,
 )
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.scope_rows import ScopeRows, shown_with_rows_in
 from nsync.rucio_bridge.capture.captured_tables import (
@@ -58,7 +59,7 @@ from nsync.store.sql.queries import using_indexes
 _BY_TABLE = {table.table: table for table in CAPTURED}
 _IN_A_SCOPE = ("scopes", "dids", "contents", "archive_contents")
 """The replicas of a DID are read together with it (`Sharing.shared`)."""
-_ORDER = {"scopes": "scope", "rses": "rse", "dids_opendata": "scope, name", "contents": "name, child_scope, child_name"}
+_ORDER = {"scopes": "scope", "rses": "rse", OPEN.name: "scope, name", "contents": "name, child_scope, child_name"}
 _ORDER["archive_contents"] = _ORDER["contents"]
 _LINKS = ("contents", "archive_contents")
 _SHOWN, _PACKED, _IN_RUNS = "nsync_entry", "nsync_did", "nsync_about"
@@ -162,7 +163,7 @@ class AuditPart:
     def _units_of_full_audit(self) -> list[Unit]:
         """Returns Rucio's tables, and then those of the catalogue, for what has no row any more."""
         scopes = self._scopes()
-        units = [Unit("rses", None), Unit("dids_opendata", None)]
+        units = [Unit("rses", None), Unit(OPEN.name, None)]
         for scope in scopes:
             units += [Unit(table, scope) for table in _IN_A_SCOPE]
         if self._rses:

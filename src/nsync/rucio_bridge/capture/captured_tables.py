@@ -29,7 +29,8 @@ from sqlalchemy import Connection, text
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Scope
-from nsync.rucio_access.host import later_columns, release
+from nsync.rucio_access.host import later_columns
+from nsync.rucio_access.host.opendata_tables import DOCUMENTS, DOIS, OPEN, RECORD_TABLE, has_table
 from nsync.rucio_access.tables.replica_marks import is_protected_sql
 from nsync.rucio_access.tables.rse_names import FORMER
 from nsync.rucio_access.tables.scope_names import swapped
@@ -168,12 +169,12 @@ _TABLES = (
     CapturedTable(
         "replicas", REPLICA, (*_DID, "rse_id"), ("state", "path", "bytes"), _MIRRORED, is_protected_sql("{row}")
     ),
-    CapturedTable("dids_opendata", DID, _DID, ("state",), _ALL),
-    CapturedTable("dids_opendata_doi", DID, _DID, ("doi",), _ALL),
-    CapturedTable(release.RECORD_TABLE, DID, _DID, ("record_id",), _ALL),
-    CapturedTable("dids_opendata_meta", DID, _DID, ("meta",), _ALL),
+    CapturedTable(OPEN.name, DID, _DID, ("state",), _ALL),
+    CapturedTable(DOIS.name, DID, _DID, ("doi",), _ALL),
+    CapturedTable(RECORD_TABLE, DID, _DID, ("record_id",), _ALL),
+    CapturedTable(DOCUMENTS.name, DID, _DID, ("meta",), _ALL),
     CapturedTable("rses", RSE, ("id",), _RSE, _ALL),
     CapturedTable("rse_protocols", RSE, ("rse_id",), _PROTOCOL, _ALL),
     CapturedTable("rse_attr_map", RSE, ("rse_id",), ("value",), _ALL),
 )
-CAPTURED = tuple(table for table in _TABLES if release.has_table(table.table))
+CAPTURED = tuple(table for table in _TABLES if has_table(table.table))

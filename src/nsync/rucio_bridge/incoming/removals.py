@@ -46,10 +46,11 @@ from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, child
 from nsync.crdt import Slot
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import open_states
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables import metadata, opendata
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
-from nsync.rucio_access.tables.rows import CONTENTS, DIDS, OPEN, REPLICAS, RSE_ID
+from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge.completeness.grantee_removals import erased_records
 from nsync.rucio_bridge.incoming.checks import is_home

@@ -34,6 +34,7 @@ from sqlalchemy import text
 
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import DOCUMENTS
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_bridge.capture.captured_tables import ATTACHMENT, CLOSURE, CONSTITUENT, DID, REPLICA
 from nsync.rucio_bridge.outgoing import missed_suspensions
@@ -47,7 +48,7 @@ DRAIN_BYTES = 32 << 20
 _XMIN = "CAST(CAST(o.xmin AS text) AS bigint)"
 _STORED_BYTES = " + ".join(
     f"coalesce((SELECT pg_column_size(v.meta) FROM {table} v WHERE v.scope = o.a AND v.name = o.b), 0)"
-    for table in ("dids_opendata_meta", "did_meta")
+    for table in (DOCUMENTS.name, "did_meta")
 )
 _LARGE = text(
     f"SELECT {_XMIN}, o.a, o.b FROM nsync_outbox o"

@@ -23,9 +23,9 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import DOCUMENTS
 from nsync.rucio_access.tables.doubtful_values import keys_in, matches_any, with_values_of
 from nsync.rucio_access.tables.metadata import DID_META, supports_json
-from nsync.rucio_access.tables.opendata import DOCUMENTS
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.outgoing import predecessors
 from nsync.rucio_bridge.status import doubtful_rows

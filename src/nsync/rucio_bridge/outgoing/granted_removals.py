@@ -31,6 +31,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Key, did_of, fact_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import later_columns
+from nsync.rucio_access.host.opendata_tables import DOCUMENTS
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.capture import outbox
@@ -199,7 +200,7 @@ def _cleared(tx: RucioTransaction, attributes: Collection[Attribute]) -> set[Key
     json_keys = [key for key in attributes if key.field.startswith(fields.JSON_PREFIX)]
     documents = [key for key in attributes if key.field == fields.OPENDATA_META]
     cleared: set[Key] = {key for key in attributes if key.field in _COLUMNS}
-    for table, stored_there in (("did_meta", json_keys), ("dids_opendata_meta", documents)):
+    for table, stored_there in (("did_meta", json_keys), (DOCUMENTS.name, documents)):
         names = {names_of(did_of(key.fact)) for key in stored_there}
         rows = look_up(tx.session, "d.scope, d.name", f"{table} d", _DID, names)
         with_row = {Did(external(scope), name) for scope, name in rows}

@@ -29,6 +29,7 @@ from nsync.core.namespace.keys import Did, did_of, fact_of
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import open_states
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.lookup import external, internal
 from nsync.rucio_access.tables.parents import PublicAncestors
 from nsync.rucio_access.tables.visibility import Audience, as_in_rucio, is_shared_sql
@@ -95,11 +96,11 @@ def _records_not_public_here(tx: RucioTransaction) -> Iterator[Did]:
 
 def _parts_suspended_here(tx: RucioTransaction) -> Iterator[Did]:
     """Yields the shared DIDs that are no records at the peers, and whose rows are SUSPENDED."""
-    scopes = _where_it_may_suspend(tx, map(external, _scopes_in(tx, "dids_opendata")))
+    scopes = _where_it_may_suspend(tx, map(external, _scopes_in(tx, OPEN.name)))
     is_suspended = open_states.is_suspended_sql("CAST(o.state AS TEXT)")
     signed_state = tx.visibility(Audience.MIRROR_GRANTS).state_sql("o.scope", "o.name")
     differs = f"{is_suspended} AND {signed_state} IS NULL AND {is_shared_sql(tx.session, 'o.scope', 'o.name')}"
-    for scope, name in _names_in(tx, "dids_opendata o", list(map(internal, scopes)), differs):
+    for scope, name in _names_in(tx, f"{OPEN.name} o", list(map(internal, scopes)), differs):
         yield Did(external(scope), name)
 
 

@@ -25,6 +25,7 @@ from nsync.core.charter.charter import Instance
 from nsync.core.namespace.fields import CONTAINER, OPENDATA, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.visibility import Audience, Located, as_in_nsync
@@ -143,7 +144,7 @@ class Gate:
     def refused_rows(self) -> set[Did]:
         """Returns the PUBLIC rows that Rucio's list must leave out."""
         scope, name = as_in_nsync(self._tx.session, "o.scope", "o.name")
-        public, is_same = "SELECT o.scope, o.name FROM dids_opendata o", f"t.scope = {scope} AND t.name = {name}"
+        public, is_same = f"SELECT o.scope, o.name FROM {OPEN.name} o", f"t.scope = {scope} AND t.name = {name}"
         suspects = f"""
             {public} WHERE o.state = 'P'
                 AND NOT EXISTS (SELECT 1 FROM nsync_record t WHERE {is_same} AND t.state = '{PUBLIC}')

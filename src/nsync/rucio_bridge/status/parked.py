@@ -35,6 +35,7 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Rse, did_of, ends_of, key_bytes
 from nsync.errors import ConfigError
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.store import feed, schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
 from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode
@@ -74,7 +75,7 @@ into commands, so these never change."""
 _HIDDEN = Reason(ReasonCode.HIDDEN, "the operator hides it here; 'nsync did unhide' shows it again")
 _PUBLIC_ROWS = """
     SELECT w.scope, w.name FROM nsync_parked w LEFT JOIN nsync_scope_name m ON m.scope = w.scope{collation}
-    JOIN dids_opendata o ON o.scope = coalesce(m.local{collation}, w.scope{collation}) AND o.name = w.name{collation}
+    JOIN {opendata} o ON o.scope = coalesce(m.local{collation}, w.scope{collation}) AND o.name = w.name{collation}
     WHERE w.batch = :batch AND w.had_row AND o.state = 'P'
     """
 _ONE_OF_EACH_BATCH = text(
@@ -327,7 +328,8 @@ def is_blocked_by(batch: Batch, facts: Collection[Fact]) -> bool:
 def public_rows(session: Session, batch: str) -> list[Did]:
     """Returns the DIDs of a batch whose rows are PUBLIC."""
     collation = ' COLLATE "default"' if session.connection().dialect.name == "postgresql" else ""
-    return [Did(*row) for row in session.execute(text(_PUBLIC_ROWS.format(collation=collation)), {"batch": batch})]
+    query = text(_PUBLIC_ROWS.format(opendata=OPEN.name, collation=collation))
+    return [Did(*row) for row in session.execute(query, {"batch": batch})]
 
 
 def list_batch(session: Session, batch: str, changes: Changes) -> int:

@@ -32,6 +32,7 @@ from nsync.core.namespace import fields, holds
 from nsync.core.namespace.keys import Attachment, Did, Replica
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import open_states
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.did_rows import DidRows
 from nsync.rucio_access.tables.lookup import Names, external, look_up, names_of
 from nsync.rucio_access.tables.replica_marks import is_about, is_protected_sql
@@ -99,7 +100,7 @@ class ContentReader:
         self._sql = KeyedSql.of(tx.connection)
         self._may_wait = cache(self._has_waiting_ops)
         self._entries = DidRows(tx.session, tx.shared_records) if with_entries else None
-        self._source = f"dids d LEFT JOIN dids_opendata o ON {same('o', 'scope', 'name', of='d')}"
+        self._source = f"dids d LEFT JOIN {OPEN.name} o ON {same('o', 'scope', 'name', of='d')}"
         if self._entries is not None:
             self._source = self._entries.source
 
@@ -241,7 +242,7 @@ class ContentReader:
         if self._sql.is_postgresql:
             joined, array = "string_agg", "CAST(json_agg(json_build_array(h.scope, h.name)) AS text)"
         replica = f"CAST(p.rse_id AS VARCHAR(36)) || ' ' || CAST(p.state AS VARCHAR(1)) || ' ' || {_HOLD}"
-        archive_state = f"(SELECT y.state FROM dids_opendata y WHERE {same('y', 'scope', 'name', of='z')})"
+        archive_state = f"(SELECT y.state FROM {OPEN.name} y WHERE {same('y', 'scope', 'name', of='z')})"
         of_did, is_left_out = "d.scope, d.name", "FALSE"
         if self._entries is not None and only_small:
             of_did, is_left_out = self._entries.small_columns, self._entries.is_large

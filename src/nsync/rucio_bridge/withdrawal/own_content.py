@@ -29,6 +29,7 @@ from sqlalchemy import select
 from nsync.core.namespace.keys import Attachment, Constituent, Did, did_of
 from nsync.records.true_names import datasets_in, is_named_after, mark_in, may_have_true_name, uncorrected
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_bridge.outgoing.sharing import shown_records
 from nsync.rucio_bridge.status import outdated, parked
@@ -183,7 +184,7 @@ def attachments_ever(tx: RucioTransaction, dids: Collection[Did]) -> set[Attachm
     files = {did for did in dids if may_have_true_name(did.name)}
     datasets = {Did(file.scope, name) for file in files for name in datasets_in(file.name)}
     scopes = {(internal(file.scope),) for file in files}
-    records = look_up(tx.session, "scope, name", "dids_opendata", ("scope",), scopes)
+    records = look_up(tx.session, "scope, name", OPEN.name, ("scope",), scopes)
     datasets.update(Did(external(scope), name) for scope, name in records)
     former = {link for link in _history(tx, datasets) if link.child in files}
     return former.union(link for link in SharedRows(tx).links_of(dids) if isinstance(link, Attachment))

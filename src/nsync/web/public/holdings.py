@@ -18,6 +18,7 @@ from nsync.preservation.copies import tables as copies
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.records.file_lists import shortfall
 from nsync.rucio_access.host import open_states
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.visibility import Audience, Located, is_withdrawn_sql
 from nsync.rucio_bridge import completeness
@@ -123,7 +124,7 @@ def _suspended(view: PublicView, did: Did, files: Files) -> list[dict[str, Any]]
         f"""{view.visibility.below_sql()}
         SELECT DISTINCT c.child_scope, c.child_name
         FROM below b JOIN contents c ON c.scope = b.scope AND c.name = b.name
-        LEFT JOIN dids_opendata o ON o.scope = c.child_scope AND o.name = c.child_name
+        LEFT JOIN {OPEN.name} o ON o.scope = c.child_scope AND o.name = c.child_name
         WHERE {is_opened} AND ({open_states.is_suspended_sql("o.state")} OR {is_withdrawn})
             AND {view.visibility.shows_sql(*child)}
         """,

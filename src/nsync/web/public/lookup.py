@@ -22,6 +22,7 @@ from nsync.core.namespace.keys import Did
 from nsync.records.relations import parts_of
 from nsync.records.replica_lists import FileInRucio, ReplicaLister, RsesInRucio
 from nsync.records.true_names import as_keys
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_access.tables.visibility import Audience, is_parked
 from nsync.web.guests.rights import DidName
@@ -95,7 +96,7 @@ def _private_file(audience: Audience, did: DidName) -> Optional[_Json]:
     if described["type"] != "FILE":
         return None
     with access.viewing(audience) as view:
-        entry = "SELECT 1 FROM dids_opendata WHERE scope = :scope AND name = :name"
+        entry = f"SELECT 1 FROM {OPEN.name} WHERE scope = :scope AND name = :name"
         common = Did(view.rename(did.scope), did.name)
         if view.query(entry, common).first() or view.session.scalar(select(is_parked(common.scope, common.name))):
             return None

@@ -17,7 +17,6 @@ from typing import Any, Optional
 import flask
 from rucio.common.exception import InvalidObject, OpenDataDataIdentifierNotFound, ServiceUnavailable
 from rucio.common.utils import render_json
-from rucio.db.sqla import models
 from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask, response_headers
 from sqlalchemy import Text, func, literal_column, select
@@ -26,6 +25,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from nsync.core.namespace.fields import SUSPENDED
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OpenData
 from nsync.rucio_access.tables import own_instance, scope_names
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
@@ -110,7 +110,7 @@ def _instead_of_rucio(tx: RucioTransaction) -> Optional[flask.Response]:
 def _list_without(tx: RucioTransaction, refused: set[Did]) -> flask.Response:
     """Returns the page of Rucio's list as if these rows were not PUBLIC, so that no page is
     short."""
-    args, row = flask.request.args, models.OpenDataDid
+    args, row = flask.request.args, OpenData
     limit, offset = args.get("limit", type=int), args.get("offset", 0, type=int)
     is_refused = is_among(
         tx.connection, literal_column("(scope || ':' || name)", Text), [":".join(names_of(did)) for did in refused]

@@ -26,9 +26,10 @@ from nsync.records import doi
 from nsync.records.description import describe
 from nsync.records.file_lists import ADDED
 from nsync.rucio_access.host.open_states import DRAFT
+from nsync.rucio_access.host.opendata_tables import DOIS, OPEN
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.metadata import DIDS
-from nsync.rucio_access.tables.opendata import DOCUMENTS_MAX, DOIS, OPEN
+from nsync.rucio_access.tables.opendata import DOCUMENTS_MAX
 from nsync.rucio_access.tables.private_values import parsed_document
 from nsync.rucio_access.tables.rows import Rows
 from nsync.store.sql.queries import chunks

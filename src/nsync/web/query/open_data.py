@@ -20,9 +20,10 @@ from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records import doi
+from nsync.rucio_access.host.opendata_tables import DOIS, OPEN
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.metadata import COLUMNS, DID_META, supports_json
-from nsync.rucio_access.tables.opendata import DOIS, OPEN, unknown_states
+from nsync.rucio_access.tables.opendata import unknown_states
 from nsync.rucio_access.tables.visibility import Audience, Visibility, is_parked
 from nsync.store import schema
 from nsync.store.inheritance import Inheritance

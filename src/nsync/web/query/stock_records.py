@@ -23,7 +23,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.gateway.replica import list_replicas
 from sqlalchemy import Select, func, select
 
-from nsync.rucio_access.tables.opendata import OPEN
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.rucio_access.tables.visibility import common_scope_of, is_shared
 from nsync.web.did_paths import did_in

@@ -20,6 +20,7 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.instance import options
 from nsync.records.citation import CITED_KEYS
 from nsync.records.true_names import TrueNames, may_have_true_name
+from nsync.rucio_access.host.opendata_tables import OPEN, OpenDataDocument
 from nsync.rucio_access.tables import scope_names, withdrawn_content
 from nsync.rucio_access.tables.lookup import look_up
 from nsync.rucio_access.tables.metadata import checksum, supports_json
@@ -80,7 +81,7 @@ class RecordContent:
         """Returns the stored document; None if there is none."""
         if not supports_json(self._session):
             return None
-        return self._session.scalar(select(models.OpenDataMeta.meta).filter_by(**self._key))
+        return self._session.scalar(select(OpenDataDocument.meta).filter_by(**self._key))
 
     def metadata(self) -> dict[str, Any]:
         """Returns the JSON metadata."""
@@ -99,7 +100,7 @@ class RecordContent:
 
     def in_other_records(self, files: Iterable[str]) -> set[str]:
         """Returns those of these DIDs that another record has too."""
-        is_record = has_row("dids_opendata", "o", same("o", "scope", "name", of="c"))
+        is_record = has_row(OPEN.name, "o", same("o", "scope", "name", of="c"))
         columns, child = "c.scope, c.name, c.child_scope, c.child_name", ("c.child_scope", "c.child_name")
         keys = [tuple(file.split(":", 1)) for file in files]
         links = look_up(self._session, f"{columns}, {is_record} AS is_record", "contents c", child, keys)

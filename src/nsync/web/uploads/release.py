@@ -33,6 +33,7 @@ from nsync.instance import config
 from nsync.records.doubts import LISTED_MAX
 from nsync.records.file_lists import ADDED
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OpenData
 from nsync.rucio_access.tables import own_instance, scope_names
 from nsync.rucio_access.tables.metadata import supports_json
 from nsync.rucio_access.tables.scope_names import swapped
@@ -51,7 +52,7 @@ RECORDS_MAX = 1000
 FILES_MAX = request.FILES_MAX * request.PARTS_MAX
 """Limits the files of a release, as those of one upload. They are all in memory."""
 
-_DID, _OPEN = models.DataIdentifier, models.OpenDataDid
+_DID = models.DataIdentifier
 _DRAFT, _PUBLIC = OpenDataDIDState.DRAFT, OpenDataDIDState.PUBLIC
 _STAYS = ", and a release does not undo that; leave it out"
 _IN_PARTS = "publish these records in several releases"
@@ -94,11 +95,13 @@ def matching(session: Session, names: Sequence[DidName]) -> set[DidName]:
 
 def _drafts_like(session: Session, pattern: DidName) -> list[DidName]:
     like = pattern.name.replace("/", "//").replace("%", "/%").replace("_", "/_").replace("*", "%")
-    query = select(_OPEN.name).where(_OPEN.scope == InternalScope(pattern.scope), _OPEN.name.like(like, escape="/"))
-    query = query.order_by(_OPEN.name).limit(RECORDS_MAX + 1)
-    if drafts := session.scalars(query.where(_OPEN.state == _DRAFT)).all():
+    query = select(OpenData.name).where(
+        OpenData.scope == InternalScope(pattern.scope), OpenData.name.like(like, escape="/")
+    )
+    query = query.order_by(OpenData.name).limit(RECORDS_MAX + 1)
+    if drafts := session.scalars(query.where(OpenData.state == _DRAFT)).all():
         return [DidName(pattern.scope, name) for name in drafts]
-    public = session.scalars(query.where(_OPEN.state == _PUBLIC)).all()
+    public = session.scalars(query.where(OpenData.state == _PUBLIC)).all()
     advice = f"these are PUBLIC already: {some_of(public)}" if public else "'rucio opendata did list' lists all records"
     raise DataIdentifierNotFound(f"no draft matches {pattern}; {_about_wildcards(pattern) or advice}")
 
@@ -163,8 +166,8 @@ class Release:
         """Locks the records until the commit, and returns their states."""
         review.lock(self._session, self._dids)
         states = {}
-        for scope, named in conditions_for(self._dids, _OPEN.scope, _OPEN.name):
-            rows = self._session.execute(select(_OPEN.name, _OPEN.state).where(named))
+        for scope, named in conditions_for(self._dids, OpenData.scope, OpenData.name):
+            rows = self._session.execute(select(OpenData.name, OpenData.state).where(named))
             states.update({DidName(scope, row.name): row.state for row in rows})
         return states
 

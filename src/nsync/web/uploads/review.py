@@ -18,6 +18,7 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records.file_lists import ADDED
+from nsync.rucio_access.host.opendata_tables import OpenData, OpenDataDocument, OpenDataDoi
 from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.rows import Rows
 from nsync.store.sql.queries import chunks
@@ -31,7 +32,7 @@ PARTS = ("document", "DOI", "metadata", "content")
 
 def lock(session: Session, dids: Collection[DidName]) -> None:
     """Lets nobody else change the files, metadata, document, DOI or state until the commit."""
-    for model in (models.DataIdentifier, models.DidMeta, models.OpenDataDid, models.OpenDataMeta, models.OpenDataDOI):
+    for model in (models.DataIdentifier, models.DidMeta, OpenData, OpenDataDocument, OpenDataDoi):
         for _, named in conditions_for(dids, model.scope, model.name):
             session.execute(select(model.name).where(named).order_by(model.name).with_for_update())
 

@@ -27,6 +27,7 @@ from nsync.records.relations import NEWER
 from nsync.records.true_names import TrueNames
 from nsync.records.versions import predecessors_in, shared_files, with_version
 from nsync.rucio_access.host import open_states
+from nsync.rucio_access.host.opendata_tables import OPEN, OpenData, OpenDataDocument, OpenDataDoi
 from nsync.rucio_access.host.vouching import IMPORTED, SOURCE
 from nsync.rucio_access.tables.lifetimes import has_lasting_copy_sql
 from nsync.rucio_access.tables.lookup import look_up
@@ -50,7 +51,7 @@ _FILES_MAX = request.FILES_MAX * request.PARTS_MAX
 _OF_FILE = same("x", "scope", "name", of="d")
 _HAS_REPLICA = has_row("replicas", "x", f"{_OF_FILE} AND x.state = 'A'")
 _OBSTACLES = {
-    "it is suspended": has_row("dids_opendata", "x", f"{_OF_FILE} AND {open_states.is_suspended_sql('x.state')}"),
+    "it is suspended": has_row(OPEN.name, "x", f"{_OF_FILE} AND {open_states.is_suspended_sql('x.state')}"),
     "it is not available": f"d.availability = 'L' OR NOT {_HAS_REPLICA}",
     "it has a lifetime": "d.expired_at IS NOT NULL",
     "no rule without a lifetime keeps it here": f"NOT {has_lasting_copy_sql('d', 'q.expires_at IS NULL', 'FALSE')}",
@@ -90,7 +91,7 @@ class Predecessor:
             raise UnsupportedOperation(f"the predecessor {self.did} is no dataset; name the dataset that has the files")
 
     def doi(self) -> Optional[str]:
-        doi: Optional[str] = self._value(models.OpenDataDOI.doi)
+        doi: Optional[str] = self._value(OpenDataDoi.doi)
         return doi
 
     def described(self) -> dict[str, Any]:
@@ -196,7 +197,7 @@ class Predecessor:
         if self._is_imported():
             return "it is imported; add the relation IsPreviousVersionOf at its source"
         # The lock keeps a correction that somebody writes meanwhile.
-        stored = self._session.scalar(select(models.OpenDataMeta.meta).filter_by(**self._key).with_for_update())
+        stored = self._session.scalar(select(OpenDataDocument.meta).filter_by(**self._key).with_for_update())
         document = with_version(stored or {}, NEWER, str(self._content.common(self._successor)), doi)
         if (problem := large_values.value_problem(fields.OPENDATA_META, written(document))) is not None:
             return f"its document could not be shared then: {problem}"
@@ -209,7 +210,7 @@ class Predecessor:
 
     @cached_property
     def _state(self) -> Optional[OpenDataDIDState]:
-        state: Optional[OpenDataDIDState] = self._value(models.OpenDataDid.state)
+        state: Optional[OpenDataDIDState] = self._value(OpenData.state)
         return state
 
     @cached_property
@@ -293,7 +294,7 @@ def _predecessors(session: Session, record: DidName, common_names: list[str]) ->
 def lead_on(session: Session, record: DidName) -> list[str]:
     """Lets the predecessors of a PUBLIC record name it. Warns of each that does not."""
     content, warnings = RecordContent(session, record), []
-    doi = session.scalar(select(models.OpenDataDOI.doi).filter_by(scope=InternalScope(record.scope), name=record.name))
+    doi = session.scalar(select(OpenDataDoi.doi).filter_by(scope=InternalScope(record.scope), name=record.name))
     for older in _predecessors(session, record, predecessors_in(content.document())):
         if (why_not := older.lead_on(doi)) is not None:
             warnings.append(f"{older.did} does not lead its readers on to this version, since {why_not}")

@@ -56,6 +56,7 @@ from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, F
 from nsync.core.namespace.ops import Assert, Grant, Retract, Statement
 from nsync.crdt import Dot
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.lookup import internal
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.diagnosis.drift.compare import Comparison
@@ -131,7 +132,7 @@ class _NewGrants:
         yield from self._comparison.suspects(self._scope)
         yield from parked.twins_in(self._tx.connection, self._scope)
         # In a scope that is private here, only open data and their content could be shared.
-        public = text("SELECT name FROM dids_opendata WHERE scope = :scope AND state = 'P'")
+        public = text(f"SELECT name FROM {OPEN.name} WHERE scope = :scope AND state = 'P'")
         for name in self._tx.connection.execute(public, {"scope": internal(self._scope)}).scalars().all():
             yield Did(self._scope, name)
         yield from (row.did for row in withheld.listing(self._tx.connection, [withheld.NO_GRANT]) if row.did)

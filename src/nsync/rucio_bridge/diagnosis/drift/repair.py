@@ -37,10 +37,10 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import FILE, Attachment, Constituent, Did, Fact, Replica, Rse, ends_of, key_bytes
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables import bystanders, istape
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import look_up, names_of
-from nsync.rucio_access.tables.opendata import OPEN
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, matches
 from nsync.rucio_bridge.diagnosis.drift.compare import AVAILABILITY, DRIFT, EXTRA, Comparison
 from nsync.rucio_bridge.incoming import row_locks

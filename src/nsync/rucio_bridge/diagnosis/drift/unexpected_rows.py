@@ -30,8 +30,8 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, Replica, Rse, scope_of
 from nsync.core.namespace.sheets import Sheet
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.lookup import external, internal
-from nsync.rucio_access.tables.opendata import OPEN
 from nsync.rucio_access.tables.rows import DIDS, REPLICAS, RSE_ID
 from nsync.rucio_access.tables.rse_names import ORIGIN
 from nsync.rucio_access.tables.scope_names import swapped_sql
