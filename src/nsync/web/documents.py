@@ -29,13 +29,10 @@ from nsync.web.uploads import versions
 
 LOG = logging.getLogger(__name__)
 
-_NEEDED = opendata.update_opendata_meta
-"""With a Rucio that lacks this, nsync is not loaded."""
-
 
 def guard() -> None:
     """Puts the steps around Rucio's functions."""
-    rucio_calls.wrap(opendata, "update_opendata_did", _leading_on, everywhere=False)
+    rucio_calls.wrap(opendata, "update_opendata_did", _leading_on, everywhere=False, optional=["state"])
     rucio_calls.wrap(opendata, "update_opendata_meta", _with_true_names)
 
 

@@ -212,14 +212,12 @@ _CHECKS: dict[tuple[Any, str], Callable[[Writer, Arguments], None]] = {
     (replica, "add_replicas"): _added_replicas,
     (replica, "delete_replicas"): _deleted_replicas,
 }
-_NEEDED = [getattr(module, name) for module, name in _CHECKS]
-"""With a Rucio that lacks one of these, nsync is not loaded."""
 
 
 def guard() -> None:
     """Puts the checks before Rucio's functions."""
     for (module, name), check in _CHECKS.items():
-        rucio_calls.wrap(module, name, partial(_checked, check))
+        rucio_calls.wrap(module, name, partial(_checked, check), optional=["recursive"] if check is _metadata else [])
 
 
 def _checked(check: Callable[[Writer, Arguments], None], function: Callable[..., Any], arguments: Arguments) -> Any:

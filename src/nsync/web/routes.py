@@ -48,8 +48,8 @@ def _rucio_headers(response: Response) -> Response:
 
 
 def hook_into_rucio() -> None:
-    """Makes the changes to Rucio that no blueprint can make. Only the first step depends on Rucio's
-    release, so an error leaves none of them behind."""
+    """Makes the changes to Rucio that no blueprint can make. Raises an error if Rucio lacks a name
+    that a guard needs."""
     permission.guard(DEFAULT_VO)
     did_paths.tell_rucio()
     opendata_permission.guard()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial, wraps
 from types import ModuleType
 from typing import Any
@@ -22,14 +22,22 @@ Wrapper = Callable[[Callable[..., Any], dict[str, Any]], Any]
 _MARK = "_nsync_wrapper"
 
 
-def wrap(module: ModuleType, name: str, wrapper: Wrapper, everywhere: bool = True) -> None:
+def wrap(
+    module: ModuleType, name: str, wrapper: Wrapper, everywhere: bool = True, optional: Collection[str] = ()
+) -> None:
     """Lets `wrapper` get the calls of a function during requests. With `everywhere`, that includes
     the calls by modules which have imported its name. A function can have several wrappers, and a
-    second call with the same one changes nothing."""
+    second call with the same one changes nothing.
+
+    `optional` are the arguments that the wrapper reads only if a call has them. Raises TypeError if
+    the function lacks one, since the wrapper would then never see it.
+    """
     original, step = getattr(module, name), wrapper.func if isinstance(wrapper, partial) else wrapper
     if step in (steps := getattr(original, _MARK, ())):
         return
     positional = list(inspect.signature(original).parameters)
+    if missing := set(optional).difference(positional):
+        raise TypeError(f"{module.__name__}.{name} lacks the arguments {sorted(missing)}")
 
     @wraps(original)
     def wrapped(*args: Any, **kwargs: Any) -> Any:

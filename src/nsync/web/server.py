@@ -1,60 +1,33 @@
 """Adds nsync to Rucio's REST server, if its `rucio.cfg` has `[api] endpoints_add = nsync`.
 
-Rucio does not start if an endpoint raises an error. So this module imports nothing of Rucio, and
-the rest of nsync only where an error is caught. Without nsync, Rucio knows no guest's token
-(web.guests.accounts).
+A server whose guards cannot be installed does not start (R9.6). Its tables already have the storage
+of other members, so it would send login tokens there, and list data that are not public. This
+module imports the rest of nsync only where an error is caught, so that each ends with the advice.
 """
 
 from __future__ import annotations
 
-import logging
-import traceback
+from flask import Blueprint, Flask
+from rucio.common.exception import ConfigurationError
 
-from flask import Blueprint, Flask, Response, jsonify, request
-
-LOG = logging.getLogger(__name__)
-
-_NOT_LOADED = {
-    "ExceptionClass": "ServiceUnavailable",
-    "ExceptionMessage": "this Rucio server could not load nsync; its log says why",
-}
+_NOT_LOADED = (
+    "nsync cannot install its guards, so this server does not start: {cause!r}. Install releases of nsync and Rucio"
+    " that fit together (docs/operator/installing.md), and start it again. Or take nsync out of [api] in rucio.cfg."
+    " The server then runs without these guards: 'rucio download' sends OIDC tokens to the storage of other"
+    " organisations, the public route can list files that are not public, and any account can change granted scopes"
+    " and, before Rucio 41.5, open data. Guests and nsync's readers are refused (docs/operator/guests.md)"
+)
 
 
 def blueprint() -> Blueprint:
-    """Returns the Flask blueprint that Rucio's server registers. If nsync cannot be set up, this
-    logs why, and leaves Rucio as it was, apart from its public route."""
+    """Installs the guards, and returns the Flask blueprint that Rucio's server registers. It needs
+    no database. Raises ConfigurationError, as Rucio does for any endpoint that it cannot load."""
     try:
         from nsync.web import routes
 
         made = routes.blueprint()
         Flask(__name__).register_blueprint(made)  # Flask finds a wrong rule only here
-        routes.hook_into_rucio()  # last, since it is not undone
+        routes.hook_into_rucio()
     except Exception as cause:
-        # With `exception`, Python 3.15 would import a broken package again, and raise.
-        LOG.error(
-            "nsync cannot be loaded, so this server runs as Rucio alone: it refuses users of other instances, and the"
-            " paths below /nsync and /opendata/public answer 503. Install releases of nsync and Rucio that fit"
-            " together, and restart it: %r\n%s",
-            cause,
-            "".join(traceback.format_tb(cause.__traceback__)),
-        )
-        return _unavailable()
-    return made
-
-
-def _needs_nsync() -> bool:
-    return request.blueprint == "opendata_public" or request.args.get("download_urls") == "1"
-
-
-def _unavailable() -> Blueprint:
-    """Returns a blueprint that answers nsync's paths with 503. After 404, a client would say that
-    the data do not exist, or that nsync is not configured. Rucio's public route and its
-    `download_urls` answer so too, since nothing filters them."""
-
-    def answer(rest: str) -> tuple[Response, int, dict[str, str]]:
-        return jsonify(_NOT_LOADED), 503, {**_NOT_LOADED, "Cache-Control": "no-store"}
-
-    made = Blueprint("nsync", __name__, url_prefix="/nsync")
-    made.add_url_rule("/<path:rest>", methods=["GET", "POST", "PUT"], view_func=answer)
-    made.before_app_request(lambda: answer("") if _needs_nsync() else None)
+        raise ConfigurationError(_NOT_LOADED.format(cause=cause)) from cause
     return made

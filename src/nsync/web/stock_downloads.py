@@ -38,15 +38,13 @@ _WITHOUT_TOKEN = tuple(f"rucio.rse.protocols.{name}." for name in ("posix", "ssh
 _COMMANDS = ("rucio::download", "rucio::get", "rucio::upload")
 """How Rucio's commands name themselves. With `--pfn` or `--metalink`, and to upload, they ask for
 no list."""
-_NEEDED = replica.list_replicas
-"""With a Rucio that lacks it, nsync is not loaded."""
 
 _Json = dict[str, Any]
 
 
 def guard() -> None:
     """Puts the filter before Rucio's list of replicas."""
-    rucio_calls.wrap(replica, "list_replicas", _list_replicas)
+    rucio_calls.wrap(replica, "list_replicas", _list_replicas, optional=["resolve_parents"])
 
 
 def enter() -> None:
@@ -81,7 +79,7 @@ def leave(response: flask.Response) -> flask.Response:
 
 def _list_replicas(list_replicas: Callable[..., Iterator[_Json]], arguments: dict[str, Any]) -> Iterator[_Json]:
     files = list_replicas(**arguments)
-    # Of the clients and commands of Rucio 38 to 41, only the download asks for both.
+    # Of the clients and commands of Rucio 38 to 42, only the download asks for both.
     is_download = arguments.get("resolve_parents") and "metalink" in flask.request.headers.get("Accept", "")
     return _for_download(files) if is_download and flask.g.get("nsync_has_jwt") else files
 

@@ -19,15 +19,11 @@ from nsync.rucio_access.tables import own_instance
 from nsync.web import rucio_calls
 from nsync.web.guests.accounts import reading
 
-MAKES_TOKENS = release.makes_eos_tokens()
-_NEEDED = (credential.get_signed_url, *([opendata._generate_download_urls] if MAKES_TOKENS else []))
-"""With a Rucio that lacks one of these, nsync is not loaded."""
-
 
 def guard() -> None:
     """Puts the checks before Rucio's functions."""
     rucio_calls.wrap(credential, "get_signed_url", _signed_url)
-    if MAKES_TOKENS:
+    if release.makes_eos_tokens():
         rucio_calls.wrap(opendata, "list_replicas", _noting_rses, everywhere=False)
         rucio_calls.wrap(opendata, "_generate_download_urls", _download_urls)
 
