@@ -16,6 +16,7 @@ from nsync.core.catalogue.entries import RseEntry
 from nsync.rucio_access.foreign_storage import SiteStorage, is_path_below, protocol_problem
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
+from nsync.rucio_access.host.release import keeps_record_ids, makes_eos_tokens
 from nsync.rucio_access.listing_cache import forget_listing
 from nsync.rucio_access.tables import istape, subscriptions
 from nsync.rucio_access.tables.distances import connect_rses
@@ -37,6 +38,8 @@ __all__ = [
     "harmless_entry",
     "is_path_below",
     "is_valid",
+    "keeps_record_ids",
+    "makes_eos_tokens",
     "metadata_problem",
     "name_problem",
     "protocol_columns",

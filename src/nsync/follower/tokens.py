@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Optional
 
 from rucio.common.exception import InvalidRSEExpression
-from rucio.core import opendata
 from rucio.db.sqla.models import RSE, RSEAttrAssociation
 from sqlalchemy import false, select
 from sqlalchemy.orm import Session
@@ -55,7 +54,7 @@ def exposed_rses(session: Session, vo: str) -> set[str]:
 
 def _proxy(session: Session) -> Optional[str]:
     """Returns the certificate with which this Rucio asks for tokens, as far as this host shows."""
-    if not hasattr(opendata, "_generate_download_urls"):
+    if not foreign.makes_eos_tokens():
         return None
     proxy = server_option(session, "opendata", "eos_proxy_path")
     if proxy is None:

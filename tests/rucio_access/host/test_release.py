@@ -8,12 +8,17 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from types import FunctionType
 from typing import Any, Optional
 
 import pytest
 import rucio
 
-from nsync.rucio_access.host import release
+from nsync.rucio_access.host import assumptions, release
+from nsync.web import routes
+from tests.support.bridge.kept_copies import found
+from tests.support.databases.instances import Instance
+from tests.support.documentation import ROOT
 from tests.support.programs import rucio_releases
 
 
@@ -40,15 +45,53 @@ def test_doctor_says_the_release_and_names_plugins_that_are_not_shared(tmp_path:
     assert "JSONDidMeta" not in note
 
 
-def test_a_newer_release_gets_a_note(tmp_path: Path) -> None:
-    """There is none yet, so the present one gets another number."""
+def test_doctor_names_what_differs_in_a_newer_release(tmp_path: Path) -> None:
+    """The installed release gets another number, loses a private function, and gains a key."""
     shutil.copytree(Path(rucio.__file__).parent, tmp_path / "rucio")
-    version = tmp_path / "rucio" / "vcsversion.py"
-    version.write_text(version.read_text().replace(release.installed(), "42.0.0rc1"))
-    (found,) = (one for one in json.loads(nsync(tmp_path, tmp_path, "doctor", "--json").stdout) if "release" in one)
-    assert found["release"] == "42.0.0rc1"
-    assert found["is_note"]
-    assert "is newer than" in found["problem"]
+    for file, old, new in [
+        ("vcsversion.py", release.installed(), "99.0.0rc1"),
+        ("core/opendata.py", "_generate_download_urls", "_make_urls"),
+        ("db/sqla/models.py", "name='VP_FK'", "name='VP_FK', ondelete='SET NULL'"),
+    ]:
+        path = tmp_path / "rucio" / file
+        path.write_text(path.read_text().replace(old, new))
+    (result,) = (one for one in json.loads(nsync(tmp_path, tmp_path, "doctor", "--json").stdout) if "release" in one)
+    assert (result["release"], result["is_note"], result["codes"]) == ("99.0.0rc1", True, ["untested-rucio"])
+    assert "rucio.core.opendata:_generate_download_urls does not exist" in result["problem"]
+    assert "gained the foreign key (scope, name) to dids, ON DELETE SET NULL" in result["problem"]
+
+
+def test_status_has_a_note_beside_a_newer_release(federation: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
+    assert "untested-rucio" not in found(federation[0], federation)
+    monkeypatch.setattr(release, "installed", lambda: "99.0.0")
+    assert "99.0.0" in found(federation[0], federation)["untested-rucio"]
+
+
+def check_assumptions(**environment: str) -> None:
+    command = [sys.executable, "-m", "tools.assumptions", "--check"]
+    done = subprocess.run(command, cwd=ROOT, env={**os.environ, **environment}, capture_output=True, text=True)
+    assert done.returncode == 0, f"{done.stdout}{done.stderr}\nRead why, and run: python -m tools.assumptions"
+
+
+def test_the_installed_release_is_as_nsync_assumes() -> None:
+    check_assumptions()
+
+
+@pytest.mark.installation
+@pytest.mark.parametrize("tested", release.TESTED)
+def test_each_tested_release_is_as_nsync_assumes(tested: str) -> None:
+    check_assumptions(PYTHONPATH=str(rucio_releases.installed(tested)))
+
+
+def test_the_assumptions_have_each_function_that_the_server_replaces() -> None:
+    routes.hook_into_rucio()
+    modules = [module for name, module in list(sys.modules.items()) if name.startswith("rucio.")]
+    values = [value for module in modules for value in vars(module).values() if isinstance(value, FunctionType)]
+    wrapped = {f"{value.__module__}:{value.__name__}" for value in values if hasattr(value, "_nsync_wrapper")}
+    assert len(wrapped) > 10
+    assert wrapped - assumptions.stored().keys() <= {
+        "rucio.core.replica:list_replicas"
+    }  # it is listed where it is used
 
 
 @pytest.mark.installation
@@ -62,7 +105,7 @@ def test_a_release_without_open_data_is_refused(old: str, command: str, tmp_path
 
 
 @pytest.mark.installation
-@pytest.mark.parametrize("installed", release.TESTED[:-1])
+@pytest.mark.parametrize("installed", release.TESTED)
 def test_the_commands_in_messages_exist_in_each_release(installed: str) -> None:
     program = """
 import rucio.cli.account, rucio.cli.rse

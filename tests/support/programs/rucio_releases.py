@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import fcntl
 import json
+import re
 import shutil
 import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
+
+import pytest
 
 from tests.support.programs import venvs
 
@@ -58,5 +61,7 @@ def _once(name: str, make: Callable[[Path], object]) -> Path:
 
 def _pip(*arguments: str) -> str:
     done = subprocess.run([sys.executable, "-m", "pip", "--quiet", *arguments], capture_output=True, text=True)
+    if missing := re.search(r"No matching distribution found for (rucio==\S+)", done.stderr):
+        pytest.skip(f"the package index has no {missing[1]} for this Python")
     assert done.returncode == 0, f"pip {' '.join(arguments)} has failed:\n{done.stdout}{done.stderr}"
     return done.stdout

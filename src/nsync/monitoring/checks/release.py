@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 from nsync.common.wording import counted
 from nsync.instance.checks import Fault, Needs, Subject
 from nsync.instance.config import rucio_option
-from nsync.rucio_access.host import release
+from nsync.rucio_access.host import assumptions, release
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.rows import Rows
 from nsync.rucio_access.tables.rse_rows import ZERO_IS_OFF, with_wan_priority_zero, without_null
@@ -29,14 +29,23 @@ def mixed_releases(_: Subject) -> Iterator[Fault]:
         yield Fault(text)
 
 
+def untested_release(subject: Subject) -> Iterator[Fault]:
+    """Finds a Rucio that is newer than the tests. Only `doctor` imports it all to compare it."""
+    if not release.is_untested():
+        return
+    last = release.TESTED[-1]
+    text = f"release {release.installed()} of Rucio is newer than {last}, the last one with which nsync is tested"
+    if not subject.is_thorough:
+        yield Fault(f"{text}; 'nsync doctor' names what differs")
+    elif differences := assumptions.differences(release.line(last)):
+        yield Fault(f"{text}, and differs from it: {'; '.join(differences)}. Upgrade nsync as soon as you can")
+    else:
+        yield Fault(f"{text}; the keys of its tables, and the functions that nsync replaces, are the same")
+
+
 def installed_release(subject: Subject) -> Iterator[Fault]:
     """Finds what this release of Rucio cannot do, and what an upgrade of it would change."""
     name = f"release {release.installed()}"
-    if release.is_untested():
-        yield Fault(
-            f"{name} is newer than {release.TESTED[-1]}, the last one with which nsync is tested; nsync works with it"
-            " as long as its tables have the same columns"
-        )
     if not release.keeps_record_ids():
         yield Fault(f"{name} has no record ids; those of other instances are filled in after Rucio is upgraded")
     if subject.has(Needs.KNOWN_RUCIO):

@@ -11,7 +11,9 @@
 | open data need a permission      | since 38.6.3           | since 41.5.0            |
 
 The installed package decides, since its code gives the rows their meaning. A newer release is taken
-for the last one that is tested, as long as it has the columns (`schema_version`).
+for the last one that is tested, as long as it has the columns (`schema_version`); `assumptions`
+lists what differs. A danger or a cache is ruled out only by the number of an older release, never
+because a name is missing: a later Rucio may have renamed it.
 
 This module imports only Rucio's version, so it also answers where Rucio is too old or broken.
 
@@ -28,7 +30,6 @@ nsync's extras require no version of Rucio, since pip could then replace that of
 
 from __future__ import annotations
 
-import inspect
 import re
 import sys
 from collections.abc import Mapping, Sequence
@@ -41,8 +42,8 @@ from typing import Any, Optional
 from nsync.core.namespace.storage import PRIORITY_MAX, StorageProtocol
 from nsync.errors import ConfigError
 
-TESTED = ("38.6.4", "39.4.2", "40.4.2", "41.5.1")
-"""The releases with which the tests run, one of each line."""
+TESTED = ("38.6.4", "39.4.2", "40.4.2", "41.5.1", "42.1.0")
+"""The releases with which nsync is tested, one of each line."""
 
 _SERVER, _CLIENT = "rucio", "rucio-clients"
 
@@ -77,20 +78,21 @@ def _numbers(release: str) -> tuple[int, ...]:
     return tuple(int(number) for number in re.findall(r"\d+", release)[:3])
 
 
-def _line(release: str) -> int:
+def line(release: str) -> int:
+    """Returns the first number of a release."""
     return _numbers(release)[0]
 
 
 def is_untested() -> bool:
     """Tells whether this Rucio is of a later line than the tests know."""
-    return _line(installed()) > _line(TESTED[-1])
+    return line(installed()) > line(TESTED[-1])
 
 
 def require_supported() -> None:
     """Raises ConfigError if this Rucio is older than its open data."""
-    if _line(installed()) < _line(TESTED[0]):
+    if line(installed()) < line(TESTED[0]):
         raise ConfigError(
-            f"Rucio {installed()} is installed, and has no open data; nsync needs Rucio {_line(TESTED[0])} or later."
+            f"Rucio {installed()} is installed, and has no open data; nsync needs Rucio {line(TESTED[0])} or later."
             " Upgrade Rucio and its database first, or install nsync elsewhere as a sidecar (docs/operator/sidecar.md)"
         )
 
@@ -118,11 +120,11 @@ def pins() -> list[str]:
 
 def lets_anybody_publish() -> bool:
     """Tells whether this Rucio asks for no permission when open data are changed. It reads the
-    code, so a site's own patch counts too."""
+    code, so a site's own patch counts too. If that code has moved, nothing shows that it asks."""
     package = find_spec("rucio")
     assert package is not None and package.origin is not None, "Rucio is installed"
     gateway = Path(package.origin).parent / "gateway" / "opendata.py"
-    return gateway.exists() and "has_permission" not in gateway.read_text(encoding="utf-8")
+    return not gateway.exists() or "has_permission" not in gateway.read_text(encoding="utf-8")
 
 
 # ---- tables
@@ -130,7 +132,7 @@ def lets_anybody_publish() -> bool:
 
 def keeps_record_ids() -> bool:
     """Tells whether open data can have a record id in this Rucio."""
-    return _line(installed()) >= 39
+    return line(installed()) >= 39
 
 
 # ---- priorities of protocols. nsync means them as Rucio 39 does.
@@ -138,7 +140,7 @@ def keeps_record_ids() -> bool:
 
 def zero_is_off(release: Optional[str] = None) -> bool:
     """Tells whether priority 0 turns an operation off: in `release`, or in this Rucio."""
-    return _line(release or installed()) < 39
+    return line(release or installed()) < 39
 
 
 def priority(stored: Optional[int]) -> Optional[int]:
@@ -219,12 +221,12 @@ def _domains_and_uses(protocols: Sequence[Mapping[str, Any]]) -> set[tuple[str, 
 
 def has_open_data(release: str) -> bool:
     """Tells whether a Rucio of this release has open-data states."""
-    return _line(release) >= _line(TESTED[0])
+    return line(release) >= line(TESTED[0])
 
 
 def lists_json_in_bulk(release: str) -> bool:
     """Tells whether /dids/bulkmeta gives JSON metadata without those of the parents."""
-    return _line(release) >= 41
+    return line(release) >= 41
 
 
 # ---- names that have moved
@@ -241,7 +243,7 @@ def similar_schemes() -> Mapping[str, Sequence[str]]:
 def filters_listing() -> bool:
     """Tells whether listings of open data show only the RSEs of `[opendata] rse_expression`, and
     fail without it."""
-    return _line(installed()) >= 39
+    return line(installed()) >= 39
 
 
 EOS_PROXY = "/opt/proxy/x509up"
@@ -250,9 +252,7 @@ EOS_PROXY = "/opt/proxy/x509up"
 
 def makes_eos_tokens() -> bool:
     """Tells whether Rucio's listing of open data has `download_urls`, as from 41 on."""
-    from rucio.core import opendata
-
-    return "include_download_urls" in inspect.signature(opendata.get_opendata_did).parameters
+    return line(installed()) >= 41
 
 
 def listing_region() -> Any:
@@ -260,7 +260,7 @@ def listing_region() -> Any:
     38 and 39.0."""
     from rucio.core import opendata
 
-    return vars(opendata).get("REGION")
+    return opendata.REGION if _numbers(installed()) >= (39, 1) else None
 
 
 def listing_keys(scope: str, name: str) -> list[str]:
@@ -272,9 +272,9 @@ def listing_keys(scope: str, name: str) -> list[str]:
 def adapt_commands(text: str) -> str:
     """Returns a message with the commands that it names as this release's `rucio` has them.
     Messages are written for 41, which says set and unset in place of add and remove."""
-    if _line(installed()) >= 41:
+    if line(installed()) >= 41:
         return text
-    if _line(installed()) < 40:
+    if line(installed()) < 40:
         text = _UPDATES_SCOPE.sub("in the table scopes, as this Rucio has no command for it", text)
     return _SETS.sub(lambda match: f"{match[1]} {'remove' if match[2] else 'add'}", text)
 
