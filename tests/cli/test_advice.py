@@ -25,7 +25,7 @@ WITHOUT_A_COMMAND = {
     *("unsuitable-database", "clone", "public-differs", "corrected-log", "listed-by-rucio", "misnamed-rse"),
     *("closed-rse", "token-rse", "no-istape", "unlisted-rse", "erased", "held-record", "rucio-release"),
     *("unshared-metadata", "absent-scope", "pooler", "open-redirect", "peer-stalled", "unknown-state"),
-    *("unguarded-server", "unexamined-rules"),
+    *("unguarded-server", "unexamined-rules", "untested-rucio"),
     "overlapping-rse",
     *("redaction", "late-redaction", "redacted-row"),
     *("server-down", "storage-down", "not-probed"),

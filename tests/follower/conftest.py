@@ -8,6 +8,7 @@ import pytest
 from rucio.db.sqla import models, session
 from sqlalchemy import create_engine
 
+from tests.support.databases import foreign_keys
 from tests.support.follower import oracle
 from tests.support.follower.site import following, postgresql_engine
 from tests.support.programs import mariadb
@@ -35,6 +36,7 @@ def engine(request):
             models.register_models(engine)
         else:
             engine = stack.enter_context(postgresql_engine(request.getfixturevalue("postgres_server")))
+            foreign_keys.set_action(engine, foreign_keys.AS_42)
         oracle.drop_other_defaults(engine)
         with oracle.compiling(engine):
             yield engine

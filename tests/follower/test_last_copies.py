@@ -110,3 +110,14 @@ def test_a_rule_that_is_about_to_end_protects_no_collection(site, rule_on):
     assert "a.000" in site.run_daemons()
     assert "a.000" in site.content(INPUTS)
     assert (site.follow(retry=True), foreign_rows(site)) == ({}, 0)
+
+
+def test_the_reaper_can_erase_the_copy_of_an_open_file_after_the_removal_of_everything(site):
+    """From Rucio 42 on it fails as long as the file has a row of open data."""
+    site.follow(public("a", 1), nsync.opendata(FILE, "PUBLIC", doi="10.5072/FILE"))
+    site.add_copies(FILE)
+    site.options["choice"] = parse("none")
+    assert (site.follow(retry=True), foreign_rows(site)) == ({}, 0)
+    assert reap(site, FILE) == ["a.000"]
+    with site.session() as session:
+        assert session.query(models.DataIdentifier).filter_by(name="a.000").count() == 0

@@ -242,7 +242,7 @@ def test_beside_an_unknown_rucio_schema_it_gossips_and_writes_no_rows(bed: Feder
     frames = frames_of(atlas)
     cms.add_scope("cms")
     cms.publish_dataset("cms", "d1")
-    rename_column(cms, "closed_at", "closed_on")
+    rename_column(cms, "is_open", "was_open")  # even suspensions need it
     what_users_changed = "SELECT count(*) FROM nsync_outbox WHERE kind <> 'rse'"
     waiting = ask(cms.path, what_users_changed)
 
@@ -260,7 +260,7 @@ def test_beside_an_unknown_rucio_schema_it_gossips_and_writes_no_rows(bed: Feder
     assert ask(cms.path, what_users_changed) == waiting, "the node publishes nothing that it could misread"
     assert node.said().count("Rucio's tables are not") == 1, "the node logs this once"
 
-    rename_column(cms, "closed_on", "closed_at")
+    rename_column(cms, "was_open", "is_open")
     wait_until(lambda: applied(cms.path, atlas.author), node.said)
     wait_until(lambda: applied(cms.path, cms.author), node.said)
     assert ask(cms.path, "SELECT state FROM dids_opendata WHERE scope = 'atlas'") == [("P",)]

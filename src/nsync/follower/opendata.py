@@ -19,7 +19,7 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from rucio.db.sqla.models import OpenDataDid, OpenDataMeta
 from sqlalchemy import JSON, Dialect, bindparam, case, delete, insert, literal, select, update
 
-from nsync import Did, DidEntry
+from nsync import Did, DidEntry, foreign
 from nsync.follower.site import UNTOUCHED, Followed, Note, Site, at, did_of, refusal_of
 from nsync.follower.state import Code
 
@@ -104,8 +104,17 @@ def write(site: Site, followed: Followed, note: Note) -> None:
         note(did, Code.SUSPENDED_HERE, f"it was suspended in this Rucio, and stays so until you run: {undo}")
     _write_documents(site, documents, note)
     _write_unique(site, models.OpenDataDOI, "doi", dois, note)
-    if hasattr(models, "OpenDataRecord"):  # since Rucio 39
+    if foreign.keeps_record_ids():
         _write_unique(site, models.OpenDataRecord, "record_id", record_ids, note)
+
+
+def forget(site: Site, dids: Iterable[Did]) -> None:
+    """Deletes the open data of files that the reaper will erase. From Rucio 42 on it cannot do that
+    itself, and fails for all replicas that it has taken with them."""
+    of_record_ids = [models.OpenDataRecord] if foreign.keeps_record_ids() else []
+    for did in states(site, dids):
+        for model in (*of_record_ids, models.OpenDataDOI, OpenDataMeta, OpenDataDid):
+            site.session.execute(delete(model).where(*at(model, site.key(did))))
 
 
 def _add_drafts(site: Site, followed: Followed, existing: Collection[Did]) -> dict[Did, OpenDataDIDState]:

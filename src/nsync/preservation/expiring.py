@@ -19,8 +19,9 @@ from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.instance.checks import Fault, Subject
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import bystanders, lifetimes, scope_names
-from nsync.rucio_access.tables.lookup import external, internal
+from nsync.rucio_access.host.opendata_tables import OPEN
+from nsync.rucio_access.tables import bystanders, erasing, lifetimes, scope_names
+from nsync.rucio_access.tables.lookup import external, internal, utc_now
 from nsync.rucio_access.tables.visibility import Audience, as_in_rucio, is_shared_sql
 from nsync.store import schema
 from nsync.store.sql.bound_rows import KeyedSql, has_row, same
@@ -33,6 +34,17 @@ LISTED_MAX = 100
 
 _DID_EXPIRES, _RULE_EXPIRES = "d.expired_at > '1970-01-01'", "r.expires_at > '1970-01-01'"
 """Unlike IS NOT NULL, these let each database use its index."""
+_CANNOT_ERASE = "this Rucio cannot erase open data"
+_EXPIRED_OPEN_DATA = text(
+    f"""
+    SELECT d.scope, d.name, d.expired_at FROM (
+        SELECT * FROM dids d WHERE {_DID_EXPIRES} AND d.expired_at < :now ORDER BY d.expired_at LIMIT 10000
+    ) d
+    WHERE CAST(d.did_type AS text) <> 'F' AND {has_row(OPEN.name, "o", same("o", "scope", "name", of="d"))}
+        AND NOT {has_row("rules", "r", same("r", "scope", "name", of="d") + " AND r.locked")}
+    """
+)
+"""Reads as many DIDs as the undertaker, which erases no file and nothing with a locked rule."""
 
 
 class _Sources(NamedTuple):
@@ -62,6 +74,27 @@ def unexamined_rules(subject: Subject) -> Iterator[Fault]:
         yield Fault("so much expires here that only 'nsync doctor' examines the rules for private collections")
 
 
+def blocked_undertaker(subject: Subject) -> Iterator[Fault]:
+    """Names the expired open data on which the undertaker fails, also drafts and withdrawn ones."""
+    tx = RucioTransaction(Session(bind=subject.connection), subject.settings.charter, subject.settings.me)
+    with scope_names.in_effect(tx.connection), using_indexes(tx.connection):
+        for did, expired_at in list(_blocking_undertaker(tx).items())[:LISTED_MAX]:
+            text = (
+                f"{_local(did)} expired on {lifetimes.as_date(expired_at)}, and blocks the undertaker, since"
+                f" {_CANNOT_ERASE}; other expired DIDs stay too. Take its lifetime away. If it must go, see"
+                ' docs/operator/taking_back.md, "Erasing open data"'
+            )
+            yield Fault(text, lifetimes.keeping_did(_local(did)))
+
+
+def _blocking_undertaker(tx: RucioTransaction) -> dict[Did, Any]:
+    """Returns these DIDs, each with the end of its lifetime."""
+    rows = tx.session.execute(_EXPIRED_OPEN_DATA, {"now": str(utc_now())})
+    expired = {Did(external(scope), name): expired_at for scope, name, expired_at in rows}
+    refused = erasing.refused(tx.session, expired)
+    return {did: expired_at for did, expired_at in expired.items() if did in refused}
+
+
 def _search(subject: Subject) -> tuple[list[Fault], bool]:
     """Returns the lifetimes that concern open data, the nearest first, and whether all rules were
     examined."""
@@ -79,10 +112,12 @@ def _expiring_dids(tx: RucioTransaction, sources: _Sources) -> Iterator[tuple[st
     is_shared = is_shared_sql(tx.session, "d.scope", "d.name")
     query = f"SELECT d.scope, d.name, d.account, d.expired_at FROM {sources.dids} AND {is_shared}"
     rows = {Did(external(row.scope), row.name): row for row in _read(tx, query, sources)}
-    for did, records in _records_of(tx, rows).items():
+    blocking, unerasable = _blocking_undertaker(tx), erasing.refused(tx.session, rows)
+    for did, records in _records_of(tx, rows.keys() - blocking).items():
         date = lifetimes.as_date(rows[did].expired_at)
         within = f", a part of {_named(records)}," if records != {did} else ""
-        text = f"{_local(did)}{within} expires on {date}, and Rucio then erases it; its account is {rows[did].account}"
+        effect = f"then blocks the undertaker, since {_CANNOT_ERASE}" if did in unerasable else "Rucio then erases it"
+        text = f"{_local(did)}{within} expires on {date}, and {effect}; its account is {rows[did].account}"
         yield date, Fault(text, lifetimes.keeping_did(_local(did)))
 
 

@@ -23,8 +23,7 @@ from nsync.core.catalogue.readings import SlotReader
 from nsync.core.charter.charter import Charter, Instance
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key, did_of
 from nsync.errors import ConfigError
-from nsync.rucio_access.host import late, release, rows_release
-from nsync.rucio_access.host.schema_version import unknown_schema
+from nsync.rucio_access.host import late, release, rows_release, schema_version
 from nsync.rucio_access.tables import doubtful_values, private_values, scope_names
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.doubtful_values import Doubts, KeyNotes
@@ -78,6 +77,8 @@ class RucioTransaction(Transaction):
         self.has_snapshot = True
         """Whether Rucio's rows stay as they were when the transaction began."""
         self.overwrite_guard: Optional[OverwriteGuard] = None
+        self.only_suspends = False
+        """Whether Rucio's schema is unknown, so that all changes but suspensions are parked."""
         self.is_dry_run = False
         """Whether it shows what its snapshot would publish, and so waits for nobody."""
         self.note_read_dids: Callable[[int], None] = lambda _: None
@@ -352,11 +353,17 @@ class RucioDatabase:
 
     def is_known(self, tx: Transaction) -> bool:
         """Tells whether this Rucio has the schema that nsync is made for."""
-        reason = unknown_schema(tx.connection)
+        reason = schema_version.unknown_schema(tx.connection)
         if reason is not None and reason != self.unknown_schema:
             LOG.error("%s", reason)
         self.unknown_schema = reason
         return reason is None
+
+    def takes_suspensions(self, tx: RucioTransaction) -> bool:
+        """Tells whether at least suspensions can be published and applied. If nothing else can,
+        `tx` is limited to them (R7.7)."""
+        tx.only_suspends = not self.is_known(tx)
+        return not tx.only_suspends or schema_version.takes_suspensions(tx.connection)
 
     @contextmanager
     def _in_one_moment(self) -> Iterator[Session]:

@@ -14,6 +14,7 @@ from rucio.db.sqla.constants import AccountType, IdentityType
 
 from nsync.importing.remote import connection, remotes
 from tests.support.bridge.remote import RemoteSite, SourceServer, protocol
+from tests.support.databases import foreign_keys
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.programs.postgres import Server
 
@@ -31,6 +32,8 @@ def three(
             stack.callback(one.close)
             one.move_disk()
             one.bridge.share([])
+        for member in (home, peer):  # the source must be able to erase its records
+            foreign_keys.set_action(member.engine, foreign_keys.AS_42)
         reader, email = InternalAccount("reader"), "reader@example.org"
         with source.session() as session:
             add_account(reader, AccountType.USER, email, session=session)

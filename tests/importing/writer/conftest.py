@@ -8,6 +8,7 @@ from itertools import count
 import pytest
 
 from tests.support.bridge.importing import EOS, ImportSite
+from tests.support.databases import foreign_keys
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.programs.postgres import Server
 
@@ -23,6 +24,7 @@ def pair(postgres_server: Server, rucio_on_postgres: str) -> Iterator[ImportSite
         made = ImportSite(PostgresInstance(one, "atlas"), PostgresInstance(other, "cms"), "")
         made.peer.move_disk()
         for instance in made[:2]:
+            foreign_keys.set_action(instance.engine, foreign_keys.AS_42)
             instance.bridge.share([])
         made.importer().storage([EOS])
         yield made

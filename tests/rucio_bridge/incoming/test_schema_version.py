@@ -56,18 +56,18 @@ def test_into_an_unknown_schema_nothing_is_written(either: list[Instance], caplo
     cms.fetch(atlas)
     assert diff(cms).drifts == {("atlas:open", "project")}
     before = everything(cms)
-    _rename(cms, "closed_at", "closed_on")
+    _rename(cms, "is_open", "was_open")  # even suspensions need it
     for name, act in WAITS.items():
         act(cms.bridge, cms.now_ms)
         assert UNKNOWN in caplog.text, name
-        assert "closed_at" in caplog.text, name
+        assert "is_open" in caplog.text, name
         caplog.clear()
         cms.bridge.database.unknown_schema = None
     for name, act in REFUSES.items():
         with pytest.raises(ConfigError, match=UNKNOWN):
             act(cms.bridge, cms.now_ms)
             pytest.fail(name)
-    _rename(cms, "closed_on", "closed_at")
+    _rename(cms, "was_open", "is_open")
     assert everything(cms) == before
     settle([atlas, cms])
     cms.bridge.retry_parked(cms.now_ms)
@@ -97,11 +97,12 @@ def test_every_column_that_nsync_names_is_looked_for(federation: list[Instance])
     functions use do not matter."""
     atlas, cms, _ = federation
     named: set[tuple[str, str]] = set()
+    looked_for = schema_version.needed_columns()
 
     def note(action: int, table: str, column: str, *_: object) -> int:
         if (
             action in (sqlite3.SQLITE_READ, sqlite3.SQLITE_UPDATE)
-            and table in schema_version.COLUMNS
+            and table in looked_for
             and column not in ("", None, "ROWID")
             and _asked_by_nsync()
         ):
@@ -117,7 +118,7 @@ def test_every_column_that_nsync_names_is_looked_for(federation: list[Instance])
         assert diff(cms).drifts
         cms.bridge.repair_drift(None, cms.now_ms)
     assert len(named) > 100
-    assert {(table, column) for table, column in named if column not in schema_version.COLUMNS[table].split()} == set()
+    assert {(table, column) for table, column in named if column not in looked_for[table]} == set()
 
 
 def _asked_by_nsync() -> bool:

@@ -141,7 +141,7 @@ def test_the_server_gets_the_hooks_and_replacements_of_the_page(template_databas
 
 def test_each_table_that_the_source_names_is_on_the_page() -> None:
     """If this fails, say on the page whether nsync writes the new table, or only reads it."""
-    named = set(schema_version.COLUMNS)
+    named = set(schema_version.needed_columns())
     source = ROOT / "src/nsync"
     for path in source.rglob("*.py"):
         if set(path.relative_to(source).parts).isdisjoint(OTHER_DATABASES):

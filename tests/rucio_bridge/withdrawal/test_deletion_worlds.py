@@ -56,6 +56,7 @@ def play(instances, texts, first_nodes=None):
         build(atlas, cms, [node for its in nodes.values() for node in its])
         before = when_idle(atlas)
 
+    open_before = dids_in(atlas, "dids_opendata")
     answers, last_steps, shared = {}, {}, set(atlas.catalogue())
     for text in nodes:
         heads, rows = atlas.bridge.peer_log.heads(), rows_of(atlas)
@@ -72,6 +73,7 @@ def play(instances, texts, first_nodes=None):
     for text, step in last_steps.items():
         answers[text] = delete(atlas, *shlex.split(step)[3:])
     after = when_idle(atlas)
+    assert open_before & dids_in(atlas, "dids") <= dids_in(atlas, "dids_opendata"), "a record that stays keeps its rows"
 
     for text, done in answers.items():
         try:
@@ -81,6 +83,10 @@ def play(instances, texts, first_nodes=None):
                 assert {str(node.did) for node in nodes[text] if node.did in left} == set(leaving)
         except AssertionError as error:
             raise AssertionError(f"in the world {text}\n{done.stderr}") from error
+
+
+def dids_in(at, table):
+    return set(at.query(f"SELECT scope, name FROM {table}"))
 
 
 def named_in(nodes):

@@ -18,6 +18,7 @@ from tests.support.advice.federation_cases import mirror
 from tests.support.bridge import foreign_links
 from tests.support.bridge.held_files import content
 from tests.support.bridge.taking_back import change
+from tests.support.databases import foreign_keys
 from tests.support.databases.instances import EXPRESSION, settle
 from tests.support.scenarios import daemons
 
@@ -383,7 +384,7 @@ def imported_rucio(bed):
     bed.advice(atlas, "source-stale").paste("nsync import source forget")
 
 
-@cures("expiring", is_slow=True)
+@cures("expiring", "blocked-undertaker", is_slow=True)
 def lifetimes_of_a_record(bed):
     data = bed.published()
     rule_id = bed.atlas.storage.protect(data.name, scope=data.scope)
@@ -392,3 +393,7 @@ def lifetimes_of_a_record(bed):
     bed.advice(bed.atlas, "expiring", rule_id).paste("rucio rule update")
     bed.atlas.edit("UPDATE dids SET expired_at = '2100-01-01' WHERE name = :name", name=data.name)
     bed.advice(bed.atlas, "expiring", "2100-01-01").paste("rucio did metadata")
+    foreign_keys.set_action(bed.atlas.engine, foreign_keys.AS_42)
+    bed.atlas.edit("UPDATE dids SET expired_at = '2020-01-01' WHERE name = :name", name=data.name)
+    bed.advice(bed.atlas, "blocked-undertaker", "2020-01-01").paste("rucio did metadata")
+    foreign_keys.set_action(bed.atlas.engine, foreign_keys.CASCADE)

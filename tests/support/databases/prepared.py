@@ -15,6 +15,7 @@ from typing import NamedTuple, Optional, Union
 import pytest
 from sqlalchemy import make_url
 
+from tests.support.databases import foreign_keys
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.rucio_postgres import PostgresInstance, build
 from tests.support.fixed_keys import GRANTS
@@ -56,20 +57,16 @@ def copied(
     server: Optional[Server], place: Place, directory: Path, name: str, shared: Sequence[str]
 ) -> Iterator[Instance]:
     """Yields the instance `name` on a copy of the database at `place`. It is closed at the end."""
-    if isinstance(place, Path):
-        made = Instance(place, directory, name, shared, durable=False)
-        try:
-            yield made
-        finally:
-            made.close()
-        return
-    assert server is not None, "a PostgreSQL database needs a server"
-    with server.database(template=place) as url:
-        made = PostgresInstance(url, name, shared)
-        try:
-            yield made
-        finally:
-            made.close()
+    with ExitStack() as opened:
+        if isinstance(place, Path):
+            made = Instance(place, directory, name, shared, durable=False)
+        else:
+            assert server is not None, "a PostgreSQL database needs a server"
+            made = PostgresInstance(opened.enter_context(server.database(template=place)), name, shared)
+        opened.callback(made.close)
+        if foreign_keys.of_copies is not None:
+            foreign_keys.set_action(made.engine, foreign_keys.of_copies)
+        yield made
 
 
 @contextmanager

@@ -13,6 +13,7 @@ from nsync.core.namespace import runs
 from nsync.rucio_bridge.node import worker
 from nsync.rucio_bridge.outgoing import new_files
 from nsync.rucio_bridge.sums import summing
+from tests.support.databases import foreign_keys
 from tests.support.databases.filled import GROWN, grow
 from tests.support.databases.instances import Instance, settle
 from tests.support.databases.killed_processes import DatabaseCopier
@@ -56,6 +57,29 @@ def small_sheets(request: pytest.FixtureRequest) -> Iterator[None]:
         patch.setattr(runs, "STATEMENTS_MIN", 2)
         patch.setattr(summing, "LINKS_MAX", 2)
         patch.setattr(summing, "PIECE_LINKS_MAX", 1)
+        yield
+
+
+WITH_KEYS_OF_42 = (
+    "tests/rucio_bridge/diagnosis/test_drift.py",
+    "tests/rucio_bridge/incoming/test_kept_copies.py",
+    "tests/rucio_bridge/incoming/test_parked_removals.py",
+    "tests/rucio_bridge/operations/test_bystanders.py",
+    "tests/rucio_bridge/operations/test_foreign_data.py",
+    "tests/rucio_bridge/operations/test_hidden.py",
+    "tests/rucio_bridge/withdrawal/",
+)
+"""The tests of withdrawals, deletions and repairs. Those of imports and of the follower make their
+own databases, and give them these keys too."""
+
+
+@pytest.fixture(scope="module", autouse=True)
+def keys_of_42(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Lets the databases of these tests refuse to delete open data with their DID, as from Rucio 42
+    on. What works with such keys also works with a cascade."""
+    with pytest.MonkeyPatch.context() as patch:
+        if request.node.nodeid.startswith(WITH_KEYS_OF_42):
+            patch.setattr(foreign_keys, "of_copies", foreign_keys.AS_42)
         yield
 
 

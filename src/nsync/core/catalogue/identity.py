@@ -22,7 +22,10 @@ RULE = "the type, size and checksums of a DID never change"  # R3.6
 
 def advice(did: Did, first: Identity) -> str:
     """Says what the instance with the other content can do. Rucio cannot rename a DID."""
-    erase = f"'rucio did remove {shlex.quote(str(did))}'"
+    erase = (
+        f"'rucio did remove {shlex.quote(str(did))}'. From Rucio 42 on, it must first end its open data there"
+        ' (docs/operator/taking_back.md, "Erasing open data")'
+    )
     if first.type != FILE:
         return f"who has the other {did} makes it again under a new name, and erases this one: {erase}"
     return (

@@ -9,7 +9,7 @@ or begin its own repair.
 So one transaction tests the conditions, declares, and takes the necromancer's step for a file that
 can be recovered, both with Rucio's own functions. The replica goes from AVAILABLE to COPYING with a
 request, and no necromancer ever sees it BAD. If the source goes later, the rule is STUCK, and
-nothing is lost. These functions are the same in Rucio 38 to 41.
+nothing is lost. These functions are the same in Rucio 38 to 42.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 """Checks Rucio's columns at the start and in each transaction, so that nsync writes only into
-tables that it is tested with (R7.7).
+tables that it is tested with (R7.7). Suspensions need only a few of them, and are checked apart.
 
 It does not ask for the revision of the schema: databases made by Rucio's own images have an empty
 `alembic_version`.
@@ -10,12 +10,13 @@ transaction ends, and a migration of Rucio would wait for that, or end in a dead
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Optional
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from nsync.rucio_access.host import later_columns, release
+from nsync.rucio_access.host import later_columns, references, release
 from nsync.rucio_access.host.opendata_tables import DOCUMENTS, DOIS, OPEN, RECORD_TABLE, has_table
 from nsync.store.sql import direct
 from nsync.store.sql.watch import BY_KEY
@@ -46,7 +47,6 @@ COLUMNS = {
         " phys_group prod_step project provenance purge_replicas run_number scope stream_name suppressed task_id"
         " transient updated_at version"
     ),
-    "dids_followed": "name scope",
     OPEN.name: "created_at name scope state updated_at",
     DOIS.name: "created_at doi name scope updated_at",
     DOCUMENTS.name: "created_at meta name scope updated_at",
@@ -69,53 +69,87 @@ COLUMNS = {
     "sources": "name rse_id scope",
     "subscriptions": "account filter lifetime name replication_rules state",
     "updated_dids": "created_at id name rule_evaluation_action scope updated_at",
-    "virtual_placements": "name scope",
 }
-"""All columns of Rucio that nsync names in its own SQL, by table. `rules.deleted_at` is for Rucio's
-core: it shows that the database was migrated to the installed release."""
+"""All columns of Rucio that nsync names in its own SQL, by table, apart from `references`.
+`rules.deleted_at` is for Rucio's core: it shows that the database was migrated to the installed
+release."""
 
-_COLUMNS = {table: names for table, names in COLUMNS.items() if has_table(table)}
-_COLUMNS["dids"] = " ".join((COLUMNS["dids"], *later_columns.HERE))
-if not release.keeps_record_ids():
-    _COLUMNS["rules"] = COLUMNS["rules"].replace(" deleted_at", "")
+FOR_SUSPENSIONS = {
+    "archive_contents": "child_name child_scope name scope",
+    "contents": "child_name child_scope name scope",
+    "dids": "account adler32 bytes created_at did_type expired_at is_open md5 name scope",
+    OPEN.name: COLUMNS[OPEN.name],
+}
+"""The columns with which nsync can still publish and apply suspensions."""
 
-_NAMED = " OR ".join(
-    f"EXISTS (SELECT {columns.replace(' ', ', ')} FROM {table} WHERE FALSE)" for table, columns in _COLUMNS.items()
-)
-"""Names all columns and reads no row, so SQLite refuses it if one is missing."""
 
-_WANTED = ", ".join(f"('{table}', '{{{columns.replace(' ', ',')}}}')" for table, columns in _COLUMNS.items())
-_FIRST_MISFIT = f"""
-    SELECT name, found IS NOT NULL, CAST(wanted AS text[]), present FROM (
-        SELECT name, found, wanted, ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = found AND attnum > 0)
-        FROM (VALUES {_WANTED}) w (name, wanted), to_regclass(name) found OFFSET 0
-    ) t (name, found, wanted, present)
-    WHERE NOT (CAST(wanted AS name[]) <@ present AND has_any_column_privilege(found, 'SELECT')) LIMIT 1 {BY_KEY}"""
-"""Finds a table that is missing, lacks a column, or may not be read."""
+def needed_columns() -> dict[str, list[str]]:
+    """Returns the columns that nsync needs beside the installed Rucio, by table."""
+    columns = {table: set(names.split()) for table, names in COLUMNS.items() if has_table(table)}
+    columns["dids"].update(later_columns.HERE)
+    if not release.keeps_record_ids():
+        columns["rules"].remove("deleted_at")
+    for use in references.USES:
+        columns.setdefault(use.table, set()).update((use.scope, use.name))
+    return {table: sorted(names) for table, names in columns.items()}
+
+
+class _Check:
+    """Looks for some columns, in one statement."""
+
+    def __init__(self, columns: Mapping[str, Sequence[str]]) -> None:
+        # This names all columns and reads no row, so SQLite refuses it if one is missing.
+        self._named = " OR ".join(
+            f"EXISTS (SELECT {', '.join(names)} FROM {table} WHERE FALSE)" for table, names in columns.items()
+        )
+        wanted = ", ".join(f"('{table}', '{{{','.join(names)}}}')" for table, names in columns.items())
+        self._first_misfit = f"""
+            SELECT name, found IS NOT NULL, CAST(wanted AS text[]), present FROM (
+                SELECT name, found, wanted,
+                    ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = found AND attnum > 0)
+                FROM (VALUES {wanted}) w (name, wanted), to_regclass(name) found OFFSET 0
+            ) t (name, found, wanted, present)
+            WHERE NOT (CAST(wanted AS name[]) <@ present AND has_any_column_privilege(found, 'SELECT'))
+            LIMIT 1 {BY_KEY}"""
+
+    def problem(self, connection: Connection) -> Optional[str]:
+        """Describes the first table that is missing, lacks a column, or may not be read."""
+        if connection.dialect.name != "postgresql":
+            try:
+                direct.run(connection, f"SELECT {self._named}")
+            except DBAPIError as error:
+                if not str(error.orig).startswith("no such"):
+                    raise
+                return _other_tables(str(error.orig))
+            return None
+        for table, exists, needed, present in direct.tuples(connection, self._first_misfit):
+            if not exists:
+                return _other_tables(f'relation "{table}" does not exist')
+            if missing := [column for column in needed if column not in present]:
+                return _other_tables(f'column "{missing[0]}" of {table} does not exist')
+            return (
+                f"the database role lacks a right on Rucio's own tables (permission denied for table {table}); their"
+                " owner must run 'GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA … TO …' again"
+            )
+        return None
+
+
+_ALL = _Check(needed_columns())
+_OF_SUSPENSIONS = _Check({table: names.split() for table, names in FOR_SUSPENSIONS.items()})
 
 
 def unknown_schema(connection: Connection) -> Optional[str]:
     """Says why nsync must not write rows into this database; None if it has all the columns."""
-    if connection.dialect.name != "postgresql":
-        try:
-            direct.run(connection, f"SELECT {_NAMED}")
-        except DBAPIError as error:
-            if not str(error.orig).startswith("no such"):
-                raise
-            return _other_tables(str(error.orig))
+    if (problem := _ALL.problem(connection)) is None:
         return None
-    # The query returns no row if all is well, and else the first table that is not.
-    for table, exists, needed, present in direct.tuples(connection, _FIRST_MISFIT):
-        if not exists:
-            return _other_tables(f'relation "{table}" does not exist')
-        if missing := [column for column in needed if column not in present]:
-            return _other_tables(f'column "{missing[0]}" of {table} does not exist')
-        return (
-            f"the database role lacks a right on Rucio's own tables (permission denied for table {table}); their owner"
-            " must run 'GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA … TO …' again. Until then nsync"
-            " exchanges logs, but writes no rows"
-        )
-    return None
+    if takes_suspensions(connection):
+        return f"{problem}. Until then nsync exchanges logs and suspensions, and parks all other changes"
+    return f"{problem}. Until then nsync exchanges logs, but writes no rows, and readers and guests get 503"
+
+
+def takes_suspensions(connection: Connection) -> bool:
+    """Tells whether the database has the columns FOR_SUSPENSIONS."""
+    return _OF_SUSPENSIONS.problem(connection) is None
 
 
 def _other_tables(problem: str) -> str:
@@ -124,7 +158,4 @@ def _other_tables(problem: str) -> str:
     else:
         tested = release.installed()
         fix = "after an upgrade of Rucio run its 'alembic upgrade head', or else correct [database] in rucio.cfg"
-    return (
-        f"Rucio's tables are not those of release {tested}, as nsync knows them ({problem}); {fix}. Until then nsync"
-        " exchanges logs, but writes no rows"
-    )
+    return f"Rucio's tables are not those of release {tested}, as nsync knows them ({problem}); {fix}"

@@ -19,7 +19,7 @@ from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.opendata import UniqueName, unique_name
 from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Did, Fact
-from nsync.rucio_access.host import open_states
+from nsync.rucio_access.host import open_states, references
 from nsync.rucio_access.host.opendata_tables import DOCUMENTS, DOIS, OPEN, RECORD_TABLE, has_table
 from nsync.rucio_access.tables.lookup import external, names_of
 from nsync.rucio_access.tables.metadata import differences, supports_json
@@ -133,11 +133,24 @@ def end_records(session: Session, desired: Mapping[Fact, DidEntry], actual: Mapp
     """Deletes the open-data rows of DIDs that have lost their state, and have no name or document:
     they were erased and made again. Call it after `write`."""
     ended = [
-        names_of(did)
+        did
         for did, entry, row in _dids(desired, actual)
         if entry is not None and row is not None and row.opendata is not None and _open_data_of(entry) == _NOTHING
     ]
-    _deleting(OPEN.name).run(session.connection(), ended)
+    delete(session, ended)
+
+
+def among(session: Session, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` that are open data in this Rucio, in any state."""
+    rows = _AMONG.rows(session.connection(), list(map(names_of, dids)))
+    return {Did(external(scope), name) for scope, name in rows}
+
+
+def delete(session: Session, dids: Collection[Did]) -> None:
+    """Deletes the state, names and document of those `dids` that are open data."""
+    names = list(map(names_of, among(session, dids)))
+    for table in references.OPEN_DATA:
+        _deleting(table).run(session.connection(), names)
 
 
 def write(session: Session, desired: Mapping[Fact, Optional[Entry]], actual: Mapping[Fact, Entry]) -> None:
@@ -290,6 +303,9 @@ def _differ(entry: DidEntry, row: Optional[DidEntry]) -> bool:
     return fields.OPENDATA_META in differences(entry, row)
 
 
+_AMONG = BoundQuery(
+    ("scope", "name"), lambda sql: sql.select("t.scope, t.name", f"{OPEN.name} t", same("t", "scope", "name"))
+)
 _LOCK_FREE_STATES = BoundQuery(
     ("scope", "name"),
     lambda sql: (

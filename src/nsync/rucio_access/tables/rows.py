@@ -242,11 +242,11 @@ class Rows:
         """Returns the entries of those of `facts` that have rows."""
         return dict(self._dids(facts))
 
-    def read_states(self, dids: Collection[Did]) -> dict[Did, DidState]:
+    def read_states(self, dids: Collection[Did], alone: bool = False) -> dict[Did, DidState]:
         """Returns the states of those of `dids` that have rows. Unlike `read`, it decodes no
-        metadata and no document."""
+        metadata and no document. With `alone` it names no other column, which may be missing."""
         reader, search = DidRows(self.session, self.shared_records), Search(STATE_COLUMNS, STATE_SOURCE, AT_DID)
-        if len(dids) <= FEW_ROWS:  # then `read_dids` needs no query of its own for them
+        if len(dids) <= FEW_ROWS and not alone:  # then `read_dids` needs no query of its own
             search = Search(reader.columns, reader.source, AT_DID)
         return reader.states(look_up_once(self.session, (search,), list(map(names_of, dids))))
 

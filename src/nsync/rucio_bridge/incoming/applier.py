@@ -79,7 +79,7 @@ class Applier:
         It takes further changesets as long as `has_time` returns True. It returns the applied
         changesets, or an empty list if the caller must use `apply_one` for the next one.
         """
-        if self._to_apply_singly or self._failures or not tx.has_several_waiting():
+        if self._to_apply_singly or self._failures or tx.only_suspends or not tx.has_several_waiting():
             return []
         merged: list[Applied] = []
         try:

@@ -44,7 +44,7 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.foreign_storage import is_path_below, protocol_problem
 from nsync.rucio_access.host import release
 from nsync.rucio_access.host.naming_rules import is_valid, name_problem
-from nsync.rucio_access.tables import accounts, istape, metadata
+from nsync.rucio_access.tables import accounts, erasing, istape, metadata
 from nsync.rucio_access.tables.accounts import account_of
 from nsync.rucio_access.tables.opendata import UNIQUE_COLUMNS, dids_with, has_too_large_record_id
 from nsync.rucio_access.tables.rows import SCOPES, matches
@@ -242,7 +242,8 @@ class EntryChecks:
             return Reason(
                 ReasonCode.LOCAL,
                 f"{did} exists here as {row.identity}, and is {entry.identity} in the shared namespace (first at"
-                f" {entry.origin}); erase the local one, or keep it and leave this parked",
+                f" {entry.origin}); keep the local one and leave this parked, or erase it"
+                + erasing.precondition(self.session, did),
             )
         if entry.meta and (problem := metadata.metadata_problem(entry)):
             return Reason(ReasonCode.BAD_VALUE, f"{did}: {problem}; its home must change it")

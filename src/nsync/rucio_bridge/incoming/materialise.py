@@ -137,7 +137,7 @@ class Materialise:
 
     def park_unread(self, batch: Batch, now_ms: int, why: Reason) -> None:
         """Parks all changes without reading a row. It takes the place of `run` after that has
-        failed even to park them, in an earlier transaction."""
+        failed even to park them, in an earlier transaction, and while Rucio's schema is unknown."""
         parking = Parking(self.tx, self.checks, self.changed, batch, now_ms, self._is_locked)
         self._take_sheets_apart()
         parking.park_unread(why)

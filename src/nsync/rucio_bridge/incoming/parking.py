@@ -55,7 +55,7 @@ from nsync.rucio_bridge.incoming.checks import EntryChecks, erased_here
 from nsync.rucio_bridge.incoming.joining import FACTS, IsLocked, Joining
 from nsync.rucio_bridge.incoming.removals import Removal
 from nsync.rucio_bridge.status import outdated, parked, twins
-from nsync.rucio_bridge.status.changed_fields import ChangedFields, RowTargets
+from nsync.rucio_bridge.status.changed_fields import ChangedFields, RowTargets, has_same_row
 from nsync.rucio_bridge.status.parked import Batch
 from nsync.store import withheld
 from nsync.store.catalogue.changes import ChangedEntries
@@ -388,7 +388,8 @@ class Parking:
         dids = [fact for fact in had_row if _state(part[fact]) == fields.SUSPENDED]
         targets = self._changed.targets(part, actual) if dids else {}
         private = self._checks.in_private_scopes(dids)
-        self._suspend({did: targets[did] for did in dids if did in targets and did not in private}, actual)
+        changed = [did_of(did) for did in dids if did in targets and did not in private]
+        self._suspend(targets, [did for did in changed if _is_public_row(actual.get(did), targets[did])])
 
     def _why_alone(self, fact: Fact) -> Optional[Reason]:
         if fact in self._waiting_alone:
@@ -469,7 +470,9 @@ class Parking:
     def park_failed(self, why: Reason) -> None:
         """Parks the batch because of the exception that the caller is handling. The log gets its
         traceback only the first time."""
-        self.park_all({self._first_fact(): why})
+        first = self._first_fact()
+        assert first is not None, "only a change can fail to be written"
+        self.park_all({first: why})
         if self._new_count:
             LOG.exception("changeset %s cannot be written here", self.batch.name)
 
@@ -481,13 +484,29 @@ class Parking:
         self.park_all(self._causes_of_blocked_batches(), why)
 
     def park_unread(self, why: Reason) -> None:
-        """Parks all changed facts without reading their rows, for example since Rucio's tables are
-        locked."""
-        self._batch_reasons = {self._first_fact(): why}
+        """Parks the changed facts without reading their rows, since Rucio's tables are locked or
+        unknown. In the second case it writes the suspensions, which need few columns (R7.7)."""
+        suspended, finished = set[Fact](), set[Fact]()
+        if self._tx.only_suspends:
+            for part in self._all_parts([fields.DID]):
+                of_part = self._suspend_unread(part)
+                suspended |= of_part
+                finished |= _only_in_state(part, of_part) - parked.among(self.session, of_part)
+        if (first := self._first_fact(but=finished)) is None:
+            return
+        self._batch_reasons = {first: why}
         for part in self._all_parts(FACTS):
             self._altered_batches.update(parked.by_batch(self.session, part.keys()))
-            self._changed.note_unread(part)
-            self._park(part.keys(), self._batch_reasons, self.batch, self._assumed_to_have_rows(part))
+            self._changed.note_unread(part, suspended)
+            self._park(part.keys() - finished, self._batch_reasons, self.batch, self._assumed_to_have_rows(part))
+
+    def _suspend_unread(self, part: ChangedEntries) -> set[Fact]:
+        """Writes the suspensions of `part`. Returns its DIDs that are SUSPENDED in both the
+        catalogue and their rows."""
+        rows = self.rows.read_states(list(map(did_of, self._assumed_to_have_rows(part))), alone=True)
+        written = self._suspend(part, [did for did, row in rows.items() if row.opendata == fields.PUBLIC])
+        as_rows = {*written, *(did for did, row in rows.items() if row.opendata == fields.SUSPENDED)}
+        return {did for did in as_rows if _state(part[did]) == fields.SUSPENDED}
 
     def _all_parts(self, kinds: Iterable[int]) -> Iterator[ChangedEntries]:
         for kind in kinds:
@@ -508,12 +527,14 @@ class Parking:
         retracted_with_row = gone & parked.among(self.session, gone, had_row=(True,))
         return captured | retracted_with_row
 
-    def _first_fact(self) -> Fact:
+    def _first_fact(self, but: Collection[Fact] = ()) -> Optional[Fact]:
         """Returns the changed fact that carries a reason which concerns the whole batch. An RSE is
         the last choice: another changeset may write it, and so leave the batch without a reason."""
         kinds = [kind for kind in FACTS if kind != fields.RSE] + [fields.RSE]
-        first_part = next(part for part in self._all_parts(kinds) if part)
-        return min(first_part, key=key_bytes)
+        for part in self._all_parts(kinds):
+            if facts := part.keys() - but:
+                return min(facts, key=key_bytes)
+        return None
 
     def park_all(self, reasons: dict[Fact, Reason], why: Optional[Reason] = None) -> None:
         """Parks each changed fact that differs from its row, and unparks the others. A fact that
@@ -558,7 +579,8 @@ class Parking:
         targets = self._to_write(part, actual, private)
 
         # A suspension never waits. Afterwards such a row may agree, so the part is compared again.
-        suspended = self._suspend(targets, actual)
+        public = [did_of(fact) for fact, target in targets.items() if _is_public_row(actual.get(fact), target)]
+        suspended = self._suspend(targets, public)
         if suspended:
             actual.update(self.rows.read(suspended))
             targets = self._to_write(part, actual, private)
@@ -626,22 +648,15 @@ class Parking:
             to_remove -= self._removal.own_links(links, is_captured=True)
         return to_remove
 
-    def _suspend(self, targets: RowTargets, actual: Mapping[Fact, Entry]) -> list[Did]:
-        """Suspends the PUBLIC rows whose suspension or removal is about to be parked, and returns
+    def _suspend(self, targets: RowTargets, public: Collection[Did]) -> list[Did]:
+        """Suspends the `public` rows whose suspension or removal is about to be parked, and returns
         their DIDs.
 
         atlas erases a record, in a changeset that cms must park. The rows stay at cms until the
         batch fits, but readers lose access at once.
         """
-        to_suspend: list[Did] = []
-        gone: list[Did] = []
-        for did, target in targets.items():
-            if not isinstance(did, Did) or _state(actual.get(did)) != fields.PUBLIC:
-                continue
-            if target is None:
-                gone.append(did)
-            elif _state(target) == fields.SUSPENDED and is_row_of(actual[did], target):
-                to_suspend.append(did)
+        to_suspend = [did for did in public if _state(targets[did]) == fields.SUSPENDED]
+        gone = [did for did in public if targets[did] is None]
         to_suspend += self._removal.removable(gone) | self._tx.forged(gone)
         return self._suspend_unless_refused(to_suspend)
 
@@ -674,6 +689,20 @@ class Parking:
 
 def _state(entry: Optional[Entry]) -> Optional[str]:
     return entry.opendata if isinstance(entry, DidEntry) else None
+
+
+def _is_public_row(row: Optional[Entry], target: Optional[Entry]) -> bool:
+    return _state(row) == fields.PUBLIC and (target is None or is_row_of(row, target))
+
+
+def _only_in_state(part: ChangedEntries, dids: Collection[Fact]) -> set[Fact]:
+    """Returns those of `dids` of which no column but the state changes."""
+    pairs = ((did, part.before.get(did), part[did]) for did in dids)
+    return {
+        did
+        for did, was, entry in pairs
+        if isinstance(was, DidEntry) and has_same_row(was._replace(opendata=_state(entry)), entry)
+    }
 
 
 def _fields(entry: Optional[Entry]) -> set[str]:

@@ -8,7 +8,7 @@ These rows stay:
     DIDs and links that local users made in own scopes
     own records and drafts that a grantee has erased
     replicas that a local rule locks, or that a transfer reads
-    DIDs to which local rules, replicas, attachments or metadata refer; open data are suspended
+    DIDs to which any other table of Rucio refers (`references`); open data are suspended
 
 atlas erases the file f, and a rule at cms holds a copy of it. The row of f stays at cms as a
 leftover, with a reason that tells the operator what needs it. It is never published again by
@@ -45,9 +45,9 @@ from nsync.core.namespace.fields import PUBLIC
 from nsync.core.namespace.keys import Attachment, Did, Fact, Key, Replica, child_of, did_of, ends_of
 from nsync.crdt import Slot
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.host import open_states
+from nsync.rucio_access.host import open_states, references
 from nsync.rucio_access.host.opendata_tables import OPEN
-from nsync.rucio_access.tables import metadata, opendata
+from nsync.rucio_access.tables import erasing, metadata, opendata
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, internal, look_up, names_of
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID
@@ -217,7 +217,8 @@ class Removal:
             withdrawal = covering.get(did_of(fact))
             if fact in forged:
                 text = f"{fact} was signed elsewhere with a key that is now revoked, and stays here, unshared; erase it"
-                reasons[fact] = Reason(ReasonCode.LOCAL, text)
+                first = erasing.precondition(self.session, fact) if isinstance(fact, Did) else ""
+                reasons[fact] = Reason(ReasonCode.LOCAL, text + first)
             elif withdrawal:
                 reasons[fact] = Reason(ReasonCode.WITHDRAWN, f"{text}; {withdrawal}", str(withdrawal))
             elif isinstance(fact, Attachment) and fact.child in covering:
@@ -332,9 +333,8 @@ class Removal:
         suspended = _SUSPEND.rows(connection, list(map(names_of, first_use)))
         self.suspended.update(Did(external(scope), name) for scope, name in suspended)
 
-        unused = [names_of(did) for did in dids if did not in first_use]
-        _DELETE_DATASET_REPLICAS.run(connection, unused)  # first, since they refer to the DIDs
-        self.removed["dids"] += _DELETE_DIDS.run(connection, unused)
+        self.removed["dids"] += erasing.delete_dids(self.session, [did for did in dids if did not in first_use])
+        erasing.free_for_reaper(self.rows, first_use)
 
         withdrawn = withdrawals.covering(self.catalogue, first_use)
         self._clear_withdrawn(withdrawn.keys(), private, local)
@@ -394,26 +394,36 @@ def _dids_in(fact: Fact) -> list[Did]:
 
 
 _DID = ("scope", "name")
-_AT_DID, _AT_CHILD = same("t", *_DID), "t.child_scope = s.scope AND t.child_name = s.name"
-_LOCAL_USES: tuple[tuple[str, Any, str], ...] = (
-    ("replicas", REPLICAS, _AT_DID),
-    ("rules", models.ReplicationRule.__table__, _AT_DID),
-    # The containers of kept copies count as rules. "|| ''" stops the use of the index of scopes.
-    ("rules", CONTENTS, f"{_AT_CHILD} AND t.scope || '' = '{KEPT_SCOPE}'"),
-    ("attachments", CONTENTS, _AT_DID),
-    ("attachments", CONTENTS, f"{_AT_CHILD} AND t.scope <> '{KEPT_SCOPE}'"),
-    ("metadata", models.DidMeta.__table__, _AT_DID),
-    ("archives", models.ConstituentAssociation.__table__, _AT_DID),
-    ("archives", models.ConstituentAssociation.__table__, _AT_CHILD),
-    ("followers", models.DidFollowed.__table__, _AT_DID),
-    ("dataset locks", models.DatasetLock.__table__, _AT_DID),
-    ("requests", models.Request.__table__, _AT_DID),
-    ("virtual placements", models.VirtualPlacements.__table__, _AT_DID),
-)
-"""The rows that refer to a DID, so that its row cannot go: their name in messages, their table, and
-the condition that finds them. Its open-data row and its dataset replicas are not among them: they
-are deleted with the DID."""
-_HAS_EACH_USE = ", ".join(has_row(table.name, "t", on) for _, table, on in _LOCAL_USES)
+_AT_DID = same("t", *_DID)
+_USE_NAMES = {
+    "replicas": "replicas",
+    "rules": "rules",
+    "contents": "attachments",
+    "did_meta": "metadata",
+    "archive_contents": "archives",
+    "dids_followed": "followers",
+}
+"""How messages call the rows of a table, in the order in which they name them. The rows of the
+other tables come last, under the name of their table."""
+
+
+def _local_uses() -> list[tuple[str, str, str]]:
+    """Returns the rows that refer to a DID, so that its row cannot go: their name in messages,
+    their table, and the condition that finds them."""
+    uses = []
+    for table, scope, name in references.USES:
+        at_did = f"t.{scope} = s.scope AND t.{name} = s.name"
+        if (table, scope) == (CONTENTS.name, "child_scope"):
+            # The containers of kept copies count as rules. "|| ''" avoids the index of scopes.
+            uses.append(("rules", table, f"{at_did} AND t.scope || '' = '{KEPT_SCOPE}'"))
+            at_did += f" AND t.scope <> '{KEPT_SCOPE}'"
+        uses.append((_USE_NAMES.get(table, table.replace("_", " ")), table, at_did))
+    order = {use: rank for rank, use in enumerate(_USE_NAMES.values())}
+    return sorted(uses, key=lambda use: order.get(use[0], len(order)))
+
+
+_LOCAL_USES = _local_uses()
+_HAS_EACH_USE = ", ".join(has_row(table, "t", on) for _, table, on in _LOCAL_USES)
 _FIND_USES = BoundQuery(_DID, lambda sql: f"SELECT s.scope, s.name, {_HAS_EACH_USE} FROM {sql.rows}")
 _SUSPENDED = f"'{OpenDataDIDState.SUSPENDED.value}'"
 _SUSPEND = BoundQuery(
@@ -427,8 +437,6 @@ _SUSPEND = BoundQuery(
         + f" RETURNING {OPEN.name}.scope, {OPEN.name}.name"
     ),
 )
-_DELETE_DATASET_REPLICAS = BoundQuery(_DID, lambda sql: sql.delete(models.CollectionReplica.__tablename__, _AT_DID))
-_DELETE_DIDS = BoundQuery(_DID, lambda sql: sql.delete(DIDS.name, _AT_DID))
 
 _REMEMBERED = (*EDGE, "bytes", "adler32", "md5", "guid", "events", "rule_evaluation", "created_at", "updated_at")
 _REMEMBER = BoundQuery(

@@ -22,11 +22,15 @@ from nsync.rucio_bridge.incoming import own_withdrawals
 from nsync.rucio_bridge.incoming.materialise import IN_USE, Materialise
 from nsync.rucio_bridge.incoming.row_locks import Patience
 from nsync.rucio_bridge.status.parked import Batch
-from nsync.store.parked_codes import Reason
+from nsync.store.parked_codes import Reason, ReasonCode
 from nsync.store.sql import lock_waits
 from nsync.store.sql.transactions import StaleSnapshot
 
 LOG = logging.getLogger(__name__)
+
+UNKNOWN_SCHEMA = Reason(
+    ReasonCode.LOCAL, "it arrived while nsync did not know Rucio's tables, and is written as soon as nsync does"
+)
 
 
 class RowWriter:
@@ -71,24 +75,24 @@ class RowWriter:
         )
         noun = "changeset" if batch.author and not is_retry else "batch"
         with during(f"{noun} {batch.name}"), triggers.not_captured(tx.connection):
-            earlier_failure = self._failed.pop(batch, None)
+            why_unread = self._failed.pop(batch, UNKNOWN_SCHEMA if tx.only_suspends else None)
             try:
-                if earlier_failure is None:
+                if why_unread is None:
                     own_withdrawals.list_leftovers(tx)
                     is_whole = materialise.run(batch, now_ms)
                     if not is_whole:  # parking writes rows too: the suspensions
                         failures.raise_deferred(tx.connection)
                 else:
-                    materialise.park_unread(batch, now_ms, earlier_failure)
+                    materialise.park_unread(batch, now_ms, why_unread)
                     is_whole = False
             except StaleSnapshot:
                 self._clashed.add(batch)
                 raise
             except Exception as error:
                 cannot_read = lock_waits.is_lock_timeout(error) and lock_waits.present().has_waited_long
-                if cannot_read and earlier_failure is None and not (is_retry or is_captured):
+                if cannot_read and why_unread is None and not (is_retry or is_captured):
                     self._failed[batch] = IN_USE
-                elif earlier_failure is not None or failures.is_passing(error):
+                elif why_unread is not None or failures.is_passing(error):
                     raise
                 else:
                     LOG.exception("changeset %s cannot be written here", batch.name)

@@ -134,7 +134,7 @@ def _names_in(tx: RucioTransaction, table: str, scopes: Sequence[str], condition
 
 def _taken_back(tx: RucioTransaction, dids: Collection[Did]) -> list[Did]:
     """Returns those of `dids` that were taken back here, and not in the catalogue."""
-    rows = tx.rows.read_states(dids)
+    rows = tx.rows.read_states(dids, alone=tx.only_suspends)
     states = {did: rows[did].opendata if did in rows else None for did in dids}
     suspects = {
         did

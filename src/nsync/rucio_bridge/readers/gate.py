@@ -25,6 +25,7 @@ from nsync.core.charter.charter import Instance
 from nsync.core.namespace.fields import CONTAINER, OPENDATA, PUBLIC, SUSPENDED
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host import schema_version
 from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
@@ -35,6 +36,7 @@ from nsync.store import restores, schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 
 _RECORD, _OUTDATED = schema.record.c, schema.outdated.c
+_IS_BEHIND = select(exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None)))
 
 
 class CannotTell(ServiceUnavailable):  # type: ignore[misc]  # Rucio has no types
@@ -44,10 +46,15 @@ class CannotTell(ServiceUnavailable):  # type: ignore[misc]  # Rucio has no type
         super().__init__(f"{member} {why}; try again later, or ask another member")
 
 
-def require_not_restored(connection: Connection, me: Instance) -> None:
-    """Raises CannotTell while all data may be outdated (R7.30)."""
+def require_informed(connection: Connection, me: Instance) -> None:
+    """Raises CannotTell while any data may have been taken back without an effect here: after a
+    restore (R7.30), and while Rucio's schema keeps the node from applying suspensions (R7.7)."""
     if restores.must_wait(connection, me):
         raise CannotTell(me.name, "may have been restored from a backup, and its node has not caught up since")
+    # Beside an unknown schema, a changeset can also fail for a column that suspensions do not need.
+    may_be_stuck = bool(connection.scalar(_IS_BEHIND)) and schema_version.unknown_schema(connection) is not None
+    if may_be_stuck or not schema_version.takes_suspensions(connection):
+        raise CannotTell(me.name, "cannot apply changes now, since nsync does not know the tables of its Rucio")
 
 
 def is_outdated(common_scope: Any, name: Any) -> ColumnElement[bool]:

@@ -355,8 +355,9 @@ class ChangedFields:
         old_rows = {did: rows[did] for did in unwritten if did not in unpublished}
         self._store(unwritten, {**old_rows, **part.before})
 
-    def note_unread(self, part: ChangedEntries) -> None:
-        """Stores the changed fields of all DIDs in `part`, which is parked without reading rows."""
+    def note_unread(self, part: ChangedEntries, suspended: Collection[Fact]) -> None:
+        """Stores the changed fields of all DIDs in `part`, which is parked without reading rows.
+        The state of the `suspended` ones is written already."""
         self.note_written([did for did, entry in part.items() if entry is None])
         stored = fields_of(self._tx.connection, part.before)
         unwritten = {}
@@ -364,6 +365,8 @@ class ChangedFields:
             entry = part[did]
             if isinstance(was, DidEntry) and isinstance(entry, DidEntry):
                 unwritten[did] = different_fields(was, entry).union(stored.get(did, ()))
+                if did in suspended:
+                    unwritten[did].discard(fields.OPENDATA)
         self._store(unwritten, part.before)
 
     def _store(self, unwritten: Mapping[Fact, set[str]], before: Mapping[Fact, Entry]) -> None:

@@ -42,7 +42,7 @@ from nsync.core.namespace.fields import FILE, Identity
 from nsync.core.namespace.keys import Attribute, Did, Fact, did_of, ends_of
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host import release
-from nsync.rucio_access.tables import accounts, scope_names
+from nsync.rucio_access.tables import accounts, erasing, scope_names
 from nsync.rucio_access.tables.lookup import external, look_up, names_of, utc_now
 from nsync.rucio_access.tables.private_values import OF_DRAFTS
 from nsync.rucio_bridge.status import outdated, parked
@@ -65,6 +65,8 @@ class Twin(NamedTuple):
     shared: DidEntry
     expires: str = ""
     """When Rucio may erase the row; empty if it has no lifetime."""
+    before_erasing: str = ""
+    """The end of the advice to erase the row (`erasing.precondition`)."""
 
     @property
     def is_same_file(self) -> bool:
@@ -107,6 +109,7 @@ class Twin(NamedTuple):
         text = (
             f"{self.did} exists here as a private {self.row} of account {self.account!r}, which stays private. So the"
             f" {self.shared.identity} that {self.shared.origin} shares under this name is parked. To get it, {way_out}"
+            f"{self.before_erasing}"
         )
         if self.row.agrees(self.shared.identity):
             text += f". If both are meant to be one, run {merge}"
@@ -158,7 +161,7 @@ def find(
         is_draft = not has_had_row and any(getattr(row, field) is not None for field in OF_DRAFTS)
         if twin.is_same_file and (is_of_organisation or not (is_draft or tx.charter.is_home(tx.me, did.scope))):
             continue
-        twins[did] = twin
+        twins[did] = twin._replace(before_erasing=erasing.precondition(tx.session, did))
         if is_of_organisation and row.identity.type != FILE:
             of_colleagues.add(did)
     sources = _with_only_shared_content(tx, of_colleagues)

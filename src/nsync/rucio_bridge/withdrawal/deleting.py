@@ -1,7 +1,8 @@
 """Deletes the files of withdrawn data, as `deletion_plan` has planned it (R7.22).
 
 nsync deletes no bytes itself. It ends the rules on the files and marks their replicas, so that the
-reaper takes them. It works in *parts*, each a transaction of its own. A *bystander* is a DID that
+reaper takes them. With the last file of a record it deletes the open-data rows, which the reaper
+of Rucio 42 cannot. It works in *parts*, each a transaction of its own. A *bystander* is a DID that
 must stay, and would lose content or bytes.
 
 Words:
@@ -20,15 +21,17 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import OBSOLETE
 from sqlalchemy import select, tuple_, update
 
-from nsync.core.namespace.keys import Attachment, Did
+from nsync.core.namespace.keys import Attachment, Did, did_of
 from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host import late
+from nsync.rucio_access.tables import erasing
 from nsync.rucio_access.tables.lookup import utc_now
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.withdrawal import deletion_plan, stored_files, transfers
 from nsync.rucio_bridge.withdrawal.deletion_plan import DeletionPlan
 from nsync.rucio_bridge.withdrawal.transfers import Transfer
+from nsync.store.inheritance import children_by_parent
 from nsync.store.sql.queries import chunks, using_indexes
 from nsync.store.sql.transactions import retried
 
@@ -73,6 +76,9 @@ class Deletion:
         for replica in plan.replicas:
             self._files_by_rse.setdefault(replica.rse.id, set()).add(replica.did)
         self._expired: set[str] = set()
+        self._children = children_by_parent(link for link in plan.choice.links if isinstance(link, Attachment))
+        self._detached: set[Did] = set()
+        """The DIDs that the reaper detaches because of the parts so far."""
 
     def run(self, tell: Callable[[str], None]) -> DeletedFiles:
         """Does the parts until one would harm a bystander. Then reads what is left."""
@@ -134,8 +140,19 @@ class Deletion:
             # A subscription would give a new DID a rule, which takes the tombstone away.
             tx.connection.execute(update(_DID).where(_among(_DID, part), _DID.is_new).values(is_new=None))
             marked = self._mark(tx, dids)
+            left_to_judge = {_did_in(lock) for lock in locks if lock.rule_id in transferring}
+            self._free_for_reaper(tx, {did for did, _ in marked} | (left_to_judge & dids))
         self._expired |= transferring
         return marked
+
+    def _free_for_reaper(self, tx: RucioTransaction, files: set[Did]) -> None:
+        """Deletes the open-data rows of what the reaper will erase with these files. A collection
+        is examined only once the parts have reached all its children, since that reads them all."""
+        tx.session.flush()  # the rules that have expired
+        reached = files.union(link.child for link in tx.rows.links_in(files))  # with the members of archives
+        reached.update(map(did_of, tx.rows.links_above(reached)))
+        self._detached |= reached
+        erasing.free_for_reaper(tx.rows, [did for did in reached if self._children.get(did, set()) <= self._detached])
 
     def _mark(self, tx: RucioTransaction, dids: set[Did]) -> set[tuple[Did, str]]:
         marked: set[tuple[Did, str]] = set()

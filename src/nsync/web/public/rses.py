@@ -3,7 +3,7 @@
 
 `list_replicas` itself makes a temporary table and compiles its queries in each call. Without
 memcached it also sends a query for each address. The steps here are those of its
-`_get_list_replicas_protocols` and `_build_list_replicas_pfn`, in Rucio 38 to 41.
+`_get_list_replicas_protocols` and `_build_list_replicas_pfn`, in Rucio 38 to 42.
 """
 
 from __future__ import annotations

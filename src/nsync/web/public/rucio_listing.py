@@ -18,6 +18,7 @@ import flask
 from rucio.common.exception import InvalidObject, OpenDataDataIdentifierNotFound, ServiceUnavailable
 from rucio.common.utils import render_json
 from rucio.db.sqla.constants import OpenDataDIDState
+from rucio.web.rest.flaskapi.v1 import opendata_public
 from rucio.web.rest.flaskapi.v1.common import generate_http_error_flask, response_headers
 from sqlalchemy import Text, func, literal_column, select
 from sqlalchemy.exc import SQLAlchemyError
@@ -31,7 +32,7 @@ from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge import completeness
-from nsync.rucio_bridge.readers.gate import CannotTell, Gate, require_not_restored
+from nsync.rucio_bridge.readers.gate import CannotTell, Gate, require_informed
 from nsync.rucio_bridge.status import twins
 from nsync.store import comparisons, withdrawn
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
@@ -45,7 +46,8 @@ from nsync.web.public.view import QUERY_S_MAX
 
 LOG = logging.getLogger(__name__)
 
-PUBLIC_BLUEPRINT = "opendata_public"
+PUBLIC_BLUEPRINT = opendata_public.blueprint().name
+"""It is asked of Rucio, so that no server starts with this route under another name."""
 
 
 def ask_gate() -> None:
@@ -90,7 +92,7 @@ def _answer_by(decide: Callable[[RucioTransaction], Optional[flask.Response]]) -
 
 def _instead_of_rucio(tx: RucioTransaction) -> Optional[flask.Response]:
     """Returns a list without what the gate refuses, or Rucio's own answer for an absent record."""
-    require_not_restored(tx.connection, tx.me)
+    require_informed(tx.connection, tx.me)
     named = flask.request.view_args
     if not named:
         refused = Gate(tx).refused_rows()

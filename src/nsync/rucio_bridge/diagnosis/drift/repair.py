@@ -38,7 +38,7 @@ from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import FILE, Attachment, Constituent, Did, Fact, Replica, Rse, ends_of, key_bytes
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.opendata_tables import OPEN
-from nsync.rucio_access.tables import bystanders, istape
+from nsync.rucio_access.tables import bystanders, erasing, istape, opendata
 from nsync.rucio_access.tables.accounts import proxy_accounts
 from nsync.rucio_access.tables.lookup import look_up, names_of
 from nsync.rucio_access.tables.rows import CONTENTS, DIDS, REPLICAS, RSE_ID, matches
@@ -158,7 +158,8 @@ class Repair:
         yield from self._locked_replicas([fact for fact in extra if isinstance(fact, Replica)])
         for did, owner in self._owners({fact for fact in extra if isinstance(fact, Did)}).items():
             if owner not in self._proxies:
-                yield did, f"account {owner!r} made it here, in a scope of another instance: erase it"
+                reason = f"account {owner!r} made it here, in a scope of another instance: erase it"
+                yield did, reason + erasing.precondition(self.session, did)
         for fact in extra:
             if isinstance(fact, Rse):
                 yield fact, "no instance shares it: remove the RSE in Rucio"
@@ -204,7 +205,7 @@ class Repair:
             is_file = row.identity.type == entry.identity.type == FILE
             if not is_file or owners.get(did) not in self._proxies:
                 reason = f"it exists here as {row.identity}, of account {owners.get(did)!r}: erase it, and repair again"
-                yield did, reason
+                yield did, reason + erasing.precondition(self.session, did)
 
     def _waiting(self, facts: Collection[Fact]) -> Iterator[tuple[Fact, str]]:
         """Yields facts that depend on something parked."""
@@ -259,7 +260,7 @@ class Repair:
         the row, and it becomes a draft.
         """
         rows = self.tx.rows.read_dids(dids)
-        to_delete: list[dict[str, str]] = []
+        to_delete: list[Did] = []
         to_draft: list[dict[str, str]] = []
         for did, entry in self.tx.catalogue.entries(dids).items():
             if not isinstance(did, Did) or did not in rows:
@@ -267,10 +268,10 @@ class Repair:
             if not isinstance(entry, DidEntry) or entry.opendata is not None:
                 continue
             if (entry.doi, entry.record, entry.opendata_meta) == (None, None, None):
-                to_delete.append(_at(did))
+                to_delete.append(did)
             elif rows[did].opendata is not None:
                 to_draft.append(_at(did))
-        self._execute([_FORGET_OPEN], to_delete)
+        opendata.delete(self.session, to_delete)
         self._execute([_DRAFT], to_draft)
 
     # ---- the rest
@@ -361,7 +362,6 @@ _OF_IDENTITY = {"bytes", "adler32", "md5"}
 _OF_OPEN_DATA = {keys.OPENDATA, keys.DOI, fields.RECORD, fields.OPENDATA_META}
 _SUMS = "bytes = COALESCE(:bytes, bytes), adler32 = COALESCE(:adler32, adler32), md5 = COALESCE(:md5, md5)"
 _AT = "scope = :scope AND name = :name"
-_FORGET_OPEN = text(f"DELETE FROM {OPEN.name} WHERE {_AT}")
 _DRAFT = text(f"UPDATE {OPEN.name} SET state = 'D' WHERE {_AT}")
 _AVAILABLE = text(f"UPDATE {DIDS.name} SET availability = 'A' WHERE {_AT}")
 _NOT_BAD = [

@@ -14,7 +14,10 @@ from rucio.db.sqla.constants import DIDReEvaluation, DIDType
 from sqlalchemy import ColumnElement, Connection, delete, insert, select, text, update
 from sqlalchemy.orm import Session
 
-from nsync.rucio_access.host import late
+from nsync.core.namespace.keys import Did
+from nsync.rucio_access.host import late, references
+from nsync.rucio_access.host.references import Reference
+from nsync.rucio_access.tables import erasing
 from nsync.rucio_access.tables.metadata import CONTENTS, DIDS
 from nsync.rucio_access.tables.scope_names import KEPT_SCOPE as KEPT_SCOPE
 from nsync.store import schema
@@ -26,8 +29,8 @@ NAME_CHARS_MAX = 200
 """How long the name of a container may be. Rucio allows 250, and an ending is added."""
 
 _Rule = models.ReplicationRule
-_OF_DATASETS = (models.DatasetLock.__table__, models.CollectionReplica.__table__)
-"""The tables that Rucio's daemons fill for each dataset below a rule."""
+_OF_COLLECTIONS = (Reference("dataset_locks", "scope", "name"), Reference("contents", "scope", "name"))
+"""The rows that go with a collection of KEPT_SCOPE: those of Rucio's judge, and its content."""
 
 
 class Keeping(NamedTuple):
@@ -267,14 +270,16 @@ def _move_lifetime(session: Session, source: tuple[str, str], target: tuple[str,
 
 def _delete_unused(session: Session, name: str) -> None:
     """Deletes a collection of KEPT_SCOPE with its attachments, unless users have a use for it."""
-    is_child = (CONTENTS.c.child_scope == InternalScope(KEPT_SCOPE)) & (CONTENTS.c.child_name == name)
-    uses = [select(CONTENTS.c.name).where(is_child)]
-    uses += [
-        select(table.name).where(_at(table, KEPT_SCOPE, name)) for table in (_Rule, models.DidFollowed, models.DidMeta)
-    ]
-    if not any(session.execute(use.limit(1)).first() for use in uses):
-        for table in (*_OF_DATASETS, CONTENTS, DIDS):
-            session.execute(delete(table).where(_at(table.c, KEPT_SCOPE, name)))
+    uses = (
+        f"SELECT 1 FROM {use.table} WHERE {use.scope} = :scope AND {use.name} = :name LIMIT 1"
+        for use in references.USES
+        if use not in _OF_COLLECTIONS
+    )
+    named = {"scope": KEPT_SCOPE, "name": name}
+    if not any(session.execute(text(use), named).first() for use in uses):
+        for own in _OF_COLLECTIONS:
+            session.execute(text(f"DELETE FROM {own.table} WHERE scope = :scope AND name = :name"), named)
+        erasing.delete_dids(session, [Did(KEPT_SCOPE, name)])
 
 
 _FORGET_FILES = text(
