@@ -9,8 +9,8 @@ import pytest
 
 from nsync.client.storage import X509Files, xrootd
 from nsync.preservation.verify.credentials import StorageAccess
-from nsync.preservation.verify.probe import DAMAGED, MISSING, RIGHT, UNCHECKABLE, UNREADABLE, Prober
-from tests.support.programs.storage_mocks import mock_storage
+from nsync.preservation.verify.probe import DAMAGED, DOWN, MISSING, RIGHT, UNCHECKABLE, UNREADABLE, Prober
+from tests.support.programs.storage_mocks import KINDS, mock_storage
 from tests.system.sites import servers
 
 DATA = bytes(range(256)) * 20
@@ -39,6 +39,16 @@ def test_a_file_that_dcache_has_only_on_tape_is_not_recalled(by_reading):
         storage.put("/f", DATA)
         storage.move_to_tape("/f")
         assert (probe(storage.url("/f"), by_reading).outcome, storage.recalled) == (UNCHECKABLE, [])
+
+
+def test_a_busy_storage_is_not_taken_for_one_without_tape(monkeypatch):
+    """A proxy hides the name of dCache."""
+    monkeypatch.setattr(KINDS["dcache"], "server_version", "proxy")
+    monkeypatch.setattr(KINDS["dcache"], "propfind", lambda door, path: door.reply(503))
+    with mock_storage("dcache") as storage:
+        storage.put("/f", DATA)
+        storage.move_to_tape("/f")
+        assert (probe(storage.url("/f")).outcome, storage.recalled) == (DOWN, [])
 
 
 def test_a_file_that_xrootd_calls_offline_is_not_recalled(monkeypatch):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from base64 import b64encode
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Optional
@@ -17,7 +18,7 @@ from nsync.client.storage.failures import AccessRefused, ReplicaFailed
 from nsync.client.storage.https import Answer
 from nsync.client.storage.tokens import TOKEN_S, Tokens
 from nsync.client.upload import sender
-from nsync.client.upload.files import FileToUpload
+from nsync.client.upload.files import SMALL_BYTES, FileToUpload
 from nsync.client.upload.protocols import ByRucio, BySignedUrls, ByWebDav
 from nsync.client.upload.sender import NotStored, Sender, _as_webdav
 
@@ -73,6 +74,45 @@ def test_a_size_that_head_does_not_tell_is_read_from_the_properties() -> None:
     assert webdav(without, properties).stat(PFN, 3).size == 2
     with pytest.raises(ReplicaFailed, match="size"):
         webdav(without, without).stat(PFN, 3)
+
+
+FILE = Answer(207, {}, b"<D:getcontentlength>3</D:getcontentlength>")
+FOLDER = Answer(207, {}, FILE.body + b"<D:resourcetype><D:collection/></D:resourcetype>")
+NOT_TOLD = Answer(207, {}, b"<D:resourcetype/><D:status>HTTP/1.1 500 Internal Server Error</D:status>")
+
+
+@pytest.mark.parametrize(
+    ("properties", "with_slash", "is_deleted"),
+    [
+        (FILE, 200, True),
+        (FOLDER, 404, False),
+        (NOT_TOLD, 200, False),
+        (Answer(200, {}, FILE.body), 200, False),  # a page, and no answer to PROPFIND
+        *((Answer(error, {}, b""), 404, False) for error in (423, 429, 500, 503)),
+        (Answer(404, {}, b""), 200, False),
+        (Answer(405, {}, b""), 404, True),
+        (Answer(501, {}, b""), 404, True),
+        (Answer(405, {}, b""), 200, False),
+        (Answer(405, {}, b""), 503, False),
+    ],
+)
+def test_only_what_is_proven_to_be_a_file_is_deleted(properties: Answer, with_slash: int, is_deleted: bool) -> None:
+    answers = {
+        ("HEAD", PFN): SIZED,
+        ("PROPFIND", PFN): properties,
+        ("HEAD", f"{PFN}/"): Answer(with_slash, {}, b""),
+        ("DELETE", PFN): Answer(204, {}, b""),
+    }
+    storage: Any = Mock(**{"request.side_effect": lambda replica, method, *more: answers[method, replica["pfn"]]})
+    with nullcontext() if is_deleted else pytest.raises(ReplicaFailed):
+        ByWebDav("SE", storage, renames=True, needs_checksum=False).delete(PFN)
+    assert ("DELETE" in [call.args[1] for call in storage.request.call_args_list]) == is_deleted
+
+
+def test_a_large_file_is_sent_although_its_folder_could_not_be_made() -> None:
+    """Another thread may have made it."""
+    file, stored = FileToUpload("f", "f", SMALL_BYTES + 1, 0), Answer(201, {"Digest": f"md5={MD5}"}, b"")
+    assert webdav(Answer(500, {}, b""), stored).put(file, PFN).checksums == {"md5": MD5}
 
 
 def test_a_busy_storage_is_not_taken_for_one_without_checksums() -> None:

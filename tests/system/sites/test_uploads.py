@@ -1,5 +1,5 @@
 """Uploads with Rucio's client and with nsync's, for one table of RSE settings, to real XRootD,
-Apache's WebDAV, SeaweedFS and a mounted disk. The bytes on the storage decide."""
+Apache's and nginx's WebDAV, SeaweedFS and a mounted disk. The bytes on the storage decide."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, Optional
 from unittest.mock import Mock
 
 import pytest
+from rucio.client import Client
 from rucio.common.config import get_config
 from rucio.common.types import InternalScope
 from rucio.core import credential
@@ -26,8 +27,9 @@ from rucio.rse.protocols import posix
 from sqlalchemy import select
 
 from nsync.client import NsyncClient
+from nsync.client.storage import StorageClient
 from nsync.client.upload import sender
-from nsync.client.upload.files import SMALL_BYTES
+from nsync.client.upload.files import SMALL_BYTES, FileToUpload
 from nsync.client.upload.sender import NotStored
 from nsync.testbed.layout import LOOPBACK, free_ports
 from tests.support.documentation import ROOT
@@ -82,6 +84,7 @@ DIGESTS, DIGESTS_IN_PLACE = Way("digests", "webdav.Default"), Way("digests", "we
 GFAL, GFAL_IN_PLACE = Way("xrootd", "gfal.Default"), Way("xrootd", "gfal.NoRename")
 S3, READ_ONLY = Way("s3", "webdav.NoRename"), Way("read-only", "webdav.Default")
 XROOTD_HTTP, MD5_BY_HTTP = Way("xrootd-http", "webdav.Default"), Way("xrootd-md5-http", "webdav.Default")
+NGINX, NGINX_LISTING = Way("nginx", "webdav.Default"), Way("nginx-listing", "webdav.NoRename")
 SIGNED = {"sign_url": "s3", "skip_upload_stat": True}
 NO_CHECKSUMS = {"verify_checksum": False}
 INNER_DISK = [DISK._replace(wan={}, lan=ALL), WEBDAV]
@@ -223,7 +226,11 @@ class Lab:
             server = self._xrootd[only_md5]
             scheme, prefix = ("http", "/") if name.endswith("http") else ("root", "//")
             return Folder(server.directory, scheme, server.port, prefix)
-        if name == "read-only":
+        if name == "nginx":
+            return self._nginx
+        if name == "nginx-listing":
+            return self._nginx._replace(directory=self._nginx.directory / name, prefix=f"/{name}/")
+        if name in ("read-only", "no-propfind"):
             return self._apache._replace(directory=self._apache.directory / name, prefix=f"/{name}/")
         return self._apache._replace(prefix="/door/" if name == "door" else "/")
 
@@ -243,8 +250,23 @@ class Lab:
             RewriteEngine on
             RewriteCond %{{REQUEST_METHOD}} PUT
             RewriteRule ^/door/(.*) /$1 [R=307]
+            RewriteCond %{{REQUEST_METHOD}} PROPFIND
+            RewriteRule ^/no-propfind/ - [R=405]
         """
         self._stack.enter_context(servers.webdav_apache(home, port, servers.certificates(home), directives))
+        return Folder(home / "files", "https", port)
+
+    @cached_property
+    def _nginx(self) -> Folder:
+        """Starts a WebDAV that knows no PROPFIND."""
+        home, (port,) = self._stack.enter_context(open_directory()), free_ports(1)
+        for name in ("etc", "log", "tmp", "files"):
+            (home / name).mkdir()
+        directives = f"""
+            root {home}/files; dav_methods PUT DELETE MKCOL MOVE; create_full_put_path on;
+            location /nginx-listing/ {{ autoindex on; }}
+        """
+        self._stack.enter_context(servers.nginx_with(home, port, servers.certificates(home), directives))
         return Folder(home / "files", "https", port)
 
     def add_rse(self, case: Case) -> str:
@@ -386,7 +408,9 @@ def test_a_file_that_is_there_counts_only_with_a_checksum(
 
 
 @pytest.mark.parametrize(
-    "way", [WEBDAV, WEBDAV_IN_PLACE, XROOTD_HTTP, DISK], ids=["apache", "in place", "xrootd", "disk"]
+    "way",
+    [WEBDAV, WEBDAV_IN_PLACE, XROOTD_HTTP, DISK, NGINX, NGINX_LISTING, Way("no-propfind", "webdav.Default")],
+    ids=["apache", "in place", "xrootd", "disk", "nginx", "nginx that lists folders", "apache without PROPFIND"],
 )
 def test_a_file_replaces_no_folder_of_its_name(lab: Lab, way: Way, tmp_path: Path) -> None:
     rse = lab.add_rse(Case([way], REFUSED))
@@ -400,6 +424,40 @@ def test_a_file_replaces_no_folder_of_its_name(lab: Lab, way: Way, tmp_path: Pat
     with pytest.raises(NotStored):
         NsyncClient().upload(rse, SCOPE, "d", [tmp_path / "other" / name])
     assert storage.files(rse) == {"inner": SMALL}
+
+
+@pytest.mark.parametrize("left", [TEMPORARY, OTHER], ids=["a part", "other bytes"])
+def test_storage_without_propfind_gets_what_was_left_replaced(
+    lab: Lab, left: Mapping[str, bytes], tmp_path: Path
+) -> None:
+    assert outcome_of("nsync", Case([NGINX], "nginx", left=left), lab, tmp_path) == ("nginx", {"": SMALL})
+
+
+def send_named(lab: Lab, rse: str, names: list[str], directory: Path) -> None:
+    """Stores files without registering them, since the schema of this Rucio refuses such names."""
+    (path := directory / "content").write_bytes(SMALL)
+    files = [FileToUpload(name, str(path), len(SMALL), path.stat().st_mtime_ns) for name in names]
+    with StorageClient() as storage:
+        sender.Sender(Client().get_rse(rse), {}, SCOPE, storage, Mock()).send(files, unregistered=list)
+
+
+@pytest.mark.parametrize("way", [XROOTD_HTTP, WEBDAV, NGINX], ids=["xrootd", "apache", "nginx"])
+def test_a_name_that_a_url_encodes_arrives_as_it_is(lab: Lab, way: Way, tmp_path: Path) -> None:
+    """An interrupted upload has left a part of the first file under its name."""
+    names = ["J0534+2200.fits", "block#1", "two words", "a;b", "100%25", "größe"]
+    rse, storage = lab.add_rse(Case([way], way.storage)), lab.storage(way.storage)
+    storage.prepare(rse, {names[0]: SMALL[:4]}, has_folder=True)
+    send_named(lab, rse, names, tmp_path)
+    assert storage.files(rse) == dict.fromkeys(names, SMALL)
+
+
+def test_a_name_that_xrootd_would_cut_touches_no_other_file(lab: Lab, tmp_path: Path) -> None:
+    rse, storage = lab.add_rse(Case([XROOTD_HTTP], REFUSED)), lab.storage(XROOTD_HTTP.storage)
+    storage.prepare(rse, {"why": b"another file"}, has_folder=True)
+    for name in ("why?not", "how?so"):
+        with pytest.raises(NotStored, match="rename the file"):
+            send_named(lab, rse, [name], tmp_path)
+    assert storage.files(rse) == {"why": b"another file"}
 
 
 def test_a_file_whose_name_looks_temporary_survives_the_upload_of_its_namesake(lab: Lab, tmp_path: Path) -> None:

@@ -221,14 +221,15 @@ class Connections:
 
     def _locality(self, url: str, access: Access) -> Optional[str]:
         """Returns dCache's locality of a file, such as NEARLINE for one that is only on tape. A
-        storage that does not tell it is not asked again. A failure counts only at one that does."""
+        storage that does not tell it is not asked again. A failure counts only at one that does,
+        or at a busy one, which has not said yet whether it does."""
         host = origin(url)
         if self._tells_locality.get(host) is False:
             return None
         try:
             locality = self.retries.repeat(lambda: self._ask_locality(url, access))
-        except ReplicaFailed:
-            if self._tells_locality.get(host):
+        except ReplicaFailed as failure:
+            if self._tells_locality.get(host) or isinstance(failure, StorageBusy):
                 raise
             locality = None
         self._tells_locality.setdefault(host, locality is not None)

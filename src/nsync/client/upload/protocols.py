@@ -10,10 +10,10 @@ from __future__ import annotations
 import base64
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Callable, Literal, Optional, Union
+from typing import Any, Callable, Optional, Union
 
 from rucio.common.exception import RSEChecksumUnavailable
 
@@ -31,6 +31,11 @@ NOTHING = FileFacts(None, {})
 
 _WANT_DIGEST = {"Want-Digest": "adler32,md5;q=0.5", "Want-Repr-Digest": "adler=3, md5=2, sha-256=1"}
 _BUSY = (429, 502, 503, 504)
+_WRITTEN, _DELETED = (200, 201, 204), (200, 204, 404)
+_NO_PROPERTIES = (200, 400, 404, 405, 501)
+"""The answers to PROPFIND of a storage that does not know it, or not for folders."""
+_NO_PARENT = (404, 409)
+_FOLDER, _LENGTH = re.compile(rb"<(\w+:)?collection\b"), re.compile(rb"getcontentlength[^<>]*>\s*(\d+)")
 _KEY_HEADERS = ("x-amz-server-side-encryption-aws-kms-key-id", "x-goog-encryption-kms-key-name")
 """The headers of an object whose ETag looks like its MD5, and is not."""
 
@@ -38,12 +43,23 @@ Sign = Callable[[str, str], str]
 """A function that gets an operation of Rucio and a PFN, and returns the signed URL."""
 
 
+class UnexpectedStatus(ReplicaFailed):
+    """Reports an answer whose status is none of those that the request may have."""
+
+    def __init__(self, text: str = "", status: int = 0) -> None:
+        super().__init__(text)
+        self.status = status
+
+
 class ByRucio:
     """Calls the public methods of one of Rucio's protocols, which is connected."""
 
     def __init__(self, protocol: Any, storage: StorageClient) -> None:
         self._protocol, self._storage = protocol, storage
-        self.renames = bool(protocol.renaming)
+
+    def can_rename_to(self, pfn: str) -> bool:
+        """Tells whether a file can be written under another name, and then get this one."""
+        return bool(self._protocol.renaming)
 
     def exists(self, pfn: str) -> bool:
         """Tells whether the storage has something under this name."""
@@ -82,14 +98,24 @@ class ByWebDav:
 
     def __init__(self, rse: str, storage: StorageClient, renames: bool, needs_checksum: bool) -> None:
         self._rse, self._storage = rse, storage
-        self.renames, self._needs_checksum = renames, needs_checksum
+        self._renames, self._needs_checksum = renames, needs_checksum
+
+    def can_rename_to(self, pfn: str) -> bool:
+        """Tells whether MOVE is sure to give a file this name. XRootD does not decode the header
+        Destination, so it would store `a+b` as `a%2Bb`. Other storage needs that encoding."""
+        return self._renames and "%" not in address(pfn)
 
     def exists(self, pfn: str) -> bool:
-        """Tells whether the storage has a file of this name. Raises ReplicaFailed for a folder,
-        since XRootD would never answer a request for its checksum."""
-        if _expect(self._ask("HEAD", pfn), "HEAD", 200, 404).status == 404:
+        """Tells whether the storage has a file of this name. Raises ReplicaFailed for anything that
+        may be a folder: DELETE would take all files in it, and XRootD would never answer a request
+        for its checksum."""
+        answer = self._ask("HEAD", pfn, (200, 404))
+        if "?" in pfn and answer.headers.get("Server", "").lower().startswith("xrootd"):
+            raise ReplicaFailed("XRootD ends a name at its '?', and would take another file for it; rename the file")
+        if answer.status == 404:
             return False
-        self._refuse_folder(pfn)
+        if not self._is_file(pfn):
+            raise ReplicaFailed("the storage has a folder of this name, or does not show that it is a file")
         return True
 
     def put(self, file: FileToUpload, pfn: str) -> FileFacts:
@@ -98,80 +124,88 @@ class ByWebDav:
         if file.bytes <= SMALL_BYTES:
             with suppress(ReplicaFailed):
                 return self._put(file, pfn)
-        with suppress(AccessRefused):  # a user may have the right to write only files
+        # A user may have the right to write only files. If a folder is missing, the PUT fails.
+        with suppress(AccessRefused, UnexpectedStatus):
             self._make_folder(pfn.rpartition("/")[0])
         return self._put(file, pfn)
 
     def stat(self, pfn: str, size: int) -> FileFacts:
         """Returns the size, and the checksums that the storage offers."""
-        answer = None
-        with suppress(AccessRefused):
-            answer = self._ask("HEAD", pfn, _WANT_DIGEST, wait_s=WAIT_S + checksum_wait_s(size))
-        if answer is None or answer.status not in (200, 404, *_BUSY):  # so XRootD answers without checksums
-            answer = self._ask("HEAD", pfn)
-        headers = _expect(answer, "HEAD", 200).headers
+        try:
+            headers = self._ask("HEAD", pfn, (200,), _WANT_DIGEST, wait_s=WAIT_S + checksum_wait_s(size)).headers
+        except (AccessRefused, UnexpectedStatus) as error:
+            if isinstance(error, UnexpectedStatus) and error.status in (404, *_BUSY):
+                raise
+            headers = self._ask("HEAD", pfn, (200,)).headers  # XRootD without checksums answers with an error
         checksums = checksums_in(headers, is_whole_file=True)
         if self._needs_checksum and not checksums:
             raise RSEChecksumUnavailable
         if "Content-Length" in headers:
             return FileFacts(int(headers["Content-Length"]), checksums)
-        length = re.search(rb"getcontentlength[^<>]*>\s*(\d+)", self._properties(pfn))
-        if length is None:
+        if (length := _LENGTH.search(self._properties(pfn))) is None:
             raise ReplicaFailed("the storage does not tell the size of the file")
         return FileFacts(int(length[1]), checksums)
 
     def rename(self, pfn: str, new_pfn: str) -> None:
         """Gives a file another name in its folder. That never replaces a folder of this name."""
-        _expect(self._ask("MOVE", pfn, {"Destination": address(new_pfn), "Overwrite": "F"}), "MOVE", 200, 201, 204)
+        self._ask("MOVE", pfn, _WRITTEN, {"Destination": address(new_pfn), "Overwrite": "F"})
 
     def delete(self, pfn: str) -> None:
-        """Deletes a file, and no folder: DELETE would take all files in it."""
-        self._refuse_folder(pfn)
-        _expect(self._ask("DELETE", pfn), "DELETE", 200, 204, 404)
+        """Deletes a file, and nothing that may be a folder."""
+        if self.exists(pfn):
+            self._ask("DELETE", pfn, _DELETED)
 
-    def _refuse_folder(self, pfn: str) -> None:
-        if re.search(rb"<(\w+:)?collection\b", self._properties(pfn)):
-            raise ReplicaFailed("the storage has a folder of this name")
+    def _is_file(self, pfn: str) -> bool:
+        """Tells whether something that exists is proven to be a file. Its properties show that by a
+        size and no type of a folder. Without them, as at nginx, only a folder is also found with a
+        slash after its name."""
+        properties = self._properties(pfn)
+        if _FOLDER.search(properties):
+            return False
+        return bool(_LENGTH.search(properties)) or self._ask("HEAD", f"{pfn}/", (200, 404)).status == 404
 
     def _put(self, file: FileToUpload, pfn: str) -> FileFacts:
-        answer = self._ask("PUT", pfn, body=Path(file.path), wait_s=WAIT_S + checksum_wait_s(file.bytes))
-        if _expect(answer, "PUT", 200, 201, 204).body:  # Repr-Digest would describe that text
+        answer = self._ask("PUT", pfn, _WRITTEN, body=Path(file.path), wait_s=WAIT_S + checksum_wait_s(file.bytes))
+        if answer.body:  # Repr-Digest would describe that text
             return FileFacts(None, digests_in(answer.headers.get("Digest", "")))
         return FileFacts(None, checksums_in(answer.headers, is_whole_file=False))
 
     def _make_folder(self, folder: str) -> None:
-        """Makes a folder and those above it. If that fails, the next PUT tells the cause."""
-        parent = folder.rpartition("/")[0]
-        if self._ask("MKCOL", f"{folder}/").status in (404, 409) and parent.count("/") > 2:
-            self._make_folder(parent)
-            self._ask("MKCOL", f"{folder}/")
+        """Makes a folder and those above it. The status 405 says that it is there."""
+        parent, made = folder.rpartition("/")[0], (*_WRITTEN, 405)
+        if self._ask("MKCOL", f"{folder}/", (*made, *_NO_PARENT)).status in _NO_PARENT and parent.count("/") > 2:
+            # The storage may refuse it because another thread has just made it.
+            with suppress(UnexpectedStatus):
+                self._make_folder(parent)
+            self._ask("MKCOL", f"{folder}/", made)
 
     def _properties(self, pfn: str) -> bytes:
-        return self._ask("PROPFIND", pfn, {"Depth": "0"}).body
+        """Returns the XML of PROPFIND, or nothing if the storage offers none."""
+        answer = self._ask("PROPFIND", pfn, (207, *_NO_PROPERTIES), {"Depth": "0"})
+        return answer.body if answer.status == 207 else b""
 
     def _ask(
         self,
         method: str,
         pfn: str,
+        statuses: Collection[int],
         headers: Optional[Mapping[str, str]] = None,
         body: Optional[Path] = None,
         wait_s: float = WAIT_S,
     ) -> Answer:
-        return self._storage.request({"rse": self._rse, "pfn": pfn}, method, headers, body, wait_s)
+        return _checked_request(self._storage, self._rse, method, pfn, statuses, headers, body, wait_s)
 
 
 class BySignedUrls:
     """Writes to an object store, with the methods of `ByRucio` but `rename`: Rucio's server signs
     a URL only for GET, PUT or DELETE."""
 
-    renames: Literal[False] = False
-
     def __init__(self, rse: str, storage: StorageClient, sign: Sign) -> None:
         self._rse, self._storage, self._sign = rse, storage, sign
 
     def exists(self, pfn: str) -> bool:
         """Tells whether the storage has something under this name."""
-        return _expect(self._first_byte(pfn), "GET", 200, 206, 404, 416).status != 404
+        return self._first_byte(pfn, (200, 206, 404, 416)).status != 404
 
     def put(self, file: FileToUpload, pfn: str) -> FileFacts:
         """Sends a file. S3 compares it with its MD5, and keeps nothing if they differ."""
@@ -180,13 +214,13 @@ class BySignedUrls:
         def send(url: str) -> Answer:
             headers = {"Content-MD5": md5} if "X-Amz-Signature=" in url else {}  # it would break an older signature
             wait_s = WAIT_S + checksum_wait_s(file.bytes)
-            return self._storage.request({"rse": self._rse, "pfn": url}, "PUT", headers, Path(file.path), wait_s)
+            return _checked_request(self._storage, self._rse, "PUT", url, _WRITTEN, headers, Path(file.path), wait_s)
 
-        return FileFacts(None, _checksums_of_object(_expect(self._signed("write", pfn, send), "PUT", 200, 201, 204)))
+        return FileFacts(None, _checksums_of_object(self._signed("write", pfn, send)))
 
     def stat(self, pfn: str, size: int) -> FileFacts:
         """Returns the size, and the checksums that the storage offers."""
-        answer = _expect(self._first_byte(pfn), "GET", 200, 206, 416)
+        answer = self._first_byte(pfn, (200, 206, 416))
         if answer.status == 416:  # it has no first byte
             return FileFacts(0, {})
         length = answer.headers["Content-Range" if answer.status == 206 else "Content-Length"].rpartition("/")[2]
@@ -194,14 +228,16 @@ class BySignedUrls:
 
     def delete(self, pfn: str) -> None:
         """Deletes a file."""
-        _expect(self._ask("delete", "DELETE", pfn, {}), "DELETE", 200, 204, 404)
+        self._ask("delete", "DELETE", pfn, _DELETED, {})
 
-    def _first_byte(self, pfn: str) -> Answer:
-        return self._ask("read", "GET", pfn, {"Range": "bytes=0-0"})
+    def _first_byte(self, pfn: str, statuses: Collection[int]) -> Answer:
+        return self._ask("read", "GET", pfn, statuses, {"Range": "bytes=0-0"})
 
-    def _ask(self, operation: str, method: str, pfn: str, headers: Mapping[str, str]) -> Answer:
+    def _ask(
+        self, operation: str, method: str, pfn: str, statuses: Collection[int], headers: Mapping[str, str]
+    ) -> Answer:
         def send(url: str) -> Answer:
-            return self._storage.request({"rse": self._rse, "pfn": url}, method, headers, wait_s=WAIT_S)
+            return _checked_request(self._storage, self._rse, method, url, statuses, headers, None, WAIT_S)
 
         return self._signed(operation, pfn, send)
 
@@ -223,10 +259,21 @@ def _checksums_of_object(answer: Answer) -> dict[str, str]:
     return checksums
 
 
-def _expect(answer: Answer, method: str, *statuses: int) -> Answer:
-    """Returns an answer that has one of these statuses. Raises ReplicaFailed."""
+def _checked_request(
+    storage: StorageClient,
+    rse: str,
+    method: str,
+    pfn: str,
+    statuses: Collection[int],
+    headers: Optional[Mapping[str, str]],
+    body: Optional[Path],
+    wait_s: float,
+) -> Answer:
+    """Sends a request, and returns its answer if that has one of `statuses`. Raises ReplicaFailed.
+    All requests of an upload go through here, so that no error is read as an answer."""
+    answer = storage.request({"rse": rse, "pfn": pfn}, method, headers, body, wait_s)
     if answer.status not in statuses:
         code = re.search(rb"<Code>(\w+)</Code>", answer.body)  # the rest of S3's error may repeat the signature
         cause = f" ({code[1].decode()})" if code else ""
-        raise ReplicaFailed(f"the storage answers {method} with HTTP {answer.status}{cause}")
+        raise UnexpectedStatus(f"the storage answers {method} with HTTP {answer.status}{cause}", answer.status)
     return answer

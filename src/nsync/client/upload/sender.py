@@ -167,15 +167,16 @@ class Sender:
         self, writer: Writer, file: FileToUpload, pfn: str, temporary: str, delete: Callable[[str], None]
     ) -> None:
         """Sends a file whose name is free. `delete` gets the ending of the name to delete."""
-        ending = temporary if writer.renames else ""
+        renamer = writer if not isinstance(writer, BySignedUrls) and writer.can_rename_to(pfn) else None
+        ending = temporary if renamer else ""
         try:
-            answers = [_put(writer, file, pfn + ending, partial(delete, ending))]
+            answers = [_put(writer, file, pfn + ending, partial(delete, ending) if renamer else None)]
             if self._asks_afterwards:
                 answers.append(_stat(writer, file, pfn + ending))
             file.check_unchanged()
             self._compare(file, answers)
-            if writer.renames:
-                writer.rename(pfn + ending, pfn)
+            if renamer:
+                renamer.rename(pfn + ending, pfn)
                 ending = ""  # only now is the file under the final name ours to delete
                 if self._asks_afterwards:  # some storage renames by copying
                     self._compare(file, [*answers, _stat(writer, file, pfn)])
@@ -222,13 +223,13 @@ def _temporary_ending(file: FileToUpload, pfn_of: PfnOf) -> str:
     return TEMPORARY_BESIDE_NAMES if pfn_of(namesake) == pfn_of(file) + TEMPORARY else TEMPORARY
 
 
-def _put(writer: Writer, file: FileToUpload, pfn: str, delete: Callable[[], None]) -> FileFacts:
-    """Sends a file, and after a failure once more. Some storage overwrites nothing, so what an
-    earlier attempt has left is deleted in between."""
+def _put(writer: Writer, file: FileToUpload, pfn: str, delete: Optional[Callable[[], None]]) -> FileFacts:
+    """Sends a file, and after a failure once more. Some storage overwrites nothing, so `delete`
+    removes in between what an earlier attempt has left under a temporary name."""
     try:
         return writer.put(file, pfn)
     except Exception as error:
-        if writer.renames and _is_there(writer, pfn):
+        if delete and _is_there(writer, pfn):
             delete()
         elif isinstance(error, AccessRefused):  # it has had its second try
             raise
@@ -284,6 +285,8 @@ def _hash_of(path: str, changed_ns: int, kind: str) -> str:
 
 
 def _is_there(writer: Writer, pfn: str) -> bool:
+    """Tells whether the storage is known to have a file, which may then be deleted. After an error
+    nothing is: a file that stays is not registered, and the next upload replaces it."""
     with suppress(Exception):
         return writer.exists(pfn)
     return False
