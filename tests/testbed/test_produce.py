@@ -95,8 +95,11 @@ def test_the_demonstration_ends_well(bed: Layout) -> None:
     report = demo.run(bed, 2, print)
     assert [(r.instance, r.datasets, r.files, r.replicas, r.conflicts) for r in report.rows] == [
         ("atlas", 4, 8, 10, 0),
-        ("cms", 4, 8, 10, 0),
+        ("cms", 3, 6, 8, 0),
     ]
+    withdrawn, named = release("atlas", "atlas", 1, 1, 2), "SELECT name FROM dids WHERE name = :name"
+    for name in (withdrawn.record, withdrawn.dataset, *withdrawn.files):
+        assert [query(at, named, name=name) for at in bed.instances] == [[(name,)], []], "only its home keeps it"
     assert (report.downloaded_files, report.streamed_events) == (4, demo.EVENTS_A_FILE)
     mirrored = release("atlas", "atlas", 1, 2, 2)
     assert report.repaired_files == 2

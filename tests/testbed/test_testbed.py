@@ -300,7 +300,7 @@ def test_the_demo_ends_well_and_leaves_a_stopped_testbed(directory: Path) -> Non
     report = json.loads(done.stdout)
     assert [(r["instance"], r["datasets"], r["files"], r["replicas"], r["conflicts"]) for r in report["rows"]] == [
         ("atlas", 4, 8, 10, 0),
-        ("cms", 4, 8, 10, 0),
+        ("cms", 3, 6, 8, 0),
     ]
     assert (report["downloaded_files"], report["repaired_files"]) == (4, 2)
     assert not layout.load(directory).running

@@ -66,7 +66,8 @@ def test_ports_are_published_on_loopback_only(federation: Federation) -> None:
 def test_the_story_is_played_once(federation: Federation) -> None:
     report = json.loads(federation.execute("testbed", *DEMO, "--files", FILES, "--json"))
     assert (report["downloaded_files"], report["repaired_files"]) == (len(MEMBERS) * FILES, 2)
-    assert len({(row["datasets"], row["files"], row["replicas"]) for row in report["rows"]}) == 1
+    home, *others = [(row["datasets"], row["files"], row["replicas"]) for row in report["rows"]]
+    assert set(others) == {(home[0] - 1, home[1] - FILES, home[2] - FILES)}, "only its home keeps what was withdrawn"
     with pytest.raises(AssertionError, match="docker compose down --volumes"):
         federation.execute("testbed", *DEMO)
 

@@ -62,8 +62,6 @@ class Preservation:
         )
         self._wait_for_both(right)
         self._type(home, "verify", doi)
-        self._wait_for_both(right)
-        self._type(home, "copies", doi)
         return recovery
 
     def _type(self, at: RucioInstance, *arguments: str, code: int = 0) -> str:

@@ -28,7 +28,7 @@ from nsync.producer.release import Made, ReleaseOrder, make, prepare
 from nsync.store.schema import conflict
 from nsync.testbed import control, stock
 from nsync.testbed.demo.preservation import Preservation
-from nsync.testbed.demo.waiting import PUBLIC, DemoFailed, ReleaseWatch, agree, open_files, wait
+from nsync.testbed.demo.waiting import PUBLIC, DemoFailed, ReleaseWatch, agree, open_files, rows_of, wait
 from nsync.testbed.instance import producer_site
 from nsync.testbed.layout import Layout, RucioInstance
 from nsync.testbed.process import die_with
@@ -44,6 +44,7 @@ CHAPTERS = (
     "Upload and download",
     "Readers",
     "Copies",
+    "Taking data back",
 )
 
 EVENTS_A_FILE = 1000
@@ -177,6 +178,11 @@ class _Demonstration:
         self._begin("Copies")
         home, mirror, *_ = self._instances
         recovery = Preservation(home, mirror, second[0], self._engines, self._say).run()
+
+        self._begin("Taking data back")
+        self._withdraw(first[0])
+        agree(self._engines, first[1:] + second)
+        self._say(f"{home.name} keeps it for its own users; all other releases are still complete everywhere")
         return Report(tuple(self._count(i) for i in self._instances), downloaded, healed_s, events, *recovery)
 
     def _begin(self, chapter: str) -> None:
@@ -322,6 +328,20 @@ class _Demonstration:
             raise DemoFailed(f"the reader has read {events} events of {url}, which has {EVENTS_A_FILE}")
         self._say(f'she reads the muons of {events} events with uproot.open("{url}")')
         return int(events)
+
+    def _withdraw(self, release: Release) -> None:
+        """Lets the first instance withdraw its suspended release, and waits until the Rucio of each
+        other instance has deleted it. Their users could download it as long as it has rows."""
+        home, *others = self._engines
+        for other in others:
+            rows = rows_of(self._engines[other], release)
+            self._say(f"{release.did} is suspended, but {other} still has its {rows} DIDs and replicas")
+        command = ("did", "withdraw", release.did, "--with-content", "--reason", "published too early")
+        self._say(f"{home}$ nsync {shlex.join(command)}")
+        for line in stock.shown(self._instances[0], *command).splitlines():
+            self._say(f"  {line}")
+        wait(lambda: [f"{other} keeps {release.did}" for other in others if rows_of(self._engines[other], release)])
+        self._say(f"it is gone from the Rucio of {' and '.join(others)}: no DID and no replica is left")
 
     def _download_foreign(self, releases: list[Release]) -> int:
         """Downloads at every instance the release of the next one. Returns the number of files."""

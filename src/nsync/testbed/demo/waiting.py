@@ -6,7 +6,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
-from sqlalchemy import Engine, text
+from sqlalchemy import Engine, bindparam, text
 
 from nsync.errors import NsyncError
 from nsync.producer.profiles import Release
@@ -29,6 +29,12 @@ _OPEN_FILES = text(
 )
 """Counts the files of a release that have an available replica. The release is complete when all
 have one."""
+
+_ROWS = text(
+    "SELECT (SELECT count(*) FROM dids WHERE scope = :scope AND name IN :names)"
+    " + (SELECT count(*) FROM replicas WHERE scope = :scope AND name IN :names)"
+).bindparams(bindparam("names", expanding=True))
+"""Counts the DIDs and replicas of some names. All other rows of Rucio about a DID refer to it."""
 
 PUBLIC, SUSPENDED = "P", "S"
 
@@ -105,6 +111,14 @@ class ReleaseWatch:
 
     def missing(self) -> str:
         return f"{self.release.did} is not complete at {', '.join(sorted({*self._engines} - {*self._seen}))}"
+
+
+def rows_of(engine: Engine, release: Release) -> int:
+    """Returns how many DIDs and replicas a Rucio has of a release, whether they are open data or
+    not."""
+    names = [name for name in (release.record, release.container, release.dataset, *release.files) if name]
+    with engine.connect() as connection:
+        return int(connection.execute(_ROWS, {"scope": release.scope, "names": names}).scalar_one())
 
 
 def open_files(engine: Engine, release: Release, state: str) -> int:
