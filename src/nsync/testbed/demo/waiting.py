@@ -56,7 +56,8 @@ def agree(engines: Mapping[str, Engine], public: Iterable[Release], suspended: I
     """Waits until all instances have these releases in these states, and their shared rows are
     equal."""
     expected = [(release, PUBLIC) for release in public] + [(release, SUSPENDED) for release in suspended]
-    wait(lambda: [*_incomplete(engines, expected), *_differences(engines)])
+    # Reading all rows takes processor time from the nodes, so it waits until they may be equal.
+    wait(lambda: list(_incomplete(engines, expected)) or _differences(engines))
 
 
 def _incomplete(engines: Mapping[str, Engine], expected: list[tuple[Release, str]]) -> Iterator[str]:
