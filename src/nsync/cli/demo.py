@@ -54,8 +54,8 @@ def demo(directory: Optional[Path], count: int, file_count: int, keep: bool, jso
     """Show on a new testbed how instances share open data.
 
     The chapters are instances, generated data, synchronisation, authorisation, query, upload and
-    download, readers, and copies. Each result is checked in the instances' databases or on their
-    disks.
+    download, readers, copies, and taking data back. Each result is checked in the instances'
+    databases or on their disks.
 
     If --dir names the testbed of deploy/compose, this happens in its containers, and they keep
     running.
@@ -176,6 +176,7 @@ def _print(report: demonstration.Report, json_: bool) -> None:
         f"  - {report.downloaded_files} files of other instances arrived with the right SHA-256.\n"
         f"  - A reader without an account found a record, and read {report.streamed_events} events.\n"
         "  - What was damaged or lost on a disk came back from a mirror.\n"
+        "  - A withdrawn record was gone from the Rucio of all other instances.\n"
     )
 
 
