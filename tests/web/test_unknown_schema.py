@@ -11,11 +11,12 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import event
 
 from nsync.core.namespace.keys import Did
+from nsync.errors import ConfigError
 from nsync.rucio_access.host import schema_version
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.drift import diff
 from tests.support.bridge.foreign_links import suspend
-from tests.support.bridge.taking_back import withdraw
+from tests.support.bridge.taking_back import taking, withdraw
 from tests.support.databases import foreign_keys
 from tests.support.databases.instances import settle
 from tests.support.web import doors
@@ -126,6 +127,26 @@ def test_readers_get_503_while_a_changeset_waits_beside_an_unknown_schema(member
     cms.fetch(atlas)
     with renamed(cms, "dids_followed"), serving(cms) as client:
         assert doors.codes(client, MISTAKE) == {503}
+
+
+def test_readers_wait_until_the_node_has_applied_what_it_could_not(members):
+    atlas, cms = members
+    with renamed(cms, "dids_opendata", "state"):
+        suspend(atlas, MISTAKE)
+        settle(members)
+    with serving(cms) as client:
+        assert doors.codes(client, MISTAKE) == {503}
+        cms.work()
+        atlas.add_files("atlas", ["later"])
+        atlas.work()
+        cms.fetch(atlas)
+        assert (doors.codes(client, MISTAKE), doors.codes(client, GOOD)) == ({404}, {200})
+
+
+def test_a_withdrawal_is_refused_with_the_cause(members):
+    atlas, _ = members
+    with renamed(atlas, "contents_history", "deleted_at"), pytest.raises(ConfigError, match="deleted_at"):
+        taking(atlas, MISTAKE).withdraw("", with_content=True)
 
 
 def test_suspensions_use_no_other_columns_than_those_that_are_looked_for(federation):

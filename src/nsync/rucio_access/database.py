@@ -16,6 +16,7 @@ from functools import cached_property
 from typing import NamedTuple, Optional, TypeVar
 
 from sqlalchemy import Engine, select
+from sqlalchemy.exc import ProgrammingError
 from sqlalchemy.orm import Session, sessionmaker
 
 from nsync.core.catalogue.entries import DidEntry, Entry
@@ -338,13 +339,23 @@ class RucioDatabase:
     @contextmanager
     def reading(self, caches: bool = False) -> Iterator[RucioTransaction]:
         """Begins a transaction that sees one moment of the whole database and delays no writer.
-        Nothing that it writes stays. With `caches` it asks no question twice (`query_cache`)."""
-        with reading(self.engine) as connection:
+        Nothing that it writes stays. With `caches` it asks no question twice (`query_cache`).
+        Raises ConfigError if a query fails because Rucio's schema is unknown."""
+        with self._naming_unknown_schema(), reading(self.engine) as connection:
             if caches:
                 query_cache.allow(connection)
             session = self._sessions(bind=connection)
             with scope_names.in_effect(connection), session, self._transaction(session) as tx:
                 yield tx
+
+    @contextmanager
+    def _naming_unknown_schema(self) -> Iterator[None]:
+        try:
+            yield
+        except ProgrammingError:
+            with self.quick_read() as tx:
+                self.require_known(tx, "this cannot be done now")
+            raise
 
     def require_known(self, tx: Transaction, otherwise: str) -> None:
         """Raises ConfigError if Rucio's schema is unknown; its text begins with `otherwise`."""

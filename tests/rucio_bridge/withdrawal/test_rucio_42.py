@@ -5,11 +5,16 @@ All tests of this folder have such keys. These are the cases that only they can 
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import closing
+
 import pytest
 from rucio.core import replica
 from rucio.core.rse import get_rse_id
 
 from nsync.core.namespace.keys import Did
+from nsync.instance.jobs import JobThreads
+from nsync.node import stuck_reaper
 from nsync.rucio_access.tables.erasing import FIRST_END_OPEN_DATA
 from nsync.rucio_bridge.withdrawal import deleting
 from tests.support.bridge.curating import key
@@ -89,6 +94,57 @@ def test_a_peer_frees_its_copy_of_a_withdrawn_open_file_for_the_reaper(federatio
     cms.bridge.retry_parked(cms.now_ms)
     daemons.reaper(cms)
     assert cms.names(PRIVATE) == set()
+
+
+def run_job(at):
+    with closing(JobThreads()) as threads:
+        asyncio.run(stuck_reaper.job(at.bridge, threads).step())
+
+
+def fail_to_reap(at, file):
+    """Lets the reaper take the copy of a file, and fail to erase what depends on it."""
+    with at.session() as session:
+        replica.set_tombstone(get_rse_id("DISK", session=session), **key(file), session=session)
+    with pytest.raises(daemons.DaemonFailed, match=r"(?i)foreign key"):
+        daemons.reaper(at)
+    at.edit("UPDATE replicas SET updated_at = '2020-01-01 00:00:00' WHERE state = 'B'")  # so that it tries again
+
+
+def test_the_node_frees_a_reaper_that_erases_a_users_draft_with_a_withdrawn_file(either):
+    atlas, cms, _ = either
+    file = Did(PRIVATE, "f")
+    build(atlas, cms, parse("f; d > f, PUBLIC"))
+    with cms.session() as session:
+        copy = [{**key(file), "bytes": 10, "adler32": "00000001"}]
+        replica.add_replicas(get_rse_id("DISK", session=session), copy, ROOT, session=session)
+    cms.add_files("cms.private", ["own"])
+    for name, files in (("emptied", [file.names]), ("staying", [file.names, ("cms.private", "own")])):
+        cms.add_did("cms.private", name)
+        cms.attach("cms.private", name, files)
+        cms.set_open("cms.private", name, False)
+        cms.add_open_data("cms.private", name)
+    assert withdraw(atlas, str(D)).returncode == 0
+    settle([atlas, cms])
+    run_job(cms)
+    assert open_data(cms) == {"emptied", "staying"}
+
+    fail_to_reap(cms, file)
+    run_job(cms)
+    daemons.reaper(cms)
+    assert (cms.names(PRIVATE), cms.names("cms.private"), open_data(cms)) == (set(), {"own", "staying"}, {"staying"})
+
+
+def test_the_node_frees_the_reaper_of_an_own_record_only_once_that_is_withdrawn(federation):
+    atlas, cms, _ = federation
+    file = Did(PRIVATE, "f")
+    build(atlas, cms, parse("f, PUBLIC"))
+    fail_to_reap(atlas, file)
+    run_job(atlas)
+    assert open_data(atlas) == {"f"}
+    assert withdraw(atlas, str(file)).returncode == 0
+    run_job(atlas)
+    daemons.reaper(atlas)
+    assert atlas.names(PRIVATE) == set()
 
 
 @pytest.mark.parametrize("state", ["PUBLIC", "withdrawn", "DRAFT"])

@@ -12,6 +12,8 @@ from typing import Optional
 
 from sqlalchemy import Engine
 
+from tests.support.programs.postgres import SCHEMA
+
 PARENTS = {
     "dids_opendata": "dids",
     "dids_opendata_doi": "dids_opendata",
@@ -29,6 +31,7 @@ def set_action(engine: Engine, action: str) -> None:
     with engine.begin() as connection:
         run = connection.exec_driver_sql
         if engine.dialect.name == "postgresql":
+            run(f"SET LOCAL search_path = {SCHEMA}, public")
             for table, parent in PARENTS.items():
                 name = run(f"SELECT conname FROM pg_constraint WHERE conrelid = '{table}'::regclass AND contype = 'f'")
                 key = f'CONSTRAINT "{name.scalar_one()}"'

@@ -13,12 +13,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Optional
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, exists, select
 from sqlalchemy.exc import DBAPIError
 
 from nsync.rucio_access.host import later_columns, references, release
 from nsync.rucio_access.host.opendata_tables import DOCUMENTS, DOIS, OPEN, RECORD_TABLE, has_table
-from nsync.store.sql import direct
+from nsync.store import schema
+from nsync.store.sql import direct, named_values
 from nsync.store.sql.watch import BY_KEY
 
 COLUMNS = {
@@ -122,8 +123,8 @@ class _Check:
                     raise
                 return _other_tables(str(error.orig))
             return None
-        for table, exists, needed, present in direct.tuples(connection, self._first_misfit):
-            if not exists:
+        for table, is_there, needed, present in direct.tuples(connection, self._first_misfit):
+            if not is_there:
                 return _other_tables(f'relation "{table}" does not exist')
             if missing := [column for column in needed if column not in present]:
                 return _other_tables(f'column "{missing[0]}" of {table} does not exist')
@@ -136,6 +137,8 @@ class _Check:
 
 _ALL = _Check(needed_columns())
 _OF_SUSPENSIONS = _Check({table: names.split() for table, names in FOR_SUSPENSIONS.items()})
+_MISSED = "suspensions could not be applied"
+_IS_BEHIND = select(exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None)))
 
 
 def unknown_schema(connection: Connection) -> Optional[str]:
@@ -150,6 +153,21 @@ def unknown_schema(connection: Connection) -> Optional[str]:
 def takes_suspensions(connection: Connection) -> bool:
     """Tells whether the database has the columns FOR_SUSPENSIONS."""
     return _OF_SUSPENSIONS.problem(connection) is None
+
+
+def note_missing_suspensions(connection: Connection, is_missing: bool) -> None:
+    """Stores whether changesets have waited because not even suspensions could be applied."""
+    if is_missing != bool(named_values.read(connection, _MISSED)):
+        named_values.write(connection, _MISSED, b"true" if is_missing else b"")
+
+
+def may_miss_suspensions(connection: Connection) -> bool:
+    """Tells whether the schema keeps the node from applying suspensions, or has done so and the
+    node has not caught up since. Beside an unknown schema, a changeset can also fail for a column
+    that suspensions do not need."""
+    if not connection.scalar(_IS_BEHIND):
+        return not takes_suspensions(connection)
+    return bool(named_values.read(connection, _MISSED)) or _ALL.problem(connection) is not None
 
 
 def _other_tables(problem: str) -> str:

@@ -14,7 +14,7 @@ from rucio.common.config import config_get_bool
 from sqlalchemy import Connection, inspect
 from sqlalchemy.orm import Session
 
-from nsync.core.namespace.keys import Attachment, Did
+from nsync.core.namespace.keys import Attachment, Did, did_of
 from nsync.rucio_access.host import references
 from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables import opendata
@@ -47,7 +47,7 @@ def delete_dids(session: Session, dids: Collection[Did]) -> int:
 def refused(session: Session, dids: Collection[Did]) -> set[Did]:
     """Returns those of `dids` that Rucio's daemons cannot erase, since they are open data."""
     open_data = opendata.among(session, dids)
-    return open_data if open_data and not _has_cascade(session.connection()) else set()
+    return open_data if open_data and not has_cascade(session.connection()) else set()
 
 
 def precondition(session: Session, did: Did) -> str:
@@ -55,8 +55,9 @@ def precondition(session: Session, did: Did) -> str:
     return FIRST_END_OPEN_DATA if refused(session, [did]) else ""
 
 
-def _has_cascade(connection: Connection) -> bool:
-    """Asks the database, since it may be migrated before or after the installed Rucio."""
+def has_cascade(connection: Connection) -> bool:
+    """Tells whether open data go with their DID. It asks the database, which may be migrated before
+    or after the installed Rucio."""
     keys = inspect(connection).get_foreign_keys(OPEN.name)
     return all(key["options"].get("ondelete") == "CASCADE" for key in keys)
 
@@ -67,15 +68,26 @@ def _has_cascade(connection: Connection) -> bool:
 def free_for_reaper(rows: Rows, dids: Collection[Did]) -> None:
     """Deletes the open-data rows of those `dids` that the reaper will erase with the replicas that
     are due. The others keep their state, DOI and document."""
-    reaped = [did for did in opendata.among(rows.session, dids) if _will_be_reaped(rows, did)]
-    opendata.delete(rows.session, reaped)
+    opendata.delete(rows.session, reaped_open_data(rows, dids))
+
+
+def reaped_open_data(rows: Rows, dids: Collection[Did]) -> list[Did]:
+    """Returns the open data among `dids` that the reaper will erase. It reads all their content."""
+    return [did for did in opendata.among(rows.session, dids) if _will_be_reaped(rows, did)]
+
+
+def at_stake_with(rows: Rows, files: set[Did]) -> set[Did]:
+    """Returns all that the reaper may erase with some files: these, the members of those that are
+    archives, and all that contains them."""
+    with_members = files.union(link.child for link in rows.links_in(files))
+    return with_members.union(map(did_of, rows.links_above(with_members)))
 
 
 def _will_be_reaped(rows: Rows, did: Did) -> bool:
     """The reaper detaches each file that it erases, and with it all collections above that file
     from their parents. It erases a closed collection that is empty then."""
     content = rows.with_content(did)
-    detached = _reaped_files(rows.session, content)
+    detached = reaped_files(rows.session, content)
     if did in detached:
         return True
     links = [link for link in rows.links_in(content) if isinstance(link, Attachment)]
@@ -86,7 +98,7 @@ def _will_be_reaped(rows: Rows, did: Did) -> bool:
     return is_emptied and bool(rows.read_states([did])[did].closed or erases_open_ones)
 
 
-def _reaped_files(session: Session, dids: Collection[Did]) -> set[Did]:
+def reaped_files(session: Session, dids: Collection[Did]) -> set[Did]:
     """Returns the files whose bytes all go, also those in archives."""
     loses_archive = has_row("dids", "z", f"{same('z', *_DID, of='m')} AND {_loses_replicas_sql('z')}")
     keeps_archive = has_row("archive_contents", "m", f"{_is_member_sql('d')} AND NOT {loses_archive}")

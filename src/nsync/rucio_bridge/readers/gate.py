@@ -36,7 +36,6 @@ from nsync.store import restores, schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 
 _RECORD, _OUTDATED = schema.record.c, schema.outdated.c
-_IS_BEHIND = select(exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None)))
 
 
 class CannotTell(ServiceUnavailable):  # type: ignore[misc]  # Rucio has no types
@@ -51,10 +50,8 @@ def require_informed(connection: Connection, me: Instance) -> None:
     restore (R7.30), and while Rucio's schema keeps the node from applying suspensions (R7.7)."""
     if restores.must_wait(connection, me):
         raise CannotTell(me.name, "may have been restored from a backup, and its node has not caught up since")
-    # Beside an unknown schema, a changeset can also fail for a column that suspensions do not need.
-    may_be_stuck = bool(connection.scalar(_IS_BEHIND)) and schema_version.unknown_schema(connection) is not None
-    if may_be_stuck or not schema_version.takes_suspensions(connection):
-        raise CannotTell(me.name, "cannot apply changes now, since nsync does not know the tables of its Rucio")
+    if schema_version.may_miss_suspensions(connection):
+        raise CannotTell(me.name, "may lack suspensions, since nsync has not known the tables of its Rucio")
 
 
 def is_outdated(common_scope: Any, name: Any) -> ColumnElement[bool]:

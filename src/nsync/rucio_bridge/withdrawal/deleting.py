@@ -21,7 +21,7 @@ from rucio.db.sqla import models
 from rucio.db.sqla.constants import OBSOLETE
 from sqlalchemy import select, tuple_, update
 
-from nsync.core.namespace.keys import Attachment, Did, did_of
+from nsync.core.namespace.keys import Attachment, Did
 from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host import late
@@ -149,8 +149,7 @@ class Deletion:
         """Deletes the open-data rows of what the reaper will erase with these files. A collection
         is examined only once the parts have reached all its children, since that reads them all."""
         tx.session.flush()  # the rules that have expired
-        reached = files.union(link.child for link in tx.rows.links_in(files))  # with the members of archives
-        reached.update(map(did_of, tx.rows.links_above(reached)))
+        reached = erasing.at_stake_with(tx.rows, files)
         self._detached |= reached
         erasing.free_for_reaper(tx.rows, [did for did in reached if self._children.get(did, set()) <= self._detached])
 
