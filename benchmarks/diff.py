@@ -1,4 +1,4 @@
-"""Measures `nsync diff` beside that of release 0.8.0, at the home of some files and at a receiver.
+"""Measures `nsync diff` beside the last release, at the home of some files and at a receiver.
 
 Nodes of the release publish and receive the files, and its command compares them. Then both
 databases are upgraded, and the present command compares the same rows. A second federation has a
@@ -51,15 +51,15 @@ class _Cost(NamedTuple):
 
 def measure(directory: Path, entries: int) -> Iterator[Row]:
     instances.home()  # Rucio reads its configuration during its import
-    from tests.support.released import RELEASE_0_8
+    from tests.support.released import LAST_RELEASE
 
     n = max(10 * DATASET_FILES, min(entries // 10, FILES_MAX))
-    with _federation(directory / "large", n, RELEASE_0_8) as sites:
+    with _federation(directory / "large", n, LAST_RELEASE) as sites:
         released = [_command_s(site, n) for site in sites]
         for name, site, old_s, where in zip(NAMES, sites, released, ("at their home", "at a receiver")):
             site.upgrade()
             new_s = _command_s(site, n)
-            what = f"times as fast as release 0.8.0 on {n:,} files {where}, with the start of the command"
+            what = f"times as fast as the last release on {n:,} files {where}, with the start of the command"
             yield Row(name, old_s / new_s, f"{what}: {new_s / n * 1e6:.0f} CPU µs a file, and {old_s / n * 1e6:.0f}")
         large = _cost(sites, n)
         yield Row(NAMES[2], 1e6 / large.us_per_file, "files a CPU second are compared, without the start")

@@ -157,13 +157,13 @@ def publish(source: Member, targets: Sequence[Member], turn: int) -> float:
 
 def _latency(server: Any, template: str, directory: Path, size: Size) -> Iterator[Row]:
     """Lets the present code, the release and logical replication take turns."""
-    from tests.support.released import RELEASE_0_8
+    from tests.support.released import LAST_RELEASE
 
     files, rng = FILES * (WARM_TURNS + size.turns), random.Random(1)
     with ExitStack() as opened:
         pairs = [
             opened.enter_context(federation_of(server, template, directory / name, EIGHT[:2], files, commit))
-            for name, commit in (("present", None), ("released", RELEASE_0_8))
+            for name, commit in (("present", None), ("released", LAST_RELEASE))
         ]
         pairs.append(opened.enter_context(_replicated(server, pairs[0][0])))
         spent: list[list[float]] = [[] for _ in pairs]
@@ -176,7 +176,7 @@ def _latency(server: Any, template: str, directory: Path, size: Size) -> Iterato
     extremes = f"{min(spent[0][WARM_TURNS:]):.0f} to {slowest:.0f} in {size.turns} turns"
     what = f"ms from the COMMIT of a public dataset of {FILES} files until a peer shows it, median; {extremes}"
     yield Row(NAMES[0], ours, f"{what}; logical replication {rival:.2g} ms", {"rival": rival, "slowest": slowest})
-    yield Row(NAMES[1], ours / released, f"of the {released:.0f} ms of release 0.8.0")
+    yield Row(NAMES[1], ours / released, f"of the {released:.0f} ms of the last release")
 
 
 @contextmanager

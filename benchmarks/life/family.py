@@ -1,8 +1,8 @@
 """Runs the workloads of the family `life`, and makes its rows.
 
 The bulk workloads run twice, first with a tenth of the files. Single changesets are the family
-`life.single`, in turn with release 0.8.0. Attaching and detaching are slow, so they are the family
-`life.attachments`, with fewer files.
+`life.single`, in turn with the last release. Attaching and detaching are slow, so they are the
+family `life.attachments`, with fewer files.
 
 The workloads follow each other in the same databases (`lab`). nsync and logical replication run
 once, and the servers flush their commits. A small dataset has 1 to 10 files, and a transaction of
@@ -215,7 +215,7 @@ def _single(count: int) -> Iterator[Row]:
     warm_up, first, changes = writer.warm_up(), list(writer.single(2)), list(writer.single(count))
     with ExitStack() as stack:
         lab = Lab(stack, writer.used, warm_up)
-        old = Federation(stack, lab.main, "released", released.source(released.RELEASE_0_8))
+        old = Federation(stack, lab.main, "released", released.source(released.LAST_RELEASE))
         rows.stage(old.atlas.user, writer.used)
         write(old.atlas.user, warm_up.transactions)
         exchange(old.atlas, old.cms)
@@ -255,5 +255,5 @@ def _beside_release(name: str, ours: list[Work], theirs: list[Work]) -> Iterator
     ratios = [one.cpu_s / other.cpu_s for one, other in zip(ours, theirs)]
     now, then = (statistics.median(work.cpu_s for work in works) * 1000 for works in (ours, theirs))
     extremes = f"{number(min(ratios))} to {number(max(ratios))} in {len(ratios)} rounds"
-    what = f"of the CPU of release 0.8.0 for {SINGLE[name].title}: {now:.0f} and {then:.0f} ms; {extremes}"
+    what = f"of the CPU of the last release for {SINGLE[name].title}: {now:.0f} and {then:.0f} ms; {extremes}"
     yield Row(f"life_{name}_vs_released", statistics.median(ratios), what)

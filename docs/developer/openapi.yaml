@@ -40,8 +40,7 @@ paths:
         '200':
           description: |
             One DID on each line. A record also has `state`, `title`, `home`, `doi` and `record_id`, and a DID in
-            SUSPENDED records has `state`. With `common_names`, these keys come only if the request has the header
-            `Nsync-Open-Data`. A leftover row of withdrawn data has the state SUSPENDED and `withdrawn: true`.
+            SUSPENDED records has `state`. A leftover row of withdrawn data has the state SUSPENDED and `withdrawn: true`.
             A draft that the user may review has `is_draft: true`, `title`, `doi`, `record_id`, and the state DRAFT.
           headers:
             Nsync-Instances: {$ref: '#/components/headers/instances'}
@@ -449,7 +448,7 @@ paths:
     post:
       operationId: try_version
       summary: Validates a record that has a `predecessor` or a `folder`, and changes nothing.
-      description: A server of 0.8.0 lacks this path, and would ignore these fields at `/nsync/uploads/record`.
+      description: The same as `/nsync/uploads/record`. A client of 0.9.0 uses this path.
       requestBody: *record_upload
       responses:
         '200':
@@ -516,10 +515,10 @@ paths:
           headers:
             Nsync-Guests:
               schema: {type: string}
-              description: Whether this server admits guests, `true` or `false`. A server without this header does.
+              description: Whether this server admits guests, `true` or `false`.
             Nsync-Token-Forms:
               schema: {type: string}
-              description: The forms of guests' tokens that this server reads, `jwt, opaque`. A server without this header reads only `jwt`.
+              description: The forms of guests' tokens that this server reads, `jwt, opaque`.
           content:
             application/json:
               schema:
@@ -549,8 +548,7 @@ paths:
           headers:
             X-Rucio-Auth-Token:
               schema: {type: string}
-              description: Opaque if the other instance reads this form, so that Rucio's clients hand it to no storage. Otherwise a JWT.
-            Nsync-Why-Jwt: {schema: {type: string}, description: 'A sentence for the user, if the token is a JWT.'}
+              description: Opaque, so that Rucio's clients hand it to no storage.
             X-Rucio-Auth-Token-Expires: {schema: {type: string}}
             X-Rucio-Auth-Account: {schema: {type: string}}
         default: {$ref: '#/components/responses/error'}

@@ -81,7 +81,7 @@ if TYPE_CHECKING:
     from nsync.store.logs.progress import Progress
     from nsync.store.peer_log import PeerLog
 
-__version__ = "0.9.0"
+__version__ = "0.10.0.dev0"
 
 _NAMES_IN = {
     "nsync.core.catalogue.entries": ("Conflict", "DidEntry", "RseEntry"),

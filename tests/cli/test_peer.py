@@ -168,7 +168,7 @@ def test_what_peers_wrote_is_shown_as_it_is(bed: Federation) -> None:
     reason, now_ms = "[/b] http://[fe80::1]:8440 [red]:bomb:", int(time.time() * 1000)
     answered = {"contact_ms": now_ms - 90_000, "round_trip_ms": 12_345, "offset_ms": -45_000}
     down = PeerRecord("cms", **answered, bytes_in=1_000_000_000, bytes_out=1_000_000, failures=5, reason=reason)
-    down = down._replace(version="0.8.0", compared=PeerStatusReport(bytes(16), 0, 0, 1, (("cms:d1", "parked"),)))
+    down = down._replace(version="0.9.0", compared=PeerStatusReport(bytes(16), 0, 0, 1, (("cms:d1", "parked"),)))
     PeerTable(atlas.engine).save([down])
     with atlas.engine.begin() as connection:
         connection.exec_driver_sql("UPDATE nsync_branch SET refused = '[/i] [red]'")
@@ -182,7 +182,7 @@ def test_what_peers_wrote_is_shown_as_it_is(bed: Federation) -> None:
     assert row.split()[0] == "cms"
     assert "45000 ms behind" in row
     assert "976.6 KiB" in row, "one line"
-    assert row.split()[-1] == peers(atlas)["cms"]["version"] == "0.8.0"
+    assert row.split()[-1] == peers(atlas)["cms"]["version"] == "0.9.0"
     assert peers(atlas)["cms"]["compared"]["examples"] == [{"did": "cms:d1", "cause": "parked"}]
     assert "cms: its clock is 45000 ms behind: compare both with the correct time" in lines
     assert {"[/i]", "[red]"} <= set(status.stdout.split()), status.stdout

@@ -1,6 +1,6 @@
 """Rehearses a Rucio with a new metadata column, by the recipe of docs/developer/architecture.md.
 
-atlas has nsync 0.8.0. cms and belle2 have a copy of the present source in which the recipe was
+atlas has the last release. cms and belle2 have a copy of the present source with the recipe
 followed. Only cms has the next Rucio: a copy of the installed one with the column `fill_number`.
 """
 
@@ -21,7 +21,7 @@ from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.outgoing.new_files import FILES_MIN
 from tests.support.bridge.curating import delete_meta, set_meta
 from tests.support.idle_nodes import wait_until_idle
-from tests.support.released import RELEASE_0_8, ROOT, mixed, wait_for
+from tests.support.released import LAST_RELEASE, ROOT, mixed, wait_for
 
 pytestmark = pytest.mark.postgres
 
@@ -73,7 +73,7 @@ def of_files(dataset, value):
 def test_the_recipe_for_a_new_column_keeps_all_members_complete(
     postgres_server, rucio_on_postgres, tmp_path, next_nsync, next_rucio
 ):
-    with mixed(postgres_server, rucio_on_postgres, tmp_path, (RELEASE_0_8, None, None)) as sites:
+    with mixed(postgres_server, rucio_on_postgres, tmp_path, (LAST_RELEASE, None, None)) as sites:
         atlas, cms, belle2 = sites
         belle2.packages = [next_nsync]
         for site in sites:

@@ -1,5 +1,5 @@
-"""Tests redactions beside released nodes: 0.8.0 accepts what the present code accepts, and an older
-node that a redaction has stalled goes on after its upgrade (R5.10)."""
+"""Tests redactions beside released nodes: the last release accepts what the present code accepts,
+and an older node that a redaction has stalled goes on after its upgrade (R5.10)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.databases.instances import everything
 from tests.support.federation_commands import root_of
 from tests.support.fixed_keys import ROOTS
 from tests.support.nodes import nsync
-from tests.support.released import RELEASE_0_7, RELEASE_0_8, RELEASED, mixed, python, wait_for
+from tests.support.released import LAST_RELEASE, RELEASE_0_7, RELEASE_0_8, RELEASED, mixed, python, wait_for
 from tests.support.stores.redacting import D1, D2, RedactingFederation
 
 NEWCOMER = """
@@ -59,7 +59,7 @@ def test_the_last_release_accepts_the_same_charters_and_segments(tmp_path, monke
     monkeypatch.setattr("sys.argv", ["", str(path)])
     exec(NEWCOMER, {})
     present = capsys.readouterr().out
-    assert python(RELEASE_0_8, NEWCOMER, path) == present
+    assert python(LAST_RELEASE, NEWCOMER, path) == present
     assert [line.partition(" ")[2] for line in present.splitlines()] == [
         "[1] [] ['MARK1X', 'MARK2X', 'MARK3X', 'MARK4X']",
         "[] [] ['MARK1X', 'MARK2X', 'MARK3X', 'MARK4X']",
@@ -71,7 +71,7 @@ def test_the_last_release_accepts_the_same_charters_and_segments(tmp_path, monke
 @pytest.mark.long
 @pytest.mark.postgres
 def test_a_voter_on_the_last_release_follows_a_cancellation_and_a_key(postgres_server, rucio_on_postgres, tmp_path):
-    with mixed(postgres_server, rucio_on_postgres, tmp_path, (None, RELEASE_0_8)) as sites:
+    with mixed(postgres_server, rucio_on_postgres, tmp_path, (None, LAST_RELEASE)) as sites:
         (atlas, old), did = sites, Did("atlas", "d1")
         for site in sites:
             root_of(site)
@@ -84,7 +84,7 @@ def test_a_voter_on_the_last_release_follows_a_cancellation_and_a_key(postgres_s
         for words, offered in (([str(did)], 1), (["--cancel"], 0), ([str(did), "--key", "contact"], 1)):
             atlas.says("did", "redact", *words, "--yes")
             wait_for(lambda: len(old.json("approve")) == offered, *sites)  # noqa: B023
-        old.says("approve", "atlas", "--yes", "--stall-older")  # belle2 has never answered
+        old.says("approve", "atlas", "--yes")
         wait_for(lambda: not any("person-of" in repr(everything(site)) for site in sites), *sites)
         assert "on monday" in old.says("log", str(did))
 

@@ -1,4 +1,4 @@
-"""Tests that the last release shows the same as a program whose sheets and runs it has pulled."""
+"""Tests the library beside that of a release: as a peer, and on the database that it has left."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ import inspect
 import json
 import pickle
 
+import pytest
+
+from nsync import Namespace, NoEffectWarning, SigningKey, attach, trial_charter
 from tests.support import released
 from tests.support.plugins.repetitions import times
 from tests.support.stores.bulk_histories import played, shown
@@ -33,4 +36,19 @@ def test_the_last_release_shows_the_same_after_random_bulk_changes(tmp_path):
             logs.append([segment.frame for segment in home.log.segments_after(from_the_start, 1 << 24)])
             expected.append(shown(home))
     (tmp_path / "logs").write_bytes(pickle.dumps(logs))
-    assert json.loads(released.python(released.RELEASE_0_8, PULL, tmp_path / "logs")) == expected
+    assert json.loads(released.python(released.LAST_RELEASE, PULL, tmp_path / "logs")) == expected
+
+
+def test_a_call_that_0_8_has_published_can_be_repeated(tmp_path):
+    program = """import json, sys, warnings
+from nsync import *
+key = SigningKey(bytes(32))
+opened = Namespace.open(sys.argv[1], trial_charter({"lab": key}), key)
+with opened, warnings.catch_warnings(record=True) as told:
+    opened.publish(attach("lab:d", "lab:f"))
+print(json.dumps(told[0].message.reasons))"""
+    reasons = json.loads(released.python(released.RELEASE_0_8, program, url := f"sqlite:///{tmp_path}/lab.db"))
+    key = SigningKey(bytes(32))
+    with Namespace.open(url, trial_charter({"lab": key}), key) as lab, pytest.warns(NoEffectWarning) as told:
+        lab.publish(attach("lab:d", "lab:f"), strict=False)
+    assert told[0].message.reasons == reasons

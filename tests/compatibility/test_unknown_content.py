@@ -64,7 +64,7 @@ def log_with(op: tuple[Any, ...]) -> list[str]:
 
 def test_the_last_release_skips_new_fields_and_kinds_of_ops_and_stops_at_new_keys_and_verbs() -> None:
     logs = {name: log_with(op) for name, op in NEW_OPS.items()}
-    results = json.loads(released.python(released.RELEASE_0_8, RECEIVE, json.dumps(logs)))
+    results = json.loads(released.python(released.LAST_RELEASE, RECEIVE, json.dumps(logs)))
     skips = {"shown": ["after", "before"], "complains": False}
     stops = {"shown": ["before"], "complains": True}
     assert results == {"field": skips, "kind of op": skips, "kind of key": stops, "verb": stops}
@@ -85,4 +85,4 @@ def test_the_last_release_reads_the_charter_of_a_founders_second_federation():
     root = KEYS["atlas"]
     founder = founding.organisation_entry("atlas", [root.public.hex()], ["atlas"], [])
     charter = founding.first_charter(None, founder, after=CHARTER.federation.hex()).with_signature(root)
-    assert released.python(released.RELEASE_0_8, READ_CHARTER, charter.text()).split() == [charter.hash.hex(), "0"]
+    assert released.python(released.LAST_RELEASE, READ_CHARTER, charter.text()).split() == [charter.hash.hex(), "0"]

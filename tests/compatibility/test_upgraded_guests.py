@@ -1,4 +1,4 @@
-"""Tests that a site whose server has loaded the last release goes on admitting guests after its
+"""Tests that a site whose server has loaded release 0.8.0 goes on admitting guests after its
 upgrade, although its rucio.cfg does not have the option for that (R9.2)."""
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.long, pytest.mark.servers, pytest.mark.timeout(600)]
 
 @pytest.fixture
 def bed() -> Iterator[Layout]:
-    """Provides a testbed that the last release has made, and runs."""
+    """Provides a testbed that release 0.8.0 has made, and runs."""
     with open_directory() as directory:
         testbed, released = [*NSYNC, "testbed"], environment_of(RELEASE_0_8)
         subprocess.run([*testbed, "up", "--detach", "--instances", "2", "--dir", directory], env=released, check=True)
@@ -48,6 +48,6 @@ def test_guests_work_after_the_upgrade_whether_or_not_one_has_come_before(bed: L
 
     with ExitStack() as servers:
         for instance in bed.instances:
-            servers.enter_context(server(instance, is_released=False))
+            servers.enter_context(server(instance))
         assert "guest-cms" in succeed(log_in(cms, atlas, tmp_path / "after"), stock.RUCIO, "whoami")
         assert "guest-atlas" in succeed(log_in(atlas, cms, tmp_path / "first"), stock.RUCIO, "whoami")

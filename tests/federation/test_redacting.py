@@ -13,7 +13,7 @@ from nsync.errors import ConfigError
 from nsync.federation.instance_files import InstanceFiles
 from nsync.library import votes
 from nsync.store.peers import peer_table
-from nsync.store.peers.peer_record import PeerRecord
+from nsync.store.peers.peer_record import OLDEST_SERVED, PeerRecord
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from tests.compatibility.observed import json_lines
@@ -148,7 +148,7 @@ def test_a_program_votes_and_a_change_of_root_keys_comes_first(members):
 def test_nobody_signs_a_redaction_beside_an_older_peer(members, way_forward):
     atlas, cms = members.atlas, members.cms
     members.says(atlas, "did", "redact", str(RUN1))  # an unknown release blocks nothing
-    let_belle2_run(members, "0.7.0")
+    let_belle2_run(members, "0.8.0")
     assert "nsync charter expel belle2" in members.says(atlas, "did", "redact", str(RUN2), code=1)
     assert "nsync charter expel belle2" in members.says(cms, "approve", "atlas", code=1)
     with writing(cms.engine) as connection:
@@ -158,7 +158,7 @@ def test_nobody_signs_a_redaction_beside_an_older_peer(members, way_forward):
             votes.sign_proposal(tx, InstanceFiles(cms.home / "rucio.cfg", cms.home / "nsync.key"), "cms", id_)
 
     if way_forward == "upgrade":
-        let_belle2_run(members, "0.8.0")
+        let_belle2_run(members, OLDEST_SERVED)
     else:
         members.says(atlas, "charter", "expel", "belle2")
         members.says(cms, "approve", "belle2")

@@ -59,6 +59,10 @@ READERS_OF_STORED_DATA = {
     "store/join_requests.py": "a stored request may be unchecked, and only an operator may decide on it",
     "core/charter/requests.py": "it checks such a request",
     "rucio_bridge/status/parked.py": "several hidden DIDs may share a batch, and programs may accept that of twins",
+    "follower/state.py": "a stored position may have a key that is no longer used",
+    "store/comparisons.py": "commands read these stored results before a node has compared again",
+    "store/redaction/": "the values of an old redaction are gone, so its fingerprints cannot be made again",
+    "instance/option_table.py": "the default of `guests` follows from what the database has stored",
     "importing/records/entries.py": "only the next import has the source that tells which addresses were taken",
     "importing/records/mapping.py": "only the next import has the source that tells which files were joined",
     "importing/writer/protocols.py": "only the next import has the source that tells which protocols it stated",
@@ -70,6 +74,7 @@ MAY_KNOW = {
     **UPGRADES_OF_ANY_DATABASE,
     **READERS_OF_STORED_DATA,
     "store/peers/peer_record.py": "the one predicate for older peers",
+    "web/guests/login.py": "one header keeps older servers from giving out tokens that would leak",
 }
 
 

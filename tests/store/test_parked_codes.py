@@ -6,7 +6,6 @@ from sqlalchemy import MetaData, Table, create_engine, select, text
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Did
-from nsync.monitoring.checks.waiting import who_can_unpark
 from nsync.preservation.mirrors.tables import NO_QUOTA, REFUSED, WAS_NOT_PUBLIC
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.status import parked
@@ -214,12 +213,5 @@ def test_the_kind_decides_how_a_batch_waits_and_not_its_name(session):
     assert parked.batches(session) == [batch.as_kind(BatchKind.PARTIAL)]
 
 
-@pytest.mark.parametrize("sent_code", ["", "of-a-later-release"])
-def test_a_peer_without_a_known_code_is_understood_by_its_text(sent_code):
-    for reason, code in CODES.items():
-        found = code_from_peer(sent_code, reason)
-        assert who_can_unpark(found, "atlas", "cms") == who_can_unpark(ReasonCode(code), "atlas", "cms")
-
-
-def test_the_code_of_a_peer_counts_also_if_its_text_was_cut():
-    assert POLICIES[code_from_peer("bad-value", "cms:d1: the value is")].author_acts
+def test_an_unknown_code_of_a_peer_asks_nothing_of_the_author():
+    assert [POLICIES[code_from_peer(code)].author_acts for code in ("bad-value", "", "later")] == [True, False, False]

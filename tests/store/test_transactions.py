@@ -208,7 +208,7 @@ def test_a_writer_of_the_last_release_waits_and_is_waited_for(postgres_url: str)
 
     with ThreadPoolExecutor(1) as pool:
         with counting():
-            older = pool.submit(released.python, released.RELEASE_0_8, COUNT_UP, postgres_url)
+            older = pool.submit(released.python, released.LAST_RELEASE, COUNT_UP, postgres_url)
             wait_for_lock("NOT granted")
         with counting():
             older.result()

@@ -70,5 +70,5 @@ def test_a_query_lists_each_address(site):
 def test_the_client_of_the_last_release_goes_on_too(site, tmp_path):
     program = "import sys; sys.modules['XRootD'] = None; from nsync.cli.main import main; main()"
     server = get_config()["client"]["rucio_host"]
-    released.python(released.RELEASE_0_8, program, "download", DATASET, "--from", server, "--dir", tmp_path / "got")
+    released.python(released.LAST_RELEASE, program, "download", DATASET, "--from", server, "--dir", tmp_path / "got")
     assert (tmp_path / "got/d/f").read_bytes() == b"content"

@@ -22,7 +22,7 @@ from nsync.cli.cite import cite
 from nsync.cli.download import download
 from nsync.cli.files import files as list_files
 from nsync.cli.query import query
-from nsync.client import DataNotFound, NsyncClient, Reader
+from nsync.client import NsyncClient
 from nsync.core.charter.verbs import VERB_SETS
 from nsync.core.namespace.keys import Did
 from nsync.records.citation import DRAFT
@@ -230,12 +230,3 @@ def test_a_review_leaves_nothing_for_readers_in_caches_or_in_the_tables_of_nsync
 def test_a_server_without_the_open_data_of_rucio_shows_no_draft(atlas: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(application().blueprints, "opendata")
     assert MARK not in get(SESSION, f"/nsync/did?scope={SCOPE}&name=jets&part=meta")[1]
-
-
-def test_a_server_of_the_last_release_marks_nothing_and_the_client_still_does(atlas: Site, monkeypatch) -> None:
-    """Such a server leaves the keys out. Its clients read only `state`."""
-    with Reader() as reader:
-        assert reader._source.shared_record(f"{SCOPE}:jets")["state"] is None
-    monkeypatch.setattr("nsync.web.query.drafts.Drafts.among", lambda self, dids: [])
-    assert run(cite, f"{PRIVATE}:muons").stdout.endswith(f"[{DRAFT}]\n")
-    assert isinstance(run(cite, f"{SCOPE}:jets").exception, DataNotFound)

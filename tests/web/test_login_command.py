@@ -6,18 +6,17 @@ import pytest
 from click.testing import CliRunner
 
 from nsync.cli import login
-from nsync.errors import NotAuthorised
+from nsync.client.reader.errors import ServerTooOld
 from nsync.web.guests import tokens
 from tests.support.web.storage_site import SESSION, running
 
 
-def test_a_jwt_of_an_older_server_is_refused_for_the_shell_and_not_for_nsync(template_database, tmp_path, monkeypatch):
+def test_a_jwt_of_an_older_server_is_refused(template_database, tmp_path, monkeypatch):
     monkeypatch.setattr(tokens, "opaque", lambda jwt: jwt)  # as release 0.8.0, before it has reached the host
     monkeypatch.setattr(login, "_other_member", lambda *_: {"rucio": "https://cms.invalid", "account": "guest-atlas"})
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     with running(template_database, tmp_path, monkeypatch) as site:
         site.log_in(SESSION)
-        with pytest.raises(NotAuthorised, match="each storage"):
+        with pytest.raises(ServerTooOld):
             CliRunner().invoke(login.login, ["cms"], catch_exceptions=False)
         assert not (tmp_path / "nsync").exists()
-        assert login.log_in("cms")["RUCIO_ACCOUNT"] == "guest-atlas"

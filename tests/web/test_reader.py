@@ -359,7 +359,14 @@ def test_a_server_that_may_be_behind_is_compared_with_the_home_while_that_answer
     monkeypatch.setattr("nsync.client.reader.backlog.CATCH_UP_S", 0)
     monkeypatch.setattr("nsync.web.public.lookup.is_whole", lambda audience, did: False)
     with made_up() as bed, Reader() as behind, (client := NsyncClient()).session:
-        home = {"name": "atlas", "rucio": bed.atlas.url, "me": False, doubt: True, "common_scope": "s"}
+        home = {
+            "name": "atlas",
+            "rucio": bed.atlas.url,
+            "me": False,
+            "cut_off": False,
+            doubt: True,
+            "common_scope": "s",
+        }
         monkeypatch.setattr(NsyncClient, "_list_pending", lambda client, scope: [home])
         there = f"s:{WHOLE.name}"
         bed.publish(there, {}, document={"title": "corrected"})
@@ -424,10 +431,7 @@ def test_a_container_is_compared_with_the_home_of_what_it_holds(private_containe
             client.list_files(*private_container)
 
 
-@pytest.mark.parametrize("is_released", [False, True])
-def test_the_listing_of_an_incomplete_record_is_an_error(reader, monkeypatch, is_released):
-    if is_released:  # that server calls no listing whole
-        monkeypatch.setattr("nsync.web.public.lookup.is_whole", lambda audience, did: False)
+def test_the_listing_of_an_incomplete_record_is_an_error(reader, monkeypatch):
     client, gaps = NsyncClient(), []
     with client.session:
         files = list(client.list_files(WHOLE.scope, WHOLE.name))
@@ -449,6 +453,16 @@ def test_a_query_ends_with_an_error_if_an_instance_has_not_answered(reader):
         assert next(found)["name"] == WHOLE.name
         with pytest.raises(DataIncomplete, match="cms did not answer"):
             next(found)
+
+
+def test_an_older_peer_is_not_queried(reader):
+    peers = peer_table.PeerTable(get_engine())
+    with (client := NsyncClient()).session:
+        for version, is_refused in [("0.8.0", True), ("0.9.0", False)]:
+            peers.save([PeerRecord("cms", version=version)])
+            with pytest.raises(DataIncomplete) as raised:
+                list(client.get_did(WHOLE.scope, WHOLE.name, instance="all"))
+            assert ("too old" in str(raised.value)) == is_refused
 
 
 @pytest.mark.long

@@ -38,7 +38,7 @@ X509 = {("gsi", "")}
 def test_an_upload_gives_storage_only_a_token_of_an_identity_provider(
     template_database: Path, tmp_path: Path, monkeypatch: Patch
 ) -> None:
-    """A guest's token is a JWT here, as from a server of 0.8.0 that could not reach the host."""
+    """A guest's token is a JWT here, which looks like one of an identity provider."""
     users = {
         "OWN": (SESSION, "root", ""),
         "GUEST": (guest_token("cms", "atlas"), "guest-cms", ""),

@@ -288,6 +288,13 @@ def test_a_program_replaces_no_file_unless_it_says_so(site, tmp_path):
     assert "program--a" in site.atlas.names(PRIVATE) - site.atlas.children(PRIVATE, "program")
 
 
+def test_a_record_with_a_taken_name_gets_advice_that_fits(site, tmp_path):
+    Client().add_dataset(PRIVATE, "taken--a")
+    assert "this version of the record" in str(
+        run("--record", f"{PRIVATE}:taken", planted(tmp_path, {"a": "1"})).exception
+    )
+
+
 def test_a_mistyped_record_gets_a_suggestion(site):
     assert "Did you mean 'cited'? To create a new record" in str(run("--publish", f"{SCOPE}:citde").exception)
 

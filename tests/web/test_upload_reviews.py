@@ -137,20 +137,6 @@ def test_a_request_whose_answer_was_lost_can_be_repeated(record, monkeypatch):
     assert (stored["state"], stored["meta"]["title"]) == ("PUBLIC", "New")
 
 
-@pytest.mark.parametrize("what", sampled(["document"], ["document", "DOI", "metadata", "files"]))
-def test_the_client_asks_a_server_without_digests_again(record, monkeypatch, what):
-    trial = UploadRequests.try_record
-
-    def as_released(self, request):
-        assert "reviewed" not in request, "it would refuse a guest"
-        return {key: value for key, value in trial(self, request).items() if key not in ("doubts", "digests")}
-
-    monkeypatch.setattr(UploadRequests, "try_record", as_released)
-    record.upload({}, document=DOCUMENT)
-    record.refuses(what, document={"title": "Mine"}, publish=True)
-    assert record.upload(publish=True).state == "PUBLIC"
-
-
 def test_a_guest_is_refused_alike_and_her_digests_tell_of_no_private_value(site, record, monkeypatch):
     site.log_in(guest_token("cms", "atlas"), "guest-cms")
     Client().whoami()  # the first visit makes the account

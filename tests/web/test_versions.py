@@ -590,7 +590,7 @@ def test_the_released_client_gets_all_true_names_of_70000_files(versions, monkey
     assert versions.document(2)["_nsync"] == {"folder": f"{versions[1].name}/"}  # so any number may change
     settle_and_compare([versions.atlas])  # readers get no answer for so many files before that
     listed = json.loads(
-        released.python(released.RELEASE_0_8, RELEASED_CLIENT, config_get("client", "rucio_host"), versions[2])
+        released.python(released.LAST_RELEASE, RELEASED_CLIENT, config_get("client", "rucio_host"), versions[2])
     )
     assert sorted(listed) == sorted(
         [md5((versions.name + text).encode()).hexdigest(), path, path] for path, text in second.items()

@@ -1,5 +1,5 @@
 apiVersion: v2
 name: nsync
 description: The nsync node of one Rucio instance, beside the charts rucio-server and rucio-daemons
-version: 0.9.0
-appVersion: 0.9.0
+version: 0.10.0-dev0
+appVersion: 0.10.0.dev0

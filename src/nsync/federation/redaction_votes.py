@@ -76,11 +76,11 @@ def old_fields(values: Iterable[OldValue]) -> list[OldField]:
 
 
 def _refuse_older_peers(catalogue: Catalogue, me: str) -> None:
-    """Raises ConfigError if a peer runs a release that cannot redact."""
+    """Raises ConfigError if a peer runs a release that is no longer served."""
     peers = peer_table.of_members(catalogue.connection, catalogue.charter, me)
     if older := [peer.name for peer in peers if peer.is_older]:
         raise ConfigError(
-            f"the redaction is not signed: the nsync of {' and '.join(older)} is older than {OLDEST_SERVED}. It would"
+            f"the redaction is not signed: the nsync of {' and '.join(older)} is older than {OLDEST_SERVED}. It may"
             " keep the values, stop at a redacted segment, and miss later suspensions. Ask its operator to upgrade,"
             f" or propose to end its membership with 'nsync charter expel {organisation_of(older[0])}'"
         )

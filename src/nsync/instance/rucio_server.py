@@ -22,7 +22,7 @@ from nsync.store.sql.transactions import retried, writing
 ENDPOINT = "nsync"
 
 GUESTS_HEADER = "Nsync-Guests"
-"""Says whether a server admits guests. A server of release 0.8.0 always does, and sends none."""
+"""Says whether a server admits guests."""
 
 SEEN_MS_MAX = 24 * 3600 * 1000
 """How long the note of a server counts. It ends, since an operator may unload nsync again."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import NamedTuple, Optional
 
-from nsync.common.peer_texts import is_correction
+from nsync.common.withdrawal_reasons import is_correction
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Did
 from nsync.store import withdrawn

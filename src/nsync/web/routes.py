@@ -97,7 +97,7 @@ def blueprint() -> Blueprint:
     made.add_url_rule("/uploads/check", methods=["POST"], view_func=uploads.check)
     made.add_url_rule("/uploads", methods=["POST"], view_func=uploads.reserve)
     made.add_url_rule("/uploads", methods=["PUT"], view_func=uploads.register)
-    for path in ("/uploads/record", "/uploads/version"):  # at the first, 0.8.0 would ignore a predecessor
+    for path in ("/uploads/record", "/uploads/version"):  # a client of 0.9.0 sends a version to the second
         made.add_url_rule(path, methods=["POST"], view_func=uploads.try_record)
         made.add_url_rule(path, methods=["PUT"], view_func=uploads.write_record)
     made.add_url_rule("/release", methods=["POST"], view_func=uploads.review_release)

@@ -177,14 +177,22 @@ def test_a_container_comes_from_a_member_that_is_current_in_each_of_its_scopes(b
         assert len(list(reader.files("c:all"))) == 2
 
 
-@pytest.mark.parametrize("is_ska_cut_off", [True, None])
-def test_the_data_of_a_home_that_is_gone_stay_readable(bed, monkeypatch, is_ska_cut_off):
+def test_the_data_of_a_home_that_is_gone_stay_readable(bed, monkeypatch):
     monkeypatch.setenv("NSYNC_FROM", bed.cms.url)
-    bed.cms.cut_off, bed.ska.cut_off, bed.ska.records = True, is_ska_cut_off, {}
+    bed.cms.cut_off, bed.ska.cut_off, bed.ska.records = True, True, {}
     bed.atlas.stop()
     with Reader() as reader:
         assert len(list(reader.files("s:*"))) == len(bed.cms.files["s:d"]) + 1
     assert [route for route, _ in bed.ska.requests] == ["instances"], "it is asked once, and not for each record"
+
+
+def test_a_member_that_is_too_old_to_say_if_it_is_cut_off_is_passed_over(bed):
+    listed = Said(body={"instances": [{"name": "cms", "rucio": bed.cms.url, "me": True}]})
+    bed.cms.fault = lambda route, asked: listed if route == "instances" else None
+    with Reader(bed.cms.url) as reader, pytest.raises(TransportError, match="too old"):
+        reader.record("s:d")
+    with Reader(f"{bed.cms.url},{bed.ska.url}") as reader:
+        assert reader.record("s:d")["name"] == "d"
 
 
 def test_a_search_that_may_be_incomplete_gives_its_results_and_says_so(bed):

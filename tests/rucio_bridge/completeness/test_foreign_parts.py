@@ -65,7 +65,7 @@ def test_a_container_has_the_loss_of_another_home_until_that_home_accepts_it(pai
         assert verdict(at, TOP).who == "atlas"
         assert verdict(at, TOP).fix.startswith(f"atlas reopens {RECORD},")
     with cms.bridge.database.reading() as tx:
-        assert tx.catalogue.entries([TOP])[TOP].inventory.lacks == "lost", "release 0.8.0 reads only this"
+        assert tx.catalogue.entries([TOP])[TOP].inventory.lacks == "lost"
 
     accept(atlas, RECORD)
     assert causes(pair, TOP) == ["", ""]

@@ -20,7 +20,7 @@ from nsync.node.comparing import status_report_of
 from nsync.rucio_bridge.diagnosis import reasons
 from nsync.rucio_bridge.status import parked
 from nsync.store.parked_codes import LOCK_ADVICE, Reason, ReasonCode
-from nsync.store.peers.peer_record import PeerRecord
+from nsync.store.peers.peer_record import OLDEST_SERVED, PeerRecord
 from nsync.store.peers.peer_table import PeerTable
 from nsync.transport.protocol import headers
 from tests.support.bridge.curating import set_meta, settle_and_compare, status
@@ -49,7 +49,7 @@ def hello(atlas, cms, **fields):
         report = status_report_of(connection, cms.bridge.charter).for_caller(atlas.bridge.me)._replace(**fields)
     report = headers.decode_status_report(headers.encode_status_report(report))
     heads = tuple(cms.bridge.peer_log.heads())
-    record = PeerRecord("cms", atlas.now_ms, atlas.now_ms, heads=heads, version="0.8.0", compared=report)
+    record = PeerRecord("cms", atlas.now_ms, atlas.now_ms, heads=heads, version=OLDEST_SERVED, compared=report)
     PeerTable(atlas.engine).save([record])
     return record
 

@@ -257,5 +257,3 @@ def test_a_program_learns_how_many_of_its_changesets_are_parked(federation):
     report, table = decode_status_report(sent), peer_table.PeerTable(atlas.engine)
     table.save([PeerRecord("cms", compared=report)])
     assert library_beside(atlas).problems() == ["changeset atlas 3-3 is parked at cms, and so are 2 more: why"]
-    table.save([PeerRecord("cms", compared=report._replace(parked_counts=()))])  # as 0.8.0 reports it
-    assert library_beside(atlas).problems() == ["changeset atlas 3-3 is parked at cms: why"]

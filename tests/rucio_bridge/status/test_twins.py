@@ -85,7 +85,7 @@ def test_random_histories_leave_twins_private_and_whole(world, seed):
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2000, 2020))
-def test_so_they_do_in_a_database_of_the_last_release(world, seed):
+def test_so_they_do_in_a_database_of_release_0_8(world, seed):
     walk(world, seed, 6, released.RELEASE_0_8)
 
 

@@ -44,7 +44,7 @@ def test_so_it_is_in_all_small_worlds(federation, batch):
 
 @pytest.mark.long
 @pytest.mark.parametrize("batch", ["directed", *range(0, BATCHES, 20)])
-def test_so_it_is_in_a_database_of_the_last_release_before_the_node_has_run(federation, batch):
+def test_so_it_is_in_a_database_of_release_0_8_before_the_node_has_run(federation, batch):
     texts = list(DIRECTED.values()) if batch == "directed" else worlds()[batch::BATCHES]
     play(federation, texts, worked_by(released.RELEASE_0_8, federation))
 

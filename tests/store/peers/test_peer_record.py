@@ -14,11 +14,11 @@ REPORT = PeerStatusReport(bytes(16), 0, 0, 0, ())
     ("version", "report", "is_older"),
     [
         ("0.3.1.dev0", REPORT, True),
-        ("0.7.12", None, True),
+        ("0.8.12", None, True),
         pytest.param("", None, True, id="0.2.0"),
         pytest.param("", REPORT, False, id="a proxy removes the header"),
         (None, None, False),
-        ("0.8.0", REPORT, False),
+        ("0.9.0", REPORT, False),
         ("0.10.0", REPORT, False),
         ("1.0rc1+site.2", REPORT, False),
     ],

@@ -31,7 +31,7 @@ from nsync.signing import verify
 from nsync.store import comparisons, documents, withheld
 from nsync.store.comparisons import Verdict
 from nsync.store.peers import peer_table
-from nsync.store.peers.peer_record import PeerRecord
+from nsync.store.peers.peer_record import OLDEST_SERVED, PeerRecord
 from nsync.store.sql.transactions import writing
 from tests.support.databases.instances import EXPRESSION, Instance, settle
 from tests.support.fixed_keys import KEYS, learn_documents
@@ -150,7 +150,7 @@ def status(at: Instance, instances: Sequence[Instance]) -> InstanceSummary:
         with peer.engine.connect() as connection:
             word, heads = status_report_of(connection, peer.bridge.charter), tuple(peer.bridge.peer_log.heads())
         word = word.for_caller(at.bridge.me)
-        records.append(PeerRecord(peer.name, at.now_ms, at.now_ms, heads=heads, version="0.8.0", compared=word))
+        records.append(PeerRecord(peer.name, at.now_ms, at.now_ms, heads=heads, version=OLDEST_SERVED, compared=word))
     learn_documents(at.engine)
     with writing(at.engine) as connection:
         documents.put_in_effect(connection, at.name)

@@ -36,7 +36,7 @@ from nsync.node.comparing import status_report_of
 from nsync.rucio_bridge import operations
 from nsync.store import documents
 from nsync.store.peers import peer_table
-from nsync.store.peers.peer_record import PeerRecord
+from nsync.store.peers.peer_record import OLDEST_SERVED, PeerRecord
 from tests.models.reference.redaction import BLANK, Logs, Said, Value, marks_in, pieces_of
 from tests.models.reference.world import History
 from tests.support.bridge import curating, taking_back
@@ -377,7 +377,7 @@ class Play:
             with peer.engine.connect() as connection:
                 report = status_report_of(connection, peer.bridge.charter).for_caller(self.atlas.bridge.me)
             now_ms, failures = self.atlas.now_ms, int(name in self.away)
-            records.append(PeerRecord(name, now_ms, now_ms, failures=failures, version="0.8.0", compared=report))
+            records.append(PeerRecord(name, now_ms, now_ms, failures=failures, version=OLDEST_SERVED, compared=report))
         peer_table.PeerTable(self.atlas.engine).save(records[1:])
         with self.atlas.bridge.database.reading() as tx:
             report = redacting.report_of(tx, did)

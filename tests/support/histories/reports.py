@@ -11,7 +11,7 @@ from nsync.curation import did_report
 from nsync.node.comparing import status_report_of
 from nsync.rucio_bridge.diagnosis.extent import CONTENT_LINKS
 from nsync.store.peers import peer_table
-from nsync.store.peers.peer_record import PeerRecord
+from nsync.store.peers.peer_record import OLDEST_SERVED, PeerRecord
 from tests.models.reference.bridge import DID, LINK, Facts, Model, below, names
 from tests.support.databases.instances import Instance
 from tests.support.histories import facts
@@ -22,7 +22,7 @@ def answer_of(peer: Instance, caller: Instance) -> PeerRecord:
     with peer.engine.connect() as connection:
         report = status_report_of(connection, peer.bridge.charter).for_caller(caller.bridge.me)
     heads = tuple(peer.bridge.peer_log.heads())
-    return PeerRecord(peer.name, wall_ms(), caller.now_ms, heads=heads, version="0.8.0", compared=report)
+    return PeerRecord(peer.name, wall_ms(), caller.now_ms, heads=heads, version=OLDEST_SERVED, compared=report)
 
 
 def statuses(

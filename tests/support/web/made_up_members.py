@@ -96,8 +96,8 @@ class MadeUpServer(ThreadingHTTPServer):
         self.headers: list[dict[str, str]] = []
         self.behind: set[str] = set()
         """Holds the members whose changes it says that it lacks."""
-        self.cut_off: Optional[bool] = False
-        """Says whether it cannot reach atlas; None if it does not tell, as release 0.8.0."""
+        self.cut_off = False
+        """Says whether it cannot reach atlas."""
         self.sent_bytes, self.page = 0, 2
         self.fault: Callable[[str, Json], Optional[Said]] = lambda route, asked: None
         self._thread = threading.Thread(target=self.serve_forever, args=(0.005,))
@@ -117,14 +117,15 @@ class MadeUpServer(ThreadingHTTPServer):
         did = f"{asked.get('scope')}:{asked.get('name')}"
         if route == "instances":
             listed = [{"name": m.name, "rucio": m.url, "me": m is self} for m in self.members]
-            if self.cut_off is not None:
-                listed = [{**one, "cut_off": self.cut_off and one["name"] == "atlas"} for one in listed]
+            listed = [{**one, "cut_off": self.cut_off and one["name"] == "atlas"} for one in listed]
             behind = self.behind & {"atlas"} if "scope" in asked else self.behind
             return Said(body={route: [{**one, "changes_pending": one["name"] in behind} for one in listed]})
         if route == "records":
             return self._page(route, [one for one in self.records.values() if _matches(one, asked)], asked)
         if route == "lookup":  # as for a record that is too large for one answer
             return Said(body={})
+        if route == "small_records":  # as if the first record took too long
+            return Said(body={"read": 0, "records": []})
         if route == "record":
             return Said(body=self.records[did]) if did in self.records else NOT_FOUND
         if route in ("files", "content"):

@@ -1,5 +1,6 @@
 """Tests that a guest can work whichever of her client, her own server and the host's server runs
-the last release, and that storage never gets her token."""
+the last release, and that storage never gets her token. A curator can too, but not at an older
+server."""
 
 from __future__ import annotations
 
@@ -15,6 +16,7 @@ from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment
 from nsync.testbed.layout import Layout
 from tests.support.plugins.repetitions import sampled
+from tests.support.released import LAST_RELEASE, RELEASE_0_8
 from tests.support.testbeds import NSYNC, open_directory, operate, rucio, run, running, succeed
 from tests.support.web.guest_commands import add_guest_rse, log_in
 from tests.support.web.recording_storage import WebDav, webdav
@@ -49,7 +51,7 @@ def bed(storage: WebDav) -> Iterator[Layout]:
         yield made
 
 
-@pytest.mark.parametrize("released", sampled(["atlas", "cms"], ["client", "atlas", "cms"]))
+@pytest.mark.parametrize("released", sampled(["client", "atlas"], ["client", "atlas", "cms"]))
 def test_she_works_and_storage_gets_no_token(bed: Layout, storage: WebDav, tmp_path: Path, released: str) -> None:
     file = tmp_path / f"{released}.txt"
     file.write_text(released)
@@ -57,7 +59,7 @@ def test_she_works_and_storage_gets_no_token(bed: Layout, storage: WebDav, tmp_p
     home["XDG_CONFIG_HOME"] = str(tmp_path)
     with ExitStack() as servers:
         for instance in bed.instances:
-            servers.enter_context(server(instance, instance.name == released))
+            servers.enter_context(server(instance, LAST_RELEASE if instance.name == released else None))
         command = [*NSYNC, "login", "atlas", "--json"]
         done = subprocess.run(command, env=of_release(home, released == "client"), capture_output=True, text=True)
         assert (done.returncode, done.stderr) == (0, "")
@@ -78,31 +80,28 @@ def test_she_works_and_storage_gets_no_token(bed: Layout, storage: WebDav, tmp_p
 
 
 @pytest.mark.parametrize("released", sampled(["atlas"], ["client", "atlas"]))
-def test_the_newer_side_refuses_a_doubtful_upload(bed: Layout, storage: WebDav, tmp_path: Path, released: str) -> None:
-    """The client sees the hidden file, and the server the lifetime."""
-    atlas, did = bed.instance("atlas"), f"{SCOPE}:of-{released}"
+def test_a_record_and_its_next_version_are_published(bed: Layout, tmp_path: Path, released: str) -> None:
+    atlas, first = bed.instance("atlas"), f"{SCOPE}:of-{released}"
     client = of_release(client_environment(atlas), released == "client")
-    command = [*NSYNC, "upload", "--rse", RSE, did, str(planted(tmp_path / f"by-{released}", {"a": "a", ".notes": ""}))]
-    with server(atlas, released == "atlas"):
+    upload = (*NSYNC, "upload", "--rse", RSE, "--publish", "--yes")
+    with server(atlas, LAST_RELEASE if released == "atlas" else None):
         rucio(atlas, "account", "limit", "set", "root", "--rse", RSE, "--bytes", "1000")
-        rucio(atlas, "did", "add", "--type", "dataset", "--lifetime", "86400", did)
+        succeed(client, *upload, first, str(planted(tmp_path / "data", {"a": "1"})))
+        succeed(client, *upload, "--predecessor", first, f"{first}-v2", str(planted(tmp_path / "data", {"b": "2"})))
+        assert f"{first}--a" in rucio(atlas, "did", "content", "list", f"{first}-v2")
+
+
+def test_the_client_refuses_an_older_server_and_stores_nothing(bed: Layout, storage: WebDav, tmp_path: Path) -> None:
+    atlas, folder = bed.instance("atlas"), str(planted(tmp_path / "data", {"a": "a"}))
+    with server(atlas, RELEASE_0_8):
+        rucio(atlas, "account", "limit", "set", "root", "--rse", RSE, "--bytes", "1000")
         storage.requests.clear()
-        refused = run(client, *command)
-        cause = {"atlas": ".notes' is hidden", "client": f"{did} expires"}[released]
-        assert (refused.returncode, cause in refused.stderr, storage.requests) == (1, True, [])
-        rucio(atlas, "did", "metadata", "set", did, "--key", "lifetime", "--value", "none")
-        succeed(client, *command, "--skip")
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("released", ["client", "atlas", "neither"])
-def test_a_record_with_a_taken_name_gets_advice_that_fits(bed: Layout, tmp_path: Path, released: str) -> None:
-    atlas, name = bed.instance("atlas"), f"paper-{released}"
-    client = of_release(client_environment(atlas), released == "client")
-    with server(atlas, released == "atlas"):
-        rucio(atlas, "account", "limit", "set", "root", "--rse", RSE, "--bytes", "1000")
-        rucio(atlas, "did", "add", "--type", "dataset", f"{SCOPE}:{name}--a")
-        folder = planted(tmp_path / "data", {"a": "a"})
-        refused = run(client, *NSYNC, "upload", "--rse", RSE, "--record", f"{SCOPE}:{name}", str(folder))
-    assert refused.returncode == 1
-    assert "container; a file never changes, so give this version of the record another name" in refused.stderr
+        for command in (
+            ("upload", "--rse", RSE, DATASET, folder),
+            ("upload", "--rse", RSE, "--record", f"{SCOPE}:refused", folder),
+            ("publish", "--yes", DATASET),
+            ("files", DATASET),
+        ):
+            refused = run(client_environment(atlas), *NSYNC, *command)
+            assert (refused.returncode, "too old" in refused.stderr) == (1, True), refused.stderr
+    assert storage.requests == []

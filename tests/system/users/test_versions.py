@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from nsync.testbed import control
 from nsync.testbed.instance import client_environment
 from nsync.testbed.site import lent_rse
 from tests.support.preservation.world import three_instances
-from tests.support.testbeds import NSYNC, rucio, run, succeed
-from tests.support.web.released_server import await_server, of_release, server
+from tests.support.testbeds import NSYNC, rucio, succeed
+from tests.support.web.released_server import of_release
 from tests.support.web.uploaded_records import contents_of, planted
 
 pytestmark = [pytest.mark.long, pytest.mark.servers, pytest.mark.postgres, pytest.mark.timeout(900)]
@@ -19,7 +18,7 @@ FIRST = {"a.csv": "the same", "raw/b.csv": "wrong", "c.csv": "renamed"}
 SECOND = {"a.csv": "the same", "raw/b.csv": "right", "raw/d.csv": "renamed"}
 
 
-def test_a_mirror_copies_only_what_has_changed_and_the_last_release_reads_or_refuses(tmp_path):
+def test_a_mirror_copies_only_what_has_changed_and_the_last_release_reads_it(tmp_path):
     with three_instances("postgresql") as world:
         atlas, cms, _ = world.instances
         curator = client_environment(atlas, "root")
@@ -48,11 +47,3 @@ def test_a_mirror_copies_only_what_has_changed_and_the_last_release_reads_or_ref
 
         rucio(atlas, "opendata", "did", "update", f"{SCOPE}:muons-v1", "--state", "suspended")
         world.wait(lambda: len(world.ask(cms, "did", "status", f"{SCOPE}:muons-v1")[1]["still_public"]) == 2)
-
-        control.kill(world.bed, atlas.name, "server")
-        await_server(atlas, is_up=False)
-        with server(atlas, is_released=True):
-            third = ("--predecessor", f"{SCOPE}:muons-v2", f"{SCOPE}:muons-v3", str(tmp_path / "first"))
-            refused = run(curator, *upload, *third)
-        assert (refused.returncode, "too old for versions" in refused.stderr) == (1, True), refused.stderr
-        assert not world.query(atlas, "SELECT 1 FROM dids WHERE name LIKE 'muons-v3%'")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -101,6 +102,18 @@ def test_the_codes_of_parked_batches_travel_beside_what_released_nodes_read() ->
     assert json.loads(encode_status_report(word))["parked"] == [["cms 1-2", "why"]]
     assert decode_status_report(changed(parked=[["cms 1-2", "why"]])) == word._replace(parked_codes=())
     assert decode_status_report(changed(parked_codes=[["cms 1-2", 5]])) is None
+
+
+def test_a_full_report_has_the_code_of_the_callers_batch() -> None:
+    names = tuple(f"site{number}" for number in range(60))
+    full = WORD._replace(
+        parked=tuple((f"batch {number}", "x" * 150) for number in range(60)),
+        parked_codes=tuple((f"batch {number}", "bad-value") for number in range(60)),
+        parked_authors=names,
+    )
+    report = decode_status_report(encode_status_report(full.for_caller(SimpleNamespace(name="site59", keys=()))))
+    assert 20 < len(report.parked) == len(report.parked_codes) == len(report.parked_authors) < len(names)
+    assert report.parked_of("site59") == (("batch 59", ""), "bad-value")
 
 
 @pytest.mark.parametrize("reached", [7, [7], [["ab", 1]], [["ab" * 16, -1]], [["ab" * 16, "1"]]])

@@ -13,6 +13,7 @@ from typing import Callable
 
 import pytest
 
+from nsync.cli.query import _fail_if_unanswered
 from nsync.web.inner import ANSWER_BYTES_MAX
 from nsync.web.limits import silence
 from nsync.web.limits.silence import SilentServers
@@ -150,3 +151,9 @@ def test_a_busy_instance_is_asked_again_when_it_says(url: str, monkeypatch: pyte
 def test_the_empty_answer_of_a_proxy_is_no_empty_list(kind: str, is_list: bool) -> None:
     reply = other_instances.reply_in(other_instances.Received(200, None, {"Content-Type": kind}))
     assert (reply.problem is None) == is_list
+
+
+def test_only_a_query_that_timed_out_gets_the_advice_for_many_files(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        _fail_if_unanswered({"slow": {"problem": "a", "timed_out": True}, "down": {"problem": "b"}}, "files")
+    assert ["use nsync files" in line for line in capsys.readouterr().err.splitlines()] == [True, False]

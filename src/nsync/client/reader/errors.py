@@ -4,8 +4,17 @@ from collections.abc import Sequence
 
 from nsync.client.reader.shapes import Json, did_of
 from nsync.common.wording import printable
-from nsync.errors import NsyncError, TransportError
+from nsync.errors import ConfigError, NsyncError, TransportError
 from nsync.records.relations import leading_on
+
+TOO_OLD = "runs an nsync that is too old for this client; ask its operator to upgrade"
+
+
+class ServerTooOld(ConfigError):
+    """Reports a server whose answer lacks what the client needs for a right result."""
+
+    def __str__(self) -> str:
+        return f"{self.args[0]} {TOO_OLD}"
 
 
 class DataNotFound(NsyncError):

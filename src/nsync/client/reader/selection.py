@@ -156,7 +156,7 @@ class Selection:
 
     def _examine(self, record: Json) -> list[Json]:
         """Notes what a record lacks, and returns its parts. The server says neither of the records
-        in a private container, and release 0.8.0 names no parts of these. So each is asked for."""
+        in a private container, so each of these is asked for."""
         self.note(record)
         if record["did_type"] != "CONTAINER" or "inner_parts" in record:
             return parts_of(record)

@@ -54,13 +54,13 @@ class UploadChecks:
         self.postponed: list[Doubt] = []
         """The doubts that do not count while the data stay private."""
 
-    def judge(self, publication: Publication, before: Optional[Publication] = None) -> None:
+    def judge(self, publication: Publication) -> None:
         """Notes the doubts about a part of the upload."""
-        counting = doubts(publication, _today(), before)
+        counting = doubts(publication, _today())
         self._doubts += counting
         if publication.is_private:
             known = set(counting)
-            if_public = doubts(replace(publication, is_private=False), _today(), before)
+            if_public = doubts(replace(publication, is_private=False), _today())
             self.postponed += [doubt for doubt in if_public if doubt not in known]
 
     def hear(self, answers: Iterable[Mapping[str, Any]]) -> None:
@@ -117,7 +117,7 @@ class UploadChecks:
             file = FileToUpload(stored["path"], "", 0, 0, stored["path"])
             original = withdrawn.with_content(stored["bytes"], stored)
             # The server refuses a named or shared withdrawn DID, whatever --include says.
-            is_refused = original and original.get("did", did) == did and ("within" not in original or did in shared)
+            is_refused = original and original["did"] == did and ("within" not in original or did in shared)
             files.append(file if is_refused else marked(file, original))
         self.judge(Publication(files=[_facts(file) for file in files if doubt_about_file(file, choice)]))
         self._advice = [_SKIP_STORED]

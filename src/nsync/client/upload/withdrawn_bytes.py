@@ -12,8 +12,8 @@ from nsync.client.upload.requests import UploadRequests
 from nsync.records.doubts import has_checksums_of
 
 Original = Mapping[str, Any]
-"""A withdrawn file: its size and checksums, its `did` (not from a server of 0.8.0), and unless it
-was withdrawn by name, the collection `within` which it has left."""
+"""A withdrawn file: its size and checksums, its `did`, and unless it was withdrawn by name, the
+collection `within` which it has left."""
 
 
 class WithdrawnBytes:
@@ -42,7 +42,7 @@ class WithdrawnBytes:
     def with_content(self, size: int, checksums: Mapping[str, Any]) -> Optional[Original]:
         """Does the same for a size and checksums, of which some may be None."""
         same = (old for old in self._by_size.get(size, ()) if has_checksums_of(checksums, old))
-        return min(same, key=lambda old: ("within" in old, old.get("did", "")), default=None)
+        return min(same, key=lambda old: ("within" in old, old["did"]), default=None)
 
 
 def marked(file: FileToUpload, original: Optional[Original]) -> FileToUpload:
@@ -50,7 +50,7 @@ def marked(file: FileToUpload, original: Optional[Original]) -> FileToUpload:
     if original is None:
         return file
     if "within" not in original:
-        return file._replace(withdrawn=f"has the bytes of the withdrawn {original.get('did', 'file')}")
+        return file._replace(withdrawn=f"has the bytes of the withdrawn {original['did']}")
     return file._replace(
         withdrawn=f"has the bytes of {original['did']}, which was withdrawn with {original['within']}; if anybody may"
         f" have it, add --include {quote('/' + escaped(file.inner or file.name))}"

@@ -9,7 +9,7 @@ from shlex import quote
 from sqlalchemy import text
 from sqlalchemy.orm import Session
 
-from nsync.common.peer_texts import is_correction
+from nsync.common.withdrawal_reasons import is_correction
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did

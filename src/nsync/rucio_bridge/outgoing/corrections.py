@@ -22,7 +22,7 @@ from typing import Any
 
 from sqlalchemy import select
 
-from nsync.common.peer_texts import REPLACED_IN, is_correction
+from nsync.common.withdrawal_reasons import REPLACED_IN, is_correction
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Retract, Statement
 from nsync.rucio_access.database import RucioTransaction

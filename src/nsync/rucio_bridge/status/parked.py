@@ -140,11 +140,7 @@ class Batch(NamedTuple):
 
 def batch_of_rse(rse: Rse) -> Batch:
     """Returns the batch in which a foreign RSE waits with its replicas, such as "atlas RSE DISK
-    rest".
-
-    Like the name of a changeset, its name begins with the instance. Peers that run 0.8.0 need that
-    to tell whose batch it is.
-    """
+    rest". Like the name of a changeset, its name begins with the instance."""
     return Batch(_shortened(f"{rse.instance} RSE {rse.rse}"), BatchKind.PARTIAL, rse.instance)
 
 

@@ -8,7 +8,7 @@ from typing import NamedTuple, Optional
 
 from nsync.core.log.heads import Head, PeerStatusReport
 
-OLDEST_SERVED = "0.8.0"
+OLDEST_SERVED = "0.9.0"
 """The oldest release that this one serves (docs/compatibility.md)."""
 UNNAMED_RELEASE = "0.2.0"
 """Names the release of a peer that answers without naming one."""

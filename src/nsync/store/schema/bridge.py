@@ -246,7 +246,7 @@ comparison = Table(
     Column("files", BigInteger, nullable=False),
     Column("compared_ms", BigInteger, nullable=False),
     Column("example", Text, nullable=False, server_default=EMPTY),  # also who must act (`Verdict.as_row`)
-    Column("is_local", Boolean, nullable=False, server_default=false()),  # unused, but 0.8.0 reads it
+    Column("is_local", Boolean, nullable=False, server_default=false()),  # unused; a later migration may drop it
     Index("nsync_comparison_due", "compared_ms", **partial_index("due > 0")),
     sqlite_with_rowid=False,
 )

@@ -65,8 +65,8 @@ def find_records() -> flask.Response:
 
 @views.answered
 def show_record() -> flask.Response:
-    """Describes a DID of the shared namespace to a user with an account. Its `state` is never
-    DRAFT, since a client of 0.8.0 would cite the draft as if it were published."""
+    """Describes a DID of the shared namespace to a user with an account. Its `state` is the
+    shared one, and so never DRAFT."""
     guest = _guest()
     record = _record(_audience(guest))
     return _json({**record, "is_draft": True} if _is_draft(record, guest) else record)

@@ -10,7 +10,6 @@ from rucio.common.exception import DataIdentifierAlreadyExists, UnsupportedOpera
 from rucio.db.sqla.constants import OBSOLETE, DIDAvailability, DIDType, ReplicaState
 from sqlalchemy.orm import Session
 
-from nsync.common.peer_texts import RENAME_THE_VERSION, RENAME_YOUR_FILE
 from nsync.rucio_access.tables.lookup import Names, look_up
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.rucio_bridge.completeness import how_to_make_available
@@ -127,5 +126,7 @@ def _refuse_other(did: str, row: Any, file: Mapping[str, Any], is_of_record: boo
     else:
         return
     if is_of_record:  # the name of its file follows from the dataset
-        raise DataIdentifierAlreadyExists(f"{did} {why}; {RENAME_THE_VERSION}")
-    raise DataIdentifierAlreadyExists(f"{did} {why}{RENAME_YOUR_FILE} or its folder another name")
+        raise DataIdentifierAlreadyExists(
+            f"{did} {why}; a file never changes, so give this version of the record another name"
+        )
+    raise DataIdentifierAlreadyExists(f"{did} {why}; give your file or its folder another name")

@@ -29,8 +29,7 @@ NAMED = {"scope": str, "name": str, "bytes": int}
 """What is known of a file before it is read."""
 DESCRIBED = {**NAMED, "adler32": str, "md5": str}
 PREDECESSOR = "predecessor"
-"""The field of a file that is shared with this older version of the record, and so only attached.
-A server of 0.8.0 refuses it."""
+"""The field of a file that is shared with this older version of the record, so only attached."""
 _CHECKSUMS = re.compile(r"[0-9a-f]{8} [0-9a-f]{32}")
 _PART = re.compile(r"[0-9a-f]{32}")
 
