@@ -168,7 +168,7 @@ def test_a_target_runs_each_tier(target, words):
 
 
 def test_continuous_integration_requires_both_tiers_and_the_oldest_python():
-    targets = re.findall(r"^make (\S+)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
+    targets = re.findall(r"^timed make (\S+)", (ROOT / ".ci/run").read_text(), re.MULTILINE)
     assert {"test", "test-system", "test-oldest"} <= set(targets)
 
 
