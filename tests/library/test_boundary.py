@@ -142,7 +142,7 @@ def test_a_missing_table_is_for_the_operator(opened, database):
 
 
 FORKING = """
-import os, signal, sys, nsync
+import os, signal, sys, threading, nsync
 signal.alarm(60)
 key = nsync.SigningKey.generate()
 charter = nsync.trial_charter({"lab": key})
@@ -155,6 +155,9 @@ def outcome(call):
     except nsync.ConfigError:
         return "refused"
 
+for thread in threading.enumerate():  # Python warns of a fork beside a thread
+    if thread.name == "nsync-keep-alive":  # it ends just after its transaction
+        thread.join()
 if os.fork() == 0:
     signal.alarm(60)
     reads = outcome(lambda: all(namespace["lab:f"].size == 7 for _ in range(50)))
