@@ -35,16 +35,6 @@ LISTED_MAX = 100
 _DID_EXPIRES, _RULE_EXPIRES = "d.expired_at > '1970-01-01'", "r.expires_at > '1970-01-01'"
 """Unlike IS NOT NULL, these let each database use its index."""
 _CANNOT_ERASE = "this Rucio cannot erase open data"
-_EXPIRED_OPEN_DATA = text(
-    f"""
-    SELECT d.scope, d.name, d.expired_at FROM (
-        SELECT * FROM dids d WHERE {_DID_EXPIRES} AND d.expired_at < :now ORDER BY d.expired_at LIMIT 10000
-    ) d
-    WHERE CAST(d.did_type AS text) <> 'F' AND {has_row(OPEN.name, "o", same("o", "scope", "name", of="d"))}
-        AND NOT {has_row("rules", "r", same("r", "scope", "name", of="d") + " AND r.locked")}
-    """
-)
-"""Reads as many DIDs as the undertaker, which erases no file and nothing with a locked rule."""
 
 
 class _Sources(NamedTuple):
@@ -89,7 +79,17 @@ def blocked_undertaker(subject: Subject) -> Iterator[Fault]:
 
 def _blocking_undertaker(tx: RucioTransaction) -> dict[Did, Any]:
     """Returns these DIDs, each with the end of its lifetime."""
-    rows = tx.session.execute(_EXPIRED_OPEN_DATA, {"now": str(utc_now())})
+    sql, at_did = KeyedSql.of(tx.connection), same("o", "scope", "name", of="d")
+    has_expired = f"{_DID_EXPIRES} AND d.expired_at < '{utc_now()}'"
+    if not _has_at_most(tx, f"dids d WHERE {has_expired}", SIZES[0]) and _has_at_most(tx, OPEN.name, SIZES[-1]):
+        source = f"{OPEN.name} o {sql.join('dids', 'd', at_did)}"
+    else:  # the undertaker too reads only the oldest ones
+        oldest = f"SELECT * FROM dids d WHERE {has_expired} ORDER BY d.expired_at LIMIT {SIZES[-1]}"
+        source = f"({oldest}) d {sql.join(OPEN.name, 'o', at_did)}"
+    # The undertaker erases no file, and nothing with a locked rule.
+    is_locked = has_row("rules", "r", f"{same('r', 'scope', 'name', of='d')} AND r.locked")
+    is_taken = f"{has_expired} AND CAST(d.did_type AS text) <> 'F' AND NOT {is_locked}"
+    rows = tx.connection.exec_driver_sql(f"SELECT d.scope, d.name, d.expired_at FROM {source} WHERE {is_taken}")
     expired = {Did(external(scope), name): expired_at for scope, name, expired_at in rows}
     refused = erasing.refused(tx.session, expired)
     return {did: expired_at for did, expired_at in expired.items() if did in refused}

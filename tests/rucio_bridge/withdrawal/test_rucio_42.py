@@ -15,6 +15,7 @@ from rucio.core.rse import get_rse_id
 from nsync.core.namespace.keys import Did
 from nsync.instance.jobs import JobThreads
 from nsync.node import stuck_reaper
+from nsync.preservation import expiring
 from nsync.rucio_access.tables.erasing import FIRST_END_OPEN_DATA
 from nsync.rucio_bridge.withdrawal import deleting
 from tests.support.bridge.curating import key
@@ -148,7 +149,9 @@ def test_the_node_frees_the_reaper_of_an_own_record_only_once_that_is_withdrawn(
 
 
 @pytest.mark.parametrize("state", ["PUBLIC", "withdrawn", "DRAFT"])
-def test_status_names_expired_open_data_that_block_the_undertaker(either, state):
+def test_status_names_expired_open_data_that_block_the_undertaker(either, monkeypatch, state):
+    if state == "DRAFT":  # the search then begins at the open data
+        monkeypatch.setattr(expiring, "SIZES", (0, 10))
     atlas, cms, _ = either
     build(atlas, cms, parse(f"f; d > f, {'SUSPENDED' if state == 'withdrawn' else state}"))
     if state == "withdrawn":

@@ -21,7 +21,7 @@ from nsync.core.namespace import fields, keys
 from nsync.core.namespace.keys import Did, Fact
 from nsync.rucio_access.host import open_states, references
 from nsync.rucio_access.host.opendata_tables import DOCUMENTS, DOIS, OPEN, RECORD_TABLE, has_table
-from nsync.rucio_access.tables.lookup import external, names_of
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_access.tables.metadata import differences, supports_json
 from nsync.store.sql import lock_waits
 from nsync.store.sql.bound_rows import BoundQuery, as_letter, same
@@ -142,7 +142,7 @@ def end_records(session: Session, desired: Mapping[Fact, DidEntry], actual: Mapp
 
 def among(session: Session, dids: Collection[Did]) -> set[Did]:
     """Returns those of `dids` that are open data in this Rucio, in any state."""
-    rows = _AMONG.rows(session.connection(), list(map(names_of, dids)))
+    rows = look_up(session, "o.scope, o.name", f"{OPEN.name} o", ("o.scope", "o.name"), list(map(names_of, dids)))
     return {Did(external(scope), name) for scope, name in rows}
 
 
@@ -303,9 +303,6 @@ def _differ(entry: DidEntry, row: Optional[DidEntry]) -> bool:
     return fields.OPENDATA_META in differences(entry, row)
 
 
-_AMONG = BoundQuery(
-    ("scope", "name"), lambda sql: sql.select("t.scope, t.name", f"{OPEN.name} t", same("t", "scope", "name"))
-)
 _LOCK_FREE_STATES = BoundQuery(
     ("scope", "name"),
     lambda sql: (
