@@ -36,8 +36,7 @@ from nsync.core.namespace.keys import Did, Fact, did_of, ends_of, fact_of, key_b
 from nsync.crdt import Slot, maximal
 from nsync.crdt.clock import Stamp
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.host.opendata_tables import OPEN
-from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables import opendata
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue.changes import PART_FACTS
 from nsync.store.inheritance import children_by_parent, reached_from
@@ -148,9 +147,7 @@ class Retractions:
 
     def records_among(self, dids: Collection[Did]) -> set[Did]:
         """Returns the own DIDs that have an open-data row, even that of a draft."""
-        names = [names_of(did) for did in dids if self._is_own(did)]
-        rows = look_up(self._tx.session, "o.scope, o.name", f"{OPEN.name} o", ("o.scope", "o.name"), names)
-        return {Did(external(scope), name) for scope, name in rows}
+        return opendata.among(self._tx.session, list(filter(self._is_own, dids)))
 
     def stated_records_among(self, dids: Collection[Did]) -> set[Did]:
         """Returns the own DIDs that have a state in the logs. Their rows may lack it (R7.21)."""

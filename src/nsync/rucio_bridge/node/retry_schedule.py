@@ -27,10 +27,13 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple, Optional
 
+from sqlalchemy import text
+
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, did_of
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.staging import Stage
 from nsync.rucio_bridge.incoming import joining
 from nsync.rucio_bridge.incoming.checks import EntryChecks
@@ -172,10 +175,21 @@ def _observe(tx: RucioTransaction, batch: Batch, causes: dict[Fact, Reason]) -> 
 
 def _dids_to_suspend(tx: RucioTransaction, batch: Batch) -> frozenset[Did]:
     """Returns the DIDs of a batch that are PUBLIC here, but suspended or gone in the namespace."""
-    public_here = parked.public_rows(tx.session, batch.name)
+    public_here = _public_rows(tx, batch)
     not_suspended = [
         did
         for did, entry in tx.catalogue.entries(public_here).items()
         if isinstance(entry, DidEntry) and entry.opendata != fields.SUSPENDED
     ]
     return frozenset(public_here).difference(not_suspended)
+
+
+def _public_rows(tx: RucioTransaction, batch: Batch) -> list[Did]:
+    """Returns the DIDs of a batch whose rows are PUBLIC."""
+    collation = ' COLLATE "default"' if tx.connection.dialect.name == "postgresql" else ""
+    query = f"""
+        SELECT w.scope, w.name FROM nsync_parked w LEFT JOIN nsync_scope_name m ON m.scope = w.scope{collation}
+        JOIN {OPEN.name} o ON o.scope = coalesce(m.local{collation}, w.scope{collation}) AND o.name = w.name{collation}
+        WHERE w.batch = :batch AND w.had_row AND o.state = 'P'
+        """
+    return [Did(*row) for row in tx.session.execute(text(query), {"batch": batch.name})]

@@ -35,7 +35,6 @@ from sqlalchemy.orm import Session
 
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Key, Rse, did_of, ends_of, key_bytes
 from nsync.errors import ConfigError
-from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.store import feed, schema
 from nsync.store.catalogue.changes import PART_FACTS, Changes
 from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode
@@ -73,11 +72,6 @@ _AFFIXES = {
 into commands, so these never change."""
 
 _HIDDEN = Reason(ReasonCode.HIDDEN, "the operator hides it here; 'nsync did unhide' shows it again")
-_PUBLIC_ROWS = """
-    SELECT w.scope, w.name FROM nsync_parked w LEFT JOIN nsync_scope_name m ON m.scope = w.scope{collation}
-    JOIN {opendata} o ON o.scope = coalesce(m.local{collation}, w.scope{collation}) AND o.name = w.name{collation}
-    WHERE w.batch = :batch AND w.had_row AND o.state = 'P'
-    """
 _ONE_OF_EACH_BATCH = text(
     """
     WITH RECURSIVE b (key) AS (
@@ -319,13 +313,6 @@ def is_blocked_by(batch: Batch, facts: Collection[Fact]) -> bool:
     if batch.kind is BatchKind.WHOLE:  # a refused RSE waits alone
         return any(not isinstance(fact, Rse) for fact in facts)
     return any(isinstance(fact, Rse) and batch_of_rse(fact) == batch for fact in facts)
-
-
-def public_rows(session: Session, batch: str) -> list[Did]:
-    """Returns the DIDs of a batch whose rows are PUBLIC."""
-    collation = ' COLLATE "default"' if session.connection().dialect.name == "postgresql" else ""
-    query = text(_PUBLIC_ROWS.format(opendata=OPEN.name, collation=collation))
-    return [Did(*row) for row in session.execute(query, {"batch": batch})]
 
 
 def list_batch(session: Session, batch: str, changes: Changes) -> int:
