@@ -52,12 +52,14 @@ READERS_OF_ALL_ROWS = {
         "rucio_bridge/withdrawal/own_content.py:left_behind",
         "rucio_bridge/withdrawal/withdrawing.py:_require_known",
     ),
-    "Rucio's rules and public routes follow all rows": (
+    "Rucio's rules, reaper and public routes follow all rows": (
         "curation/exposed_data.py",
         "monitoring/checks/suspended_files.py",
         "preservation/",
         "rucio_bridge/readers/gate.py",
         "rucio_bridge/sums/for_readers.py",
+        "rucio_bridge/withdrawal/deleting.py:Deletion",
+        "rucio_bridge/withdrawal/stuck_reaper.py",
         "rucio_bridge/withdrawal/withdrawing.py:_result",
         "web/hidden_values.py",
         "web/public/rucio_listing.py",

@@ -247,7 +247,7 @@ def test_a_third_member_that_wrote_the_loser_first_shows_neither_until_it_erases
     settle([cms, belle2])
     settle(federation)
     assert belle2.query("SELECT did_type FROM dids WHERE name = 'clash'") == [("C",)]
-    assert "erase the local one" in belle2.parked()[clash]
+    assert "or erase it" in belle2.parked()[clash]
     with serving(belle2) as client:
         assert client.get(f"/nsync/public/record?scope={SHARED}&name=clash").status_code == 503
     belle2.delete_did(SHARED, "clash")

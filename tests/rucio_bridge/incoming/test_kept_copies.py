@@ -18,6 +18,7 @@ from tests.support.bridge import storage
 from tests.support.bridge.curating import causes, key
 from tests.support.bridge.kept_copies import C, D, deleted, found, kept, mirror, rule_of
 from tests.support.bridge.releasing import release
+from tests.support.databases import foreign_keys
 from tests.support.databases.instances import ROOT, settle
 from tests.support.scenarios import daemons
 
@@ -48,7 +49,8 @@ def loses(atlas):
 
 def reaps(atlas):
     atlas.edit("UPDATE replicas SET tombstone = '1970-01-01 00:00:00.000000' WHERE name LIKE 'd.f%'")
-    assert len(daemons.reaper(atlas)) == 2
+    with foreign_keys.cascading(atlas.engine):
+        assert len(daemons.reaper(atlas)) == 2
 
 
 def detaches(atlas):
@@ -60,7 +62,8 @@ def detaches(atlas):
 def erases(atlas):
     with atlas.session() as session:
         core_did.set_metadata(**key(D), key="lifetime", value=-86_400, session=session)
-    daemons.undertaker(atlas)
+    with foreign_keys.cascading(atlas.engine):
+        daemons.undertaker(atlas)
 
 
 def leaves(atlas):
@@ -287,6 +290,7 @@ def test_a_locked_rule_that_has_moved_prevents_erasing_its_collection(either, is
     with cms.session() as session:
         core_did.set_metadata(**key(D), key="lifetime", value=-86_400, session=session)
     tidy(cms)
+    foreign_keys.set_action(cms.engine, foreign_keys.CASCADE)  # or no undertaker could erase it
     daemons.undertaker(cms)
     assert deleted(cms) == (set() if is_locked else {"d.f1"})
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Optional
+from weakref import WeakKeyDictionary
 
 from sqlalchemy import Engine
 
@@ -24,10 +25,12 @@ CASCADE, AS_42 = " ON DELETE CASCADE", ""
 
 of_copies: Optional[str] = None
 """The action that each new copy of a prepared database gets; None leaves that of Rucio."""
+_GIVEN: WeakKeyDictionary[Engine, str] = WeakKeyDictionary()
 
 
 def set_action(engine: Engine, action: str) -> None:
     """Gives the four keys the action CASCADE or AS_42."""
+    _GIVEN[engine] = action
     with engine.begin() as connection:
         run = connection.exec_driver_sql
         if engine.dialect.name == "postgresql":
@@ -51,7 +54,7 @@ def set_action(engine: Engine, action: str) -> None:
 @contextmanager
 def cascading(engine: Engine) -> Iterator[None]:
     """Lets Rucio itself erase open data for a while, as only releases before 42 can."""
-    if of_copies != AS_42:
+    if _GIVEN.get(engine) != AS_42:
         yield
         return
     set_action(engine, CASCADE)

@@ -12,8 +12,8 @@
 
 The installed package decides, since its code gives the rows their meaning. A newer release is taken
 for the last one that is tested, as long as it has the columns (`schema_version`); `assumptions`
-lists what differs. A danger or a cache is ruled out only by the number of an older release, never
-because a name is missing: a later Rucio may have renamed it.
+lists what differs. A danger or a cache is ruled out only by Rucio's number, never because a
+name is missing: a later Rucio may have renamed it.
 
 This module imports only Rucio's version, so it also answers where Rucio is too old or broken.
 
