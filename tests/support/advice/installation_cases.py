@@ -103,13 +103,13 @@ def triggers_beside_polling(bed):
 @cures("unknown-schema", "documents-wait", is_slow=True)
 def changed_schema(bed):
     bed.cms.stop()
-    as_dba(bed.cms, "ALTER TABLE dids RENAME closed_at TO closed_on")
+    as_dba(bed.cms, "ALTER TABLE dids RENAME is_open TO was_open")  # even suspensions need it
     bed.cms.serve()
     bed.publish()
-    assert "closed_at" in bed.advice(bed.cms, "unknown-schema").paste("nsync doctor", codes=(4,))
+    assert "is_open" in bed.advice(bed.cms, "unknown-schema").paste("nsync doctor", codes=(4,))
     bed.atlas.says("init", "--yes", "--rucio", "https://rucio.atlas.invalid")
     assert "[unknown-schema]" in bed.advice(bed.cms, "documents-wait").paste("nsync doctor", codes=(4,))
-    as_dba(bed.cms, "ALTER TABLE dids RENAME closed_on TO closed_at")
+    as_dba(bed.cms, "ALTER TABLE dids RENAME was_open TO is_open")
     bed.cms.restart()
 
 
