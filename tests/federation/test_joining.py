@@ -94,14 +94,14 @@ def test_beside_an_unknown_rucio_the_charter_stays_in_effect(bed: Federation) ->
     (R7.7)."""
     cms = bed.site("cms")
     node = cms.serve()
-    rename_column(cms, "closed_at", "closed_on")
+    rename_column(cms, "is_open", "was_open")  # even suspensions need it
     root_of(cms)
     done(cms, "key", "rotate", "--stolen", "--yes")
     time.sleep(2)
     read_by = "SELECT count(*) FROM nsync_kept WHERE name = 'charter' AND CAST(value AS TEXT) LIKE '%\"number\": 2%'"
     assert ask(cms.path, read_by) == [(0,)]
     assert json.loads(nsync(cms, "status", "--json").stdout)["documents_wait"]
-    rename_column(cms, "closed_on", "closed_at")
+    rename_column(cms, "was_open", "is_open")
     wait_until(lambda: ask(cms.path, read_by) == [(1,)], node.said)
     assert not json.loads(nsync(cms, "status", "--json").stdout)["documents_wait"]
     node.stop()
