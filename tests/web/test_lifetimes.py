@@ -187,7 +187,7 @@ def test_the_grant_remove_ends_no_last_copy_of_another_record(site):
 def test_status_names_what_is_published_later_and_its_advice_keeps_it(site, monkeypatch, search):
     atlas = site.atlas
     if search != "by date":
-        monkeypatch.setattr(expiring, "SIZES", ())
+        monkeypatch.setattr(expiring, "SIZES", (0,))
     assert site.store("a") == site.add("expires", "a", lifetime=DAY) == 201
     assert site.store("b") == site.add_rule("b", DAY) == site.add("ruled", "b") == 201
     assert site.store("c") == site.add("hers", "c", lifetime=DAY, rules=[rule()]) == 201
@@ -234,7 +234,7 @@ def test_the_last_rule_of_a_private_collection_or_archive_is_named_too(site, mon
     found = notes(atlas)
     assert sorted(note.text.rpartition(":")[2] for note in found) == ["record", "unpacked"]
 
-    monkeypatch.setattr(expiring, "SIZES", ())
+    monkeypatch.setattr(expiring, "SIZES", (0,))
     assert notes(atlas, is_thorough=True) == found
     (note,) = notes(atlas, code="unexamined-rules")
     assert "'nsync doctor'" in note.text
