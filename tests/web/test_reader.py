@@ -7,6 +7,7 @@ import io
 import json
 from datetime import datetime, timedelta
 from itertools import count
+from unittest.mock import Mock
 
 import pytest
 from rucio.common.config import get_config
@@ -23,10 +24,12 @@ from werkzeug import Request, Response
 from nsync.client import DataIncomplete, DataNotFound, NsyncClient, Reader, WrongRequest
 from nsync.client.filesystem import NsyncFileSystem
 from nsync.client.reader import did_of, suspension
+from nsync.client.reader.errors import ServerTooOld
 from nsync.errors import NsyncError, TransportError
 from nsync.records import replica_lists, tree_paths
 from nsync.store.peers import peer_table
 from nsync.store.peers.peer_record import PeerRecord
+from nsync.web.public import instances
 from tests.support import cli
 from tests.support.bridge.curating import key
 from tests.support.databases.instances import ROOT, Instance
@@ -326,6 +329,17 @@ def test_the_one_request_tells_of_a_suspension(fs, requested):
         with get_engine().begin() as connection:
             connection.execute(delete(entry).filter_by(**key(READABLE)))
     assert requested == ["/nsync/lookup"]
+
+
+def test_a_server_that_cannot_tell_if_it_is_cut_off_is_refused_for_collections(reader, monkeypatch):
+    monkeypatch.setattr(instances.Doubts, "of", lambda doubts, name: {"changes_pending": False})  # as release 0.8.0
+    monkeypatch.setattr("nsync.web.public.lookup.instances", Mock(listed=lambda *_: []))  # its lookup has no doubts
+    with pytest.raises(ServerTooOld):
+        reader._look_up(text(WHOLE), 100)
+    with pytest.raises(ServerTooOld):
+        reader.record(text(WHOLE))
+    with pytest.raises(ServerTooOld):
+        list(reader.search())
 
 
 # ---- the listings of the client that logs in
