@@ -68,7 +68,9 @@ def test_into_an_unknown_schema_nothing_is_written(either: list[Instance], caplo
             act(cms.bridge, cms.now_ms)
             pytest.fail(name)
     _rename(cms, "was_open", "is_open")
-    assert {**everything(cms), "nsync_kept": []} == {**before, "nsync_kept": []}  # it notes that readers must wait
+    after = everything(cms)
+    after["nsync_kept"] = [row for row in after["nsync_kept"] if schema_version._MISSED not in row]  # readers must wait
+    assert after == before
     settle([atlas, cms])
     cms.bridge.retry_parked(cms.now_ms)
     assert cms.bridge.repair_drift(None, cms.now_ms).written == (Did("atlas", "open"),)

@@ -65,10 +65,12 @@ def has_cascade(connection: Connection) -> bool:
 # ---- what the reaper will erase (`__cleanup_after_replica_deletion` in rucio/core/replica.py)
 
 
-def free_for_reaper(rows: Rows, dids: Collection[Did]) -> None:
+def free_for_reaper(rows: Rows, dids: Collection[Did]) -> list[Did]:
     """Deletes the open-data rows of those `dids` that the reaper will erase with the replicas that
-    are due. The others keep their state, DOI and document."""
-    opendata.delete(rows.session, reaped_open_data(rows, dids))
+    are due, and returns them. The others keep their state, DOI and document."""
+    reaped = reaped_open_data(rows, dids)
+    opendata.delete(rows.session, reaped)
+    return reaped
 
 
 def reaped_open_data(rows: Rows, dids: Collection[Did]) -> list[Did]:

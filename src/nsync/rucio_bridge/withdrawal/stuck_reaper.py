@@ -42,8 +42,9 @@ def find(database: RucioDatabase) -> list[Did]:
 def free(database: RucioDatabase, stuck: Collection[Did]) -> None:
     """Deletes the open-data rows of those `stuck` DIDs that the reaper will still erase."""
     with database.writing_known_rucio("the reaper is not freed") as tx:
-        erasing.free_for_reaper(tx.rows, stuck)
-    LOG.warning("deleted the open data of what the reaper is erasing: %s", some_of(sorted(map(str, stuck))))
+        freed = erasing.free_for_reaper(tx.rows, stuck)
+    if freed:
+        LOG.warning("deleted the open data of what the reaper is erasing: %s", some_of(sorted(map(str, freed))))
 
 
 def _concerned(tx: RucioTransaction) -> set[Did]:
