@@ -68,12 +68,22 @@ def _take_own_ports() -> None:
     layout._PORTS = layout._PORTS[worker::workers]
 
 
+def _trust_schemas_of_rucio() -> None:
+    """Rucio checks its own schema each time that it validates a name. That takes twenty times as
+    long as the validation, and a quarter of a test with many requests."""
+    from jsonschema.validators import _META_SCHEMAS
+
+    for validator in _META_SCHEMAS.values():
+        validator.check_schema = classmethod(lambda cls, schema: None)
+
+
 try:
     import rucio.common  # noqa: F401 - nsync itself installs a file below `rucio`
 
     HAS_RUCIO = True
     _take_own_ports()
     _write_config()
+    _trust_schemas_of_rucio()
 except ImportError:
     HAS_RUCIO = False
 
