@@ -13,7 +13,6 @@ from typing import Optional
 from nsync.testbed import embedded, fork_server, layout, stock
 from nsync.testbed.instance import client_environment, server_environment
 from nsync.testbed.layout import Layout, RucioInstance
-from nsync.testbed.process import Child, spawn
 
 NSYNC = (sys.executable, "-m", "nsync")
 
@@ -39,19 +38,16 @@ def open_directory() -> Iterator[Path]:
 
 
 class MixedSupervisor(embedded.WarmSupervisor):
-    """Forks the processes of a testbed from warm ones, except those of another Rucio."""
+    """Lets some instances of a testbed run another Rucio."""
 
     def __init__(self, planned: Layout, with_nodes: bool, rucios: Optional[Rucios]) -> None:
         super().__init__(planned, with_nodes, print)
         self._rucios = {} if rucios is None else rucios
 
-    def _spawn(self, role: str, instance: RucioInstance, arguments: list[str]) -> Child:
-        log = instance.log(role)
-        if instance.name in self._rucios:
-            environment = {**server_environment(instance), "PYTHONPATH": str(self._rucios[instance.name])}
-            self._children.append(spawn(instance.name, role, log, [sys.executable, *arguments], environment))
-            return self._children[-1]
-        return super()._spawn(role, instance, arguments)
+    def _environment(self, instance: RucioInstance) -> Mapping[str, str]:
+        if instance.name not in self._rucios:
+            return super()._environment(instance)
+        return {**super()._environment(instance), "PYTHONPATH": str(self._rucios[instance.name])}
 
 
 def run(environment: Mapping[str, str], *command: str) -> subprocess.CompletedProcess[str]:

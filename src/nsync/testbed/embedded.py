@@ -11,7 +11,7 @@ import asyncio
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import cast
@@ -29,12 +29,13 @@ class WarmSupervisor(Supervisor):
     def _spawn(self, role: str, instance: RucioInstance, arguments: list[str]) -> Child:
         log = instance.log(role)
         with log.open("ab") as output:
-            process = fork_server.WarmProcess(
-                [sys.executable, *arguments], server_environment(instance), output, output
-            )
+            process = fork_server.WarmProcess([sys.executable, *arguments], self._environment(instance), output, output)
         child = Child(instance.name, role, log, cast("subprocess.Popen[bytes]", process), process.id)
         self._children.append(child)
         return child
+
+    def _environment(self, instance: RucioInstance) -> Mapping[str, str]:
+        return server_environment(instance)
 
 
 @contextmanager

@@ -4,8 +4,8 @@ seconds of processor time.
 
 Each forked process has a configuration of its own. Rucio reads some options while it is imported
 (READ_AT_IMPORT). So there is one warm process for each combination of them, and one for clients,
-whose configuration has no database. A process that needs other [monitor] or [cache] options must be
-started as usual.
+whose configuration has no database. Another PYTHONPATH also has its own. A process that needs other
+[monitor] or [cache] options must be started as usual.
 """
 
 from __future__ import annotations
@@ -56,8 +56,7 @@ class WarmProcess:
         stderr: IO[Any],
     ) -> None:
         self._end = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        with _STARTING:  # else each thread would start a warm process
-            self._end.connect(server(read_at_import(environment)))
+        self._end.connect(socket_for(environment))
         self.args = list(arguments)
         message = json.dumps([self.args, dict(environment)]).encode()
         socket.send_fds(self._end, [message], [stdout.fileno(), stderr.fileno()])
@@ -113,7 +112,13 @@ def run(
         return subprocess.CompletedProcess(list(arguments), code, out.read(), err.read())
 
 
-def read_at_import(environment: Mapping[str, str]) -> str:
+def socket_for(environment: Mapping[str, str]) -> str:
+    """Returns the path of the socket of the warm process for programs with this environment."""
+    with _STARTING:  # else each thread would start a warm process
+        return _server(_read_at_import(environment), environment.get("PYTHONPATH", ""))
+
+
+def _read_at_import(environment: Mapping[str, str]) -> str:
     """Returns the part of the configuration in this environment that Rucio reads while it is
     imported."""
     given, read = configparser.ConfigParser(interpolation=None), configparser.ConfigParser(interpolation=None)
@@ -135,7 +140,7 @@ def read_at_import(environment: Mapping[str, str]) -> str:
 
 
 @cache
-def server(config: str) -> str:
+def _server(config: str, python_path: str) -> str:
     """Starts the warm process for a configuration. Returns the path of its socket. It ends with
     this process."""
     directory = Path(tempfile.mkdtemp(prefix="nsync-warm-"))
@@ -145,6 +150,7 @@ def server(config: str) -> str:
         **clean_environment(),
         "RUCIO_HOME": str(directory),
         "RUCIO_CONFIG": str(directory / "rucio.cfg"),
+        "PYTHONPATH": python_path,
         "PYTHONWARNINGS": "ignore:Unverified HTTPS request",  # as nsync.testbed.instance.client_variables has it
     }
     command = [sys.executable, "-m", "nsync.testbed.programs.warm"]

@@ -47,10 +47,7 @@ class Shell:
             stdout=subprocess.PIPE,
             text=True,
         )
-        sockets = {
-            "client": fork_server.server(fork_server.read_at_import(client)),
-            "server": fork_server.server(fork_server.read_at_import(server)),
-        }
+        sockets = {"client": fork_server.socket_for(client), "server": fork_server.socket_for(server)}
         operators = "|".join(name for name, row in COMMANDS.items() if row.extra == "rucio")
         program, bin_ = forked_command.__file__, Path(sys.executable).parent
         self._write(_FUNCTIONS.format(python=sys.executable, program=program, bin=bin_, operators=operators, **sockets))

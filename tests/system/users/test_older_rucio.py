@@ -98,10 +98,8 @@ class Member:
             folder = self._folders[self.name]
             environment = {**environment, "PYTHONPATH": str(folder)}
             if command[0] == stock.RUCIO:
-                command = (sys.executable, str(folder / "bin" / "rucio"), *command[1:])
-            done = subprocess.run(command, env=environment, capture_output=True, text=True)
-        else:
-            done = run(environment, *command)
+                command = (str(folder / "bin" / "rucio"), *command[1:])
+        done = run(environment, *command)
         said = done.stdout + done.stderr
         assert done.returncode in codes, f"{self.name}: {command[-4:]}\n{said}"
         assert "Traceback" not in said, f"{self.name}: {command[-4:]}\n{said}"
