@@ -176,6 +176,8 @@ class RecordLife(RuleBasedStateMachine):
                 break
             if unused := re.search(r"the pattern '(.*)' leaves nothing out", said):
                 choice = [option for option in choice if option != f"--exclude={unused[1]}"]
+            elif links := re.findall(r"'(.*)' is a link to .*, which is not uploaded", said):
+                choice += [f"--exclude={link}" for link in links]
             elif taking_out := re.search(r"out of the draft, add (.*)", said):
                 with_folder = True
                 options += [option for option in re.findall(r"--[a-z-]+", taking_out[1]) if option != "--rse"]

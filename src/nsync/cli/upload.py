@@ -103,7 +103,7 @@ class _DryRun(Exception):
     multiple=True,
     type=param_types.TEXT,
     metavar="PATTERN",
-    help="Upload matching files although they are hidden, are links, or look like secrets.",
+    help="Upload matching files although they are hidden, are links or pointers, or look like secrets.",
 )
 @click.option(
     "--record", is_flag=True, help="Make the dataset a draft record, which remembers the original path of each file."
@@ -145,9 +145,10 @@ def upload(dataset: str, files: tuple[Path, ...], instance: Optional[str], **giv
     Without FILES, the record keeps its files. A SUSPENDED record is corrected in that way, without
     --publish, and stays SUSPENDED. With its unchanged folder, it also gets lost true names back.
 
-    All is checked before anything is stored. Secrets are always refused. Where data become public
-    or shared, so are hidden files, links that leave the folder, an --exclude that matches nothing,
-    embargoes, lifetimes, and a document that states more files than the record has.
+    All is checked before anything is stored. Secrets, and pointers of Git LFS or git-annex, are
+    always refused. Where data become public or shared, so are hidden files, links that leave the
+    folder, an --exclude that matches nothing, embargoes, lifetimes, and a document that states more
+    files than the record has.
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """

@@ -30,7 +30,8 @@ _BESIDE_THE_KEY = ("nsync.db", "tls.key", "tls.pem", "charter.json")
 _COPY = re.compile(r"^#|(#|~|[._-](bak|backup|old|orig|save|copy|rpmsave|rpmnew|dpkg-old|[0-9-]{8,}))$")
 
 _HARMLESS = re.compile(
-    r"\.(zarray|zattrs|zgroup|zmetadata"
+    r"\.(zarray|zattrs|zgroup|zmetadata|ncz(arr|array|attrs?|group)|.+\.crc|hoodie(_partition_metadata)?"
+    r"|(bids|dvc)ignore|datalad|noannex"
     r"|git(ignore|attributes|modules|keep|hub|lab|lab-ci\.yml|-blame-ignore-revs|_archival\.txt)|hgignore|keep|mailmap"
     r"|(docker|prettier|helm|rbuild)ignore|editorconfig|clang-(format|tidy)|flake8|pylintrc|coveragerc|importlinter"
     r"|python-version|nojekyll|ci|circleci|binder|devcontainer|zenodo\.json|env\.(example|sample|template|dist)"

@@ -17,6 +17,7 @@ from nsync.client.upload.files import UploadRefused, find
 from nsync.client.upload.record_files import StoredFiles
 from nsync.records.doubts import Kind
 from nsync.signing import SigningKey
+from tests.support.web.uploaded_records import planted
 
 
 def chosen(paths, on_skipped=None, choice=None, stored=(), is_record=False, is_private=True):
@@ -88,7 +89,12 @@ def checkout(run):
     (run / ".git/refs").mkdir(parents=True)
     for name, text in {".git/config": "", "raw/.env": "", "x509up_u7": "", "mine.txt": KEY, "ca.pem": "public"}.items():
         (run / name).write_text(text)
-    (run / "settings").symlink_to("raw/.env")
+    (run.parent / ".env").touch()
+    (run / "settings").symlink_to("../.env")
+
+
+def skip(path, kind):
+    pass
 
 
 def names(*arguments, **options):
@@ -150,12 +156,12 @@ def test_hidden_files_and_links_to_them_or_to_the_outside_are_not_shared(run):
         found = doubted(paths, is_record=True, is_private=False)
         assert found == {".a": Kind.HIDDEN, "out": Kind.LINK, "visible": Kind.LINK}
     skipped = {}
-    assert names(skipped.__setitem__, FileChoice(include=["out"]), is_private=False) == {
+    assert names(skipped.__setitem__, FileChoice(include=["visible"]), is_private=False) == {
         "run/a",
-        "run/out",
         "run/raw/a",
+        "run/visible",
     }
-    assert skipped == {"./.a": "hidden", "./visible": "link"}
+    assert skipped == {"./.a": "hidden", "./out": "link"}
 
 
 @pytest.mark.parametrize("pattern", ["*", "**", ".*", "raw/", "raw/*", "/", "[.]???"])
@@ -222,6 +228,113 @@ def test_what_is_left_out_comes_in_by_no_other_name(run, checkout):
     }
     for name, text in texts.items():
         (run / name).write_text(text)
-    assert names(lambda *_: None, FileChoice(["./raw/", "priv\xe9"]), is_record=True) == {".a", "ca.pem", "code.py"}
+    assert names(skip, FileChoice(["./raw/", "/a", "priv\xe9"]), is_record=True) == {".a", "ca.pem", "code.py"}
     with pytest.raises(UploadRefused, match="version control"):
         chosen([".git/config"], None, is_record=True)
+
+
+def test_below_a_secret_folder_only_a_path_without_wildcards_names_a_file(run):
+    planted(run, {".git/old scans/a.nii": "with a face", ".git/config": "", "config": ""})
+
+    def taken(pattern):
+        return {name for name in names(skip, FileChoice(include=[pattern]), is_record=True) if ".git" in name}
+
+    for pattern in (
+        "*.nii",
+        "a.nii",
+        "config",
+        "old scans/",
+        ".git*",
+        "*git/",
+        ".git/*",
+        ".git/**/*.nii",
+        ".git/*/a.nii",
+    ):
+        assert taken(pattern) == set(), pattern
+    for pattern in (".git/old scans/a.nii", ".git/old[ ]scans/", r"**/.git/old\ scans"):
+        assert taken(pattern) == {".git/old scans/a.nii"}, pattern
+
+
+@pytest.mark.parametrize(
+    ("folder", "exclude", "too_wide", "enough"),
+    [
+        (".cache", [], "*.csv", "*.root"),
+        (".git", [], "*.root", "b.root"),
+        ("lab", [], "*.root", "view/b.root"),
+        ("private", ["private/"], "*.root", "b.root"),
+        ("private", ["private/"], "view/", "view/b.root"),
+    ],
+)
+def test_a_visible_link_into_what_is_left_out_is_refused_until_it_is_named(run, folder, exclude, too_wide, enough):
+    planted(run, {f"{folder}/stored": "b", "lab/nsync.key": "", "lab/tls.pem": "", "view/c": "c"})
+    for link in ("view/b.root", "view/.b"):
+        (run / link).symlink_to(f"../{folder}/stored")
+    options, skipped, others = {"is_record": True, "is_private": False}, {}, {"a", "raw/a", "view/c"}
+    for on_skipped in (None, skipped.__setitem__):
+        with pytest.raises(Doubted, match=f"'view/b.root' is a link to '{run / folder}/stored'") as refusal:
+            names(on_skipped, FileChoice(exclude, [too_wide]), **options)
+    assert [doubt.subject for doubt in refusal.value.doubts] == ["view/b.root"]
+    assert "./view/b.root" not in skipped
+    assert "--skip" not in str(refusal.value)
+    assert names(skip, FileChoice(exclude, [enough]), **options) == others | {"view/b.root"}
+    assert names(skip, FileChoice([*exclude, "view/b.root"]), **options) == others
+
+
+def annex(repository, name, text):
+    """Adds a file as git-annex does; without a text, as a fresh clone has it."""
+    stored = repository / f".git/annex/objects/Xx/Yy/MD5E-s1--{name.replace('/', '')}/content"
+    if text is not None:
+        planted(stored.parent, {stored.name: text})
+    (repository / name).parent.mkdir(parents=True, exist_ok=True)
+    (repository / name).symlink_to(os.path.relpath(stored, (repository / name).parent))
+    return stored
+
+
+def test_annexed_files_are_judged_like_files_that_lie_at_their_links(tmp_path, monkeypatch):
+    scans = {"sub-1/a.nii", "sub-2/b.nii", "derived/c.nii"}
+    formats = dict.fromkeys((".bidsignore", ".datalad/config", ".dvcignore", "t/.part-0.parquet.crc"), "")
+    dataset = planted(tmp_path / "ds", formats)
+    monkeypatch.chdir(dataset)
+    for repository, name in ((dataset, "sub-1/a.nii"), (dataset, "sub-2/b.nii"), (dataset / "derived", "c.nii")):
+        annex(repository, name, name)
+    options = {"is_record": True, "is_private": False}
+    assert doubted(["."], **options) == {".git": Kind.SECRET, "derived/.git": Kind.SECRET}
+    assert names(skip, **options) == names(None, FileChoice([".git"]), **options) == {*scans, *formats}
+    for part in ("sub-1", "sub-1/a.nii"):
+        assert [Path(file.path).read_text() for file in chosen([part], **options)] == ["sub-1/a.nii"]
+
+    annex(dataset, "sub-1/login.yaml", "password: hunter2")
+    annex(dataset, "sub-1/absent.nii", None)
+    Path("sub-1/of-another").symlink_to(annex(tmp_path / "other", "d.nii", "d"))
+    Path("sub-1/of-sub-2").symlink_to("../sub-2/b.nii")
+    escaping = annex(dataset, "sub-1/escaping", "")
+    escaping.unlink()
+    escaping.symlink_to(planted(tmp_path, {"outside": ""}) / "outside")
+    assert doubted(["sub-1"], **options) == {
+        "login.yaml": Kind.SECRET,
+        "of-another": Kind.SECRET,
+        "of-sub-2": Kind.LINK,
+        "escaping": Kind.LINK,
+        "absent.nii": Kind.INCOMPLETE,
+    }
+    found = doubted(["."], skip, FileChoice(["sub-2/"]), **options)
+    assert found == {"sub-1/of-sub-2": Kind.LINK, "sub-1/absent.nii": Kind.INCOMPLETE}
+
+
+def test_a_pointer_is_refused_in_every_upload_until_it_is_named(run):
+    lfs = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'0' * 64}\nsize 2147480000\n"
+    pointers = {
+        "lfs.root": lfs,
+        "windows.root": lfs.replace("\n", "\r\n"),
+        "unlocked.root": "/annex/objects/MD5E-s9--0a1b.root\n",
+        "raw/no-links.root": "../.git/annex/objects/Xx/Yy/MD5E-s9--0a1b.root/MD5E-s9--0a1b.root",
+    }
+    harmless = {"README": f"A pointer is:\n{lfs}", "keys.txt": pointers["unlocked.root"] * 2}
+    planted(run, {**pointers, **harmless, ".cache/skipped": lfs})
+    for is_private in (True, False):
+        found = doubted(["."], skip, FileChoice([".cache"], ["*", "raw/"]), is_record=True, is_private=is_private)
+        assert found == dict.fromkeys(pointers, Kind.INCOMPLETE)
+    options, others = {"is_record": True, "is_private": False}, {"a", "raw/a", *harmless}
+    assert names(skip, FileChoice(include=["*.root"]), **options) == {*others, *pointers}
+    only_one = FileChoice(["*.root", "!lfs.root"])
+    assert names(skip, only_one, stored=stored("lfs.root"), **options) == {*others, "lfs.root"}

@@ -9,12 +9,22 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, Callable, Optional
 
 from rucio.common.exception import RucioException
 
 from nsync.client.upload.choice import FileChoice, OnSkipped
-from nsync.client.upload.files import FileToUpload, FoundFiles, UploadRefused, refuse_too_many
+from nsync.client.upload.files import (
+    FileToUpload,
+    FoundFiles,
+    UploadRefused,
+    doubt_about_link,
+    doubt_about_pointer,
+    is_visible,
+    refuse_too_many,
+)
+from nsync.client.upload.pointers import real_path
 from nsync.client.upload.withdrawn_bytes import Original, WithdrawnBytes, marked
 from nsync.errors import some_of
 from nsync.records.doubts import (
@@ -94,14 +104,18 @@ class UploadChecks:
         left_out = {file.name: file for file in new if doubt_about(_facts(file)) in refused}
         admitted = [_facts(file) for file in doubtful if file.name not in left_out]
         self.postponed += doubts(Publication(files=admitted), _today())
+        files = [file for file in found.files if file.name not in left_out]
+        links = {doubt.subject: doubt for doubt in _links_into(left_out, found, is_there)}
 
         if on_skipped is None:
             self._doubts += counting
             self._unfit = found.unfit
         else:
-            for entry in {**dict(map(_as_skipped, left_out.values())), **found.unfit}.items():
+            skipped = [file for file in left_out.values() if file.name not in links]
+            for entry in {**dict(map(_as_skipped, skipped)), **found.unfit}.items():
                 on_skipped(*entry)
-        files = [file for file in found.files if file.name not in left_out]
+        # These stand for data that the user means to upload, so --skip does not end them.
+        self._doubts += [*found.doubts, *links.values(), *_pointers(files, found.choice, is_there)]
         if not files:  # --skip would leave nothing
             self._advice = []
         with self.first():
@@ -148,6 +162,36 @@ def doubt_about_file(file: FileToUpload, choice: FileChoice) -> Optional[Doubt]:
     """Returns the doubt about a file, unless --include names it."""
     doubt = doubt_about(_facts(file))
     return None if doubt is None or choice.includes(doubt, file.name, file.inner) else doubt
+
+
+def _links_into(
+    left_out: Mapping[str, FileToUpload], found: FoundFiles, is_there: Callable[[FileToUpload], bool]
+) -> Iterator[Doubt]:
+    """Yields a doubt for each new, visible link to a file that is left out, unless --include names
+    the link. If that file is a secret, a wildcard does not name it."""
+    if not (links := [file for file in found.files if file.target and is_visible(file.name, file.secret)]):
+        return
+    reasons = {real_path(Path(file.path)): doubt_about(_facts(file)) for file in left_out.values() if not file.target}
+    for link in links:
+        if link.target is None or (reason := reasons.get(link.target)) is None:
+            continue
+        if reason.kind is Kind.SECRET:
+            is_named = found.choice.spells_out(link.name, link.inner)
+        else:
+            is_named = found.choice.includes(reason, link.name, link.inner)
+        if link.name in left_out or not (is_named or is_there(link)):
+            yield doubt_about_link(link.name, link.target)
+
+
+def _pointers(
+    files: Iterable[FileToUpload], choice: FileChoice, is_there: Callable[[FileToUpload], bool]
+) -> Iterator[Doubt]:
+    """Yields a doubt for each new pointer that --include does not name. It counts in every upload,
+    since no later publication sees the bytes."""
+    for file in files:
+        if file.fetched_by and not choice.names(file.name, file.inner) and not is_there(file):
+            doubt = doubt_about_pointer(file.name, file.fetched_by)
+            yield doubt._replace(cause=f"{doubt.cause}, or to --include if the pointer is")
 
 
 def _facts(file: FileToUpload) -> File:

@@ -43,7 +43,7 @@ class FileChoice:
                 raise TypeError(f"the patterns should be a list, such as [{patterns!r}]")
         self._exclude, self._include, self._on_excluded = _Exclusions(exclude), _Patterns(include), on_excluded
         # One with ! matches nothing by itself.
-        self._naming = [(_last_name(pattern), _Patterns([pattern])) for pattern in include if _is_specific(pattern)]
+        self._specific = {pattern: _Patterns([pattern]) for pattern in include if _is_specific(pattern)}
         self._used: set[str] = set()
         self._names: set[str] = set()
         self._excluded_folders: list[tuple[str, str, str]] = []
@@ -65,27 +65,30 @@ class FileChoice:
             self._excluded_tops.add(top)
 
     def excludes(self, top: str, path: str, inner: str) -> bool:
-        """Tells whether a pattern leaves out a path or the target of a link, and reports that."""
+        """Tells whether a pattern leaves out a path, and reports that."""
         is_excluded = top in self._excluded_tops if path == top else self._matches(top, inner)
         if self._exclude.patterns:
             self._names.add(Path(inner).name + ("/" if inner.endswith("/") else ""))
         if is_excluded and (inner.endswith("/") or (path == top and top in self._in_folder)):
             self._excluded_folders.append((top, path, inner))
-        if not is_excluded and not self._is_link_to_excluded(Path(path)):
-            return False
+        if is_excluded:
+            self.report_excluded(path)
+        return is_excluded
+
+    def report_excluded(self, path: str) -> None:
+        """Tells the user that a path is left out."""
         if self._on_excluded is not None:
             self._on_excluded(path, "excluded")
-        return True
 
     def _matches(self, top: str, inner: str) -> bool:
         matching = self._in_folder[top].matching(inner)
         self._used.update(matching)
         return bool(matching)
 
-    def _is_link_to_excluded(self, path: Path) -> bool:
-        if not self._exclude.patterns or not path.is_symlink() or not os.path.exists(path):
+    def excludes_target(self, target: Path) -> bool:
+        """Tells whether a pattern leaves out the real path to which a link leads."""
+        if not self._exclude.patterns:
             return False
-        target = path.resolve()
         for above in (target, *target.parents):
             for top in self._tops_by_real_path.get(str(above), ()):
                 if top in self._excluded_tops and not Path(top).is_symlink():
@@ -97,16 +100,30 @@ class FileChoice:
 
     def includes(self, doubt: Doubt, *paths: str) -> bool:
         """Tells whether the user wants a file with one of these paths in spite of a doubt. A
-        pattern for all files, or for a folder above a secret, does not name that secret."""
-        if not any(map(self._include.match, paths)):
-            return False
+        pattern for all files, or for a folder above a secret, does not name that secret. Below a
+        secret folder, only the path from that folder on names a file, without a wildcard."""
         if doubt.kind is not Kind.SECRET:
-            return True
-        from_secret_on = composed(paths[0]).split("/")[doubt.subject.count("/") :]
-        return any(
-            any(map(pattern.match, paths)) and any(fnmatchcase(name, last) for name in from_secret_on)
-            for last, pattern in self._naming
-        )
+            return any(map(self._include.match, paths))
+        secret, *below = composed(paths[0]).split("/")[doubt.subject.count("/") :]
+        if below:
+            return any(secret in _literal_end(pattern) for pattern in self._including(paths))
+        return self.names(*paths)
+
+    def names(self, *paths: str) -> bool:
+        """Tells whether a pattern of --include ends with the name of a file, as `*.pem` can."""
+        name = _last_name(paths[0])
+        return any(fnmatchcase(name, _last_name(pattern)) for pattern in self._including(paths))
+
+    def spells_out(self, *paths: str) -> bool:
+        """Tells whether a pattern of --include ends with the name of a file, without a wildcard."""
+        name = _last_name(paths[0])
+        return any(_literal_end(pattern)[-1:] == [name] for pattern in self._including(paths))
+
+    def _including(self, paths: Sequence[str]) -> list[str]:
+        """Returns the specific patterns of --include that match a file with one of these paths."""
+        if not any(map(self._include.match, paths)):
+            return []
+        return [pattern for pattern, lines in self._specific.items() if any(map(lines.match, paths))]
 
     def unused(self) -> dict[str, list[str]]:
         """Returns the patterns that have matched nothing in the search, each with the patterns for
@@ -168,6 +185,19 @@ def _is_specific(pattern: str) -> bool:
     return any(map(str.isalnum, re.sub(r"\[.*?\]", "", _last_name(pattern))))
 
 
+def _literal_end(pattern: str) -> list[str]:
+    """Returns the names that a pattern has after its last wildcard."""
+    names: list[str] = []
+    for name in composed(pattern).replace("[ ]", " ").rstrip("/").split("/"):
+        has_wildcard = re.search(r"[*?[]", re.sub(r"\\.", "", name))
+        names = [] if has_wildcard else [*names, _unescaped(name)]
+    return names
+
+
+def _unescaped(pattern: str) -> str:
+    return re.sub(r"\\(.)", r"\1", pattern)
+
+
 def escaped(path: str) -> str:
     """Returns the pattern that matches a path literally."""
     return re.sub(r"[][*?\\]|^[!#]", r"\\\g<0>", path).replace(" ", "[ ]")
@@ -188,8 +218,7 @@ def _without_folder(pattern: str, top: str, shown: str) -> Iterator[str]:
         return
     for slash in re.finditer("(?<=.)/+", pattern):
         start, rest = pattern[: slash.start()], os.path.normpath(pattern[slash.end() :])
-        unescaped = re.sub(r"\\(.)", r"\1", start)
-        if rest != "." and any(_is_folder(spelling, top, shown) for spelling in (start, unescaped)):
+        if rest != "." and any(_is_folder(spelling, top, shown) for spelling in (start, _unescaped(start))):
             line = f"/{rest}/" if pattern.endswith("/") else f"/{rest}"
             yield line
             yield escaped(line)  # a completed path, such as `run[1]`

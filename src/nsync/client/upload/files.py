@@ -19,10 +19,12 @@ from typing import Any, NamedTuple, Optional, Union
 
 from rucio.common.exception import InvalidObject
 
+from nsync.client.upload import pointers
 from nsync.client.upload.choice import FileChoice
 from nsync.client.upload.choice import OnSkipped as OnSkipped
 from nsync.errors import NsyncError
 from nsync.records import secret_files
+from nsync.records.doubts import Doubt, File, Kind, doubt_about
 
 FILES_MAX = 100_000
 """Limits the files of an upload. The server registers them in one transaction."""
@@ -59,6 +61,10 @@ class FileToUpload(NamedTuple):
     """If an older version of the record has this file: the scope of the file, and that version."""
     withdrawn: Optional[str] = None
     """Says of which withdrawn file it has the bytes."""
+    target: Optional[Path] = None
+    """The real path to which a link leads, unless that is an annexed file's own content."""
+    fetched_by: Optional[str] = None
+    """If it is only a pointer: the command that fetches its data."""
 
     def checksums(self) -> dict[str, Any]:
         """Returns the checksums that Rucio keeps. Reads the whole file, once."""
@@ -88,6 +94,8 @@ class FoundFiles(NamedTuple):
     unfit: dict[str, str]
     """The kind of each path that Rucio cannot store."""
     choice: FileChoice
+    doubts: list[Doubt]
+    """The links that are not among the files, and that --skip must not leave out."""
 
 
 def find(paths: Iterable[Union[str, Path]], choice: FileChoice, is_record: bool = False) -> FoundFiles:
@@ -111,7 +119,7 @@ def find(paths: Iterable[Union[str, Path]], choice: FileChoice, is_record: bool 
                 refuse_too_many(plain_count)
     missed = choice.missed_by_capitals(file.inner for file in by_name.values())
     files = [file._replace(missed_by=missed[file.inner]) if file.inner in missed else file for file in by_name.values()]
-    return FoundFiles(sorted(files), search.unfit, choice)
+    return FoundFiles(sorted(files), search.unfit, choice, search.doubts)
 
 
 def _refuse_nested(tops: Iterable[str], folders: Iterable[str]) -> None:
@@ -139,12 +147,30 @@ def name_of(path: Union[str, Path]) -> str:
     return os.path.basename(os.path.abspath(path))
 
 
+def is_visible(name: str, secret: Optional[tuple[str, str]]) -> bool:
+    """Tells whether neither a file's name nor a folder above it is hidden or secret."""
+    return doubt_about(File(name)) is None and (secret is None or secret[0] == name)
+
+
+def doubt_about_link(name: str, target: Path) -> Doubt:
+    """Returns the doubt about a visible link to a file that the upload leaves out."""
+    remedy = "give the link's path to --exclude, or to --include if anybody may have that file"
+    return Doubt(Kind.LINK, name, f"{name!r} is a link to {str(target)!r}, which is not uploaded; {remedy}")
+
+
+def doubt_about_pointer(name: str, command: str) -> Doubt:
+    """Returns the doubt about a file whose data this command would fetch."""
+    remedy = f"fetch them with '{command}' in its repository, or give its path to --exclude if they are not meant"
+    return Doubt(Kind.INCOMPLETE, name, f"{name!r} is only a pointer to its data; {remedy}")
+
+
 class _Search:
     """Walks folders, and notes the kind of each path that is unfit."""
 
     def __init__(self, choice: FileChoice, folders: Iterable[str]) -> None:
         self._choice, self._folders = choice, {Path(folder).resolve() for folder in folders}
         self.unfit: dict[str, str] = {}
+        self.doubts: list[Doubt] = []
 
     def files(self, top: str, prefix: str) -> Iterator[FileToUpload]:
         """Yields the files at and below a path. Their names begin with `prefix`."""
@@ -158,23 +184,37 @@ class _Search:
             if self._choice.excludes(top, path, inner):
                 continue
             children = sorted(os.listdir(path), reverse=True) if is_folder else []
-            is_in_secret = secret is not None
-            if not is_in_secret and (kind := _secret_at(Path(path), children, is_named=path == top)):
-                secret = ((prefix + inner).rstrip("/"), kind)
+            name, is_in_secret = prefix + inner, secret is not None
+            content = None if is_in_secret else _small_content(path)
+            if not is_in_secret and (kind := _secret_at(Path(path), children, content, is_named=path == top)):
+                secret = (name.rstrip("/"), kind)
             if children:
                 waiting += [(os.path.join(path, child), inner + child, secret) for child in children]
             elif (kind := _why_unfit(path)) is None:
-                status, link = os.stat(path), self._doubtful_target(path, is_named=path == top)
-                yield FileToUpload(prefix + inner, path, status.st_size, status.st_mtime_ns, inner, secret, link)
+                status, fetched_by = os.stat(path), pointers.command_to_fetch(content or b"")
+                file = FileToUpload(name, path, status.st_size, status.st_mtime_ns, inner, secret)
+                yield from self._with_target(file._replace(fetched_by=fetched_by), is_named=path == top)
+            elif pointers.is_annexed(Path(path)) and is_visible(name, secret):
+                self.doubts.append(doubt_about_pointer(name, pointers.FETCH_ANNEX))
             elif not is_in_secret:
                 self.unfit[path] = kind
 
-    def _doubtful_target(self, path: str, is_named: bool) -> Optional[str]:
+    def _with_target(self, file: FileToUpload, is_named: bool) -> Iterator[FileToUpload]:
+        """Yields a file with its target, unless it is a link that brings in what is excluded."""
+        if not os.path.islink(file.path) or pointers.is_annexed(Path(file.path)):
+            yield file
+            return
+        target = pointers.real_path(Path(file.path))
+        if not self._choice.excludes_target(target) or self._choice.spells_out(file.name, file.inner):
+            yield file._replace(target=target, link=self._doubtful_target(file.path, target, is_named))
+        elif is_visible(file.name, file.secret):
+            self.doubts.append(doubt_about_link(file.name, target))
+        else:
+            self._choice.report_excluded(file.path)
+
+    def _doubtful_target(self, path: str, target: Path, is_named: bool) -> Optional[str]:
         """Returns the target of a link, unless that is a visible file of a named folder. A shell
         turns `muons/*` into named files, whose folder is the one they lie in."""
-        if not os.path.islink(path):
-            return None
-        target = Path(path).resolve()
         own_folder = Path(path).parent.resolve() if is_named else None
         for above in target.parents:
             if above in self._folders or above == own_folder:
@@ -182,18 +222,21 @@ class _Search:
         return str(target)
 
 
-def _secret_at(path: Path, children: Collection[str], is_named: bool) -> Optional[str]:
+def _small_content(path: str) -> Optional[bytes]:
+    """Returns the bytes of a file that is small enough to be searched."""
+    is_small = os.path.isfile(path) and os.stat(path).st_size <= secret_files.CONTENT_BYTES_MAX
+    return Path(path).read_bytes() if is_small and os.access(path, os.R_OK) else None
+
+
+def _secret_at(path: Path, children: Collection[str], content: Optional[bytes], is_named: bool) -> Optional[str]:
     """Returns the kind of secret that a path seems to be. A link, and a path that the user has
     named, are also judged by where they really are."""
-    real = path.resolve() if (is_named or path.is_symlink()) and os.path.exists(path) else Path(path.name)
+    real = pointers.real_path(path) if (is_named or path.is_symlink()) and os.path.exists(path) else Path(path.name)
     for name in (path.name, *real.parts):
         if kind := secret_files.by_name(name):
             return kind
-    if not os.path.isfile(path):
+    if content is None:
         return secret_files.by_children(children)
-    if path.stat().st_size > secret_files.CONTENT_BYTES_MAX or not os.access(path, os.R_OK):
-        return None
-    content = path.read_bytes()
     return next(filter(None, (secret_files.by_content(name, content) for name in {path.name, real.name})), None)
 
 
