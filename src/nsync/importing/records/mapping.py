@@ -100,11 +100,13 @@ def mapped(
     indexed: Optional[Iterable[Any]] = None,
     earlier: Any = None,
     find_corrected: Callable[[Mapping[str, ImportedFile]], Iterable[str]] = lambda files: (),
+    measured: Callable[[Any], Any] = lambda entry: entry,
 ) -> MappedRecord:
     """Returns the dataset of a record, with this open-data state. Raises BadRecord.
 
     `indexed` has the entries of its indexes, if they are expanded, and `earlier` the document of
     its last import. `find_corrected` returns the paths whose names stand for other content.
+    `measured` adds to an entry of its `files` what the record does not state.
     """
     recid = recid_of(record)
     _check_form(record)
@@ -112,7 +114,7 @@ def mapped(
     applied: dict[str, list[str]] = {}
 
     imported = {str(entry.get("uri")) for entry in objects_in(earlier, "files")}
-    entries = [read_entry(entry, locations, imported) for entry in record.get("files") or ()]
+    entries = [read_entry(measured(entry), locations, imported) for entry in record.get("files") or ()]
     entries += [_in_index(read_entry(entry, locations)) for entry in indexed or ()]
     files = _files(entries, scope, applied)
     if not files:
