@@ -15,6 +15,7 @@ from tests.support.web.guest_server import serving
 pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either", ["postgresql"], indirect=True)]
 
 SCOPE = "atlas.private"
+WITH_PARTS = (True, None, None)
 INCOMPLETE = {"short", "with-short", "with-suspended", "with-suspended-file", "skim", "with-with-suspended-file"}
 
 
@@ -38,6 +39,11 @@ def publish(atlas, cms):
 
 def marks(client):
     return {hit["name"]: hit["is_incomplete"] for hit in answer_to(client, "records")["records"]}
+
+
+def sizes(client):
+    found = answer_to(client, "records")["records"]
+    return {hit["name"]: (hit["has_parts"], hit["length"], hit["bytes"]) for hit in found}
 
 
 def test_a_hit_agrees_with_its_record(either, monkeypatch):
@@ -96,15 +102,21 @@ def test_no_page_list_or_hit_passes_off_a_record_without_its_parts_as_whole(eith
         lists = [client.get(f"{path}&list=wget").text for path in paths]
         monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)
         assert marks(client) == {"record-1": False, "record-2": False, "record-3": True}
+        assert sizes(client) == {"record-1": (False, 1, 10), "record-2": WITH_PARTS, "record-3": WITH_PARTS}
+        cited = [client.get(f"{path}&cite=datacite").json for path in paths]
         monkeypatch.setattr(hits, "COUNTING_S_MAX", 0)
         assert marks(client) == {"record-1": False, "record-2": None, "record-3": None}
+        assert sizes(client)["record-2"] == (None, None, None)
+    assert ["10 bytes" in str(citation) for citation in cited] == [True, False, False]
+    assert ["<dd>1 file" in page for page in pages] == [True, False, False]
     assert ["\nparts://" in text for text in lists] == [False, True, True]
     assert ["lacks 1 of its parts" in page for page in pages] == [False, False, True]
     assert ['"creativeWorkStatus": "Incomplete"' in page for page in pages] == [False, False, True]
 
 
-def test_a_container_names_the_parts_of_its_records_that_are_not_in_it(either):
+def test_a_container_names_the_parts_of_its_records_that_are_not_in_it(either, monkeypatch):
     atlas, cms, _ = either
+    monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)
     part, parent = Did(SCOPE, "record-1"), Did(SCOPE, "record-2")
     for did in (part, parent):
         atlas.publish_dataset(SCOPE, did.name, 1)
@@ -120,6 +132,9 @@ def test_a_container_names_the_parts_of_its_records_that_are_not_in_it(either):
         assert answer_to(client, "record", whole)["inner_scopes"] == []
         assert answer_to(client, "record", mixed)["inner_scopes"] == [SCOPE]
         assert "--with-parts" in client.get(f"/nsync/public/page?scope={SCOPE}&name=one").text
+        assert (sizes(client)["one"], sizes(client)["both"]) == (WITH_PARTS, (False, 2, 20))
+        page = BeautifulSoup(client.get(f"/nsync/public/page?scope={SCOPE}&name=both").text, "html.parser")
+        assert [size.text.strip() for size in page.select("#datasets small")] == ["10 B", ""]
 
 
 def test_a_hit_is_marked_once_its_part_is_suspended(either, monkeypatch):

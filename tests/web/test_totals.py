@@ -88,6 +88,16 @@ def test_a_partial_total_is_an_error(members):
     assert json.loads(said.stdout)["totals"]["incomplete"]
 
 
+def test_a_total_without_the_parts_of_a_record_is_an_error(members):
+    set_open_data(members[0], Did(SCOPE, "x.one"), meta={"relations": [{"type": "hasPart", "did": f"{SCOPE}:y.one"}]})
+    settle_and_compare(members)
+    with serving(members[1]), listening() as url, Reader(url) as reader:
+        assert reader.totals(name="*.one") == {"records": 2, "files": 4, "bytes": 1111}
+        for name in ("x.one", "y.all"):  # the container holds the parent
+            with pytest.raises(DataIncomplete, match=rf"{name} has 1 part \({SCOPE}:y\.one\)"):
+                reader.totals(name=name)
+
+
 def test_small_records_are_listed_by_pages_and_a_gap_is_still_an_error(members, monkeypatch):
     routes, get = [], Requester.get
     monkeypatch.setattr(Requester, "get", lambda *asked: routes.append(asked[2]) or get(*asked))

@@ -131,7 +131,7 @@ def _summary(line: _Line, is_terminal: bool) -> _Cells:
     cells = (
         line.get("did_type") or line.get("type"),
         _size_cell(line.get("bytes"), is_terminal),
-        _length_cell(line.get("length")),
+        "has parts" if line.get("has_parts") else _length_cell(line.get("length")),
         _completeness_cell(line),
         line.get("state"),
         line.get("home") and f"home {line['home']}",

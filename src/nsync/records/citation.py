@@ -14,7 +14,7 @@ from nsync.records import doi, forms, markup
 from nsync.records.authors import Creator, creators_of
 from nsync.records.description import RecordKeys, describe, tombstone_reason
 from nsync.records.funding import Funder, funders_of
-from nsync.records.relations import leading_on, related_identifiers, successors_in
+from nsync.records.relations import leading_on, parts_of, related_identifiers, successors_in
 
 TEXT_AUTHORS_MAX = 10
 """Limits the authors in a line of text. A longer list becomes its first author and "et al."."""
@@ -81,7 +81,7 @@ class Citation:
     abstract: str
     """The description of the record."""
     size: Optional[int]
-    """Counts the bytes of its files; None if they are not all known."""
+    """Counts the bytes of its files; None if they are not all known, or if it has parts."""
     related: tuple[tuple[str, str, str], ...] = ()
     """For each related work the relation, the type of its identifier, and that identifier. Both
     types are DataCite's words, or the document's where DataCite has none."""
@@ -110,6 +110,7 @@ class Citation:
         years = (re.search(r"(?<![0-9])[12][0-9]{3}(?![0-9])", keys.line(key)) for key in ("date_published", "year"))
         is_suspended = record.get("state") == "SUSPENDED"
         related = related_identifiers(record)
+        has_all_files = record.get("length") and not record.get("incomplete") and not parts_of(record)
         return cls(
             did=markup.line(f"{record['scope']}:{record['name']}"),
             doi=doi.parse(bare) or "",
@@ -126,7 +127,7 @@ class Citation:
             licence_url=licence_url,
             keywords=keys.lines("keywords"),
             abstract=description.abstract,
-            size=None if record.get("incomplete") or not record.get("length") else record.get("bytes"),
+            size=record.get("bytes") if has_all_files else None,
             related=tuple(related),
             tombstone=tombstone_reason(record.get("document")) if is_suspended else "",
             funders=funders_of(keys),

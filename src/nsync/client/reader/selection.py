@@ -1,7 +1,7 @@
 """Decides whether a result is all that was asked for (R9.5).
 
-The commands, `Reader`, downloads and `nsync://` all list files through a `Selection`. It notes each
-gap, and a result with a gap is an error.
+The commands, `Reader`, downloads and `nsync://` all list and count files through a `Selection`. It
+notes each gap, and a result with a gap is an error.
 
 gap                                         unless the user
 a record has files that cannot be listed
@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Optional
 
 from nsync.client.reader.errors import DataIncomplete, DataNotFound
@@ -136,7 +136,11 @@ class Selection:
         if not self._lacking:  # a known gap says more
             self._note_shortfalls(extents)
 
-    def note(self, record: Json) -> None:
+    def note_counted(self, record: Json, counted_dids: Container[str]) -> None:
+        """Notes what a total of the records `counted_dids` lacks of one of them."""
+        self._note_left_out(record, [part for part in self._examine(record) if _label(part) not in counted_dids])
+
+    def _note_incomplete(self, record: Json) -> None:
         """Notes the files of a record that cannot be listed."""
         if record["incomplete"]:
             self._lacking[printable(f"{did_of(record)} is incomplete: {record['incomplete']}")] = None
@@ -157,13 +161,13 @@ class Selection:
     def _examine(self, record: Json) -> list[Json]:
         """Notes what a record lacks, and returns its parts. The server says neither of the records
         in a private container, so each of these is asked for."""
-        self.note(record)
+        self._note_incomplete(record)
         if record["did_type"] != "CONTAINER" or "inner_parts" in record:
             return parts_of(record)
         inside = self._reader._collections_in(record)
         shared = list(self._reader._shared_records(inside.keys() - {did_of(record)}))
         for inner in shared:
-            self.note(inner)
+            self._note_incomplete(inner)
         parts = {_label(part): part for parent in (record, *shared) for part in parts_of(parent)}
         return [part for label, part in parts.items() if label not in inside]
 

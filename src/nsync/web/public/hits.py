@@ -1,4 +1,4 @@
-"""Marks the hits of a search whose records are incomplete.
+"""Marks the hits of a search whose records are incomplete, or have data in parts.
 
 To count a record as its page does takes a dozen queries. So the results that the node has stored
 decide, with a few queries for all hits. Only a record that they leave in doubt is counted, such as
@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import nullcontext
-from typing import Any, Optional
+from typing import Any, Optional, TypeVar
 
 from sqlalchemy.exc import OperationalError
 
@@ -23,7 +23,7 @@ from nsync.store import comparisons
 from nsync.store.records.documents import may_name_parts, published_documents
 from nsync.web.public.hidden_parts import hides_parts
 from nsync.web.public.holdings import Extent, extent
-from nsync.web.public.records import count_missing_parts, describe_related
+from nsync.web.public.records import count_missing_parts, describe_related, inner_parts
 from nsync.web.public.view import PublicView
 
 LOG = logging.getLogger(__name__)
@@ -32,6 +32,7 @@ COUNTING_S_MAX = 1.0
 """After this time no further hit of a page is counted, so that the search still answers."""
 _IS_INCOMPLETE = {"": False, comparisons.UNSTATED: False, comparisons.UNREADABLE: True, comparisons.SHORT: True}
 """What the causes of comparisons mean for readers. Any other may or may not be about files."""
+_T = TypeVar("_T")
 
 
 def mark_incomplete(view: PublicView, hits: Sequence[dict[str, Any]]) -> None:
@@ -46,7 +47,7 @@ def mark_incomplete(view: PublicView, hits: Sequence[dict[str, Any]]) -> None:
     compared = {did for did, cause in causes.items() if cause != comparisons.DUE}
     hides = hides_parts(view, compared)
     in_doubt = {did for did, cause in causes.items() if cause not in _IS_INCOMPLETE or hides[did]}
-    counted = _count_in_time(view, [did for did in dict.fromkeys(dids) if did in in_doubt])
+    counted = _in_time(view, [did for did in dict.fromkeys(dids) if did in in_doubt], _counted)
     lacking = _lacks_named_parts(view, set(dids))
     for did, hit in zip(dids, hits):
         hit.update(counted.get(did, {"is_incomplete": None}))
@@ -58,6 +59,27 @@ def mark_incomplete(view: PublicView, hits: Sequence[dict[str, Any]]) -> None:
             hit["is_incomplete"] = hides[did]
         if did in lacking and not hit["is_incomplete"]:
             hit["is_incomplete"] = lacking[did]
+    mark_parts(view, hits)
+
+
+def mark_parts(view: PublicView, lines: Sequence[dict[str, Any]]) -> None:
+    """Gives each line about a DID `has_parts`, which is None if that is not known. Only a DID
+    without parts keeps its size, since that of another may be only its README's."""
+    dids = [Did(view.rename(line["scope"]), line["name"]) for line in lines]
+    containers = {did for did, line in zip(dids, lines) if line["did_type"] == "CONTAINER"}
+    in_doubt = containers | may_name_parts(view.session.connection(), set(dids))
+
+    def has_parts(view: PublicView, did: Did) -> bool:
+        document = dict(published_documents(view.catalogue, [did])).get(did)
+        if any(relation.kind == PART for relation in relations_in(document)):
+            return True
+        return did in containers and bool(inner_parts(view, did))
+
+    found = _in_time(view, [did for did in dict.fromkeys(dids) if did in in_doubt], has_parts)
+    for did, line in zip(dids, lines):
+        line["has_parts"] = found.get(did) if did in in_doubt else False
+        if line["has_parts"] is not False:
+            line.update(length=None, bytes=None)
 
 
 def _lacks_named_parts(view: PublicView, dids: Collection[Did]) -> dict[Did, Optional[bool]]:
@@ -77,19 +99,19 @@ def _lacks_named_parts(view: PublicView, dids: Collection[Did]) -> dict[Did, Opt
     return lacking
 
 
-def _count_in_time(view: PublicView, dids: Sequence[Did]) -> dict[Did, dict[str, Any]]:
-    """Counts as many of `dids` as the time allows, so that no huge record makes a search fail."""
-    counted, ends_s = {}, time.monotonic() + COUNTING_S_MAX
+def _in_time(view: PublicView, dids: Sequence[Did], examine: Callable[[PublicView, Did], _T]) -> dict[Did, _T]:
+    """Examines as many of `dids` as the time allows, so that no huge record makes a search fail."""
+    examined, ends_s = {}, time.monotonic() + COUNTING_S_MAX
     for did in dids:
         if time.monotonic() >= ends_s:
             break
         try:
             with view.session.connection().begin_nested() if view.is_postgresql else nullcontext():
-                counted[did] = _counted(view, did)
+                examined[did] = examine(view, did)
         except (ConfigError, OperationalError) as error:  # the time limits of the sums and of a query
             LOG.warning("a search cannot tell whether %s is complete: %s", did, error)
             break
-    return counted
+    return examined
 
 
 def _counted(view: PublicView, did: Did) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from nsync.records.relations import HEADINGS
 from nsync.records.tombstones import citation_in
 from nsync.store import comparisons
 from nsync.web.public import access, addresses, files, records
+from nsync.web.public.hits import mark_parts
 from nsync.web.public.pages import file_list, file_table, snippets
 from nsync.web.public.pages.facts import facts_of
 from nsync.web.public.pages.head import has_parts, head_of
@@ -137,7 +138,9 @@ def _content(view: PublicView, record: Mapping[str, Any], after: str) -> dict[st
     """Returns a page of what is directly in a container."""
     if record["did_type"] != "CONTAINER":
         return {"content": [], "next": None}
-    return files.content(view, record["scope"], record["name"], after, file_table.FILES_PER_PAGE)
+    page = files.content(view, record["scope"], record["name"], after, file_table.FILES_PER_PAGE)
+    mark_parts(view, page["content"])
+    return page
 
 
 def _attachment(name: str, media_type: str, text: str) -> flask.Response:
