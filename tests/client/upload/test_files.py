@@ -280,6 +280,13 @@ def test_a_visible_link_into_what_is_left_out_is_refused_until_it_is_named(run, 
     assert names(skip, FileChoice([*exclude, "view/b.root"]), **options) == others
 
 
+def test_so_is_a_link_to_a_folder_that_is_left_out(run):
+    planted(run, {".cache/v1/b": "b", "private/c": "c"})
+    for link, target in {"data": ".cache/v1", "notes": "private", "latest": "raw"}.items():
+        (run / link).symlink_to(target)
+    assert doubted(["."], skip, FileChoice(["private/"]), is_record=True) == {"data": Kind.LINK, "notes": Kind.LINK}
+
+
 def annex(repository, name, text):
     """Adds a file as git-annex does; without a text, as a fresh clone has it."""
     stored = repository / f".git/annex/objects/Xx/Yy/MD5E-s1--{name.replace('/', '')}/content"

@@ -153,8 +153,9 @@ def is_visible(name: str, secret: Optional[tuple[str, str]]) -> bool:
 
 
 def doubt_about_link(name: str, target: Path) -> Doubt:
-    """Returns the doubt about a visible link to a file that the upload leaves out."""
-    remedy = "give the link's path to --exclude, or to --include if anybody may have that file"
+    """Returns the doubt about a visible link into what the upload leaves out."""
+    otherwise = "put a copy in its place" if target.is_dir() else "to --include"
+    remedy = f"give the link's path to --exclude, or {otherwise} if anybody may have these data"
     return Doubt(Kind.LINK, name, f"{name!r} is a link to {str(target)!r}, which is not uploaded; {remedy}")
 
 
@@ -196,6 +197,8 @@ class _Search:
                 yield from self._with_target(file._replace(fetched_by=fetched_by), is_named=path == top)
             elif pointers.is_annexed(Path(path)) and is_visible(name, secret):
                 self.doubts.append(doubt_about_pointer(name, pointers.FETCH_ANNEX))
+            elif os.path.isdir(path) and is_visible(name, secret) and (target := self._target_left_out(path)):
+                self.doubts.append(doubt_about_link(name, target))
             elif not is_in_secret:
                 self.unfit[path] = kind
 
@@ -211,6 +214,16 @@ class _Search:
             self.doubts.append(doubt_about_link(file.name, target))
         else:
             self._choice.report_excluded(file.path)
+
+    def _target_left_out(self, path: str) -> Optional[Path]:
+        """Returns the folder to which a link leads, if that is excluded, or is a hidden or secret
+        one within a named folder."""
+        if not os.path.islink(path):
+            return None
+        target = Path(path).resolve()
+        inners = (target.relative_to(above).as_posix() for above in self._folders.intersection(target.parents))
+        is_left_out = self._choice.excludes_target(target) or not all(is_visible(inner, None) for inner in inners)
+        return target if is_left_out else None
 
     def _doubtful_target(self, path: str, target: Path, is_named: bool) -> Optional[str]:
         """Returns the target of a link, unless that is a visible file of a named folder. A shell
