@@ -140,7 +140,7 @@ class Selection:
         """Notes what a total of the records `counted_dids` lacks of one of them."""
         self._note_left_out(record, [part for part in self._examine(record) if _label(part) not in counted_dids])
 
-    def _note_incomplete(self, record: Json) -> None:
+    def note(self, record: Json) -> None:
         """Notes the files of a record that cannot be listed."""
         if record["incomplete"]:
             self._lacking[printable(f"{did_of(record)} is incomplete: {record['incomplete']}")] = None
@@ -161,13 +161,13 @@ class Selection:
     def _examine(self, record: Json) -> list[Json]:
         """Notes what a record lacks, and returns its parts. The server says neither of the records
         in a private container, so each of these is asked for."""
-        self._note_incomplete(record)
+        self.note(record)
         if record["did_type"] != "CONTAINER" or "inner_parts" in record:
             return parts_of(record)
         inside = self._reader._collections_in(record)
         shared = list(self._reader._shared_records(inside.keys() - {did_of(record)}))
         for inner in shared:
-            self._note_incomplete(inner)
+            self.note(inner)
         parts = {_label(part): part for parent in (record, *shared) for part in parts_of(parent)}
         return [part for label, part in parts.items() if label not in inside]
 
