@@ -1,7 +1,7 @@
 """Decides whether a result is all that was asked for (R9.5).
 
-The commands, `Reader`, downloads and `nsync://` all list files through a `Selection`. It notes each
-gap, and a result with a gap is an error.
+The commands, `Reader`, downloads and `nsync://` all list and count files through a `Selection`. It
+notes each gap, and a result with a gap is an error.
 
 gap                                         unless the user
 a record has files that cannot be listed
@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Optional
 
 from nsync.client.reader.errors import DataIncomplete, DataNotFound
@@ -135,6 +135,10 @@ class Selection:
             self._note_left_out(parent, [part for part in parts if _label(part) not in seen])
         if not self._lacking:  # a known gap says more
             self._note_shortfalls(extents)
+
+    def note_counted(self, record: Json, counted_dids: Container[str]) -> None:
+        """Notes what a total of the records `counted_dids` lacks of one of them."""
+        self._note_left_out(record, [part for part in self._examine(record) if _label(part) not in counted_dids])
 
     def note(self, record: Json) -> None:
         """Notes the files of a record that cannot be listed."""
