@@ -35,8 +35,8 @@ def rucios(at, names):
 
 
 @pytest.mark.parametrize(("protocols", "attributes"), RSES.values(), ids=RSES)
-def test_the_addresses_at_an_rse_are_those_of_rucio(federation, protocols, attributes):
-    atlas = federation[0]
+def test_the_addresses_at_an_rse_are_those_of_rucio(sqlite_pair, protocols, attributes):
+    atlas = sqlite_pair[0]
     atlas.publish_dataset("atlas", "d")
     for rse, is_deterministic in {"SE": True, "SE2": False}.items():
         storage.add_rse(atlas, *protocols, name=rse, deterministic=is_deterministic)
@@ -52,8 +52,8 @@ def test_the_addresses_at_an_rse_are_those_of_rucio(federation, protocols, attri
         atlas.edit("DELETE FROM replicas")
 
 
-def test_a_page_has_the_order_of_rucio_and_no_statement_for_each_file(either):
-    atlas, cms = either[:2]
+def test_a_page_has_the_order_of_rucio_and_no_statement_for_each_file(either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset("atlas", "d", files=8)
     for rse, best in {"SE": 2, "SE2": 1}.items():
         doors = (protocol("root", best, prefix=f"/{rse}/"), protocol("davs", 3, prefix=f"/{rse}/"))

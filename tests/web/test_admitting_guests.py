@@ -29,9 +29,9 @@ def refuse_by_default(at):
     [(False, "", True), (True, "", False), (True, "True", True), (False, "false", False), (False, "ture", False)],
 )
 def test_the_option_decides_and_without_it_only_an_upgraded_site_admits(
-    federation, options, is_new, option, is_admitted
+    sqlite_pair, options, is_new, option, is_admitted
 ):
-    atlas = federation[0]
+    atlas = sqlite_pair[0]
     options["guests"] = option
     if is_new:
         refuse_by_default(atlas)
@@ -41,8 +41,8 @@ def test_the_option_decides_and_without_it_only_an_upgraded_site_admits(
         assert client.get("/nsync/instances").headers["Nsync-Guests"] == str(is_admitted).lower()
 
 
-def test_a_refused_guest_learns_why_on_each_path_and_leaves_nothing(federation):
-    atlas = federation[0]
+def test_a_refused_guest_learns_why_on_each_path_and_leaves_nothing(sqlite_pair):
+    atlas = sqlite_pair[0]
     refuse_by_default(atlas)
     token = guest_token("cms", "atlas")
     with serving(atlas) as client:
@@ -55,8 +55,8 @@ def test_a_refused_guest_learns_why_on_each_path_and_leaves_nothing(federation):
     assert atlas.query("SELECT account FROM accounts WHERE account LIKE 'guest-%'") == []
 
 
-def test_own_users_still_query_and_get_tokens_for_other_instances(federation):
-    atlas = federation[0]
+def test_own_users_still_query_and_get_tokens_for_other_instances(sqlite_pair):
+    atlas = sqlite_pair[0]
     refuse_by_default(atlas)
     token, until = "own-token", datetime.now() + timedelta(days=2)
     with atlas.session() as session:
@@ -70,9 +70,9 @@ def test_own_users_still_query_and_get_tokens_for_other_instances(federation):
     ("sign", "is_admitted"), [(None, False), ("address", True), ("guest", True), ("server", True), ("endpoint", True)]
 )
 def test_an_upgraded_node_keeps_guests_only_where_nsync_may_have_been_loaded(
-    federation, monkeypatch, sign, is_admitted
+    sqlite_pair, monkeypatch, sign, is_admitted
 ):
-    atlas = federation[0]
+    atlas = sqlite_pair[0]
     monkeypatch.setattr(rucio_server, "is_configured", lambda: sign == "endpoint")
     if sign == "guest":
         with serving(atlas) as client:

@@ -153,8 +153,8 @@ def test_publishing_a_leftover_keeps_the_citation(both, machines):
 
 
 @pytest.mark.parametrize(("returns", "in_row"), [(True, "of-atlas"), (False, "of-cms")])
-def test_a_part_keeps_the_grantees_value_which_is_not_cited_once_it_is_a_record(federation, returns, in_row):
-    atlas, cms = both = federation[:2]
+def test_a_part_keeps_the_grantees_value_which_is_not_cited_once_it_is_a_record(sqlite_pair, returns, in_row):
+    atlas, cms = both = sqlite_pair
     inner = container(atlas, Did(R.scope, "inner"), [collection(atlas, R, [])])
     make_public(atlas, container(atlas, Did(R.scope, "top"), [inner]))
     overwrite(both, {"version": "of-atlas"}, {"version": "of-cms"})

@@ -124,8 +124,8 @@ def test_a_link_that_a_parked_close_hides_is_not_public_at_its_maker(either, att
     assert public_files(maker, record) == {old, new, public}
 
 
-def test_a_link_that_stays_local_in_a_foreign_record_changes_no_answer(federation):
-    atlas, cms = both = federation[:2]
+def test_a_link_that_stays_local_in_a_foreign_record_changes_no_answer(sqlite_pair):
+    atlas, cms = both = sqlite_pair
     first, second, third = files(atlas, SCOPE, "f1", "f2", "f3")
     parts = [collection(atlas, FIRST, [first]), collection(atlas, SECOND, [second])]
     inner = container(atlas, Did(SCOPE, "inner"), parts)

@@ -89,20 +89,20 @@ def test_a_foreign_record_is_never_public_with_private_files_until_a_server_has_
 
 @pytest.mark.parametrize("order", [("attach", "suspend"), ("suspend", "attach")], ids=" ".join)
 @pytest.mark.parametrize("through", ["dataset", "file", "grant"])
-def test_suspended_data_are_not_listed_in_either_order(federation, order, through):
-    atlas, cms, _ = federation
+def test_suspended_data_are_not_listed_in_either_order(sqlite_pair, order, through):
+    atlas, cms = sqlite_pair
     set_unfiltered(atlas)
     (file,) = files(atlas, "atlas", "f")
     make_public(atlas, collection(atlas, RECORD, [file]))
     if through == "grant":
         grant(atlas, "cms", "atlas", ["publish"])
-    settle(federation)
+    settle(sqlite_pair)
     for step in order:
         if step == "suspend":
             suspend(atlas, RECORD)
         else:
             make_public(cms, collection(cms, MIX, [file]) if through == "file" else container(cms, MIX, [RECORD]))
-        settle(federation)
+        settle(sqlite_pair)
         if order[0] == "attach":
             review(atlas)
         if step == order[0] == "attach":
@@ -111,7 +111,7 @@ def test_suspended_data_are_not_listed_in_either_order(federation, order, throug
     assert listed(cms, RECORD) is None, "the suspension has not waited"
 
     make_public(atlas, RECORD)
-    settle(federation)
+    settle(sqlite_pair)
     review(atlas)
     assert listed(atlas, MIX) == {file}
 
@@ -130,29 +130,29 @@ def test_a_link_into_a_record_that_is_public_already_is_guarded_as_it_is_written
     assert listed(atlas, top) is None
 
 
-def test_what_a_user_attaches_later_is_found(federation):
-    atlas, cms, _ = federation
+def test_what_a_user_attaches_later_is_found(sqlite_pair):
+    atlas, cms = sqlite_pair
     set_unfiltered(atlas)
     (file,) = files(atlas, "atlas", "f")
     make_public(atlas, collection(atlas, RECORD, [file]))
-    settle(federation)
+    settle(sqlite_pair)
     make_public(cms, container(cms, MIX, [RECORD]))
-    settle(federation)
+    settle(sqlite_pair)
     atlas.set_open(*RECORD.names, True)
     attach(atlas, RECORD, files(atlas, "atlas.private", "late"))
     review(atlas)
     assert listed(atlas, MIX) is None
 
 
-def test_a_held_record_that_its_home_suspends_does_not_return(federation):
-    atlas, cms, _ = federation
+def test_a_held_record_that_its_home_suspends_does_not_return(sqlite_pair):
+    atlas, cms = sqlite_pair
     set_unfiltered(atlas)
     collection(atlas, WORK, [])
-    settle(federation)
+    settle(sqlite_pair)
     make_public(cms, container(cms, MIX, [WORK]))
-    settle(federation)
+    settle(sqlite_pair)
     suspend(cms, MIX)
-    settle(federation)
+    settle(sqlite_pair)
     assert "held-record" not in codes(atlas)
     set_unfiltered(atlas, False)
     review(atlas)
@@ -183,15 +183,15 @@ def test_a_grantee_states_nothing_of_the_guard_and_can_still_suspend(federation,
         assert listed(cms, MIX) is None
 
 
-def test_a_draft_that_the_home_lets_another_member_publish_is_not_held(federation):
-    atlas, cms, _ = federation
+def test_a_draft_that_the_home_lets_another_member_publish_is_not_held(sqlite_pair):
+    atlas, cms = sqlite_pair
     set_unfiltered(atlas)
     (file,) = files(atlas, "atlas", "f")
     collection(atlas, WORK, [file])
     grant(atlas, "cms", "atlas", ["publish"])
-    settle(federation)
+    settle(sqlite_pair)
     make_public(cms, container(cms, MIX, [WORK]))
-    settle(federation)
+    settle(sqlite_pair)
     review(atlas)
     assert listed(atlas, MIX) == {file}
 
@@ -221,8 +221,8 @@ def test_below_a_record_of_the_site_the_link_waits_and_the_record_stays_public(e
     assert causes([atlas], TOP) == [""]
 
 
-def test_a_server_counts_as_guarded_for_a_day_after_a_request(federation):
-    atlas = federation[0]
+def test_a_server_counts_as_guarded_for_a_day_after_a_request(sqlite_pair):
+    atlas = sqlite_pair[0]
     with serving(atlas), atlas.engine.connect() as connection:
         assert rucio_server.has_unfiltered_route(connection, 0)
         connection.rollback()

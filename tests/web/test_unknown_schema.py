@@ -149,9 +149,9 @@ def test_a_withdrawal_is_refused_with_the_cause(members):
         taking(atlas, MISTAKE).withdraw("", with_content=True)
 
 
-def test_suspensions_use_no_other_columns_than_those_that_are_looked_for(federation):
+def test_suspensions_use_no_other_columns_than_those_that_are_looked_for(sqlite_pair):
     """SQLite reports each column that a statement reads or sets."""
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     for record in (MISTAKE, GOOD):
         atlas.publish_dataset(*record.names, files=1)
     settle_and_compare([atlas, cms])

@@ -107,12 +107,12 @@ def test_users_with_an_account_are_told_of_the_suspension_at_the_home(federation
     assert dids_in(record["suspended"]) == {RUN}
 
 
-def test_a_foreign_suspension_says_nothing_about_the_files_in_it(federation):
-    atlas, cms, _ = federation
+def test_a_foreign_suspension_says_nothing_about_the_files_in_it(sqlite_pair):
+    atlas, cms = sqlite_pair
     (file,) = files(atlas, "atlas", "f")
-    settle(federation)
+    settle(sqlite_pair)
     suspend(cms, make_public(cms, collection(cms, SKIM, [file])))
-    settle(federation)
+    settle(sqlite_pair)
     with atlas.bridge.database.reading() as tx, pytest.raises(ConfigError, match="is not PUBLIC, and is in nothing"):
         selection.resolve(tx, [str(file)])
 
@@ -134,17 +134,17 @@ def test_a_dataset_that_is_filled_together_is_public_as_a_whole(either):
         assert read(at, "record", joint)["incomplete"] is None
 
 
-def test_a_home_shares_the_content_of_what_it_has_attached_to_a_foreign_container(federation):
-    atlas, cms, _ = federation
+def test_a_home_shares_the_content_of_what_it_has_attached_to_a_foreign_container(sqlite_pair):
+    atlas, cms = sqlite_pair
     joint = container(atlas, Did("atlas.shared", "joint"), [])
-    settle(federation)
+    settle(sqlite_pair)
     content = files(cms, "cms.private", "c1", "c2")
     attach(cms, joint, [collection(cms, Did("cms", "set"), content)])
-    settle(federation)
+    settle(sqlite_pair)
     make_public(atlas, joint)
-    settle(federation)
+    settle(sqlite_pair)
     audit(cms)
-    settle(federation)
+    settle(sqlite_pair)
     assert public_files(atlas, joint) == set(content)
 
 
@@ -192,72 +192,72 @@ def test_private_content_is_shared_without_an_audit_whichever_step_comes_last(ei
 
 
 @pytest.mark.long
-def test_the_private_files_of_a_dataset_filled_together_are_shared_when_its_home_publishes_it(either):
-    atlas, cms, _ = either
+def test_the_private_files_of_a_dataset_filled_together_are_shared_when_its_home_publishes_it(either_pair):
+    atlas, cms = either_pair
     grant(cms, "atlas", "cms", WRITE)
     theirs, mine = files(cms, "cms", "theirs"), files(atlas, "atlas.private", "mine")
     collection(cms, SKIM, theirs)
-    settle(either)
+    settle(either_pair)
     attach(atlas, SKIM, mine)
-    settle(either)
+    settle(either_pair)
     assert cms.names("atlas.private") == set()
     make_public(cms, container(cms, MIX, [SKIM]))
-    settle_and_compare(either)
+    settle_and_compare(either_pair)
     assert public_files(cms, MIX) == {*theirs, *mine}
 
 
-def test_a_suspended_part_is_hidden_also_where_its_link_passes(either):
-    atlas, cms, _ = either
+def test_a_suspended_part_is_hidden_also_where_its_link_passes(either_pair):
+    atlas, cms = either_pair
     grant(atlas, "cms", "atlas", ["publish"])
     part = make_public(atlas, collection(atlas, WORK, files(atlas, "atlas", "f")))
     make_public(atlas, container(atlas, TOP, [part]))
-    settle(either)
+    settle(either_pair)
     make_public(cms, container(cms, MIX, [part]))
     suspend(atlas, part)
-    settle_and_compare(either)
+    settle_and_compare(either_pair)
     assert [public_files(at, did) for at in (atlas, cms) for did in (TOP, MIX)] == [set()] * 4
 
 
-def test_an_attachment_to_a_foreign_collection_without_a_grant_shows_nothing(either):
-    atlas, cms, _ = either
+def test_an_attachment_to_a_foreign_collection_without_a_grant_shows_nothing(either_pair):
+    atlas, cms = either_pair
     public, (internal,) = files(atlas, "atlas.private", "p1", "p2"), files(atlas, "atlas", "internal")
     make_public(atlas, container(atlas, TOP, [collection(atlas, RUN, public)]))
     collection(atlas, WORK, [internal])
-    settle(either)
+    settle(either_pair)
     cms.set_open(*TOP.names, True)
     attach(cms, TOP, [WORK])
     attach(cms, RUN, [internal])
-    settle_and_compare(either)
+    settle_and_compare(either_pair)
     assert public_files(cms, TOP) == public_files(cms, RUN) == set(public)
     assert read(cms, "record", internal) is None
 
 
-def test_a_foreign_collection_does_not_keep_shared_what_its_home_has_detached(federation):
-    atlas, cms, _ = federation
+def test_a_foreign_collection_does_not_keep_shared_what_its_home_has_detached(sqlite_pair):
+    atlas, cms = sqlite_pair
     stays, leaves = files(atlas, "atlas.private", "stays", "leaves")
     make_public(atlas, container(atlas, TOP, [collection(atlas, RUN, [stays, leaves])]))
-    settle(federation)
+    settle(sqlite_pair)
     make_public(cms, collection(cms, SKIM, [stays, leaves]))
-    settle(federation)
+    settle(sqlite_pair)
     atlas.detach(*RUN.names, [leaves.names])
-    settle(federation)
+    settle(sqlite_pair)
     assert leaves not in cms.catalogue()
     assert cms.children(*SKIM.names) == {"stays", "leaves"}
     assert public_files(cms, SKIM) == {stays}
     assert read(cms, "record", SKIM)["incomplete"].startswith(ONE_HIDDEN)
 
 
-def test_a_search_finds_a_container_only_by_the_names_that_readers_get(either):
-    atlas, cms, _ = either
+def test_a_search_finds_a_container_only_by_the_names_that_readers_get(either_pair):
+    atlas, cms = either_pair
     plain, embargo, internal = Did("atlas", "plainset"), Did("atlas", "embargoset"), Did("atlas", "internalset")
     for did in (plain, embargo, internal):
         collection(atlas, did, [])
     make_public(atlas, container(atlas, TOP, [plain, make_public(atlas, embargo)]))
-    settle(either)
+    settle(either_pair)
     make_public(cms, container(cms, MIX, [embargo, internal]))
 
     def found(text):
-        settle(either)
+        settle(either_pair)
         at_atlas, at_cms = (dids_in(read(at, "records", text=text)["records"]) for at in (atlas, cms))
         assert at_atlas == at_cms
         return at_atlas

@@ -14,10 +14,10 @@ from tests.support.scenarios import daemons
 STATES = "SELECT r.name, r.state FROM replicas r JOIN rses s ON s.id = r.rse_id WHERE s.rse = 'DISK' ORDER BY 1"
 
 
-def test_a_rule_is_stuck_without_a_distance_and_copies_with_one(either: list[Instance]) -> None:
-    atlas, cms, _ = either
+def test_a_rule_is_stuck_without_a_distance_and_copies_with_one(either_pair: list[Instance]) -> None:
+    atlas, cms = either_pair
     atlas.publish_dataset("atlas", "d", files=2)
-    settle(either)
+    settle(either_pair)
     made = cms.add_rule("atlas", "d")
     daemons.allow_transfers(cms, foreign=False)
     assert daemons.conveyor(cms) == []
@@ -44,8 +44,8 @@ def test_a_rule_is_stuck_without_a_distance_and_copies_with_one(either: list[Ins
     assert len(atlas.query(STATES)) == 2
 
 
-def test_a_file_whose_only_copy_is_declared_bad_by_its_address_is_lost(either: list[Instance]) -> None:
-    atlas, *_ = either
+def test_a_file_whose_only_copy_is_declared_bad_by_its_address_is_lost(either_pair: list[Instance]) -> None:
+    atlas, _ = either_pair
     atlas.publish_dataset("atlas", "d", files=2)
     atlas.add_rule("atlas", "d")
     with daemons.as_rucio(atlas), atlas.session() as session:
@@ -60,8 +60,8 @@ def test_a_file_whose_only_copy_is_declared_bad_by_its_address_is_lost(either: l
     assert atlas.query("SELECT name FROM dids WHERE availability = 'L' ORDER BY 1") == [("d.f0",), ("d.f1",)]
 
 
-def test_an_error_that_a_daemon_only_logs_fails_the_test(federation: list[Instance]) -> None:
-    atlas, *_ = federation
+def test_an_error_that_a_daemon_only_logs_fails_the_test(sqlite_pair: list[Instance]) -> None:
+    atlas, _ = sqlite_pair
     with atlas.engine.begin() as connection:
         connection.exec_driver_sql("ALTER TABLE dids RENAME COLUMN expired_at TO other")
     with pytest.raises(daemons.DaemonFailed, match="undertaker at atlas"):

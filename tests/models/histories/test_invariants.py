@@ -297,17 +297,17 @@ def test_invariant_07_a_doi_and_a_record_name_one_did(either: list[Instance]) ->
     assert [rules(instance, Did("belle2", "late")).count(DOI_RULE) for instance in either] == [1] * 3
 
 
-def test_invariant_08_foreign_replicas_are_read_only(either: list[Instance]) -> None:
+def test_invariant_08_foreign_replicas_are_read_only(either_pair: list[Instance]) -> None:
     """An available replica at an RSE of another instance has no tombstone, and has the size and
     checksums of its file. Rucio can only read there."""
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     a_dataset(cms, "cms")
-    settle(either)
+    settle(either_pair)
     before = foreign_replicas(atlas)
     assert before == [("cms", f"f{i}", "CMS_DISK", 10, "00000001", "A", None, False, False) for i in range(2)]
     for daemon in (abacus, reaper, undertaker, judge_evaluator):
         daemon(atlas)
-    settle(either)
+    settle(either_pair)
     assert foreign_replicas(atlas) == before
     with atlas.session() as session:
         rse_id = get_rse_id("CMS_DISK", session=session)

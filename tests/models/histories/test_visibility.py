@@ -199,25 +199,25 @@ def check_history(seed, atlas, cms):
 
 
 @pytest.mark.long
-def test_each_audience_sees_what_the_oracle_says_beside_a_parked_scope(either):
-    atlas, cms, _ = either
+def test_each_audience_sees_what_the_oracle_says_beside_a_parked_scope(either_pair):
+    atlas, cms = either_pair
     check_history(0, atlas, cms)
 
 
-def test_each_audience_sees_what_the_oracle_says_with_a_mapped_scope(either):
-    atlas, cms, _ = either
+def test_each_audience_sees_what_the_oracle_says_with_a_mapped_scope(either_pair):
+    atlas, cms = either_pair
     check_history(1, atlas, cms)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2, 10))
-def test_each_audience_sees_what_the_oracle_says_in_more_histories(either, seed):
-    atlas, cms, _ = either
+def test_each_audience_sees_what_the_oracle_says_in_more_histories(either_pair, seed):
+    atlas, cms = either_pair
     check_history(seed, atlas, cms)
 
 
-def test_a_private_dataset_is_not_taken_for_the_parked_record_of_its_name(federation):
-    atlas, cms, _ = federation
+def test_a_private_dataset_is_not_taken_for_the_parked_record_of_its_name(sqlite_pair):
+    atlas, cms = sqlite_pair
     atlas.add_scope("cms.private")
     atlas.add_did("cms.private", "twin")
     atlas.add_files("atlas", ["only-shared"])

@@ -29,6 +29,11 @@ def either(federation: list[Instance]) -> list[Instance]:
 
 
 @pytest.fixture
+def either_pair(sqlite_pair: list[Instance]) -> list[Instance]:
+    return sqlite_pair
+
+
+@pytest.fixture
 def site(template_database: Path, tmp_path: Path) -> Iterator[Site]:
     with filled(template_database, tmp_path) as made:
         yield made

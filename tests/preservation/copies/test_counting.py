@@ -65,8 +65,8 @@ def mirrored(instances):
 
 
 @pytest.mark.long
-def test_grants_in_other_scopes_cost_a_mirrors_replica_and_its_count_nothing(either):
-    atlas, cms, _ = either
+def test_grants_in_other_scopes_cost_a_mirrors_replica_and_its_count_nothing(either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset("atlas", "d", files=5)
     grant(atlas, cms)
 

@@ -73,8 +73,8 @@ def reap(at):
 
 
 @pytest.mark.parametrize("files", [pytest.param(3, marks=pytest.mark.long), 70])
-def test_files_that_wait_for_the_reaper_are_no_copy(either, files):
-    atlas, cms, _ = either
+def test_files_that_wait_for_the_reaper_are_no_copy(either_pair, files):
+    atlas, cms = either_pair
     atlas.publish_dataset("atlas", "d", files=files)
     assert agreed([atlas, cms]).copies == 1
     atlas.edit("UPDATE replicas SET lock_cnt = 2, accessed_at = created_at")
@@ -88,8 +88,8 @@ def test_files_that_wait_for_the_reaper_are_no_copy(either, files):
     assert agreed([atlas, cms]).copies == 1
 
 
-def test_a_public_file_follows_its_own_word(federation):
-    atlas, cms, _ = federation
+def test_a_public_file_follows_its_own_word(sqlite_pair):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d")
     atlas.add_open_data("atlas", "d.f0")
     atlas.set_open_data("atlas", "d.f0", state=OpenDataDIDState.PUBLIC)
@@ -98,8 +98,8 @@ def test_a_public_file_follows_its_own_word(federation):
     assert agreed([atlas, cms], Did("atlas", "d.f0")).copies == 0
 
 
-def test_what_a_move_leaves_behind_costs_no_copy_unless_it_went_to_a_cache(federation):
-    atlas, cms, _ = federation
+def test_what_a_move_leaves_behind_costs_no_copy_unless_it_went_to_a_cache(sqlite_pair):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d")
     storage.add_rse(atlas, storage.protocol("https"))
     storage.copy(atlas, FILES[:1])
@@ -109,8 +109,8 @@ def test_what_a_move_leaves_behind_costs_no_copy_unless_it_went_to_a_cache(feder
     assert reasons(agreed([atlas, cms])) == {"atlas DISK": "unlocked", "atlas SE": "cache"}
 
 
-def test_without_a_word_a_copy_counts_and_is_marked(federation):
-    atlas, cms, _ = federation
+def test_without_a_word_a_copy_counts_and_is_marked(sqlite_pair):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d")
     assert not agreed([atlas, cms]).holdings[0].rses[0].is_assumed
     state(atlas, Retract(holds.hold_key(Rse("atlas", "DISK"), D)))
@@ -155,8 +155,8 @@ def test_no_removal_deletes_the_original_under_another_name_of_its_host(federati
         mirrors.remove(cms, outside=WithDns(cms, [atlas]), second_too=True)
 
 
-def test_a_silent_member_has_no_copy_and_makes_nothing_complete(federation):
-    atlas, cms, _ = federation
+def test_a_silent_member_has_no_copy_and_makes_nothing_complete(sqlite_pair):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d")
     assert causes([atlas, cms], D) == ["", ""]
     for days, copies, cause in ((6, 1, ""), (8, 0, "unreadable"), (0, 1, "")):
@@ -166,8 +166,8 @@ def test_a_silent_member_has_no_copy_and_makes_nothing_complete(federation):
         assert offered(cms) == {"atlas": "" if copies else "silent"}
 
 
-def test_a_member_that_only_dials_out_is_not_silent(federation):
-    atlas, cms, _ = federation
+def test_a_member_that_only_dials_out_is_not_silent(sqlite_pair):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d")
     assert causes([atlas, cms], D) == ["", ""]
     failing = PeerRecord("atlas", atlas.now_ms + 30 * 86_400_000, failures=1, since_ms=atlas.now_ms)
@@ -196,8 +196,8 @@ def test_a_holder_watches_the_data_of_a_home_that_is_gone(federation):
     assert said(cms, checks.too_few) == said(cms, checks.orphaned, copies_min=1) == said(belle2, checks.orphaned) == []
 
 
-def test_data_whose_only_replica_was_found_bad_are_not_complete(federation):
-    atlas, cms, _ = federation
+def test_data_whose_only_replica_was_found_bad_are_not_complete(sqlite_pair):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d")
     settle_and_compare([atlas, cms])
     sign(atlas, "d.f1")
@@ -281,8 +281,8 @@ def test_two_copies_of_a_machine_do_not_correct_each_other_for_ever(federation, 
 # ---- releasing copies
 
 
-def test_a_copy_that_does_not_answer_rightly_is_none(federation):
-    atlas, cms, _ = federation
+def test_a_copy_that_does_not_answer_rightly_is_none(sqlite_pair):
+    atlas, cms = sqlite_pair
     mirrored([atlas, cms], cms)
     for fault, why in (("down", "ATLAS_DISK fails"), ("rotten", "ATLAS_DISK fails"), ("unheard", "no exchange")):
         with pytest.raises(ConfigError, match=f"last copy of 3 files.*{why}"):
@@ -338,8 +338,8 @@ def test_files_that_arrive_while_the_other_copies_are_read_are_guarded_too(feder
 
 
 @pytest.mark.long
-def test_a_copy_counts_again_after_a_killed_command_and_under_a_new_rule(either):
-    atlas, cms, _ = either
+def test_a_copy_counts_again_after_a_killed_command_and_under_a_new_rule(either_pair):
+    atlas, cms = either_pair
     mirrored([atlas, cms], cms)
     killed = marks.ReleaseMarks(cms.bridge.database)
     killed.add([LockChoice(str(rule_id)) for (rule_id,) in cms.query("SELECT id FROM rules")])
@@ -370,8 +370,8 @@ def test_a_kept_file_is_released_only_if_the_home_sends_it(federation):
     assert release(cms, "atlas:d.f0") == (1, 0)
 
 
-def test_own_data_whose_last_replicas_can_be_reaped_are_reported_without_a_minimum(either):
-    atlas = either[0]
+def test_own_data_whose_last_replicas_can_be_reaped_are_reported_without_a_minimum(either_pair):
+    atlas = either_pair[0]
 
     def faults():
         with atlas.engine.connect() as connection:

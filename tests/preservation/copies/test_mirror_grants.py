@@ -154,8 +154,8 @@ def test_instances_with_different_options_do_not_undo_each_other(
             assert update_grants(cms) == update_grants(other) == 0
 
 
-def test_a_later_member_is_granted_and_one_that_has_left_is_not(federation: list[Instance]) -> None:
-    atlas = federation[0]
+def test_a_later_member_is_granted_and_one_that_has_left_is_not(sqlite_pair: list[Instance]) -> None:
+    atlas = sqlite_pair[0]
     atlas.publish_dataset("atlas", "d")
     atlas.work()
     atlas.bridge.grants.option = ("cms",)

@@ -91,12 +91,12 @@ def test_each_step_that_a_transfer_lacks_is_named_until_the_file_is_here(either:
 
 @pytest.mark.long
 def test_a_rule_without_quota_is_made_when_there_is_some(
-    either: list[Instance], monkeypatch: pytest.MonkeyPatch
+    either_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     for name, files in {"a": 2, "b": 1, "c": 2}.items():
         atlas.publish_dataset("atlas", name, files=files)
-    settle_and_compare(either)
+    settle_and_compare(either_pair)
     set_quota(cms, 0)
     with pytest.raises(ConfigError, match="keeper has no quota left"):
         add(cms, organisation="atlas", account="keeper")
@@ -150,10 +150,10 @@ def test_no_rule_is_made_while_a_foreign_rse_could_get_the_copy(
 
 
 @pytest.mark.long
-def test_an_rse_that_is_not_shared_is_named_and_one_that_is_gone_keeps_no_mirror(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_an_rse_that_is_not_shared_is_named_and_one_that_is_gone_keeps_no_mirror(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "a", files=1)
-    settle_and_compare(federation)
+    settle_and_compare(sqlite_pair)
     storage.add_rse(cms, storage.protocol("file"), is_shared=False)
     add(cms, "atlas:a", rse_expression="SE")
     assert only_problem(cms)[0] == "unshared-rse"

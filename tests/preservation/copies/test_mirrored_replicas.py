@@ -66,8 +66,8 @@ def run(instances: Sequence[Instance], is_polled: bool) -> None:
         (False, "far"),
     ],
 )
-def test_replicas_travel_and_nothing_else(either: list[Instance], is_polled: bool, scope: str) -> None:
-    atlas, cms = nodes = either[:2]
+def test_replicas_travel_and_nothing_else(either_pair: list[Instance], is_polled: bool, scope: str) -> None:
+    atlas, cms = nodes = either_pair
     before = len(stated(cms, 0))
     cms.bridge.map_scopes({} if scope == "atlas" else {"atlas": scope})
     atlas.publish_dataset("atlas", "d", files=4)
@@ -126,8 +126,8 @@ def test_replicas_travel_and_nothing_else(either: list[Instance], is_polled: boo
     assert listed(cms) == {}
 
 
-def test_each_further_grant_is_followed_also_between_two_steps(federation: list[Instance]) -> None:
-    atlas, cms = nodes = federation[:2]
+def test_each_further_grant_is_followed_also_between_two_steps(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = nodes = sqlite_pair
     atlas.publish_dataset("atlas", "d", files=4)
     atlas.bridge.publish_ops([encode_grant(Grant("cms", "atlas", FILES[0], ("replica",), None))], atlas.now_ms)
     run_nodes(nodes)
@@ -152,9 +152,9 @@ def test_each_further_grant_is_followed_also_between_two_steps(federation: list[
     assert listed(cms) == {}, "what is still true is no problem"
 
 
-def test_a_scope_that_was_there_before_keeps_its_secrets(federation: list[Instance]) -> None:
+def test_a_scope_that_was_there_before_keeps_its_secrets(sqlite_pair: list[Instance]) -> None:
     """cms has a file that is the shared one, one with its name and another checksum, and others."""
-    atlas, cms = nodes = federation[:2]
+    atlas, cms = nodes = sqlite_pair
     scope = "atlas.private"
     cms.add_scope(scope)
     cms.add_files(scope, ["same.f0", "secret"])

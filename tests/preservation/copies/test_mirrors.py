@@ -136,10 +136,10 @@ def test_a_mirror_ends_only_its_own_rules_and_none_that_somebody_locked(federati
 
 
 @pytest.mark.long
-def test_a_mirror_on_tape_can_be_removed_although_rucio_locks_its_rules(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_a_mirror_on_tape_can_be_removed_although_rucio_locks_its_rules(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "a", files=1)
-    settle_and_compare(federation)
+    settle_and_compare(sqlite_pair)
     storage.update(cms, "DISK", rse_type="TAPE")
     add(cms, "atlas:a")
     assert cms.query("SELECT locked FROM rules") == [(True,)]
@@ -213,7 +213,7 @@ def test_a_filter_and_containers_choose_under_another_name_of_the_scope(either: 
 
 
 def test_an_interrupted_command_is_finished_and_makes_no_rule_twice(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def killed_at(wanted: str):
         def watch(point: str) -> None:
@@ -222,10 +222,10 @@ def test_an_interrupted_command_is_finished_and_makes_no_rule_twice(
 
         return failpoints.watched(watch)
 
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     for name in "ab":
         atlas.publish_dataset("atlas", name, files=1)
-    settle_and_compare(federation)
+    settle_and_compare(sqlite_pair)
     for point in ("mirror-stored", "mirror-rules"):
         with killed_at(point), pytest.raises(KeyboardInterrupt):
             add(cms, organisation="atlas")
@@ -247,12 +247,12 @@ def test_an_interrupted_command_is_finished_and_makes_no_rule_twice(
 
 
 @pytest.mark.long
-def test_a_plan_is_not_stored_over_a_newer_one_nor_after_a_removal(federation: list[Instance]) -> None:
+def test_a_plan_is_not_stored_over_a_newer_one_nor_after_a_removal(sqlite_pair: list[Instance]) -> None:
     def store(planned: plan.MirrorPlan) -> bool:
         with cms.bridge.database.writing_rucio() as tx:
             return plan.store(tx, planned)
 
-    _, cms, _ = federation
+    _, cms = sqlite_pair
     old = plan.MirrorPlan(add(cms, organisation="atlas").report.mirror, {}, {})
     new = old._replace(mirror=add(cms, budget=10).report.mirror)
     assert not store(old)
@@ -263,10 +263,10 @@ def test_a_plan_is_not_stored_over_a_newer_one_nor_after_a_removal(federation: l
     assert manage.reports(host(cms)) == []
 
 
-def test_a_mirror_can_be_removed_after_its_expression_has_lost_all_rses(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_a_mirror_can_be_removed_after_its_expression_has_lost_all_rses(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "a", files=1)
-    settle_and_compare(federation)
+    settle_and_compare(sqlite_pair)
     with cms.session() as session:
         add_rse_attribute(get_rse_id("DISK", session=session), "pool", "old", session=session)
     add(cms, "atlas:a", rse_expression="pool=old")

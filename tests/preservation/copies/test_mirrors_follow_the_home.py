@@ -131,8 +131,10 @@ def test_a_rule_that_is_deleted_while_the_data_are_public_stays_deleted(federati
 
 
 @LONG
-def test_several_rules_and_parts_make_one_line_and_only_the_rule_of_the_mirror_ends(federation: list[Instance]) -> None:
-    pair = atlas, cms = federation[:2]
+def test_several_rules_and_parts_make_one_line_and_only_the_rule_of_the_mirror_ends(
+    sqlite_pair: list[Instance],
+) -> None:
+    pair = atlas, cms = sqlite_pair
     atlas.publish_dataset(*D.names)
     settle_and_compare(pair)
     of_a_user = mirror(cms, D, locked=False)

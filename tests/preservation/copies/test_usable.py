@@ -91,8 +91,8 @@ def test_neither_takes_what_a_lagging_log_has_published_or_attached(federation):
     assert answers(cms, index) == mirrors.ruled(cms) == ["attached", "good", "grows", "old"]
 
 
-def test_a_suspension_in_this_rucio_counts_at_once_and_its_end_offers_the_record_again(either):
-    atlas, cms, _ = either
+def test_a_suspension_in_this_rucio_counts_at_once_and_its_end_offers_the_record_again(either_pair):
+    atlas, cms = either_pair
     record = make_public(atlas, dataset(atlas, "record"))
     settle([atlas, cms])
     for at in (cms, atlas):
@@ -107,8 +107,8 @@ def test_a_suspension_in_this_rucio_counts_at_once_and_its_end_offers_the_record
         assert index.follow() == {"record", "record.f"}
 
 
-def test_a_file_that_this_rucio_has_suspended_or_withdrawn_stops_the_datasets_that_list_it_here(either):
-    atlas, cms, _ = either
+def test_a_file_that_this_rucio_has_suspended_or_withdrawn_stops_the_datasets_that_list_it_here(either_pair):
+    atlas, cms = either_pair
     record, file = make_public(atlas, dataset(atlas, "record")), Did("atlas", "record.f")
     make_public(atlas, file)
     settle([atlas, cms])

@@ -40,8 +40,8 @@ def copied_by_a_rule(at, did):
         return {file["name"] for file in core_did.list_files(**key(did), session=session)}
 
 
-def test_a_record_waits_while_the_change_that_takes_a_part_out_is_parked(federation):
-    atlas, cms, _ = federation
+def test_a_record_waits_while_the_change_that_takes_a_part_out_is_parked(sqlite_pair):
+    atlas, cms = sqlite_pair
     index = with_a_suspended_part(atlas, cms)
     atlas.detach(*MIDDLE.names, [SECRET.names])
     other = make_public(atlas, collection(atlas, Did("atlas", "other"), files(atlas, "atlas", "other.f")))
@@ -81,8 +81,8 @@ def test_a_record_waits_while_a_lock_keeps_a_part_in_it(prepared_postgresql, tmp
         assert index.follow() == {"top", "middle", "good"}
 
 
-def test_what_a_local_user_attaches_stops_all_above_it_until_it_is_detached(federation):
-    atlas, cms, _ = federation
+def test_what_a_local_user_attaches_stops_all_above_it_until_it_is_detached(sqlite_pair):
+    atlas, cms = sqlite_pair
     index = with_a_suspended_part(atlas, cms)
     change(atlas, TOP, attach=[container(atlas, Did("atlas", "new"), [GOOD])], detach=[MIDDLE])
     make_public(atlas, container(atlas, Did("atlas", "keeps"), [SECRET]))
@@ -109,8 +109,8 @@ def test_what_a_local_user_attaches_stops_all_above_it_until_it_is_detached(fede
     assert mirrors.ruled(cms) == ["good"]
 
 
-def test_a_dataset_is_offered_again_when_the_operator_accepts_to_lack_a_file(federation):
-    atlas, cms, _ = federation
+def test_a_dataset_is_offered_again_when_the_operator_accepts_to_lack_a_file(sqlite_pair):
+    atlas, cms = sqlite_pair
     index = with_a_suspended_part(atlas, cms)
     atlas.attach(*GOOD.names, [file.names for file in files(atlas, "atlas", "misfit")])
     atlas.edit("UPDATE dids SET project = :long WHERE name = 'misfit'", long="p" * 60)
@@ -123,8 +123,8 @@ def test_a_dataset_is_offered_again_when_the_operator_accepts_to_lack_a_file(fed
     assert index.follow() == {"good"}
 
 
-def test_a_home_gets_its_record_again_when_it_detaches_a_withdrawn_part(federation):
-    atlas, cms, _ = federation
+def test_a_home_gets_its_record_again_when_it_detaches_a_withdrawn_part(sqlite_pair):
+    atlas, cms = sqlite_pair
     with_a_suspended_part(atlas, cms)
     index = UsableIndex(library_beside(atlas), "collection")
     withdraw(atlas, SECRET)

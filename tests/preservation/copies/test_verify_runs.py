@@ -50,8 +50,8 @@ def killed_after(holder, count):
 
 
 @pytest.mark.long
-def test_a_killed_run_goes_on_within_a_dataset(either, small_pages):
-    with holders(either[:2]) as (atlas, cms):
+def test_a_killed_run_goes_on_within_a_dataset(either_pair, small_pages):
+    with holders(either_pair) as (atlas, cms):
         small, large = atlas.publish("a", 2), atlas.publish("b", 10)
         exchange(atlas, cms)
         atlas.damage(large[1])
@@ -204,8 +204,8 @@ def test_a_continuous_run_checks_what_is_due_and_outlasts_its_storage(pair, monk
     assert atlas.query("SELECT * FROM nsync_verify_run") == []
 
 
-def test_the_addresses_are_those_that_rucio_lists(federation):
-    atlas, cms, _ = federation
+def test_the_addresses_are_those_that_rucio_lists(sqlite_pair):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d", 2)
     schemes = ("davs", "root", "https", "srm", "gsiftp")
     for name, folder, more in (("A", None, {}), ("B", "kept", {"deterministic": False}), ("C", None, {})):

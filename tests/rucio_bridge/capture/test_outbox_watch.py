@@ -18,8 +18,8 @@ from tests.support.databases.instances import Instance
 from tests.support.waiting import until
 
 
-def test_a_commit_of_rucio_wakes(federation: list[Instance]) -> None:
-    asyncio.run(_wakes(federation[0]))
+def test_a_commit_of_rucio_wakes(sqlite_pair: list[Instance]) -> None:
+    asyncio.run(_wakes(sqlite_pair[0]))
 
 
 async def _wakes(atlas: Instance) -> None:
@@ -32,8 +32,8 @@ async def _wakes(atlas: Instance) -> None:
             news.clear()
 
 
-def test_what_the_node_commits_itself_does_not_wake(federation: list[Instance]) -> None:
-    asyncio.run(_sleeps(*federation[:2]))
+def test_what_the_node_commits_itself_does_not_wake(sqlite_pair: list[Instance]) -> None:
+    asyncio.run(_sleeps(*sqlite_pair))
 
 
 async def _sleeps(atlas: Instance, cms: Instance) -> None:
@@ -47,9 +47,9 @@ async def _sleeps(atlas: Instance, cms: Instance) -> None:
         assert not await wait_for_event(news, LONG_S), "the bridge writes rows of Rucio, which are not captured"
 
 
-def test_a_watch_that_broke_is_taken_up_again(federation: list[Instance], caplog: pytest.LogCaptureFixture) -> None:
+def test_a_watch_that_broke_is_taken_up_again(sqlite_pair: list[Instance], caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.INFO, "nsync.rucio_bridge.capture.outbox_watch"):
-        asyncio.run(_broken(federation[0], caplog))
+        asyncio.run(_broken(sqlite_pair[0], caplog))
 
 
 async def _broken(atlas: Instance, caplog: pytest.LogCaptureFixture) -> None:

@@ -316,9 +316,9 @@ def test_any_history_of_which_two_are_polled_keeps_the_promises(prepared_sqlite:
     run_seed(prepared_sqlite, seed, PolledStory)
 
 
-def test_a_rebuild_first_publishes_all_that_a_poll_finds(federation: list[Instance], monkeypatch) -> None:
+def test_a_rebuild_first_publishes_all_that_a_poll_finds(sqlite_pair: list[Instance], monkeypatch) -> None:
     monkeypatch.setattr(polls, "ROWS_MAX", 2)
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     poll(atlas)
     work(atlas)
     names = {f"f{number}" for number in range(7)}

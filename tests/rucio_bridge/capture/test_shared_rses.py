@@ -110,8 +110,10 @@ def test_a_part_of_an_audit_does_not_end_between_the_replicas_of_a_file(instance
     assert sum(isinstance(fact, Replica) for fact in atlas.catalogue()) == 2 * len(FILES)
 
 
-def test_a_drain_reads_only_the_rses_that_it_needs(federation: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
-    atlas, _, _ = federation
+def test_a_drain_reads_only_the_rses_that_it_needs(
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    atlas, _ = sqlite_pair
     add_rse(atlas)
     atlas.work()
     read, local_rse = set[str](), Rows._local_rse
@@ -121,17 +123,17 @@ def test_a_drain_reads_only_the_rses_that_it_needs(federation: list[Instance], m
     assert read == {"DISK"}
 
 
-def test_an_rse_that_is_younger_than_rucios_cached_answer(either: list[Instance]) -> None:
+def test_an_rse_that_is_younger_than_rucios_cached_answer(either_pair: list[Instance]) -> None:
     """Rucio caches for ten minutes which RSEs an expression finds. nsync does not read this cache,
     and writes nothing into it."""
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     with atlas.session() as session:
         rse_expression_parser.parse_expression(EXPRESSION, session=session)
     add_rse(atlas, OpenData=True)
-    settle(either)
+    settle(either_pair)
     assert in_rucio(cms) == set(FILES)
     restart(atlas, f"({EXPRESSION})|NOSUCHRSE")
-    settle(either)
+    settle(either_pair)
     assert in_rucio(cms) == set(FILES)
     assert rse_expression_parser.REGION.get(sha256(f"({EXPRESSION})|NOSUCHRSE".encode()).hexdigest()) is NO_VALUE
 
@@ -153,46 +155,46 @@ def test_an_rse_that_is_shared_later_and_then_no_longer(either: list[Instance]) 
         )
 
 
-def test_a_column_of_the_rse_counts_as_an_attribute_does(either: list[Instance]) -> None:
-    atlas, cms, _ = either
+def test_a_column_of_the_rse_counts_as_an_attribute_does(either_pair: list[Instance]) -> None:
+    atlas, cms = either_pair
     add_rse(atlas, OpenData=True)
     restart(atlas, f"{EXPRESSION}&availability_read=True")
-    settle(either)
+    settle(either_pair)
     assert in_rucio(cms) == set(FILES)
     with atlas.session() as session:
         rse_id = core_rse.get_rse_id("TAPE", include_deleted=False, session=session)
         core_rse.update_rse(rse_id, {"availability_read": False}, session=session)
-    settle(either)
+    settle(either_pair)
     assert in_rucio(cms) == set()
 
 
-def test_the_setting_takes_effect_at_the_next_start(either: list[Instance]) -> None:
-    atlas, cms, _ = either
+def test_the_setting_takes_effect_at_the_next_start(either_pair: list[Instance]) -> None:
+    atlas, cms = either_pair
     add_rse(atlas, tier="2")
-    settle(either)
+    settle(either_pair)
     assert in_rucio(cms) == set()
     for expression, expected in ((f"{EXPRESSION}|tier<3", set(FILES)), ("tier<2", set()), ("tier>1", set(FILES))):
         restart(atlas, expression)
-        settle(either)
+        settle(either_pair)
         assert in_rucio(cms) == expected, expression
 
 
 @pytest.mark.parametrize("expression", ["(OpenData=True", "rse_type=NONE", "availability=7"])
 def test_an_expression_that_is_none_withdraws_nothing(
-    federation: list[Instance], expression: str, caplog: pytest.LogCaptureFixture
+    sqlite_pair: list[Instance], expression: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     add_rse(atlas, OpenData=True)
-    settle(federation)
+    settle(sqlite_pair)
     restart(atlas, expression)
-    settle(federation)
+    settle(sqlite_pair)
     assert in_rucio(cms) == set(FILES)
     assert f"rse_expression = {expression}" in caplog.text
 
 
-def test_without_triggers_too(either: list[Instance]) -> None:
+def test_without_triggers_too(either_pair: list[Instance]) -> None:
     """A poll finds changes by their stamps, but a deleted attribute leaves no stamp."""
-    atlas = poll(either[0])
+    atlas = poll(either_pair[0])
     add_rse(atlas)
     work_now(atlas)
     for is_shared, expected in ((True, set(FILES)), (False, set())):

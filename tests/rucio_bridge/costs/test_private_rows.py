@@ -174,8 +174,8 @@ def test_a_trigger_reads_no_catalogue_whatever_its_session_did_before(prepared_p
 @pytest.mark.parametrize(
     "rows_at_once", [pytest.param(1, marks=pytest.mark.long), 3, pytest.param(100, marks=pytest.mark.long)]
 )
-def test_an_audit_finds_each_change_in_a_scope_that_is_not_shared(either, rows_at_once):
-    atlas, cms, _ = either
+def test_an_audit_finds_each_change_in_a_scope_that_is_not_shared(either_pair, rows_at_once):
+    atlas, cms = either_pair
     for name in ("B", "a", "c"):
         atlas.publish_dataset(SCOPE, name, files=4)
     atlas.add_files(SCOPE, ["0", "a.f1x", "z", "secret"])

@@ -254,8 +254,8 @@ def bulk_costs(atlas, cms, record, count, is_used=False):
 
 
 @pytest.mark.long
-def test_used_members_stay_on_the_fast_paths(federation):
-    atlas, cms, _ = federation
+def test_used_members_stay_on_the_fast_paths(sqlite_pair):
+    atlas, cms = sqlite_pair
     bulk_costs(atlas, cms, "compiles", 40)
     pristine = bulk_costs(atlas, cms, "pristine", times(80, 300))
     use(atlas, cms)

@@ -280,17 +280,17 @@ def test_what_is_parked_is_counted_and_is_no_drift(cms: Instance) -> None:
     assert found.counts[PARKED] == 1
 
 
-def test_what_was_said_here_and_waits_or_lost_is_no_drift(federation: list[Instance]) -> None:
+def test_what_was_said_here_and_waits_or_lost_is_no_drift(sqlite_pair: list[Instance]) -> None:
     """A grantee has closed a dataset, and its statement waits for the home."""
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     atlas.add_did("atlas.shared", "d1")
-    settle(federation)
+    settle(sqlite_pair)
     cms.set_open("atlas.shared", "d1", False)
     assert cms.work() == 1
     (waits,) = diff(cms).differences
     assert (waits.standing, waits.field) == (OUTRULED, "closed")
     atlas.add_files("atlas.shared", ["f1", "f2"])
-    settle(federation)
+    settle(sqlite_pair)
     assert diff(cms).differences == []
     assert diff(atlas).differences == []
 
@@ -346,7 +346,7 @@ def test_what_does_not_fit_is_left_and_the_rest_is_fixed(cms: Instance) -> None:
 
 def share_a_dataset(federation: list[Instance]) -> tuple[Instance, Instance]:
     """Gives cms two datasets of atlas. Returns atlas and cms."""
-    atlas, cms, _ = federation
+    atlas, cms = federation[:2]
     atlas.publish_dataset("atlas", "d1")
     atlas.add_did("atlas", "open")
     cms.add_files("cms.private", ["secret"])
@@ -354,8 +354,8 @@ def share_a_dataset(federation: list[Instance]) -> tuple[Instance, Instance]:
     return atlas, cms
 
 
-def test_edits_of_foreign_rows_are_found_and_fixed(federation: list[Instance]) -> None:
-    _, cms = share_a_dataset(federation)
+def test_edits_of_foreign_rows_are_found_and_fixed(sqlite_pair: list[Instance]) -> None:
+    _, cms = share_a_dataset(sqlite_pair)
     before = cms.rows()
     path = f"UPDATE replicas SET path = '/else' {AT} 'd1.f1' AND {RSE}"
     cms.edit(
@@ -373,8 +373,8 @@ def test_edits_of_foreign_rows_are_found_and_fixed(federation: list[Instance]) -
     assert cms.rows() == before
 
 
-def test_of_private_rows_nothing_is_told_and_of_parked_ones_only_how_many(federation: list[Instance]) -> None:
-    _, cms = share_a_dataset(federation)
+def test_of_private_rows_nothing_is_told_and_of_parked_ones_only_how_many(sqlite_pair: list[Instance]) -> None:
+    _, cms = share_a_dataset(sqlite_pair)
     cms.add_did("cms.private", "mine")
     cms.attach("cms.private", "mine", [("cms.private", "secret"), ("atlas", "d1.f0")])
     cms.add_open_data("cms.private", "mine")
@@ -394,10 +394,10 @@ def test_of_private_rows_nothing_is_told_and_of_parked_ones_only_how_many(federa
     assert diff(cms).counts[PARKED] == 1
 
 
-def test_own_rows_are_never_fixed_and_are_told_from_what_waits_for_the_node(federation: list[Instance]) -> None:
+def test_own_rows_are_never_fixed_and_are_told_from_what_waits_for_the_node(sqlite_pair: list[Instance]) -> None:
     """One own row was changed without a trigger, so it needs an audit. Another one is in the
     outbox, so it waits for the node. A repair changes neither of them."""
-    atlas, _ = share_a_dataset(federation)
+    atlas, _ = share_a_dataset(sqlite_pair)
     atlas.edit(f"UPDATE dids SET project = 'p' {AT} 'd1'", unheard=True)
     atlas.edit(f"UPDATE dids SET campaign = 'c' {AT} 'd1.f0'")
     assert {(one.standing, one.field) for one in diff(atlas).differences} == {
@@ -408,8 +408,8 @@ def test_own_rows_are_never_fixed_and_are_told_from_what_waits_for_the_node(fede
     assert atlas.query(f"SELECT project FROM dids {AT} 'd1'") == [("p",)]
 
 
-def test_what_a_local_rule_holds_and_what_a_user_made_is_not_removed(federation: list[Instance]) -> None:
-    _, cms = share_a_dataset(federation)
+def test_what_a_local_rule_holds_and_what_a_user_made_is_not_removed(sqlite_pair: list[Instance]) -> None:
+    _, cms = share_a_dataset(sqlite_pair)
     cms.add_rule("cms.private", "secret")
     cms.add_did("atlas", "made.here")
     cms.edit(insert_attachment("'atlas', 'open', 'cms.private', 'secret', 'D', 'F'"))
@@ -420,12 +420,12 @@ def test_what_a_local_rule_holds_and_what_a_user_made_is_not_removed(federation:
     assert cms.query("SELECT 1 FROM contents WHERE child_name = 'secret'")
 
 
-def test_a_local_dataset_stays_attached_while_rules_above_lock_what_is_in_it(federation: list[Instance]) -> None:
+def test_a_local_dataset_stays_attached_while_rules_above_lock_what_is_in_it(sqlite_pair: list[Instance]) -> None:
     """If a repair detached it, Rucio's judge would remove the locks, and its reaper would delete
     the files."""
-    atlas, cms = share_a_dataset(federation)
+    atlas, cms = share_a_dataset(sqlite_pair)
     atlas.add_did("atlas", "c", DIDType.CONTAINER)
-    settle(federation)
+    settle(sqlite_pair)
     cms.add_did("cms.private", "mine")
     cms.attach("cms.private", "mine", [("cms.private", "secret")])
     cms.edit(insert_attachment("'atlas', 'c', 'cms.private', 'mine', 'C', 'D'"))
@@ -447,11 +447,11 @@ def test_an_unlocked_replica_goes_though_another_one_of_its_file_is_locked(cms: 
 
 
 def test_of_a_did_of_which_local_users_have_something_to_say_nothing_is_fixed(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A grantee can have the right to change one field of a DID and not another one. A repair of
     the second field must not overwrite what its users did to the first one."""
-    _, cms = share_a_dataset(federation)
+    _, cms = share_a_dataset(sqlite_pair)
     cms.edit(f"UPDATE dids SET project = 'p', campaign = 'c' {AT} 'd1'")
     of = Comparison.differences_of
 
@@ -465,8 +465,8 @@ def test_of_a_did_of_which_local_users_have_something_to_say_nothing_is_fixed(
     assert cms.query(f"SELECT project, campaign FROM dids {AT} 'd1'") == [("p", "c")]
 
 
-def test_a_repair_signs_nothing(federation: list[Instance]) -> None:
-    _, cms = share_a_dataset(federation)
+def test_a_repair_signs_nothing(sqlite_pair: list[Instance]) -> None:
+    _, cms = share_a_dataset(sqlite_pair)
     cms.add_did("cms", "new")
     cms.edit(f"UPDATE dids SET project = 'p' {AT} 'd1'")
     before = cms.segments(cms.bridge.me.author)
@@ -475,17 +475,17 @@ def test_a_repair_signs_nothing(federation: list[Instance]) -> None:
     assert cms.work() == 1
 
 
-def test_a_private_file_that_is_attached_to_foreign_open_data_stays_private(federation: list[Instance]) -> None:
-    _, cms = share_a_dataset(federation)
+def test_a_private_file_that_is_attached_to_foreign_open_data_stays_private(sqlite_pair: list[Instance]) -> None:
+    _, cms = share_a_dataset(sqlite_pair)
     cms.edit(insert_attachment("'atlas', 'd1', 'cms.private', 'secret', 'D', 'F'"))
     cms.work()
     assert "cms.private:secret" not in set(map(str, cms.catalogue()))
 
 
 def test_of_too_much_for_one_transaction_the_rest_is_fixed_by_the_next(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    _, cms = share_a_dataset(federation)
+    _, cms = share_a_dataset(sqlite_pair)
     monkeypatch.setattr(repair, "FACTS_MAX", 2)
     cms.edit("UPDATE dids SET project = 'p', campaign = 'c' WHERE scope = 'atlas' AND name <> 'open'")
     first, second, third = repair_all(cms), repair_all(cms), repair_all(cms)

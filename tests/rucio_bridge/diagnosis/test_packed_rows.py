@@ -151,8 +151,8 @@ def assert_equal_findings(at: Instance, rng: random.Random, edits: list[list[str
         return with_sheets[1]
 
 
-def test_random_drift_is_found_as_fact_by_fact(either: list[Instance]) -> None:
-    pair = atlas, cms = either[:2]
+def test_random_drift_is_found_as_fact_by_fact(either_pair: list[Instance]) -> None:
+    pair = atlas, cms = either_pair
     share_files(atlas, cms)
     found: Counter[str] = Counter()
     for at, statement in product(pair, OF_MANY[:3]):
@@ -176,8 +176,10 @@ def test_random_drift_is_found_as_fact_by_fact(either: list[Instance]) -> None:
 
 
 @pytest.mark.long
-def test_only_what_differs_is_compared_fact_by_fact(either: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
-    atlas, cms, _ = either
+def test_only_what_differs_is_compared_fact_by_fact(
+    either_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    atlas, cms = either_pair
     share_files(atlas, cms)
     singly: set[str] = set()
 

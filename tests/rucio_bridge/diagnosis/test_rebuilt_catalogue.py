@@ -30,25 +30,25 @@ def hide_by_other_rules(instance: Instance) -> None:
         session.execute(delete(schema.outbox))
 
 
-def test_rebuilding_writes_the_rows_of_what_the_rules_show_now(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_rebuilding_writes_the_rows_of_what_the_rules_show_now(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     cms.add_did("cms", "d1")
     cms.add_did("cms", "d2")
-    settle(federation)
+    settle(sqlite_pair)
     hide_by_other_rules(atlas)
     assert atlas.rows() != cms.rows()
     assert atlas.bridge.rebuild(atlas.now_ms) == 1
     assert atlas.rows() == cms.rows()
     assert HIDDEN in atlas.catalogue()
     cms.add_did("cms", "d3")
-    settle(federation)
+    settle(sqlite_pair)
     assert atlas.rows() == cms.rows()
 
 
-def test_nothing_is_applied_before_and_the_error_says_what_to_do(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_nothing_is_applied_before_and_the_error_says_what_to_do(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     cms.add_did("cms", "d2")
-    settle(federation)
+    settle(sqlite_pair)
     hide_by_other_rules(atlas)
     cms.add_did("cms", "d3")
     cms.work()
@@ -58,22 +58,22 @@ def test_nothing_is_applied_before_and_the_error_says_what_to_do(federation: lis
     assert Did("cms", "d3") not in atlas.catalogue()
 
 
-def test_what_was_changed_here_meanwhile_is_published_and_not_overwritten(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_what_was_changed_here_meanwhile_is_published_and_not_overwritten(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     cms.add_did("cms", "d2")
-    settle(federation)
+    settle(sqlite_pair)
     hide_by_other_rules(atlas)
     atlas.add_did("atlas", "mine")
     atlas.bridge.rebuild(atlas.now_ms)
-    settle(federation)
+    settle(sqlite_pair)
     assert Did("atlas", "mine") in cms.catalogue()
     assert atlas.rows() == cms.rows()
 
 
-def test_a_rebuild_that_ends_in_the_middle_leaves_everything_as_it_was(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_a_rebuild_that_ends_in_the_middle_leaves_everything_as_it_was(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     cms.add_did("cms", "d2")
-    settle(federation)
+    settle(sqlite_pair)
     hide_by_other_rules(atlas)
     before = everything(atlas)
 

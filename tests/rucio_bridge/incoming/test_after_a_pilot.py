@@ -33,8 +33,10 @@ def publish_at_new(at: Instance) -> None:
     ("name", "marks"),
     [("ATLAS_NEW", {"nsync_origin": "atlas"}), ("CHOSEN", {"nsync_origin": "atlas", "nsync_rse": "NEW"})],
 )
-def test_a_deleted_rse_with_the_marks_is_restored(federation: list[Instance], name: str, marks: dict[str, str]) -> None:
-    atlas, cms, _ = federation
+def test_a_deleted_rse_with_the_marks_is_restored(
+    sqlite_pair: list[Instance], name: str, marks: dict[str, str]
+) -> None:
+    atlas, cms = sqlite_pair
     add_deleted(cms, name, {**marks, "istape": "True"})
     publish_at_new(atlas)
     settle([atlas, cms])
@@ -55,9 +57,9 @@ def test_any_other_deleted_rse_stays_deleted(federation: list[Instance], marks: 
     assert reason.endswith("ATLAS_NEW_NSYNC --key nsync_origin --value atlas'")
 
 
-def test_an_rse_that_was_deleted_with_its_replicas_is_restored(either: list[Instance]) -> None:
+def test_an_rse_that_was_deleted_with_its_replicas_is_restored(either_pair: list[Instance]) -> None:
     """Rucio allows that until its abacus has counted them."""
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     atlas.publish_dataset("atlas", "d1")
     settle([atlas, cms])
     with changing(cms, "ATLAS_DISK") as its:
@@ -79,9 +81,9 @@ def test_an_rse_that_was_deleted_with_its_replicas_is_restored(either: list[Inst
     ],
 )
 def test_only_an_empty_scope_of_nsync_passes_to_its_new_home(
-    federation: list[Instance], owner: str, kind: AccountType, local: str, is_empty: bool, is_taken: bool
+    sqlite_pair: list[Instance], owner: str, kind: AccountType, local: str, is_empty: bool, is_taken: bool
 ) -> None:
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     with cms.session() as session:
         account.add_account(InternalAccount(owner), kind, None, session=session)
         scope.add_scope(InternalScope(local), InternalAccount(owner), session=session)
@@ -99,8 +101,8 @@ def test_only_an_empty_scope_of_nsync_passes_to_its_new_home(
 
 
 @pytest.mark.parametrize("fts", ["https://new.invalid", None])
-def test_the_transfer_settings_of_a_pilot_follow_the_new_options(federation: list[Instance], fts: str | None) -> None:
-    atlas, cms, _ = federation
+def test_the_transfer_settings_of_a_pilot_follow_the_new_options(sqlite_pair: list[Instance], fts: str | None) -> None:
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d1")
     settle([atlas, cms])
     with cms.session() as session:

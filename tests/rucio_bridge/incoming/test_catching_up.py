@@ -73,8 +73,8 @@ def feed_names(at):
     return names
 
 
-def test_a_withdrawn_record_is_never_public_while_its_log_arrives_in_pieces(either):
-    atlas, cms, _ = either
+def test_a_withdrawn_record_is_never_public_while_its_log_arrives_in_pieces(either_pair):
+    atlas, cms = either_pair
     publish(atlas, MISTAKE, GOOD)
     suspend(atlas, MISTAKE)
     withdraw(atlas, MISTAKE)
@@ -93,8 +93,8 @@ def test_a_withdrawn_record_is_never_public_while_its_log_arrives_in_pieces(eith
     assert stored_backlog(cms).is_empty
 
 
-def test_the_rows_of_many_changesets_are_written_once(either):
-    atlas, cms, _ = either
+def test_the_rows_of_many_changesets_are_written_once(either_pair):
+    atlas, cms = either_pair
     publish(atlas, MISTAKE, GOOD)
     for number in range(5):
         set_meta(atlas, GOOD, {"run_number": number})
@@ -111,8 +111,8 @@ def test_the_rows_of_many_changesets_are_written_once(either):
     assert columns_of(cms, GOOD)["run_number"] == 4
 
 
-def test_only_the_changeset_that_does_not_fit_is_parked(federation):
-    atlas, cms, _ = federation
+def test_only_the_changeset_that_does_not_fit_is_parked(sqlite_pair):
+    atlas, cms = sqlite_pair
     cms.add_files("atlas", ["taken"], adler32="0000beef")
     left_by_a_pilot(cms, "taken")
     for name in ("before", "taken", "after"):
@@ -124,8 +124,8 @@ def test_only_the_changeset_that_does_not_fit_is_parked(federation):
     assert cms.query("SELECT DISTINCT batch FROM nsync_parked") == [(feed_names(atlas)[-2],)]
 
 
-def test_a_local_did_survives_a_shared_one_of_its_name_that_has_come_and_gone(federation):
-    atlas, cms, _ = federation
+def test_a_local_did_survives_a_shared_one_of_its_name_that_has_come_and_gone(sqlite_pair):
+    atlas, cms = sqlite_pair
     cms.add_files("atlas", ["taken"], adler32="0000beef")
     atlas.add_files("atlas", ["taken"])
     atlas.work()
@@ -138,8 +138,8 @@ def test_a_local_did_survives_a_shared_one_of_its_name_that_has_come_and_gone(fe
 
 
 @pytest.mark.parametrize("table", ["replicas", "contents"])
-def test_a_row_of_nsync_that_goes_and_comes_again_and_again_is_written_once(federation, table):
-    atlas, cms = pair = federation[:2]
+def test_a_row_of_nsync_that_goes_and_comes_again_and_again_is_written_once(sqlite_pair, table):
+    atlas, cms = pair = sqlite_pair
     collection(atlas, Did("atlas", "d"), files(atlas, "atlas", "f"))
     settle(pair)
     atlas.edit(f"CREATE TABLE saved AS SELECT * FROM {table}")
@@ -152,16 +152,16 @@ def test_a_row_of_nsync_that_goes_and_comes_again_and_again_is_written_once(fede
     assert cms.query("SELECT count(*) FROM messages WHERE event_type = 'NSYNC_CHANGESET'") == [(1,)]
 
 
-def test_a_value_that_was_changed_and_changed_back_replaces_a_local_one(federation):
-    atlas, cms, _ = federation
+def test_a_value_that_was_changed_and_changed_back_replaces_a_local_one(sqlite_pair):
+    atlas, cms = sqlite_pair
     publish(atlas, GOOD)
     set_meta(atlas, GOOD, {"run_number": 1, "project": "shared"})
-    settle(federation)
+    settle(sqlite_pair)
     set_meta(cms, GOOD, {"run_number": 99, "project": "local"})
     for number in (2, 1):
         set_meta(atlas, GOOD, {"run_number": number})
         atlas.work()
-    settle(federation)
+    settle(sqlite_pair)
     assert (columns_of(cms, GOOD)["run_number"], columns_of(cms, GOOD)["project"]) == (1, "local")
 
 
@@ -179,8 +179,8 @@ def test_neither_a_suspension_nor_another_home_waits_for_a_lagging_log(federatio
     assert states(cms) == {"mistake": "S", "theirs": "P"}
 
 
-def test_a_steady_writer_does_not_prolong_the_wait(federation):
-    atlas, cms, _ = federation
+def test_a_steady_writer_does_not_prolong_the_wait(sqlite_pair):
+    atlas, cms = sqlite_pair
     publish(atlas, GOOD, Did(SCOPE, "second"))
     announce(cms, atlas)
     first, second = lacking_frames(cms, atlas)
@@ -194,8 +194,8 @@ def test_a_steady_writer_does_not_prolong_the_wait(federation):
 
 
 @pytest.mark.parametrize("trickles", [False, True])
-def test_a_peer_that_announces_more_than_it_delivers_delays_states_for_a_stated_time(federation, trickles):
-    atlas, cms, _ = federation
+def test_a_peer_that_announces_more_than_it_delivers_delays_states_for_a_stated_time(sqlite_pair, trickles):
+    atlas, cms = sqlite_pair
     publish(atlas, GOOD)
     made_up = [Head(AUTHOR["atlas"], 1 << 40, bytes(32))]
     cms.bridge.note_announced(made_up, offers=[made_up, atlas.bridge.peer_log.heads()])
@@ -216,8 +216,8 @@ def test_a_peer_that_announces_more_than_it_delivers_delays_states_for_a_stated_
 
 
 @pytest.mark.parametrize("is_cut_off", [False, True])
-def test_the_wait_is_not_given_up_for_a_slow_or_broken_network(federation, is_cut_off):
-    atlas, cms, _ = federation
+def test_the_wait_is_not_given_up_for_a_slow_or_broken_network(sqlite_pair, is_cut_off):
+    atlas, cms = sqlite_pair
     publish(atlas, MISTAKE, GOOD)
     withdraw(atlas, MISTAKE)
     heads = atlas.bridge.peer_log.heads()
@@ -227,7 +227,7 @@ def test_the_wait_is_not_given_up_for_a_slow_or_broken_network(federation, is_cu
         cms.work()
         cms.now_ms += lag_watch.WAITED_MS_MAX
     assert states(cms) == {}
-    settle(federation)
+    settle(sqlite_pair)
     assert states(cms) == {"good": "P"}
 
 
@@ -281,8 +281,8 @@ def test_an_outage_is_counted_also_if_several_changesets_wait(federation):
     assert cms.names("atlas") == {"a", "b"}
 
 
-def test_states_wait_across_a_restart_and_are_written_in_parts(federation, monkeypatch):
-    atlas, cms, _ = federation
+def test_states_wait_across_a_restart_and_are_written_in_parts(sqlite_pair, monkeypatch):
+    atlas, cms = sqlite_pair
     monkeypatch.setattr(catching_up, "POSTPONED_WRITTEN_MAX", 2)
     publish(atlas, *(Did(SCOPE, f"d{number}") for number in range(6)))
     announce(cms, atlas)
@@ -324,8 +324,8 @@ VETOES = {
 }
 
 
-def test_a_waiting_state_that_the_database_refuses_holds_back_no_other(either):
-    atlas, cms, _ = either
+def test_a_waiting_state_that_the_database_refuses_holds_back_no_other(either_pair):
+    atlas, cms = either_pair
     veto, end_of_veto = VETOES[cms.engine.dialect.name]
     cms.edit(veto)
     publish(atlas, *(Did(SCOPE, f"d{number}") for number in range(6)))
@@ -341,8 +341,8 @@ def test_a_waiting_state_that_the_database_refuses_holds_back_no_other(either):
     assert common_rows(atlas, cms)
 
 
-def test_a_record_id_beyond_the_column_costs_only_that_number(either):
-    atlas, cms, _ = either
+def test_a_record_id_beyond_the_column_costs_only_that_number(either_pair):
+    atlas, cms = either_pair
     if atlas.engine.dialect.name == "postgresql":  # SQLite stores any number
         atlas.edit("ALTER TABLE dids_opendata_record ALTER record_id TYPE bigint")
     atlas.publish_dataset(*MISTAKE.names)
@@ -355,22 +355,22 @@ def test_a_record_id_beyond_the_column_costs_only_that_number(either):
     assert states(cms) == {"mistake": "P", "good": "P"}
     assert cms.query("SELECT record_id FROM dids_opendata_record") == []
     assert cms.parked() == {}
-    settle_and_compare(either)
+    settle_and_compare(either_pair)
     assert "20270105001 of atlas.private:mistake is beyond" in verdict(cms, MISTAKE).text
     assert (verdict(cms, MISTAKE).cause, verdict(cms, MISTAKE).who) == ("record-id-too-large", "atlas")
     set_open_data(atlas, MISTAKE, record_id=2**31 - 1)
-    settle_and_compare(either)
+    settle_and_compare(either_pair)
     assert verdict(cms, MISTAKE).cause == ""
     assert cms.query("SELECT record_id FROM dids_opendata_record") == [(2**31 - 1,)]
 
 
-def test_a_grantee_does_not_take_a_waiting_state_for_a_change_of_its_users(either):
-    atlas, cms, _ = either
+def test_a_grantee_does_not_take_a_waiting_state_for_a_change_of_its_users(either_pair):
+    atlas, cms = either_pair
     again, new = Did("atlas.shared", "again"), Did("atlas.shared", "new")
     grant(atlas, "cms", "atlas.shared", [*WRITE, "publish", "suspend", "remove"])
     publish(atlas, again)
     suspend(atlas, again)
-    settle(either)
+    settle(either_pair)
     make_public(atlas, again)
     atlas.publish_dataset(*new.names, doi="10.5072/ATLAS.NEW")
     atlas.work()
@@ -382,17 +382,17 @@ def test_a_grantee_does_not_take_a_waiting_state_for_a_change_of_its_users(eithe
         set_meta(cms, did, {"project": "edited"})
     audit(cms)
     assert states(cms) == {"again": "S"}
-    settle_and_compare(either)
+    settle_and_compare(either_pair)
     assert states(atlas) == states(cms) == {"again": "P", "new": "P", "good": "P"}
     assert common_rows(atlas, cms)
     assert columns_of(atlas, new)["project"] == "edited"
     assert "Retract(key=Attribute" not in signed(cms)
 
 
-def test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a_lagging_log(either):
-    atlas, cms, _ = either
+def test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a_lagging_log(either_pair):
+    atlas, cms = either_pair
     make_public(atlas, container(atlas, TOP, [collection(atlas, GOOD, files(atlas, SCOPE, "good.f"))]))
-    settle(either)
+    settle(either_pair)
     change(atlas, TOP, attach=[collection(atlas, MISTAKE, files(atlas, SCOPE, "mistake.f"))])
     atlas.work()
     change(atlas, TOP, detach=[MISTAKE])
@@ -409,10 +409,10 @@ def test_readers_and_mirrors_do_not_get_new_content_of_a_public_container_from_a
         assert Usability(tx, RUCIO_ROWS).usable([GOOD, MISTAKE]) == {GOOD}
 
 
-def test_a_rule_does_not_copy_what_a_lagging_log_attaches_and_detaches(either):
-    atlas, cms, _ = either
+def test_a_rule_does_not_copy_what_a_lagging_log_attaches_and_detaches(either_pair):
+    atlas, cms = either_pair
     make_public(atlas, container(atlas, TOP, [collection(atlas, GOOD, files(atlas, SCOPE, "first"))]))
-    settle(either)
+    settle(either_pair)
     cms.add_rule(*TOP.names)
     added = files(atlas, SCOPE, "mistake", "second")
     attach(atlas, GOOD, added)
@@ -437,10 +437,10 @@ def test_a_rule_does_not_copy_what_a_lagging_log_attaches_and_detaches(either):
 
 
 @pytest.mark.long
-def test_a_small_changeset_of_a_net_result_takes_few_statements(either):
-    atlas, cms, _ = either
+def test_a_small_changeset_of_a_net_result_takes_few_statements(either_pair):
+    atlas, cms = either_pair
     (file,) = files(atlas, "atlas", "f")
-    settle(either)
+    settle(either_pair)
     for number in range(40):
         set_meta(atlas, file, {"run_number": number})
         atlas.work()

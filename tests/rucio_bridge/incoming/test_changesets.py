@@ -16,10 +16,10 @@ from tests.support.databases.instances import EXPRESSION, Instance, everything, 
 from tests.support.fixed_keys import CHARTER, KEYS
 
 
-def test_one_message_tells_of_a_changeset(either: Sequence[Instance]) -> None:
-    atlas, cms, _ = either
+def test_one_message_tells_of_a_changeset(either_pair: Sequence[Instance]) -> None:
+    atlas, cms = either_pair
     atlas.publish_dataset("atlas", "d1", files=3)
-    settle(either)
+    settle(either_pair)
     ((payload,),) = cms.query(
         "SELECT payload FROM messages WHERE event_type = 'NSYNC_CHANGESET' AND payload LIKE '%atlas %'"
     )
@@ -30,7 +30,7 @@ def test_one_message_tells_of_a_changeset(either: Sequence[Instance]) -> None:
         "Rucio's own messages, one for each DID, are not sent"
     )
     atlas.detach("atlas", "d1", [("atlas", "d1.f0")])
-    settle(either)
+    settle(either_pair)
     last = cms.query("SELECT payload FROM messages WHERE event_type = 'NSYNC_CHANGESET' ORDER BY created_at DESC")[0][0]
     assert json.loads(last)["removed"] == {"attachments": 1}
     assert not atlas.query(
@@ -84,11 +84,11 @@ def test_a_changeset_is_written_part_by_part_as_it_is_whole(
 
 
 def test_what_does_not_fit_is_parked_whole_in_whatever_part_it_comes(
-    either: Sequence[Instance], monkeypatch: pytest.MonkeyPatch
+    either_pair: Sequence[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first part is written before the last one is read. When the last one does not fit, the
     first one is undone."""
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     monkeypatch.setattr(changes, "PART_FACTS", 2)
     with cms.session() as session:
         session.connection().exec_driver_sql(
@@ -99,7 +99,7 @@ def test_what_does_not_fit_is_parked_whole_in_whatever_part_it_comes(
     left_by_a_pilot(cms, "d1.f4")
     before = everything(cms)
     atlas.publish_dataset("atlas", "d1", files=5)
-    settle(either)
+    settle(either_pair)
     assert any("exists here as" in reason for reason in cms.parked().values())
     assert len(cms.parked()) == 17
     after = everything(cms)

@@ -401,8 +401,8 @@ def test_a_changeset_whose_rows_fail_is_not_applied_either(
     assert atlas.rows() == cms.rows() == belle2.rows()
 
 
-def test_what_the_bridge_writes_is_not_captured(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_what_the_bridge_writes_is_not_captured(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d1")
     atlas.work()
     cms.fetch(atlas)
@@ -603,10 +603,10 @@ def test_an_upgrade_takes_an_inherited_state_out_of_the_catalogue(federation: li
     assert "P" not in [state(instance, "d1") for instance in federation]
 
 
-def test_a_row_is_not_public_after_its_did_was_made_again_in_one_changeset(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_a_row_is_not_public_after_its_did_was_made_again_in_one_changeset(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     atlas.publish_dataset(SHARED, "d1")
-    settle(federation)
+    settle(sqlite_pair)
     d1 = Did(SHARED, "d1")
     atlas.publish(Assert(d1, Identity("D")), Retract(Attribute(d1, "opendata")), Retract(Attribute(d1, "closed")))
     cms.fetch(atlas)
@@ -637,10 +637,10 @@ def test_a_grantee_takes_back_a_retract_that_the_home_has_not_acknowledged(feder
     assert contents_everywhere(federation, "d1") == [{"f1"}] * 3
 
 
-def test_a_grantee_that_says_the_same_twice_publishes_once(federation: list[Instance]) -> None:
-    _atlas, cms, _ = federation
+def test_a_grantee_that_says_the_same_twice_publishes_once(sqlite_pair: list[Instance]) -> None:
+    _atlas, cms = sqlite_pair
     add_dataset(cms, "d1", ["f1"])
-    settle(federation)
+    settle(sqlite_pair)
     cms.set_open(SHARED, "d1", False)
     cms.work()
     cms.set_open(SHARED, "d1", True)

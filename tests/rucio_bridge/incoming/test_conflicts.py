@@ -60,12 +60,12 @@ def test_a_container_holds_datasets_or_containers_and_not_both(federation: list[
     assert atlas.rows() == cms.rows() == belle2.rows()
 
 
-def test_a_replica_of_another_size_than_its_file_is_not_shared(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_a_replica_of_another_size_than_its_file_is_not_shared(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     atlas.add_files(SHARED, ["f1"], 1, "00000001")
-    settle(federation)
+    settle(sqlite_pair)
     cms.add_files(SHARED, ["f1"], 2, "00000002")  # Rucio accepts this replica, though the file has one byte
-    settle(federation)
+    settle(sqlite_pair)
     assert Replica(Did(SHARED, "f1"), Rse("cms", "DISK")) not in atlas.catalogue()
 
 
@@ -360,15 +360,15 @@ def test_what_a_grantee_made_and_removed_leaves_the_home_too(federation: list[In
     assert ["d1" in names_in(instance, SHARED) for instance in federation] == [False] * 3
 
 
-def test_what_a_grantee_removed_does_not_take_the_homes_own_row_along(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_what_a_grantee_removed_does_not_take_the_homes_own_row_along(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     atlas.bridge.share(["atlas"])  # atlas owns atlas.shared, and does not share it
     atlas.add_did(SHARED, "d1")
-    settle(federation)
+    settle(sqlite_pair)
     cms.add_did(SHARED, "d1")
-    settle(federation)
+    settle(sqlite_pair)
     cms.delete_did(SHARED, "d1")
-    settle(federation)
+    settle(sqlite_pair)
     assert atlas.query("SELECT account FROM dids WHERE name = 'd1'") == [("root",)]
 
 

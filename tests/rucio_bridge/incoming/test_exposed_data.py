@@ -37,22 +37,22 @@ def problems(at, code):
 
 
 @pytest.mark.parametrize("is_detached_since", [False, True])
-def test_the_outermost_leaked_dids_are_named_until_they_are_withdrawn(either, is_detached_since, monkeypatch):
-    atlas, cms, _ = either
+def test_the_outermost_leaked_dids_are_named_until_they_are_withdrawn(either_pair, is_detached_since, monkeypatch):
+    atlas, cms = either_pair
     secret, public = files(atlas, "atlas.private", "secret", "public")
     secret_set = collection(atlas, Did("atlas.private", "secret-set"), files(atlas, "atlas.private", "inner"))
     make_public(atlas, collection(atlas, Did("atlas.private", "open"), [public]))
     container(atlas, BOX, [collection(atlas, WORK, [secret, public, *files(atlas, "atlas", "f")]), secret_set])
-    settle(either)
+    settle(either_pair)
     with each_link_passing():
         make_public(cms, container(cms, MIX, [BOX]))
-        settle(either)
+        settle(either_pair)
         audit(atlas)
-        settle(either)
+        settle(either_pair)
     if is_detached_since:
         cms.set_open(*MIX.names, True)
         cms.detach(*MIX.names, [BOX.names])
-        settle(either)
+        settle(either_pair)
     assert search(atlas).leaked == [(secret, MIX), (secret_set, MIX)]
     assert search(cms).leaked == []
     (problem,) = problems(atlas, "leaked-data")
@@ -65,34 +65,34 @@ def test_the_outermost_leaked_dids_are_named_until_they_are_withdrawn(either, is
     search(atlas)
     assert [problem.command for problem in problems(atlas, "leaked-data")] == [f"nsync did withdraw {secret_set}"]
     withdraw(atlas, secret_set)
-    settle(either)
+    settle(either_pair)
     assert problems(atlas, "leaked-data") == []
     assert cms.names("atlas.private") == {"open", "public"}
     assert problems(atlas, "withheld") == []
 
 
-def test_a_detached_file_that_a_foreign_dataset_has_kept_shared_is_named(federation):
-    atlas, cms, _ = federation
+def test_a_detached_file_that_a_foreign_dataset_has_kept_shared_is_named(sqlite_pair):
+    atlas, cms = sqlite_pair
     (file,) = files(atlas, "atlas.private", "detached")
     run = collection(atlas, Did("atlas.private", "run"), [file])
     make_public(atlas, container(atlas, Did("atlas.private", "top"), [run]))
-    settle(federation)
+    settle(sqlite_pair)
     collection(cms, SKIM, [file])
-    settle(federation)
+    settle(sqlite_pair)
     assert search(atlas).leaked == []
     with each_link_passing():
         atlas.detach(*run.names, [file.names])
-        settle(federation)
+        settle(sqlite_pair)
     assert search(atlas).leaked == [(file, SKIM)]
 
 
-def test_data_that_the_home_had_shared_by_itself_are_not_named(federation):
-    atlas, cms, _ = federation
+def test_data_that_the_home_had_shared_by_itself_are_not_named(sqlite_pair):
+    atlas, cms = sqlite_pair
     collection(atlas, WORK, files(atlas, "atlas", "f"))
-    settle(federation)
+    settle(sqlite_pair)
     atlas.bridge.share(["atlas.shared"])
     make_public(cms, container(cms, MIX, [WORK]))
-    settle(federation)
+    settle(sqlite_pair)
     assert WORK in atlas.catalogue()
     assert search(atlas).leaked == []
 

@@ -37,15 +37,15 @@ def rule_on(instance: Instance, scope: str, name: str, notify: str | None = None
         add_rule(dids, ROOT, 1, "DISK", "DATASET", None, None, False, None, notify=notify, session=session)
 
 
-def test_what_is_detached_is_in_rucios_history_and_locks_have_the_new_size(either: list[Instance]) -> None:
-    atlas, cms, _ = either
+def test_what_is_detached_is_in_rucios_history_and_locks_have_the_new_size(either_pair: list[Instance]) -> None:
+    atlas, cms = either_pair
     cms.publish_dataset("cms", "d1", files=3)
-    settle(either)
+    settle(either_pair)
     rule_on(atlas, "cms", "d1")
     size = "SELECT length, bytes FROM dataset_locks WHERE name = 'd1'"
     assert atlas.query(size) == [(3, 30)]
     cms.detach("cms", "d1", [("cms", "d1.f0")])
-    settle(either)
+    settle(either_pair)
     gone = "SELECT scope, name, child_scope, child_name, did_type, child_type, bytes FROM contents_history"
     assert atlas.query(f"{gone} WHERE deleted_at IS NOT NULL AND did_created_at IS NOT NULL") == [
         ("cms", "d1", "cms", "d1.f0", "D", "F", 10)
@@ -76,8 +76,8 @@ def test_archives_and_what_is_in_them_are_marked_and_remembered(either: list[Ins
     assert belle2.query("SELECT name, child_name, bytes FROM archive_contents_history") == [("a.zip", "f1", 10)]
 
 
-def test_a_closed_container_counts_each_dataset_below_it_once(either: list[Instance]) -> None:
-    atlas, cms, _ = either
+def test_a_closed_container_counts_each_dataset_below_it_once(either_pair: list[Instance]) -> None:
+    atlas, cms = either_pair
     cms.add_files("cms", ["f1", "f2"])
     cms.add_did("cms", "d")
     cms.attach("cms", "d", [("cms", "f1")])
@@ -95,17 +95,17 @@ def test_a_closed_container_counts_each_dataset_below_it_once(either: list[Insta
     assert atlas.query(sizes) == [("empty", 0, 0), ("top", 2, 20)]
 
 
-def test_who_has_a_rule_is_notified_of_a_close(either: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
-    atlas, cms, _ = either
+def test_who_has_a_rule_is_notified_of_a_close(either_pair: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
+    atlas, cms = either_pair
     cms.add_did("cms", "d1")
     cms.add_did("cms", "d2")
-    settle(either)
+    settle(either_pair)
     rule_on(atlas, "cms", "d1")
     told: list[str] = []
     monkeypatch.setattr("rucio.core.rule.generate_rule_notifications", lambda rule, session: told.append(rule.name))
     for name in ("d1", "d2"):
         cms.set_open("cms", name, False)
-    settle(either)
+    settle(either_pair)
     assert told == ["d1"]
 
 

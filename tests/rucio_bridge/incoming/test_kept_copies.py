@@ -233,24 +233,24 @@ def test_the_rule_covers_later_files_and_goes_back_when_the_kept_ones_do(mirrore
 
 
 @pytest.mark.parametrize("grouping", ["ALL", pytest.param("NONE", marks=pytest.mark.long)])
-def test_a_rule_on_a_container_keeps_a_dataset_that_leaves_and_ignores_a_move(either, grouping):
-    atlas, cms, _ = either
+def test_a_rule_on_a_container_keeps_a_dataset_that_leaves_and_ignores_a_move(either_pair, grouping):
+    atlas, cms = either_pair
     atlas.add_files("atlas", ["f", "g"])
     atlas.add_did(*C[1:], DIDType.CONTAINER)
     for name, file in (("one", "f"), ("two", "g")):
         atlas.add_did("atlas", name)
         atlas.attach("atlas", name, [("atlas", file)])
         atlas.attach(*C[1:], [("atlas", name)])
-    settle(either)
+    settle(either_pair)
     rule, second = mirror(cms, C, grouping=grouping), mirror(cms, Did("atlas", "one"), locked=False)
     atlas.detach("atlas", "one", [("atlas", "f")])
     atlas.attach("atlas", "two", [("atlas", "f")])
-    settle(either)
+    settle(either_pair)
     assert place_of(cms, rule) == C
     assert kept(cms)["atlas:f"].rule == second
     release(cms, "atlas:one")
     atlas.detach(*C[1:], [("atlas", "two")])
-    settle(either)
+    settle(either_pair)
     assert deleted(cms) == set()
     assert {did: one.rule for did, one in kept(cms).items()} == {
         "atlas:f": rule,
@@ -264,10 +264,10 @@ def test_a_rule_on_a_container_keeps_a_dataset_that_leaves_and_ignores_a_move(ei
     assert leftovers(cms) == []
 
 
-def test_a_locked_rule_still_holds_off_the_undertaker(either):
-    atlas, cms, _ = either
+def test_a_locked_rule_still_holds_off_the_undertaker(either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset(*D[1:], files=2)
-    settle(either)
+    settle(either_pair)
     rule = mirror(cms)
     with cms.session() as session:
         core_did.set_metadata(**key(D), key="lifetime", value=-86_400, session=session)
@@ -280,10 +280,10 @@ def test_a_locked_rule_still_holds_off_the_undertaker(either):
 
 
 @pytest.mark.parametrize("is_locked", [True, False])
-def test_a_locked_rule_that_has_moved_prevents_erasing_its_collection(either, is_locked):
-    atlas, cms, _ = either
+def test_a_locked_rule_that_has_moved_prevents_erasing_its_collection(either_pair, is_locked):
+    atlas, cms = either_pair
     atlas.publish_dataset(*D[1:], files=2)
-    settle(either)
+    settle(either_pair)
     mirror(cms, locked=is_locked)
     detaches(atlas)
     settle([atlas, cms])
@@ -295,13 +295,13 @@ def test_a_locked_rule_that_has_moved_prevents_erasing_its_collection(either, is
     assert deleted(cms) == (set() if is_locked else {"d.f1"})
 
 
-def test_a_file_that_was_not_copied_yet_is_not_kept(either):
-    atlas, cms, _ = either
+def test_a_file_that_was_not_copied_yet_is_not_kept(either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset(*D[1:], files=2)
-    settle(either)
+    settle(either_pair)
     rule = cms.add_rule(*D[1:])
     detaches(atlas)
-    settle(either)
+    settle(either_pair)
     daemons.judge_evaluator(cms)
     assert place_of(cms, rule) == D
     assert rule_of(cms, rule)["locks_replicating_cnt"] == 1
@@ -356,8 +356,8 @@ def test_the_copies_that_an_earlier_installation_has_kept_are_listed(mirrored):
     assert place_of(cms, rule) == D
 
 
-def test_a_rule_that_an_earlier_installation_has_moved_goes_on_keeping(either):
-    atlas, cms = either[:2]
+def test_a_rule_that_an_earlier_installation_has_moved_goes_on_keeping(either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset("atlas", "d", files=2)
     settle([atlas, cms])
     mirror(cms)

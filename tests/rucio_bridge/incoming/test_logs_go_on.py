@@ -33,8 +33,8 @@ ALONE = {name: (name,) for name in PLACES}
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_an_unexpected_error_parks_the_changeset_and_later_ones_go_on(place, either):
-    pair = atlas, cms = either[:2]
+def test_an_unexpected_error_parks_the_changeset_and_later_ones_go_on(place, either_pair):
+    pair = atlas, cms = either_pair
     atlas.publish_dataset(*BAD[1:])
     atlas.work()
     atlas.publish_dataset(*GOOD[1:])
@@ -97,8 +97,8 @@ def test_a_suspension_that_the_site_refuses_holds_back_no_other(prepared_postgre
         assert (public(), cms.parked()) == ([], {})
 
 
-def test_a_database_that_is_not_available_parks_nothing(either):
-    pair = atlas, cms = either[:2]
+def test_a_database_that_is_not_available_parks_nothing(either_pair):
+    pair = atlas, cms = either_pair
     atlas.publish_dataset(*GOOD[1:])
     atlas.work()
     cms.fetch(atlas)
@@ -130,8 +130,8 @@ ALONE.update({one.__name__: (one,) for one in (name_is_taken, rucio_fails)})
 
 
 @pytest.mark.parametrize("misfit", [name_is_taken, rucio_fails])
-def test_an_rse_that_does_not_fit_waits_alone_with_its_replicas(misfit, either):
-    pair = atlas, cms = either[:2]
+def test_an_rse_that_does_not_fit_waits_alone_with_its_replicas(misfit, either_pair):
+    pair = atlas, cms = either_pair
     with pytest.MonkeyPatch.context() as patch:
         mend = misfit(patch, cms)
         for did in (BAD, GOOD):
@@ -150,9 +150,9 @@ def test_an_rse_that_does_not_fit_waits_alone_with_its_replicas(misfit, either):
     assert cms.parked() == {}
 
 
-def test_the_warning_counts_each_parked_fact_once(federation, caplog):
+def test_the_warning_counts_each_parked_fact_once(sqlite_pair, caplog):
     """The RSE waits alone in an attempt that then fails, and is parked again with the rest."""
-    pair = atlas, cms = federation[:2]
+    pair = atlas, cms = sqlite_pair
     with pytest.MonkeyPatch.context() as patch:
         name_is_taken(patch, cms)
         failing(patch, cms, Inserts, "dids", lambda facts, *_: BAD in facts)

@@ -66,30 +66,30 @@ def test_a_grantee_adds_the_other_type_only_after_the_home_has(federation):
     assert atlas.children(*tree.names) == belle2.children(*tree.names) == {"raw", "sim", "theirs"}
 
 
-def test_readers_are_told_that_a_grantees_container_lacks_one_type(federation):
-    atlas, cms, _ = federation
+def test_readers_are_told_that_a_grantees_container_lacks_one_type(sqlite_pair):
+    atlas, cms = sqlite_pair
     tree, sim = tree_in(cms, GRANTED)
     attach(cms, tree, [sim])
-    settle(federation)
+    settle(sqlite_pair)
     make_public(atlas, tree)
-    settle(federation)
+    settle(sqlite_pair)
     record = read(atlas, "record", tree)
     assert record["length"] == 1
     assert record["incomplete"]
 
 
 @pytest.mark.parametrize("runs_between", [True, False])
-def test_a_container_with_the_name_of_an_erased_dataset_is_withheld(federation, runs_between):
-    atlas, cms, _ = federation
+def test_a_container_with_the_name_of_an_erased_dataset_is_withheld(sqlite_pair, runs_between):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset(SCOPE, "tree")
-    settle(federation)
+    settle(sqlite_pair)
     atlas.delete_did(SCOPE, "tree")
     if runs_between:
-        settle(federation)
+        settle(sqlite_pair)
     make_public(atlas, tree_in(atlas, SCOPE)[0])
-    settle(federation)
+    settle(sqlite_pair)
     audit(atlas)
-    settle(federation)
+    settle(sqlite_pair)
     assert not {name for name in cms.names(SCOPE) if name.startswith("tree")}
     assert atlas.query("SELECT code FROM nsync_withheld") == [("name",)]
     assert atlas.parked() == {}

@@ -202,8 +202,8 @@ def test_a_local_did_of_the_same_name_is_neither_suspended_nor_removed(pair, mon
     assert cms.parked() == {}
 
 
-def test_who_withdraws_what_is_parked_at_its_home_keeps_the_rows(federation):
-    pair = atlas, cms = federation[:2]
+def test_who_withdraws_what_is_parked_at_its_home_keeps_the_rows(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     dataset = Did(SHARED, "d")
     bear(atlas)
     atlas.publish_dataset(*dataset[1:])

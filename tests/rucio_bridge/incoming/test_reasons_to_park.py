@@ -255,8 +255,8 @@ def test_what_waits_is_written_once_its_cause_is_gone_and_nothing_loops_before(
     assert everything(atlas) == before
 
 
-def test_an_account_that_an_import_has_deleted_is_brought_back(either: list[Instance]) -> None:
-    atlas, cms, _ = either
+def test_an_account_that_an_import_has_deleted_is_brought_back(either_pair: list[Instance]) -> None:
+    atlas, cms = either_pair
     cms.add_files("cms", ["f1"])
     settle([cms, atlas])
     with atlas.session() as session:
@@ -282,9 +282,9 @@ def is_written(atlas: Instance) -> bool:
     ],
 )
 def test_a_protocol_that_its_instance_fixes_is_taken(
-    either: list[Instance], wrong: Callable[[Instance, Instance], None], reason: str
+    either_pair: list[Instance], wrong: Callable[[Instance, Instance], None], reason: str
 ) -> None:
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     cms.add_files("cms", ["f0"])
     settle([cms, atlas])
     wrong(cms, atlas)
@@ -299,9 +299,9 @@ def test_a_protocol_that_its_instance_fixes_is_taken(
     assert ("cms.example.org",) in atlas.query("SELECT hostname FROM rse_protocols")
 
 
-def test_a_suspended_account_owns_as_before(either: list[Instance]) -> None:
+def test_a_suspended_account_owns_as_before(either_pair: list[Instance]) -> None:
     """An operator suspends an account so that nobody can use it. It can still own rows."""
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     with atlas.session() as session:
         update_account(PROXY, "status", "SUSPENDED", session=session)
     cms.add_files("cms", ["f1"])
@@ -322,8 +322,8 @@ def test_an_operators_account_is_taken_as_it_is(instances: list[Instance]) -> No
     assert atlas.rows() == cms.rows()
 
 
-def test_nothing_is_written_to_an_rse_that_the_operator_named(either: list[Instance]) -> None:
-    atlas, cms, _ = either
+def test_nothing_is_written_to_an_rse_that_the_operator_named(either_pair: list[Instance]) -> None:
+    atlas, cms = either_pair
     name_rse(cms, atlas)
     publish_at_rse(cms, "no name")
     settle([cms, atlas])
@@ -335,10 +335,10 @@ def test_nothing_is_written_to_an_rse_that_the_operator_named(either: list[Insta
     assert atlas.written([Rse("cms", "no name")]), "it is known by its shared name"
 
 
-def test_an_rse_that_its_instance_gave_another_name_waits_alone(either: list[Instance]) -> None:
+def test_an_rse_that_its_instance_gave_another_name_waits_alone(either_pair: list[Instance]) -> None:
     """An RSE never leaves the shared namespace. So the RSE with the wrong name stays parked
     alone."""
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     publish_at_rse(cms, "no name")
     settle([cms, atlas])
     reason = atlas.parked()[Rse("cms", "no name")]

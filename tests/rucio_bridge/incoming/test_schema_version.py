@@ -38,10 +38,12 @@ REFUSES: dict[str, Callable[[Bridge, int], Any]] = {
 UNKNOWN = "Rucio's tables are not those of release"
 
 
-def test_into_an_unknown_schema_nothing_is_written(either: list[Instance], caplog: pytest.LogCaptureFixture) -> None:
+def test_into_an_unknown_schema_nothing_is_written(
+    either_pair: list[Instance], caplog: pytest.LogCaptureFixture
+) -> None:
     """The schema changes while the bridge runs. At this time there is something to publish, to
     apply, to retry and to repair."""
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     atlas.publish_dataset("atlas", "open")
     settle([atlas, cms])
     cms.add_files("atlas", ["taken"], 7, "00000007")
@@ -84,10 +86,10 @@ def _rename(instance: Instance, column: str, name: str) -> None:
         connection.execute(text(f"ALTER TABLE dids RENAME COLUMN {column} TO {name}"))
 
 
-def test_no_revision_is_asked_for(either: list[Instance]) -> None:
+def test_no_revision_is_asked_for(either_pair: list[Instance]) -> None:
     """The table alembic_version can be empty, as in databases that the image rucio-init has
     made."""
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     cms.edit("DELETE FROM alembic_version")
     atlas.publish_dataset("atlas", "open")
     settle([atlas, cms])

@@ -29,13 +29,13 @@ print(json.dumps({{replica["name"]: list(replica["pfns"]) for replica in found}}
 
 @pytest.mark.long
 def test_they_are_shared_with_their_replicas_and_found_at_the_same_place(
-    either: list[Instance], cache: Callable[[], str], tmp_path: Path
+    either_pair: list[Instance], cache: Callable[[], str], tmp_path: Path
 ) -> None:
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     atlas.add_files("atlas", FILES)
     atlas.add_did("atlas", DATASET)
     atlas.attach("atlas", DATASET, [("atlas", name) for name in FILES])
-    settle(either)
+    settle(either_pair)
     assert atlas.parked() == cms.parked() == {}
     here, there = (ask(one, tmp_path, PFNS, cache={"url": cache()}) for one in (atlas, cms))
     assert set(here) == set(FILES)

@@ -76,8 +76,8 @@ def erase_the_parent(atlas, cms):
 
 
 @pytest.mark.parametrize("obstruct", [take_a_name, take_the_doi, erase_the_parent])
-def test_rounds_and_small_changes_check_only_the_cause(either, reads, obstruct):
-    atlas, cms = pair = either[:2]
+def test_rounds_and_small_changes_check_only_the_cause(either_pair, reads, obstruct):
+    atlas, cms = pair = either_pair
     mend = obstruct(atlas, cms)
     settle(pair)
     (batch,) = reads()
@@ -102,8 +102,8 @@ def test_rounds_and_small_changes_check_only_the_cause(either, reads, obstruct):
     assert cms.query("SELECT name FROM dids_opendata WHERE state = 'S'") == [("d",)]
 
 
-def test_a_removal_of_the_cause_or_of_a_waiting_link_acts_at_once(federation):
-    atlas, cms = pair = federation[:2]
+def test_a_removal_of_the_cause_or_of_a_waiting_link_acts_at_once(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     container(atlas, TOP, [collection(atlas, Did(S, "old"), files(atlas, S, "old.f"))])
     settle(pair)
     take_a_name(atlas, cms)
@@ -119,8 +119,8 @@ def test_a_removal_of_the_cause_or_of_a_waiting_link_acts_at_once(federation):
 
 
 @pytest.mark.parametrize("first", "de")
-def test_a_change_that_needs_two_batches_lets_neither_wait_for_the_other(federation, first):
-    atlas, cms = pair = federation[:2]
+def test_a_change_that_needs_two_batches_lets_neither_wait_for_the_other(sqlite_pair, first):
+    atlas, cms = pair = sqlite_pair
     mends = {}
     for name in "de":
         mends[name] = take_a_name(atlas, cms, name)
@@ -145,8 +145,8 @@ def test_a_change_that_needs_two_batches_lets_neither_wait_for_the_other(federat
     assert "top" not in outdated(cms)
 
 
-def test_later_content_is_written_in_one_transaction_with_its_parked_dataset(federation):
-    atlas, cms = pair = federation[:2]
+def test_later_content_is_written_in_one_transaction_with_its_parked_dataset(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     cms.add_files(S, ["f"], size=7)
     left_by_a_pilot(cms, "f")
     collection(atlas, D, files(atlas, S, "f"))
@@ -157,8 +157,8 @@ def test_later_content_is_written_in_one_transaction_with_its_parked_dataset(fed
     assert {D, Did(S, "later")} <= facts
 
 
-def test_hiding_spares_the_local_did_that_has_the_name(federation):
-    atlas, cms = pair = federation[:2]
+def test_hiding_spares_the_local_did_that_has_the_name(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     cms.add_did(S, "d.f1")
     atlas.publish_dataset(S, "d")
     settle(pair)
@@ -167,8 +167,8 @@ def test_hiding_spares_the_local_did_that_has_the_name(federation):
     assert cms.query("SELECT did_type FROM dids WHERE name = 'd.f1'") == [("D",)]
 
 
-def test_a_doi_that_the_same_change_frees_blocks_nothing(federation):
-    atlas, cms = pair = federation[:2]
+def test_a_doi_that_the_same_change_frees_blocks_nothing(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     atlas.publish_dataset(S, "e", files=1)
     settle(pair)
     set_open_data(cms, Did(S, "e"), doi="10.1234/a")
@@ -246,8 +246,8 @@ def test_a_removal_and_a_command_end_the_pause(failed, act):
     assert cms.children(*D.names) == atlas.children(*D.names)
 
 
-def test_leftovers_pause_until_their_use_ends(federation, monkeypatch, reads):
-    atlas, cms = pair = federation[:2]
+def test_leftovers_pause_until_their_use_ends(sqlite_pair, monkeypatch, reads):
+    atlas, cms = pair = sqlite_pair
     monkeypatch.setattr(joining, "SMALL_FACTS_MAX", 0)
     (file,) = files(atlas, S, "f")
     settle(pair)
@@ -262,8 +262,8 @@ def test_leftovers_pause_until_their_use_ends(federation, monkeypatch, reads):
     assert not cms.names(S)
 
 
-def test_a_change_of_a_hidden_dataset_does_not_read_its_links(federation, reads):
-    atlas, cms = pair = federation[:2]
+def test_a_change_of_a_hidden_dataset_does_not_read_its_links(sqlite_pair, reads):
+    atlas, cms = pair = sqlite_pair
     atlas.publish_dataset(S, "d")
     settle(pair)
     cms.bridge.hide(D, cms.now_ms)

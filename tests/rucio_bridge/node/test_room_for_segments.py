@@ -20,10 +20,10 @@ ROOM, MORE = 20, 5
 
 
 def test_a_batch_that_waits_for_room_is_verified_once(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("nsync.store.logs.append.WAITING_SEGMENTS_MAX", ROOM)
-    atlas, cms = federation[:2]
+    atlas, cms = sqlite_pair
     before = len(atlas.frames())
     with writing(atlas.engine) as connection:
         log = Transaction(connection, CHARTER)

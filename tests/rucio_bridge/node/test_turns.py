@@ -32,8 +32,8 @@ def waiting(source: Instance, target: Instance, count: int) -> None:
     target.fetch(source)
 
 
-def test_in_a_pause_changesets_are_applied_and_the_changes_of_users_gather(either: list[Instance]) -> None:
-    atlas, cms, _ = either
+def test_in_a_pause_changesets_are_applied_and_the_changes_of_users_gather(either_pair: list[Instance]) -> None:
+    atlas, cms = either_pair
     waiting(atlas, cms, 1)
     cms.add_did("cms", "mine")
 
@@ -56,8 +56,10 @@ def gathers(at: Instance) -> None:
     storage.copy(at, ["d.f0"])
 
 
-def test_gathered_replicas_stay_while_changesets_are_applied_and_collections_compared(either: list[Instance]) -> None:
-    atlas, cms, _ = either
+def test_gathered_replicas_stay_while_changesets_are_applied_and_collections_compared(
+    either_pair: list[Instance],
+) -> None:
+    atlas, cms = either_pair
     gathers(atlas)
     waiting(cms, atlas, 1)
 
@@ -93,8 +95,8 @@ def cancel_a_removal(at: Instance) -> None:
 
 
 @pytest.mark.parametrize("cause", [suspend, request_an_audit, announce_a_removal, cancel_a_removal])
-def test_nothing_else_waits_behind_replicas(either: list[Instance], cause: Callable[[Instance], None]) -> None:
-    atlas = either[0]
+def test_nothing_else_waits_behind_replicas(either_pair: list[Instance], cause: Callable[[Instance], None]) -> None:
+    atlas = either_pair[0]
     gathers(atlas)
     cause(atlas)
     worked = atlas.bridge.work(atlas.now_ms)
@@ -102,8 +104,8 @@ def test_nothing_else_waits_behind_replicas(either: list[Instance], cause: Calla
     assert not worked.left_captured
 
 
-def test_many_replicas_do_not_wait_for_more(federation: list[Instance]) -> None:
-    atlas = federation[0]
+def test_many_replicas_do_not_wait_for_more(sqlite_pair: list[Instance]) -> None:
+    atlas = sqlite_pair[0]
     gathers(atlas)
     with writing(atlas.engine) as connection:
         row = connection.execute(select(schema.outbox)).one()._asdict()
@@ -112,10 +114,10 @@ def test_many_replicas_do_not_wait_for_more(federation: list[Instance]) -> None:
 
 
 def test_a_step_that_publishes_holds_the_write_lock_no_longer_than_others(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker, "HOLD_MS_MAX", 0)
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     waiting(atlas, cms, 3)
     cms.add_did("cms", "mine")
 
@@ -132,8 +134,8 @@ def rests(one: Instance, after_ms: int = 0) -> bool:
     return one.bridge.can_rest(one.now_ms + after_ms)
 
 
-def test_a_node_rests_only_while_nothing_comes_due(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_a_node_rests_only_while_nothing_comes_due(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     assert rests(atlas)
     assert not rests(atlas, REST_MS_MAX)
     assert not rests(atlas, -1)
@@ -157,8 +159,8 @@ def statements_of(one: Instance) -> Iterator[list[str]]:
     event.remove(one.engine, "before_cursor_execute", note)
 
 
-def test_one_statement_shows_what_other_processes_have_left(either: list[Instance]) -> None:
-    atlas, cms, _ = either
+def test_one_statement_shows_what_other_processes_have_left(either_pair: list[Instance]) -> None:
+    atlas, cms = either_pair
 
     def request_audit() -> None:
         with writing(cms.engine) as connection:

@@ -145,8 +145,8 @@ def test_a_repair_names_who_relies_on_the_drift_before_it_asks(pair, monkeypatch
     assert users.named_in(done.output.partition("Restore the")[0]) == {"whole", *WITH_MEMBER}
 
 
-def test_the_verifier_harms_nobody_whether_or_not_it_can_repair(federation):
-    with holders(federation[:2]) as (atlas, cms):
+def test_the_verifier_harms_nobody_whether_or_not_it_can_repair(sqlite_pair):
+    with holders(sqlite_pair) as (atlas, cms):
         packed, lost, _ = mirrored(atlas, cms, count=3)
         atlas.put([ZIP.name])
         mirrors.publish(atlas.instance, "unruled", [ZIP.name])

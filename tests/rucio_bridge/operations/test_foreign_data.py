@@ -22,9 +22,9 @@ def kill(name: str) -> None:
 
 
 def test_what_nsync_brought_goes_except_what_is_used_here(
-    either: list[Instance], monkeypatch: pytest.MonkeyPatch
+    either_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    atlas, cms = either[:2]
+    atlas, cms = either_pair
     for name in ("d1", "ruled", "used"):
         atlas.publish_dataset("atlas", name)
     cms.publish_dataset("cms", "mine")

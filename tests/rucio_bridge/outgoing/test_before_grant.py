@@ -80,8 +80,8 @@ def pair(federation):
     return edit(federation[:2])
 
 
-def test_the_past_stays_local_and_delays_nothing(either):
-    atlas, cms = pair = edit(either[:2])
+def test_the_past_stays_local_and_delays_nothing(either_pair):
+    atlas, cms = pair = edit(either_pair)
     before = rows_at(atlas)
     with cms.bridge.database.writing_rucio() as tx:
         operations.allow(tx, Scope(SCOPE))
@@ -192,8 +192,8 @@ def test_a_wider_grant_holds_back_nothing_that_was_permitted(pair):
     assert (campaign(atlas), atlas.children(SCOPE, "mc")) == ("theirs", {"mc.f1"})
 
 
-def test_a_record_in_a_scope_that_is_private_here_waits_too(federation):
-    atlas, cms = pair = federation[:2]
+def test_a_record_in_a_scope_that_is_private_here_waits_too(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     cms.add_scope("atlas.theirs")
     cms.publish_dataset("atlas.theirs", "early")
     foreign_links.grant(atlas, "cms", "atlas.theirs", ALL)
@@ -223,8 +223,8 @@ def test_it_holds_for_a_row_that_is_parked_when_the_grant_comes(prepared_postgre
 
 
 @pytest.mark.long
-def test_an_upgraded_grantee_withholds_nothing_that_it_was_allowed_to_do(federation):
-    atlas, cms = pair = federation[:2]
+def test_an_upgraded_grantee_withholds_nothing_that_it_was_allowed_to_do(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     atlas.publish_dataset(SCOPE, "d")
     foreign_links.grant(atlas, "cms", SCOPE, VERB_SETS["write"])
     atlas.work()
@@ -245,8 +245,8 @@ def test_an_upgraded_grantee_withholds_nothing_that_it_was_allowed_to_do(federat
         assert atlas.query("SELECT campaign, project FROM dids WHERE name = 'd'") == [("signed", "while-off")]
 
 
-def test_a_grant_compares_only_its_scope_and_only_once(federation):
-    atlas, _ = pair = federation[:2]
+def test_a_grant_compares_only_its_scope_and_only_once(sqlite_pair):
+    atlas, _ = pair = sqlite_pair
     costs, real = [], new_grants._NewGrants.list_changes
     atlas.publish_dataset("atlas.private", "small")
     with patch.object(new_grants._NewGrants, "list_changes", lambda self: costs.append(calls(lambda: real(self)))):
@@ -259,8 +259,8 @@ def test_a_grant_compares_only_its_scope_and_only_once(federation):
     assert beside_many < 1.1 * beside_few
 
 
-def test_a_dataset_that_was_erased_before_the_grant_keeps_its_values_at_its_home(federation):
-    atlas, cms = pair = federation[:2]
+def test_a_dataset_that_was_erased_before_the_grant_keeps_its_values_at_its_home(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     atlas.add_did(*RECORD.names)
     set_meta(atlas, RECORD, {"campaign": "theirs"})
     settle(pair)
@@ -298,8 +298,8 @@ EARLIER_CHANGES = {
 
 
 @pytest.mark.parametrize("earlier", EARLIER_CHANGES)
-def test_one_earlier_change_holds_back_no_later_publication(federation, earlier):
-    atlas, cms = pair = federation[:2]
+def test_one_earlier_change_holds_back_no_later_publication(sqlite_pair, earlier):
+    atlas, cms = pair = sqlite_pair
     (file,) = foreign_links.files(atlas, SCOPE, "f")
     set_meta(atlas, file, {"campaign": "theirs"})
     settle(pair)
@@ -314,8 +314,8 @@ def test_one_earlier_change_holds_back_no_later_publication(federation, earlier)
     assert atlas.query("SELECT doi FROM dids_opendata_doi") == [("10.5072/LATER.1",)]
 
 
-def test_a_leftover_keeps_only_its_earlier_values_to_itself_when_it_returns(federation):
-    atlas, cms = pair = federation[:2]
+def test_a_leftover_keeps_only_its_earlier_values_to_itself_when_it_returns(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     atlas.publish_dataset(*RECORD.names, files=1)
     settle(pair)
     mirror(cms, RECORD)
@@ -341,8 +341,8 @@ def test_the_values_of_a_file_stay_local_when_the_home_shares_the_same_file(pair
     assert "campaign atlas:local.skim" in listed(cms)
 
 
-def test_the_erasure_of_a_private_twin_is_not_listed_and_lets_the_shared_did_in(federation):
-    atlas, cms = pair = federation[:2]
+def test_the_erasure_of_a_private_twin_is_not_listed_and_lets_the_shared_did_in(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     cms.add_did(*RECORD.names)
     atlas.add_did(*RECORD.names)
     set_meta(atlas, RECORD, {"campaign": "theirs"})
@@ -354,8 +354,8 @@ def test_the_erasure_of_a_private_twin_is_not_listed_and_lets_the_shared_did_in(
     assert (campaign(atlas), campaign(cms), listed(cms)) == ("theirs", "theirs", set())
 
 
-def test_a_private_twin_stays_local_when_the_shared_did_has_gone(federation):
-    atlas, cms = pair = federation[:2]
+def test_a_private_twin_stays_local_when_the_shared_did_has_gone(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     foreign_links.collection(cms, RECORD, foreign_links.files(cms, "cms.private", "local.own"))
     set_meta(cms, RECORD, {"campaign": "local"})
     atlas.add_did(*RECORD.names)
@@ -365,8 +365,8 @@ def test_a_private_twin_stays_local_when_the_shared_did_has_gone(federation):
     assert (atlas.names(SCOPE), "local" in signed(cms).replace("localhost", "")) == (set(), False)
 
 
-def test_an_own_file_that_was_detached_between_two_grants_stays_at_the_home(federation):
-    atlas, cms = pair = federation[:2]
+def test_an_own_file_that_was_detached_between_two_grants_stays_at_the_home(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     atlas.publish_dataset(*RECORD.names, files=1)
     grant(pair)
     change(cms, RECORD, attach=(own := foreign_links.files(cms, "cms.private", "own")))

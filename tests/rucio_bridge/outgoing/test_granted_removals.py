@@ -21,7 +21,7 @@ CONTAINER, DATASET, FILE = (Did(SCOPE, name) for name in ("c", "d", "f1"))
 
 
 def fill(instances, prefix=""):
-    atlas, cms, _ = instances
+    atlas, cms = instances[:2]
     atlas.bridge.publish_ops([encode_grant(Grant("cms", SCOPE, prefix, ("remove",), None))], atlas.now_ms)
     atlas.add_files(SCOPE, ["f1", "f2"])
     atlas.add_did(SCOPE, "d")
@@ -42,8 +42,8 @@ def pair(prepared_postgresql, tmp_path):
         yield atlas, cms
 
 
-def test_users_detach_what_the_home_has_attached(either):
-    atlas, cms = fill(either)
+def test_users_detach_what_the_home_has_attached(either_pair):
+    atlas, cms = fill(either_pair)
     for parent, child, rest in (("d", "f1", {"f2"}), ("c", "d", set())):
         cms.detach(SCOPE, parent, [(SCOPE, child)])
         cms.set_open(SCOPE, parent, False)
@@ -63,8 +63,8 @@ def test_a_rule_of_the_home_keeps_the_file_that_a_grantee_detaches(pair):
     assert atlas.query("SELECT lock_cnt FROM replicas WHERE name = 'f1'") == [(1,)]
 
 
-def test_the_prefix_of_the_grant_limits_it(federation):
-    atlas, cms = fill(federation, prefix="c")
+def test_the_prefix_of_the_grant_limits_it(sqlite_pair):
+    atlas, cms = fill(sqlite_pair, prefix="c")
     cms.detach(SCOPE, "d", [(SCOPE, "f1")])
     settle([atlas, cms])
     assert atlas.children(SCOPE, "d") == {"f1", "f2"}
@@ -148,8 +148,8 @@ def test_daemons_remove_nothing_of_the_home(pair, daemon):
     assert {standing for standing, count in diff(cms).counts.items() if count} == {DRIFT}
 
 
-def test_a_grantee_reopens_open_data_changes_them_and_closes_them_again(federation):
-    pair = atlas, cms = fill(federation)
+def test_a_grantee_reopens_open_data_changes_them_and_closes_them_again(sqlite_pair):
+    pair = atlas, cms = fill(sqlite_pair)
     atlas.bridge.publish_ops([encode_grant(Grant("cms", SCOPE, "", ("attach", "close"), None))], atlas.now_ms)
     record = Did(SCOPE, "record")
     publish(atlas, record, [FILE])

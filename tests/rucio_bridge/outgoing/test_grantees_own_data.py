@@ -107,8 +107,8 @@ def test_what_the_home_has_stated_again_is_listed_and_a_later_grant_does_not_rem
     assert not withheld_at(cms)
 
 
-def test_a_dataset_of_its_own_scope_stays_in_the_homes_container(federation):
-    atlas, cms = pair = federation[:2]
+def test_a_dataset_of_its_own_scope_stays_in_the_homes_container(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     dataset = collection(cms, Did("cms.private", "part"), files(cms, "cms.private", "f"))
     container(cms, RECORD, [dataset])
     settle(pair)
@@ -124,8 +124,8 @@ def test_a_dataset_of_its_own_scope_stays_in_the_homes_container(federation):
     assert not withheld_at(cms)
 
 
-def test_its_values_stay_on_a_did_of_the_home_that_expires_here(federation):
-    atlas, cms = pair = federation[:2]
+def test_its_values_stay_on_a_did_of_the_home_that_expires_here(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     atlas.add_did(*RECORD.names)
     settle(pair)
     set_meta(cms, RECORD, {"campaign": "of-cms"})
@@ -135,8 +135,8 @@ def test_its_values_stay_on_a_did_of_the_home_that_expires_here(federation):
     assert atlas.query("SELECT campaign FROM dids") == [("of-cms",)]
 
 
-def test_a_key_that_is_set_on_a_kept_row_arrives_with_the_undo(federation):
-    atlas, cms = pair = federation[:2]
+def test_a_key_that_is_set_on_a_kept_row_arrives_with_the_undo(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     atlas.publish_dataset(*RECORD.names, files=1)
     settle(pair)
     container(cms, Did("cms.private", "mine"), [RECORD])

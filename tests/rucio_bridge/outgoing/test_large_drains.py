@@ -52,8 +52,8 @@ def test_the_size_of_the_parts_changes_no_op(
     assert logs[0] == logs[1]
 
 
-def test_neither_side_holds_all_files_at_once(either: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
-    atlas, cms, _ = either
+def test_neither_side_holds_all_files_at_once(either_pair: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
+    atlas, cms = either_pair
     limits = {fact_set: "PART_FACTS", changes: "PART_FACTS", derive: "CHANGED_KEYS_MAX"}
     limits |= {deriver: "PART_LINKS", affected: "PART_OPS"}
     for module, limit in limits.items():
@@ -71,9 +71,9 @@ def test_neither_side_holds_all_files_at_once(either: list[Instance], monkeypatc
 
 
 def test_what_is_too_much_for_one_changeset_makes_several(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     monkeypatch.setattr(segment, "OPS_BYTES_MAX", 1000)
     monkeypatch.setattr(segment, "CHANGESET_SEGMENTS_MAX", 2)
     make_public(atlas)

@@ -145,8 +145,8 @@ def differences(at):
         pytest.param(small_records, erase(*(Did(SCOPE, f"r{n}") for n in range(3))), set(), id="many", marks=LONG),
     ],
 )
-def test_readers_lose_all_at_once_and_no_changeset_takes_more_than_a_part(either, shape, act, left):
-    pair = atlas, cms = begin(either, shape)
+def test_readers_lose_all_at_once_and_no_changeset_takes_more_than_a_part(either_pair, shape, act, left):
+    pair = atlas, cms = begin(either_pair, shape)
     assert offered(cms) == NAMES
     act(atlas)
     rows, files = own_rows(atlas), NAMES
@@ -175,8 +175,8 @@ def test_readers_lose_all_at_once_and_no_changeset_takes_more_than_a_part(either
 
 
 @pytest.mark.parametrize(("shape", "erased"), [(flat, RECORD), (nested, DATA)], ids=["record", "dataset"])
-def test_the_first_changeset_compares_none_of_the_erased_links(federation, shape, erased):
-    atlas, cms = begin(federation, shape)
+def test_the_first_changeset_compares_none_of_the_erased_links(sqlite_pair, shape, erased):
+    atlas, cms = begin(sqlite_pair, shape)
     atlas.delete_did(*erased.names)
     with patch.object(Sharing, "unshared", autospec=True, side_effect=Sharing.unshared) as compare:
         first_changeset(atlas, cms)
@@ -185,8 +185,8 @@ def test_the_first_changeset_compares_none_of_the_erased_links(federation, shape
     assert not [fact for fact in compared if any(name in str(fact) for name in NAMES)]
 
 
-def test_a_suspension_passes_an_erasure_which_frees_its_doi_and_is_reported(federation):
-    pair = atlas, cms = begin(federation, flat)
+def test_a_suspension_passes_an_erasure_which_frees_its_doi_and_is_reported(sqlite_pair):
+    pair = atlas, cms = begin(sqlite_pair, flat)
     atlas.set_open_data(*RECORD.names, doi=DOI)
     atlas.publish_dataset(SCOPE, "urgent", files=1)
     settle_and_compare(pair)
@@ -205,8 +205,8 @@ def test_a_suspension_passes_an_erasure_which_frees_its_doi_and_is_reported(fede
 
 
 @pytest.mark.parametrize(("shape", "act"), [(flat, erase(RECORD)), (nested, erase(RECORD))], ids=["flat", "nested"])
-def test_no_did_is_reported_as_in_effect_while_it_waits_for_its_part(federation, shape, act):
-    atlas, cms = begin(federation, shape)
+def test_no_did_is_reported_as_in_effect_while_it_waits_for_its_part(sqlite_pair, shape, act):
+    atlas, cms = begin(sqlite_pair, shape)
     atlas.publish_dataset(*OTHER.names, files=1)
     settle_and_compare([atlas, cms])
     act(atlas)
@@ -225,8 +225,8 @@ def test_no_did_is_reported_as_in_effect_while_it_waits_for_its_part(federation,
     }
 
 
-def test_a_change_by_a_grantee_gives_an_erased_record_no_row_again(federation):
-    pair = atlas, cms = begin(federation, flat)
+def test_a_change_by_a_grantee_gives_an_erased_record_no_row_again(sqlite_pair):
+    pair = atlas, cms = begin(sqlite_pair, flat)
     grant(atlas, "cms", SCOPE, WRITE)
     atlas.delete_did(*RECORD.names)
     rows = own_rows(atlas)
@@ -239,8 +239,8 @@ def test_a_change_by_a_grantee_gives_an_erased_record_no_row_again(federation):
 
 
 @pytest.mark.parametrize("is_later", [False, True], ids=["in the same drain", "between parts"])
-def test_the_withdrawal_of_an_erased_record_is_finished_only_with_its_last_part(federation, is_later):
-    atlas, cms = begin(federation, flat)
+def test_the_withdrawal_of_an_erased_record_is_finished_only_with_its_last_part(sqlite_pair, is_later):
+    atlas, cms = begin(sqlite_pair, flat)
     atlas.delete_did(*RECORD.names)
     if is_later:
         first_changeset(atlas, cms)
@@ -271,8 +271,8 @@ def in_a_container(at):
         pytest.param(in_a_container, erase(RECORD), set(), id="first round of the undertaker"),
     ],
 )
-def test_a_record_whose_row_stays_is_not_suspended_and_loses_its_files_at_once(federation, shape, act, staying):
-    atlas, cms = begin(federation, shape)
+def test_a_record_whose_row_stays_is_not_suspended_and_loses_its_files_at_once(sqlite_pair, shape, act, staying):
+    atlas, cms = begin(sqlite_pair, shape)
     act(atlas)
     first_changeset(atlas, cms)
     assert set(states(cms).values()) == {"P"}
@@ -280,12 +280,12 @@ def test_a_record_whose_row_stays_is_not_suspended_and_loses_its_files_at_once(f
     assert waiting(atlas) == []
 
 
-def test_what_other_open_data_hold_stays_public_all_the_time(federation):
+def test_what_other_open_data_hold_stays_public_all_the_time(sqlite_pair):
     def shape(at):
         flat(at)
         publish(at, OTHER, FILES[:2])
 
-    atlas, cms = begin(federation, shape)
+    atlas, cms = begin(sqlite_pair, shape)
     atlas.delete_did(*RECORD.names)
     first_changeset(atlas, cms)
     while waiting(atlas):
@@ -303,8 +303,8 @@ def after_one_part(atlas, cms):
     assert cms.names(SCOPE) & NAMES
 
 
-def test_a_dataset_that_moves_to_another_record_is_whole_there_with_the_next_changeset(federation):
-    pair = atlas, cms = begin(federation, nested)
+def test_a_dataset_that_moves_to_another_record_is_whole_there_with_the_next_changeset(sqlite_pair):
+    pair = atlas, cms = begin(sqlite_pair, nested)
     detach_inner(atlas)
     after_one_part(atlas, cms)
     atlas.detach(*DATA.names, [FILES[-1].names])
@@ -316,8 +316,8 @@ def test_a_dataset_that_moves_to_another_record_is_whole_there_with_the_next_cha
 
 
 @pytest.mark.parametrize("is_published", [True, False], ids=["public", "private"])
-def test_a_new_dataset_with_the_name_of_an_erased_record_gets_nothing_of_it(federation, is_published):
-    pair = atlas, cms = begin(federation, flat)
+def test_a_new_dataset_with_the_name_of_an_erased_record_gets_nothing_of_it(sqlite_pair, is_published):
+    pair = atlas, cms = begin(sqlite_pair, flat)
     atlas.delete_did(*RECORD.names)
     after_one_part(atlas, cms)
     atlas.add_files(SCOPE, ["new"])
@@ -343,8 +343,8 @@ def replace_record(at):
     [(erase(RECORD), False), (erase(RECORD), True), (replace_record, False)],
     ids=["in the same drain", "between parts", "below what has left at once"],
 )
-def test_a_change_of_a_file_that_waits_for_its_part_stays_private(federation, act, is_later):
-    pair = atlas, cms = begin(federation, nested)
+def test_a_change_of_a_file_that_waits_for_its_part_stays_private(sqlite_pair, act, is_later):
+    pair = atlas, cms = begin(sqlite_pair, nested)
     act(atlas)
     if is_later:
         first_changeset(atlas, cms)
@@ -385,8 +385,8 @@ def test_a_mirror_keeps_the_same_as_after_one_changeset(prepared_sqlite, tmp_pat
     assert results[0] == results[1]
 
 
-def test_an_erased_dataset_of_a_shared_scope_loses_its_links_in_parts_and_can_be_made_again(federation):
-    pair = atlas, cms = federation[:2]
+def test_an_erased_dataset_of_a_shared_scope_loses_its_links_in_parts_and_can_be_made_again(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d", files=6)
     settle(pair)
     atlas.bridge.publisher.links_max = LINKS_MAX

@@ -37,8 +37,8 @@ def start(at, mistyped=None):
 
 
 @pytest.mark.parametrize("option", MEANT)
-def test_new_data_wait_for_the_correction_and_nothing_is_retracted(federation, option):
-    atlas, cms, _ = federation
+def test_new_data_wait_for_the_correction_and_nothing_is_retracted(sqlite_pair, option):
+    atlas, cms = sqlite_pair
     add_tape(atlas)
     atlas.publish_dataset(SCOPE, "old")
     atlas.publish_dataset(SCOPE, "large", files=6)
@@ -67,8 +67,8 @@ def test_new_data_wait_for_the_correction_and_nothing_is_retracted(federation, o
     assert "hush" not in signed(atlas)
 
 
-def test_it_still_receives_suspends_removes_and_withdraws(either):
-    atlas, cms, _ = either
+def test_it_still_receives_suspends_removes_and_withdraws(either_pair):
+    atlas, cms = either_pair
     for name in ("suspended", "shrunk", "withdrawn"):
         atlas.publish_dataset(SCOPE, name, files=2)
     settle([atlas, cms])
@@ -87,8 +87,8 @@ def test_it_still_receives_suspends_removes_and_withdraws(either):
     assert "hush" not in signed(atlas)
 
 
-def test_a_grantee_does_not_overwrite_a_value_that_waits(federation):
-    atlas, cms, _ = federation
+def test_a_grantee_does_not_overwrite_a_value_that_waits(sqlite_pair):
+    atlas, cms = sqlite_pair
     did = Did("atlas.shared", "d")
     atlas.add_did(*did.names)
     settle([atlas, cms])

@@ -36,7 +36,7 @@ def check(at):
 
 
 def with_record(instances, scope=OWN):
-    atlas, cms, _ = instances
+    atlas, cms = instances[:2]
     atlas.publish_dataset(scope, "d", files=1)
     settle([atlas, cms])
     assert states(cms) == {"d": "P"}
@@ -52,8 +52,8 @@ def publish_container(at):
 
 
 @pytest.mark.parametrize("way", TAKING_BACK)
-def test_a_record_that_is_no_longer_public_is_suspended_at_the_peers(either, way):
-    atlas, cms = with_record(either)
+def test_a_record_that_is_no_longer_public_is_suspended_at_the_peers(either_pair, way):
+    atlas, cms = with_record(either_pair)
     atlas.edit(*TAKING_BACK[way], unheard=True)
     rows = atlas.rows()
     settle([atlas, cms])
@@ -78,8 +78,8 @@ def test_an_unknown_state_counts_as_suspended(prepared_postgresql, tmp_path):
         assert (states(atlas), states(cms)) == ({"d": "E"}, {"d": "S"})
 
 
-def test_nothing_else_is_published_with_it(federation):
-    atlas, cms = with_record(federation)
+def test_nothing_else_is_published_with_it(sqlite_pair):
+    atlas, cms = with_record(sqlite_pair)
     atlas.publish_dataset(OWN, "again", files=1)
     atlas.edit("UPDATE dids SET project = 'old' WHERE name = 'd'")
     settle([atlas, cms])
@@ -98,8 +98,8 @@ def test_nothing_else_is_published_with_it(federation):
     assert "hush" not in signed(atlas)
 
 
-def test_the_container_stays_complete_and_the_curator_can_publish_again(federation):
-    atlas, cms = with_record(federation)
+def test_the_container_stays_complete_and_the_curator_can_publish_again(sqlite_pair):
+    atlas, cms = with_record(sqlite_pair)
     publish_container(atlas)
     settle_and_compare([atlas, cms])
     atlas.edit(SUSPEND, unheard=True)
@@ -115,8 +115,8 @@ def test_the_container_stays_complete_and_the_curator_can_publish_again(federati
 
 
 @pytest.mark.parametrize("is_open", [False, True])
-def test_a_part_without_a_state_of_its_own_is_suspended_and_keeps_its_files(either, is_open):
-    atlas, cms, _ = either
+def test_a_part_without_a_state_of_its_own_is_suspended_and_keeps_its_files(either_pair, is_open):
+    atlas, cms = either_pair
     atlas.add_files(OWN, ["f"])
     atlas.add_did(OWN, "d")
     atlas.attach(OWN, "d", [(OWN, "f")])
@@ -136,8 +136,8 @@ def test_a_part_without_a_state_of_its_own_is_suspended_and_keeps_its_files(eith
     assert (check(atlas), atlas.rows()) == ([], rows)
 
 
-def test_what_a_trigger_has_reported_is_left_to_the_drain(federation):
-    atlas, cms = with_record(federation)
+def test_what_a_trigger_has_reported_is_left_to_the_drain(sqlite_pair):
+    atlas, cms = with_record(sqlite_pair)
     atlas.edit(*TAKING_BACK["erased"])
     check(atlas)
     settle([atlas, cms])
@@ -145,8 +145,8 @@ def test_what_a_trigger_has_reported_is_left_to_the_drain(federation):
     assert "SUSPENDED" not in signed(atlas)
 
 
-def test_with_polling_it_comes_before_the_audit_that_finds_a_deletion(federation):
-    atlas, cms = with_record(federation)
+def test_with_polling_it_comes_before_the_audit_that_finds_a_deletion(sqlite_pair):
+    atlas, cms = with_record(sqlite_pair)
     polled.work(polled.poll(atlas))
     atlas.edit(DELETE_STATE)
     check(atlas)
@@ -160,15 +160,15 @@ def test_with_polling_it_comes_before_the_audit_that_finds_a_deletion(federation
     assert cms.names(OWN) == set()
 
 
-def test_a_member_without_a_grant_suspends_nothing(federation):
-    _, cms = with_record(federation)
+def test_a_member_without_a_grant_suspends_nothing(sqlite_pair):
+    _, cms = with_record(sqlite_pair)
     cms.edit(SUSPEND, unheard=True)
     assert check(cms) == []
 
 
 @pytest.mark.parametrize(("way", "at_home"), [("suspended", "S"), ("state deleted", "P"), ("erased", "P")])
-def test_a_grantee_states_a_suspension_once_and_no_deletion(federation, way, at_home):
-    atlas, cms = with_record(federation, GRANTED)
+def test_a_grantee_states_a_suspension_once_and_no_deletion(sqlite_pair, way, at_home):
+    atlas, cms = with_record(sqlite_pair, GRANTED)
     cms.edit(*TAKING_BACK[way], unheard=True)
     check(cms)
     assert check(cms) == []
@@ -176,8 +176,8 @@ def test_a_grantee_states_a_suspension_once_and_no_deletion(federation, way, at_
     assert states(atlas) == {"d": at_home}
 
 
-def test_a_postponed_state_is_no_suspension(federation):
-    atlas, cms = with_record(federation, GRANTED)
+def test_a_postponed_state_is_no_suspension(sqlite_pair):
+    atlas, cms = with_record(sqlite_pair, GRANTED)
     cms.set_open_data(GRANTED, "d", OpenDataDIDState.SUSPENDED)
     settle([atlas, cms])
     atlas.set_open_data(GRANTED, "d", OpenDataDIDState.PUBLIC)
@@ -218,8 +218,8 @@ def test_a_restored_database_suspends_nothing_that_it_gets_back(federation, mach
 
 
 @pytest.mark.parametrize("private_name", ["d", "d.f0"], ids=["twin", "parked"])
-def test_a_record_that_has_no_row_yet_is_not_suspended(federation, private_name):
-    atlas, cms, _ = federation
+def test_a_record_that_has_no_row_yet_is_not_suspended(sqlite_pair, private_name):
+    atlas, cms = sqlite_pair
     atlas.bridge.share(["atlas"])
     atlas.add_files(GRANTED, [private_name], 7, "00000007")
     if private_name != "d":
@@ -232,10 +232,10 @@ def test_a_record_that_has_no_row_yet_is_not_suspended(federation, private_name)
     assert check(atlas) == []
 
 
-def test_a_record_is_suspended_although_another_change_of_it_is_parked(federation):
-    atlas, cms, _ = federation
+def test_a_record_is_suspended_although_another_change_of_it_is_parked(sqlite_pair):
+    atlas, cms = sqlite_pair
     atlas.bridge.share(["atlas"])
-    with_record(federation, GRANTED)
+    with_record(sqlite_pair, GRANTED)
     atlas.add_files(GRANTED, ["f"], 7, "00000007")
     left_by_a_pilot(atlas, "f")
     cms.add_files(GRANTED, ["f"])

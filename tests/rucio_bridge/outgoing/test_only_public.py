@@ -53,8 +53,8 @@ def test_what_a_draft_has_waits_for_public(pair, publisher):
     assert record_of(cms, draft) == {"meta": {"note": "not reviewed"}, "doi": "10.5072/ATLAS.SECRET", "record_id": 5}
 
 
-def test_the_doi_of_a_draft_follows_a_foreign_publication_on_sqlite_too(federation):
-    pair = atlas, cms = federation[:2]
+def test_the_doi_of_a_draft_follows_a_foreign_publication_on_sqlite_too(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     draft = Did("atlas.shared", "d")
     atlas.add_did(*draft[1:])
     atlas.set_open(*draft[1:], False)
@@ -127,8 +127,8 @@ def test_a_private_name_takes_nothing_from_others(pair):
     "drains", [(0, 0), (0, 1), (1, 0), (1, 1)], ids=["all at once", "cut after reopening", "cut before", "each alone"]
 )
 @pytest.mark.parametrize("scope", ["atlas", "atlas.private"])
-def test_what_is_attached_to_reopened_open_data_waits_for_the_close(federation, scope, drains):
-    pair = atlas, cms = federation[:2]
+def test_what_is_attached_to_reopened_open_data_waits_for_the_close(sqlite_pair, scope, drains):
+    pair = atlas, cms = sqlite_pair
     did, late = (
         Did(scope, "d"),
         [("atlas.private", "SECRET1"), ("atlas.private", "SECRET2"), ("atlas", "s1"), ("atlas", "s2")],
@@ -161,8 +161,8 @@ def test_what_is_attached_to_reopened_open_data_waits_for_the_close(federation, 
 
 @pytest.mark.parametrize("is_seen", [False, True], ids=["at once", "after it was withheld"])
 @pytest.mark.parametrize("into", ["top", "d", "open"])
-def test_what_was_attached_and_detached_again_never_leaves(federation, into, is_seen):
-    pair = atlas, cms = federation[:2]
+def test_what_was_attached_and_detached_again_never_leaves(sqlite_pair, into, is_seen):
+    pair = atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas.private", "d")
     atlas.add_did("atlas.private", "open")
     atlas.add_did("atlas.private", "top", DIDType.CONTAINER)
@@ -190,8 +190,8 @@ def test_what_was_attached_and_detached_again_never_leaves(federation, into, is_
 
 
 @pytest.mark.parametrize("is_erased", [True, False])
-def test_a_dataset_that_is_made_again_in_a_reopened_record_waits_for_the_close(federation, is_erased):
-    atlas, cms, _ = federation
+def test_a_dataset_that_is_made_again_in_a_reopened_record_waits_for_the_close(sqlite_pair, is_erased):
+    atlas, cms = sqlite_pair
     scope, record = "atlas.private", "record"
     atlas.add_files(scope, ["old", "new"])
     atlas.add_did(scope, record, DIDType.CONTAINER)

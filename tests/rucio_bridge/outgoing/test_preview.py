@@ -42,8 +42,8 @@ def members(prepared_postgresql, tmp_path):
         yield made
 
 
-def test_it_names_records_scopes_and_rses_and_changes_nothing(either):
-    atlas = either[0]
+def test_it_names_records_scopes_and_rses_and_changes_nothing(either_pair):
+    atlas = either_pair[0]
     atlas.publish_dataset(SCOPE, "d", files=40)
     atlas.add_files(SCOPE, ["secret"])
     atlas.add_files("atlas", ["loose"], size=7)
@@ -169,8 +169,8 @@ def test_it_ends_for_any_session_that_waits_while_it_collects_its_lists(members,
     assert "needed one of its locks" in found.incomplete
 
 
-def test_only_applying_has_a_time_limit_except_on_sqlite(either, monkeypatch):
-    atlas, cms, _ = either
+def test_only_applying_has_a_time_limit_except_on_sqlite(either_pair, monkeypatch):
+    atlas, cms = either_pair
     atlas.publish_dataset(SCOPE, "d")
     cms.add_did("cms", "theirs")
     cms.work()

@@ -117,8 +117,8 @@ def test_detached_files_return_in_a_sheet_too(federation):
     require_right(pair)
 
 
-def test_a_value_that_still_stands_shows_although_the_sheet_lacks_it(federation):
-    atlas, cms, _ = federation
+def test_a_value_that_still_stands_shows_although_the_sheet_lacks_it(sqlite_pair):
+    atlas, cms = sqlite_pair
     with_value, plain = files = [Did("atlas", name) for name in ("f0", "f1")]
     sheet = encode_sheet(make_sheet("atlas", (), [], ["f0", "f1"], {"bytes": [1, 1], "adler32": [bytes(4)] * 2}))
     for op in (

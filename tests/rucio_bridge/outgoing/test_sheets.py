@@ -185,10 +185,10 @@ def test_sheets_do_not_change_what_is_shared(
 
 @pytest.mark.parametrize("together", [2, 100])
 def test_sheets_that_are_written_together_keep_what_each_says(
-    together: int, either: list[Instance], monkeypatch: pytest.MonkeyPatch
+    together: int, either_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A field can differ within a sheet, differ between sheets, or be missing in one."""
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     monkeypatch.setattr(sheet_rows, "PART_SHEETS", together)
     for limit in ("FILES_MIN", "COUNTED_FILES_MIN"):  # tests/models/planted runs this test without small_sheets
         monkeypatch.setattr(new_files, limit, 2)
@@ -272,32 +272,32 @@ def test_an_archive_among_public_files_takes_its_files_along(either: list[Instan
 
 
 def test_an_audit_of_packed_files_finds_only_what_has_changed(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     use_sheets(monkeypatch)
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     release(atlas)
     atlas.add_did("atlas", "more")
     atlas.attach("atlas", "more", [("atlas", name) for name in NAMES[:2]])
-    settle(federation)
+    settle(sqlite_pair)
     atlas.attach("atlas", "more", [("atlas", NAMES[2])])
-    settle(federation)
+    settle(sqlite_pair)
     before = packed(atlas), sheets(atlas), len(atlas.catalogue())
     edit_unseen(atlas)
-    settle(federation)
+    settle(sqlite_pair)
     assert (packed(atlas), sheets(atlas), len(atlas.catalogue())) == before
     edit_unseen(
         atlas, "UPDATE dids SET datatype = 'RAW' WHERE name = 'f03'", "DELETE FROM contents WHERE name = 'more'"
     )
-    settle(federation)
+    settle(sqlite_pair)
     assert cms.query("SELECT datatype FROM dids WHERE name = 'f03'") == [("RAW",)]
     assert cms.query("SELECT child_name FROM contents WHERE name = 'more'") == []
     assert packed(atlas) < before[0]
     assert cms.rows() == atlas.rows()
 
 
-def test_a_first_publication_in_parts_leaves_nothing_out(either: list[Instance]) -> None:
-    atlas, cms, _ = either
+def test_a_first_publication_in_parts_leaves_nothing_out(either_pair: list[Instance]) -> None:
+    atlas, cms = either_pair
     release(atlas, NAMES[:10], "atlas.private")
     atlas.edit("UPDATE dids SET hidden = true WHERE name IN ('f02', 'f03')")  # no sheet can hold these
     atlas.bridge.publisher._audit_rows = 4
@@ -317,9 +317,9 @@ def edit_unseen(instance: Instance, *statements: str) -> None:
         triggers.install(connection)
 
 
-def test_files_at_several_rses_and_in_an_archive(federation: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_at_several_rses_and_in_an_archive(sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch) -> None:
     use_sheets(monkeypatch)
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     with atlas.session() as session:
         tape = add_rse("TAPE", deterministic=False, session=session)
         add_rse_attribute(tape, "OpenData", True, session=session)
@@ -332,7 +332,7 @@ def test_files_at_several_rses_and_in_an_archive(federation: list[Instance], mon
             f"SELECT '{tape}', '/t/' || name, {columns} FROM replicas WHERE name IN ('x', 'y')"
         )
     atlas.bridge.share(["atlas", "atlas.shared"])
-    settle(federation)
+    settle(sqlite_pair)
     assert sheets(cms)
     assert cms.rows() == atlas.rows()
     assert len(cms.query("SELECT 1 FROM archive_contents")) == 3
@@ -354,12 +354,12 @@ def test_private_files_between_the_names_of_public_ones_stay_private(either: lis
 
 @pytest.mark.parametrize("algorithm", ["of the RSE", "of rucio.cfg", "of the policy package", "registered as hash"])
 def test_paths_in_a_sheet_follow_the_algorithm(
-    algorithm: str, federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    algorithm: str, sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def plain(scope: str, name: str, *_: object) -> str:
         return f"{scope}/{name}"
 
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     if algorithm == "of the RSE":
         with atlas.session() as session:
             add_rse_attribute(get_rse_id("DISK", session=session), "lfn2pfn_algorithm", "identity", session=session)
@@ -375,24 +375,24 @@ def test_paths_in_a_sheet_follow_the_algorithm(
     assert sorted(cms.query("SELECT path FROM replicas")) == [("atlas/x",), ("atlas/y",)]
 
 
-def test_what_a_changeset_says_beside_a_sheet_takes_effect(federation: list[Instance]) -> None:
+def test_what_a_changeset_says_beside_a_sheet_takes_effect(sqlite_pair: list[Instance]) -> None:
     """This nsync never says it so, but another implementation may."""
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     columns = {"bytes": (1,), "adler32": (b"1234",)}
     sheet = encode_sheet(make_sheet("atlas", [], [], ["f1", "f2", "f3"], columns))
     beside = [Retract(Did("atlas", "f2"))], [Assert(Attribute(Did("atlas", "f1"), "datatype"), "RAW")]
     atlas.bridge.publish_ops([sheet, *map(encode_op, beside)], atlas.now_ms)
-    settle(federation)
+    settle(sqlite_pair)
     assert sorted(cms.query("SELECT name, datatype FROM dids WHERE scope = 'atlas'")) == [("f1", "RAW"), ("f3", None)]
 
 
-def test_what_a_changeset_says_before_a_sheet_is_the_first_content(federation: list[Instance]) -> None:
+def test_what_a_changeset_says_before_a_sheet_is_the_first_content(sqlite_pair: list[Instance]) -> None:
     """A program on 0.7.0 has signed this."""
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     before = [Assert(Did("atlas", "f1"), Identity("F", 2, b"1234", None))]
     sheet = encode_sheet(make_sheet("atlas", [], [], ["f1", "f2"], {"bytes": (1,), "adler32": (b"1234",)}))
     atlas.bridge.publish_ops([encode_op(before), sheet], atlas.now_ms)
-    settle(federation)
+    settle(sqlite_pair)
     assert sorted(cms.query("SELECT name, bytes FROM dids WHERE scope = 'atlas'")) == [("f1", 2), ("f2", 1)]
 
 
@@ -406,26 +406,26 @@ def test_names_are_accepted_together_as_one_by_one(names: list[str]) -> None:
 
 
 def test_a_name_that_this_rucio_does_not_allow_is_parked_with_its_changeset(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     use_sheets(monkeypatch)
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     atlas.add_files("atlas", ["good", "b?d"])
-    settle(federation)
+    settle(sqlite_pair)
     assert {Did("atlas", "good"), Did("atlas", "b?d")} <= cms.parked().keys()
     assert cms.query("SELECT name FROM dids WHERE scope = 'atlas'") == []
     assert sum("'b?d' is not allowed by this Rucio's schema" in reason for reason in cms.parked().values()) == 1
 
 
 def test_if_one_file_does_not_fit_all_wait_with_its_reason(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     use_sheets(monkeypatch)
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     cms.add_files("atlas", ["f07"], size=1)
     left_by_a_pilot(cms, "f07")
     release(atlas)
-    settle(federation)
+    settle(sqlite_pair)
     parked = cms.parked()
     causes = [str(fact) for fact, reason in parked.items() if "exists here as file of 1 bytes" in reason]
     assert causes == ["atlas:f07"]

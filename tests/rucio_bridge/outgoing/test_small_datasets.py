@@ -71,9 +71,9 @@ def test_small_datasets_end_the_same_with_sheets_and_without(
     assert found[0] == found[1]
 
 
-def test_files_that_come_into_something_public_travel_in_sheets(either: list[Instance]) -> None:
+def test_files_that_come_into_something_public_travel_in_sheets(either_pair: list[Instance]) -> None:
     """Those that come into a dataset that is only shown, or are detached again, stay private."""
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     atlas.add_did(UNSHARED, "all", DIDType.CONTAINER)
     for name in ("inside", "suspended"):
         atlas.add_did(UNSHARED, name)
@@ -95,8 +95,8 @@ def test_files_that_come_into_something_public_travel_in_sheets(either: list[Ins
     assert cms.names(UNSHARED) == {"all", "inside", "suspended", "f1", "f2", "f3"}
 
 
-def test_shared_files_in_a_dataset_that_becomes_public_are_stated_once(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_shared_files_in_a_dataset_that_becomes_public_are_stated_once(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     atlas.add_files(SHARED, ["f1", "f2"])
     atlas.add_did(UNSHARED, "data")
     atlas.attach(UNSHARED, "data", [(SHARED, "f1"), (SHARED, "f2")])
@@ -109,8 +109,8 @@ def test_shared_files_in_a_dataset_that_becomes_public_are_stated_once(federatio
     assert packed(cms) == cms.children(UNSHARED, "data") == {"f1", "f2"}
 
 
-def test_one_misfit_among_many_small_datasets_is_named(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_one_misfit_among_many_small_datasets_is_named(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     cms.add_files(SHARED, ["d004.f1"], size=1)
     left_by_a_pilot(cms, "d004.f1")
     add_small_datasets(atlas, SHARED, 8)
@@ -124,8 +124,8 @@ def test_one_misfit_among_many_small_datasets_is_named(federation: list[Instance
     assert cms.rows() == atlas.rows()
 
 
-def test_a_value_that_does_not_fit_is_found_in_any_of_many_sheets(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_a_value_that_does_not_fit_is_found_in_any_of_many_sheets(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     add_small_datasets(atlas, SHARED, 6)
     atlas.edit("UPDATE dids SET datatype = 'AOD' WHERE name LIKE 'd00_.f_' AND name <> 'd001.f0'")
     atlas.edit(f"UPDATE dids SET datatype = '{'x' * 60}' WHERE name = 'd004.f1'")  # SQLite would take it
@@ -147,9 +147,9 @@ def statements_of(instance: Instance, work: Callable[[], object]) -> int:
 
 @pytest.mark.long
 @pytest.mark.parametrize("scope", [SHARED, UNSHARED])
-def test_no_statement_is_sent_for_each_dataset(scope: str, federation: list[Instance]) -> None:
+def test_no_statement_is_sent_for_each_dataset(scope: str, sqlite_pair: list[Instance]) -> None:
     """In the shared scope, the datasets are closed after they were published."""
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     counts = []
     for prefix, count in (("first", 2), ("few", 12), ("many", 24)):  # above 8 DIDs, their sizes are read first
         names = add_small_datasets(atlas, scope, count, prefix)
@@ -166,9 +166,9 @@ def test_no_statement_is_sent_for_each_dataset(scope: str, federation: list[Inst
     assert all(many < few + 12 for few, many in zip(counts[1], counts[2])), counts
 
 
-def test_comparing_and_counting_send_no_statement_for_each_dataset(federation: list[Instance]) -> None:
+def test_comparing_and_counting_send_no_statement_for_each_dataset(sqlite_pair: list[Instance]) -> None:
     """Both members have a hidden DID, so that they must look for what is parked."""
-    atlas, cms = pair = federation[:2]
+    atlas, cms = pair = sqlite_pair
     for home, other in (pair, reversed(pair)):
         home.add_files(home.name, ["hidden"])
         settle(pair)

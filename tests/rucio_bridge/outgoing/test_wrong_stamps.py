@@ -97,8 +97,8 @@ def assert_all_is_well(federation: Sequence[Instance]) -> None:
 
 
 @pytest.mark.parametrize("error_ms", [YEAR_MS, -YEAR_MS])
-def test_the_earlier_of_the_hosts_and_the_databases_clock_stamps(either, real_clock, error_ms):
-    cms = either[1]
+def test_the_earlier_of_the_hosts_and_the_databases_clock_stamps(either_pair, real_clock, error_ms):
+    cms = either_pair[1]
     cms.now_ms = (began_ms := wall_ms()) + error_ms
     grant(cms, "cms.x")
     if error_ms > 0 and cms.engine.dialect.name == "postgresql":

@@ -143,8 +143,8 @@ def test_files_that_come_in_a_sheet_are_not_attached_to_a_twin(world):
 
 
 @pytest.mark.parametrize("is_parked_by_0_7", [False, True])
-def test_handing_a_private_scope_over_merges_no_row(federation, is_parked_by_0_7):
-    atlas, cms, _ = federation
+def test_handing_a_private_scope_over_merges_no_row(sqlite_pair, is_parked_by_0_7):
+    atlas, cms = sqlite_pair
     for at in (atlas, cms):
         at.add_scope(SCOPE)
     private = PrivatePart(cms.engine)

@@ -222,22 +222,24 @@ KNOWN = [history for (history,) in ALONE.values()]
 
 
 @pytest.mark.parametrize("history", sampled(KNOWN[::4], KNOWN), ids=ALONE)
-def test_a_known_history(history: list[list[Step]], federation: list[Instance]) -> None:
-    play(history, federation)
+def test_a_known_history(history: list[list[Step]], sqlite_pair: list[Instance]) -> None:
+    play(history, sqlite_pair)
 
 
 @pytest.mark.parametrize("is_polled", [False, True])
 def test_a_later_replica_without_a_single_path_is_told_before_the_node_is_idle(
-    federation: list[Instance], is_polled: bool
+    sqlite_pair: list[Instance], is_polled: bool
 ) -> None:
     two_algorithms = new(protocol("davs"), protocol("cache", 2), folder="kept")
-    play([two_algorithms, [("copy", "SE", ["d.f2"], None)]], federation, is_polled)
-    assert "atlas:d.f2 has no path there" in unshared(federation[0])["SE"]
+    play([two_algorithms, [("copy", "SE", ["d.f2"], None)]], sqlite_pair, is_polled)
+    assert "atlas:d.f2 has no path there" in unshared(sqlite_pair[0])["SE"]
 
 
-def test_a_root_address_that_would_lose_a_slash_is_withheld_until_its_prefix_has_it(federation: list[Instance]) -> None:
-    atlas, cms = federation[:2]
-    play([new(protocol("root"), folder="/kept", deterministic=False)], federation)
+def test_a_root_address_that_would_lose_a_slash_is_withheld_until_its_prefix_has_it(
+    sqlite_pair: list[Instance],
+) -> None:
+    atlas, cms = sqlite_pair
+    play([new(protocol("root"), folder="/kept", deterministic=False)], sqlite_pair)
     for prefix, pfns in (("/", []), ("//", ["root://se.atlas.invalid:443//kept/d.f0"])):
         CHANGES["change protocol"](atlas, "SE", 0, {"prefix": prefix})
         atlas.work()

@@ -12,8 +12,8 @@ TODAY = rse_rows.SHARED_ATTRIBUTES
 WITH_REGION = (*TODAY, "region")
 
 
-def test_a_peer_that_upgrades_after_the_home_follows_the_list(federation, monkeypatch):
-    atlas, cms, _ = federation
+def test_a_peer_that_upgrades_after_the_home_follows_the_list(sqlite_pair, monkeypatch):
+    atlas, cms = sqlite_pair
 
     def run(at, attributes):
         for module in (rse_rows, foreign_rses, attribute_list):
@@ -32,8 +32,8 @@ def test_a_peer_that_upgrades_after_the_home_follows_the_list(federation, monkey
     assert run(atlas, TODAY) == [("EU",)], "an own RSE keeps it"
 
 
-def test_an_rse_that_lacks_nothing_keeps_what_the_operator_has_changed(federation):
-    atlas, cms, _ = federation
+def test_an_rse_that_lacks_nothing_keeps_what_the_operator_has_changed(sqlite_pair):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d", files=1)
     settle([atlas, cms])
     with cms.engine.begin() as connection:

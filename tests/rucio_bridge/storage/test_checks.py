@@ -26,8 +26,8 @@ def said(check: Callable[[Subject], Iterable[Fault]], at: Instance) -> str:
         return "\n".join(one.text for one in check(subject))
 
 
-def test_status_names_what_is_not_shared_and_no_secret_leaves(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_status_names_what_is_not_shared_and_no_secret_leaves(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d")
     add_rse(atlas, protocol("https", hostname="me:SECRET@se.invalid"), name="PASSWORD")
     add_rse(atlas, protocol("https", impl="my.policy.Protocol"), name="OWN")
@@ -47,8 +47,8 @@ def test_status_names_what_is_not_shared_and_no_secret_leaves(federation: list[I
     assert "secret" not in repr((password, [bytes(raw) for (raw,) in cms.query("SELECT raw FROM nsync_op")])).lower()
 
 
-def test_doctor_names_each_step_to_a_source(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_doctor_names_each_step_to_a_source(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     assert said(storage.sourceless_rses, cms) == ""
     atlas.publish_dataset("atlas", "d")
     add_rse(atlas, protocol("davs", tpc=0))
@@ -70,9 +70,9 @@ def test_doctor_names_each_step_to_a_source(federation: list[Instance]) -> None:
 
 
 def test_doctor_finds_what_the_expression_in_the_table_misses(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d")
     settle([atlas, cms])
     assert said(storage.unlisted_rses, cms) == ""
@@ -116,9 +116,9 @@ def port() -> Iterator[int]:
 
 
 def test_doctor_reads_without_credentials(
-    federation: list[Instance], port: int, monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    atlas = federation[0]
+    atlas = sqlite_pair[0]
     monkeypatch.setattr(anonymous_read, "TIMEOUT_S", 0.5)
     atlas.publish_dataset("atlas", "d")
     with socket.create_server(("127.0.0.1", 0)) as silent:

@@ -30,8 +30,8 @@ ONLY_FOR_THE_LAN = {
 
 
 @pytest.mark.parametrize("applies_options", [True, False], ids=["at the start", "in the first step"])
-def test_priority_zero_stays_off_until_the_operator_says_otherwise(federation, monkeypatch, applies_options):
-    atlas, cms, _ = federation
+def test_priority_zero_stays_off_until_the_operator_says_otherwise(sqlite_pair, monkeypatch, applies_options):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d", files=1)
     settle([atlas, cms])
     with monkeypatch.context() as patch, atlas.session() as session:

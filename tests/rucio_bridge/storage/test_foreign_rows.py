@@ -24,10 +24,10 @@ def counted(at: Instance, name: str = "d") -> list[tuple[object, ...]]:
 @pytest.mark.long
 @pytest.mark.parametrize("files_max", [pytest.param(10, id="small"), pytest.param(1, id="large")])
 def test_dataset_replicas_follow_the_files(
-    either: list[Instance], monkeypatch: pytest.MonkeyPatch, files_max: int
+    either_pair: list[Instance], monkeypatch: pytest.MonkeyPatch, files_max: int
 ) -> None:
     monkeypatch.setattr(summing, "LINKS_MAX", files_max)
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     atlas.publish_dataset("atlas", "d")
     settle([atlas, cms])
     assert counted(cms) == [("ATLAS_DISK", "AVAILABLE", 3, 3)]
@@ -51,8 +51,8 @@ def test_dataset_replicas_follow_the_files(
     assert cms.parked() == {}
 
 
-def test_bytes_beyond_rucios_column_are_told(federation, caplog):
-    atlas, cms, _ = federation
+def test_bytes_beyond_rucios_column_are_told(sqlite_pair, caplog):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d", files=2)
     settle([atlas, cms])
     cms.edit(*(f"UPDATE {table} SET bytes = {1 << 62} WHERE name <> 'd'" for table in ("dids", "replicas")))
@@ -60,8 +60,8 @@ def test_bytes_beyond_rucios_column_are_told(federation, caplog):
     assert f"atlas:d has {1 << 63} bytes" in caplog.text
 
 
-def test_an_own_dataset_of_foreign_files_has_a_dataset_replica(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_an_own_dataset_of_foreign_files_has_a_dataset_replica(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     cms.publish_dataset("cms", "theirs")
     settle([atlas, cms])
     atlas.add_did("atlas", "d")
@@ -70,8 +70,8 @@ def test_an_own_dataset_of_foreign_files_has_a_dataset_replica(federation: list[
     assert counted(atlas) == [("CMS_DISK", "AVAILABLE", 1, 1)]
 
 
-def test_an_rse_that_the_local_operator_closed_stays_closed(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_an_rse_that_the_local_operator_closed_stays_closed(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas", "d")
     settle([atlas, cms])
     update(cms, "ATLAS_DISK", availability_read=False)

@@ -38,8 +38,8 @@ def selected_by(at):
         (RSEType.DISK, True, ["tape"], ["tape"]),
     ],
 )
-def test_the_option_adds_and_removes_only_what_the_home_has_not_set(either, rse_type, stated, without, derived):
-    atlas, cms, _ = either
+def test_the_option_adds_and_removes_only_what_the_home_has_not_set(either_pair, rse_type, stated, without, derived):
+    atlas, cms = either_pair
     storage.restart(atlas, derive_istape=True)  # that publishes nothing
     share(atlas, cms)
     storage.update(atlas, rse_type=rse_type)
@@ -51,8 +51,8 @@ def test_the_option_adds_and_removes_only_what_the_home_has_not_set(either, rse_
     assert not diff(atlas)[0]
 
 
-def test_a_derived_value_follows_the_home_and_is_repaired(either):
-    atlas, cms, _ = either
+def test_a_derived_value_follows_the_home_and_is_repaired(either_pair):
+    atlas, cms = either_pair
     storage.restart(cms, derive_istape=True)
     share(atlas, cms)
     assert selected_by(cms) == ["disk"]
@@ -68,8 +68,8 @@ def test_a_derived_value_follows_the_home_and_is_repaired(either):
 
 
 @pytest.mark.parametrize(("value", "options"), [(False, [False]), (True, [True, False])])
-def test_a_restart_leaves_the_value_of_the_operator(federation, value, options):
-    atlas, cms, _ = federation
+def test_a_restart_leaves_the_value_of_the_operator(sqlite_pair, value, options):
+    atlas, cms = sqlite_pair
     share(atlas, cms)
     storage.set_attribute(cms, "istape", value, "ATLAS_SE")
     for option in options:
@@ -78,8 +78,8 @@ def test_a_restart_leaves_the_value_of_the_operator(federation, value, options):
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-def test_a_derived_value_waits_for_the_subscription_that_it_would_break(either, is_new):
-    atlas, cms, _ = either
+def test_a_derived_value_waits_for_the_subscription_that_it_would_break(either_pair, is_new):
+    atlas, cms = either_pair
     with cms.session() as session:
         subscribe(session, {"copies": "*", "rse_expression": "DISK|istape=False"})
     storage.restart(cms, derive_istape=is_new)
@@ -92,12 +92,12 @@ def test_a_derived_value_waits_for_the_subscription_that_it_would_break(either, 
     assert (selected_by(cms), cms.parked()) == (["disk"], {})
 
 
-def test_a_site_uses_istape_in_its_own_rses_or_its_subscriptions(either):
+def test_a_site_uses_istape_in_its_own_rses_or_its_subscriptions(either_pair):
     def is_used(at):
         with at.engine.connect() as connection:
             return istape.is_used(connection)
 
-    atlas, cms, _ = either
+    atlas, cms = either_pair
     share(atlas, cms)
     storage.set_attribute(atlas, "istape", False)
     settle([atlas, cms])
@@ -107,8 +107,8 @@ def test_a_site_uses_istape_in_its_own_rses_or_its_subscriptions(either):
     assert is_used(cms)
 
 
-def test_doctor_suggests_the_option_until_it_is_set(federation, monkeypatch):
-    with storage.subject_of(federation[1]) as subject:
+def test_doctor_suggests_the_option_until_it_is_set(sqlite_pair, monkeypatch):
+    with storage.subject_of(sqlite_pair[1]) as subject:
         monkeypatch.setitem(get_config()["nsync"], "derive_istape", "false")
         assert not list(underived_istape(subject))
         monkeypatch.delitem(get_config()["nsync"], "derive_istape")

@@ -10,8 +10,8 @@ from tests.support.databases.instances import settle
 
 
 @pytest.mark.parametrize(("decided", "afterwards"), [(True, None), (False, False)])
-def test_a_new_host_of_a_member_ends_the_vouching_and_keeps_a_refusal(federation, decided, afterwards):
-    atlas, cms = federation[:2]
+def test_a_new_host_of_a_member_ends_the_vouching_and_keeps_a_refusal(sqlite_pair, decided, afterwards):
+    atlas, cms = sqlite_pair
 
     def vouched_with(protocol):
         with storage.changing(atlas) as its:

@@ -101,8 +101,8 @@ def test_frozen_hosts_and_hanging_lookups_delay_no_other_probe(monkeypatch):
     assert [one.state for one in found.values()] == [DOWN] * 7 + [UP, UNCHECKED]
 
 
-def test_only_the_own_shared_disks_and_the_own_server_are_asked(federation):
-    atlas, cms, _ = federation
+def test_only_the_own_shared_disks_and_the_own_server_are_asked(sqlite_pair):
+    atlas, cms = sqlite_pair
     (port,) = free_ports(1)
     add_rse(atlas, protocol("davs", wan=2), protocol("root", hostname="127.0.0.1", port=port), name="NEAR")
     add_rse(atlas, protocol("davs"), name="FAR")

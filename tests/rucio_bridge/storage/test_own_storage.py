@@ -50,8 +50,8 @@ APART = [
 ]
 
 
-def test_each_spelling_of_the_own_storage_is_found(federation: list[Instance]) -> None:
-    cms = federation[1]
+def test_each_spelling_of_the_own_storage_is_found(sqlite_pair: list[Instance]) -> None:
+    cms = sqlite_pair[1]
     inner = protocol("https", None, lan=1, hostname="192.0.2.7", prefix="/lustre/cms/")
     add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), inner, is_shared=False)
     add_rse(cms, protocol("https", hostname="127.0.0.1", port=8443, prefix="/local"), name="NEAR", is_shared=False)
@@ -82,11 +82,11 @@ def share_storage(instances: list[Instance]) -> None:
     settle(instances)
 
 
-def test_an_rse_at_the_own_storage_is_parked_until_it_is_allowed(federation: list[Instance]) -> None:
-    cms = federation[1]
+def test_an_rse_at_the_own_storage_is_parked_until_it_is_allowed(sqlite_pair: list[Instance]) -> None:
+    cms = sqlite_pair[1]
     add_rse(cms, protocol("root", prefix="//eos/cms/", **EOS), name="EOS", is_shared=False)
     restart(cms, StorageSettings())
-    share_storage(federation[:2])
+    share_storage(sqlite_pair)
     url = "https://eos.cern.invalid/eos/cms/private/"
     assert f"{url}, which could reach the storage of EOS" in cms.parked().get(SE, "")
     assert listed(cms) == []
@@ -99,8 +99,8 @@ def test_an_rse_at_the_own_storage_is_parked_until_it_is_allowed(federation: lis
     assert listed(cms) == []
 
 
-def test_a_local_rse_that_comes_later_parks_the_foreign_one(federation: list[Instance]) -> None:
-    atlas, cms, _ = federation
+def test_a_local_rse_that_comes_later_parks_the_foreign_one(sqlite_pair: list[Instance]) -> None:
+    atlas, cms = sqlite_pair
     restart(cms, StorageSettings())
     share_storage([atlas, cms])
     assert len(listed(cms)) == 1
@@ -114,9 +114,9 @@ def test_a_local_rse_that_comes_later_parks_the_foreign_one(federation: list[Ins
 
 @pytest.mark.skipif(not release.makes_eos_tokens(), reason="this Rucio has no download_urls")
 def test_no_foreign_address_is_listed_while_a_server_would_make_tokens_for_it(
-    federation: list[Instance], monkeypatch: pytest.MonkeyPatch
+    sqlite_pair: list[Instance], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
 
     async def call(function: Any, *arguments: Any) -> Any:
         return function(*arguments)

@@ -187,8 +187,8 @@ def test_so_it_is_for_each_combination(federation, unlucky, split_rule, copies, 
     judge(federation[0], unlucky, split_rule, {"copies": copies, **ignoring, **limited}, columns)
 
 
-def test_a_subscription_that_does_not_work_anyway_parks_nothing_and_hides_no_other(either):
-    atlas, cms, _ = either
+def test_a_subscription_that_does_not_work_anyway_parks_nothing_and_hides_no_other(either_pair):
+    atlas, cms = either_pair
     with cms.session() as session:
         for number, expression in enumerate(("((", "rse_type=NO", "latitude", "rse_type=TAPE", None, "*", "*")):
             subscribe(session, {"copies": "*", "rse_expression": expression}, name=f"a{number}")
@@ -222,8 +222,8 @@ def test_a_new_rse_waits_until_the_advice_is_followed(either, paste):
     assert locks_of_new(cms, "after") == [("TAPE", True)]
 
 
-def test_a_deleted_rse_does_not_come_back_to_break_a_subscription(federation):
-    atlas, cms, _ = federation
+def test_a_deleted_rse_does_not_come_back_to_break_a_subscription(sqlite_pair):
+    atlas, cms = sqlite_pair
     share(atlas, cms, **TAPE)
     cms.edit("UPDATE rses SET deleted = true WHERE rse = 'ATLAS_SE'")
     subscribe_to_tapes(cms)
@@ -233,8 +233,8 @@ def test_a_deleted_rse_does_not_come_back_to_break_a_subscription(federation):
     assert locks_of_new(cms, "raw") == [("TAPE", True)]
 
 
-def test_only_the_harmful_changes_of_an_existing_rse_wait(either):
-    atlas, cms, _ = either
+def test_only_the_harmful_changes_of_an_existing_rse_wait(either_pair):
+    atlas, cms = either_pair
     subscribe_to_tapes(cms)
     with cms.session() as session:
         subscribe(session, {"copies": "*", "rse_expression": "DISK|istape"}, name="second")
@@ -289,8 +289,8 @@ def test_status_names_the_subscription_and_the_missed_dids_get_their_rules(eithe
     assert locks_of(cms, "missed") == [("TAPE", True)]
 
 
-def test_the_check_neither_reads_nor_fills_rucios_cache(federation, monkeypatch):
-    atlas, cms, _ = federation
+def test_the_check_neither_reads_nor_fills_rucios_cache(sqlite_pair, monkeypatch):
+    atlas, cms = sqlite_pair
     cached = {}
     region = make_region().configure("dogpile.cache.memory", arguments={"cache_dict": cached})
     monkeypatch.setattr(rse_expression_parser, "REGION", region)
@@ -347,8 +347,8 @@ def selected(at, expression):
 
 
 @pytest.mark.parametrize("is_upgrade", [True, False])
-def test_each_foreign_rse_is_marked_and_read_only(either, is_upgrade):
-    atlas, cms, _ = either
+def test_each_foreign_rse_is_marked_and_read_only(either_pair, is_upgrade):
+    atlas, cms = either_pair
     storage.add_rse(cms, name="STAND_IN", is_shared=False, deterministic=False)
     for key, value in (("nsync_origin", "atlas"), ("nsync_rse", "SE")):
         storage.set_attribute(cms, key, value, "STAND_IN")
@@ -366,8 +366,8 @@ def test_each_foreign_rse_is_marked_and_read_only(either, is_upgrade):
     assert [selected(cms, expression) for expression in own] == [["DISK"], ["DISK"]]
 
 
-def test_approvals_and_bb8_need_the_mark(federation, monkeypatch):
-    atlas, cms, _ = federation
+def test_approvals_and_bb8_need_the_mark(sqlite_pair, monkeypatch):
+    atlas, cms = sqlite_pair
     monkeypatch.setattr("rucio.core.rule.__create_rule_approval_email", lambda **_: None)
     add_private_dataset(cms, "raw")
     with storage.changing(cms, "DISK") as its:

@@ -60,8 +60,8 @@ def test_no_number_is_used_twice():
     assert sorted(set(ALL)) == ALL
 
 
-def test_a_new_database_runs_no_step(federation, template_database, tmp_path, ran):
-    atlas = federation[0]
+def test_a_new_database_runs_no_step(sqlite_pair, template_database, tmp_path, ran):
+    atlas = sqlite_pair[0]
     atlas.publish_dataset("atlas", "d", files=1)
     atlas.work()
     (directory := tmp_path / "new").mkdir()
@@ -73,8 +73,8 @@ def test_a_new_database_runs_no_step(federation, template_database, tmp_path, ra
     cms.close()
 
 
-def test_a_step_runs_once_and_not_after_a_release_that_has_left_its_marker(federation, ran):
-    atlas, cms, _ = federation
+def test_a_step_runs_once_and_not_after_a_release_that_has_left_its_marker(sqlite_pair, ran):
+    atlas, cms = sqlite_pair
     publish_records(atlas, cms)
     cms.edit(FORGET_ALL)
     for marker in ("twins since", "faults of earlier drains", "searched for removals"):

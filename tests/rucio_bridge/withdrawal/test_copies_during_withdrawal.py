@@ -9,19 +9,19 @@ from tests.support.scenarios import daemons
 RECORD = Did("atlas.private", "d")
 
 
-def test_the_home_learns_of_the_copy(federation):
-    atlas, cms, _ = federation
+def test_the_home_learns_of_the_copy(sqlite_pair):
+    atlas, cms = sqlite_pair
     grant(atlas, "cms", RECORD.scope, ["replica"])
     atlas.publish_dataset(*RECORD.names, files=1)
-    settle(federation)
+    settle(sqlite_pair)
     cms.bridge.update_grants([], cms.now_ms)
     daemons.allow_transfers(cms)
     cms.add_rule(RECORD.scope, "d.f0")
-    settle(federation)
+    settle(sqlite_pair)
     withdraw(atlas, RECORD)
-    settle(federation)
+    settle(sqlite_pair)
     cms.edit("UPDATE replicas SET state = 'A' WHERE state <> 'A'")
-    settle(federation)
+    settle(sqlite_pair)
     withdraw(atlas, RECORD, undo=True)
-    settle(federation)
+    settle(sqlite_pair)
     assert atlas.query("SELECT count(*) FROM replicas WHERE name = 'd.f0'") == [(2,)]

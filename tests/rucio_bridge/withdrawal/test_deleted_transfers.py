@@ -64,9 +64,9 @@ def listed(at, monkeypatch):
 
 
 @pytest.mark.parametrize("scope", ["atlas", "atlas.private"], ids=["shared", "draft"])
-def test_the_judge_cancels_and_each_run_names_the_destination(either, cancelled, monkeypatch, scope):
+def test_the_judge_cancels_and_each_run_names_the_destination(either_pair, cancelled, monkeypatch, scope):
     record = Did(scope, "d")
-    atlas, rule_id = copying(either, f"{scope}:f1; {scope}:d > f1, closed, ruled", record)
+    atlas, rule_id = copying(either_pair, f"{scope}:f1; {scope}:d > f1, closed, ruled", record)
     (submitted,) = daemons.submitter(atlas)
     for _ in range(2):
         done = delete(atlas, record)
@@ -84,8 +84,8 @@ def test_the_judge_cancels_and_each_run_names_the_destination(either, cancelled,
     assert deleted(delete(atlas, record)) == (0, [], [])
 
 
-def test_a_transfer_that_ends_before_the_judge_comes_is_deleted_like_any_copy(federation, monkeypatch):
-    atlas, _ = copying(federation, "f1; d > f1")
+def test_a_transfer_that_ends_before_the_judge_comes_is_deleted_like_any_copy(sqlite_pair, monkeypatch):
+    atlas, _ = copying(sqlite_pair, "f1; d > f1")
     (submitted,) = daemons.submitter(atlas)
     assert delete(atlas, D).returncode == 1
     daemons.finisher(atlas)
@@ -95,8 +95,8 @@ def test_a_transfer_that_ends_before_the_judge_comes_is_deleted_like_any_copy(fe
     assert submitted.destination not in listed(atlas, monkeypatch)
 
 
-def test_a_rule_that_the_judge_has_ended_meanwhile_is_not_said_to_wait(federation, monkeypatch):
-    atlas, _ = copying(federation, "f1; d > f1")
+def test_a_rule_that_the_judge_has_ended_meanwhile_is_not_said_to_wait(sqlite_pair, monkeypatch):
+    atlas, _ = copying(sqlite_pair, "f1; d > f1")
     (submitted,) = daemons.submitter(atlas)
     delete_part = deleting.Deletion._delete_part
 
@@ -108,15 +108,15 @@ def test_a_rule_that_the_judge_has_ended_meanwhile_is_not_said_to_wait(federatio
     assert deleted(delete(atlas, D)) == (1, [], [submitted.destination])
 
 
-def test_a_transfer_that_is_submitted_during_the_question_counts(federation, cancelled):
-    atlas, rule_id = copying(federation, "f1; d > f1")
+def test_a_transfer_that_is_submitted_during_the_question_counts(sqlite_pair, cancelled):
+    atlas, rule_id = copying(sqlite_pair, "f1; d > f1")
     submitted = []
     done = delete(atlas, D, during_question=lambda: submitted.extend(daemons.submitter(atlas)))
     assert (deleted(done), cancelled) == ((1, [rule_id], [submitted[0].destination]), [])
 
 
-def test_a_queued_request_ends_at_once_and_a_spared_file_keeps_its_transfer(federation, cancelled):
-    atlas, _ = copying(federation, "f1; f2; d > f2; group:d9 > f2")
+def test_a_queued_request_ends_at_once_and_a_spared_file_keeps_its_transfer(sqlite_pair, cancelled):
+    atlas, _ = copying(sqlite_pair, "f1; f2; d > f2; group:d9 > f2")
     assert daemons.submitter(atlas)
     atlas.attach(*D.names, [F1.names])
     daemons.judge_evaluator(atlas)
@@ -124,8 +124,8 @@ def test_a_queued_request_ends_at_once_and_a_spared_file_keeps_its_transfer(fede
     assert (when_idle(atlas).stored, atlas.query("SELECT name FROM requests"), cancelled) == ({F2}, [("f2",)], [])
 
 
-def test_a_moved_rule_with_a_transfer_expires_too(federation):
-    atlas, rule_id = copying(federation, "f1; d > f1")
+def test_a_moved_rule_with_a_transfer_expires_too(sqlite_pair):
+    atlas, rule_id = copying(sqlite_pair, "f1; d > f1")
     assert daemons.submitter(atlas)
     successor = atlas.add_rule(*D.names)
     atlas.edit("UPDATE rules SET child_rule_id = (SELECT id FROM rules WHERE rse_expression = 'DISK')")
@@ -134,8 +134,8 @@ def test_a_moved_rule_with_a_transfer_expires_too(federation):
     assert (when_idle(atlas).stored, rules(atlas)) == (set(), [])
 
 
-def test_a_rule_with_a_transfer_that_was_moved_to_a_locked_one_stops_nothing(federation):
-    atlas, rule_id = copying(federation, "f1; d > f1")
+def test_a_rule_with_a_transfer_that_was_moved_to_a_locked_one_stops_nothing(sqlite_pair):
+    atlas, rule_id = copying(sqlite_pair, "f1; d > f1")
     assert daemons.submitter(atlas)
     successor = atlas.add_rule(*D.names)
     atlas.edit("UPDATE rules SET child_rule_id = :id WHERE rse_expression = 'SE'", id=successor)

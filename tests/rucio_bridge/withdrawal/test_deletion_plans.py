@@ -84,8 +84,8 @@ def plans(atlas, cms, texts):
             yield text, deletion_plan.plan(tx, [node.did for node in its if "named" in node.traits])
 
 
-def test_each_reason_spares_or_refuses(federation):
-    for text, plan in plans(*federation[:2], PLANS):
+def test_each_reason_spares_or_refuses(sqlite_pair):
+    for text, plan in plans(*sqlite_pair, PLANS):
         lists = {
             "going": plan.choice.going,
             "public": plan.choice.public,
@@ -96,14 +96,14 @@ def test_each_reason_spares_or_refuses(federation):
         assert named(lists) | {short(did): short(why) for did, why in plan.choice.spared.items()} == PLANS[text], text
 
 
-def test_the_plan_names_who_loses_by_the_withdrawal(federation):
-    for text, plan in plans(*federation[:2], LOSSES):
+def test_the_plan_names_who_loses_by_the_withdrawal(sqlite_pair):
+    for text, plan in plans(*sqlite_pair, LOSSES):
         lists = {"leaving": plan.leaving, "affected": plan.affected, "elsewhere": plan.elsewhere}
         assert named(lists) == LOSSES[text], text
 
 
-def test_the_plan_names_who_loses_a_file_that_an_upload_has_replaced(federation):
-    pair = atlas, cms = federation[:2]
+def test_the_plan_names_who_loses_a_file_that_an_upload_has_replaced(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     (replaced,) = files(atlas, "atlas", "d--a")
     record = collection(atlas, Did("atlas", "d"), [replaced])
     settle(pair)
@@ -115,8 +115,8 @@ def test_the_plan_names_who_loses_a_file_that_an_upload_has_replaced(federation)
     assert (plan.choice.going, plan.leaving, plan.affected) == ({record}, {record, replaced}, [theirs])
 
 
-def test_only_a_file_of_the_same_true_name_is_another_version(federation):
-    atlas = federation[0]
+def test_only_a_file_of_the_same_true_name_is_another_version(sqlite_pair):
+    atlas = sqlite_pair[0]
     record, newest, first, other = (Did("atlas", name) for name in ("d", "7-0f.d--a", "d--a", "d--b"))
     atlas.add_files("atlas", [file.name for file in (newest, first, other)])
     atlas.add_did(*record.names)

@@ -59,9 +59,9 @@ def test_a_peer_deletes_a_record_with_its_doi_and_document(pair, way):
     ],
     ids=["dataset", "container", "archive", "a spared file", "open"],
 )
-def test_open_data_go_exactly_with_what_the_reaper_erases(federation, monkeypatch, world, named, staying):
+def test_open_data_go_exactly_with_what_the_reaper_erases(sqlite_pair, monkeypatch, world, named, staying):
     """The reaper runs after each part, and fails for a DID that still has open data."""
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     build(atlas, cms, parse(world))
     before, delete_part = open_data(atlas), deleting.Deletion._delete_part
 
@@ -78,8 +78,8 @@ def test_open_data_go_exactly_with_what_the_reaper_erases(federation, monkeypatc
     assert (open_data(atlas), before & atlas.names(PRIVATE)) == (staying, staying)
 
 
-def test_a_peer_frees_its_copy_of_a_withdrawn_open_file_for_the_reaper(federation):
-    atlas, cms, _ = federation
+def test_a_peer_frees_its_copy_of_a_withdrawn_open_file_for_the_reaper(sqlite_pair):
+    atlas, cms = sqlite_pair
     file = Did(PRIVATE, "f")
     build(atlas, cms, parse("f, PUBLIC"))
     with cms.session() as session:
@@ -111,8 +111,8 @@ def fail_to_reap(at, file):
     at.edit("UPDATE replicas SET updated_at = '2020-01-01 00:00:00' WHERE state = 'B'")  # so that it tries again
 
 
-def test_the_node_frees_a_reaper_that_erases_a_users_draft_with_a_withdrawn_file(either):
-    atlas, cms, _ = either
+def test_the_node_frees_a_reaper_that_erases_a_users_draft_with_a_withdrawn_file(either_pair):
+    atlas, cms = either_pair
     file = Did(PRIVATE, "f")
     build(atlas, cms, parse("f; d > f, PUBLIC"))
     with cms.session() as session:
@@ -135,8 +135,8 @@ def test_the_node_frees_a_reaper_that_erases_a_users_draft_with_a_withdrawn_file
     assert (cms.names(PRIVATE), cms.names("cms.private"), open_data(cms)) == (set(), {"own", "staying"}, {"staying"})
 
 
-def test_the_node_frees_the_reaper_of_an_own_record_only_once_that_is_withdrawn(federation):
-    atlas, cms, _ = federation
+def test_the_node_frees_the_reaper_of_an_own_record_only_once_that_is_withdrawn(sqlite_pair):
+    atlas, cms = sqlite_pair
     file = Did(PRIVATE, "f")
     build(atlas, cms, parse("f, PUBLIC"))
     fail_to_reap(atlas, file)
@@ -168,8 +168,8 @@ def test_status_names_expired_open_data_that_block_the_undertaker(either, monkey
     assert "d" not in atlas.names(PRIVATE)
 
 
-def test_advice_to_erase_says_when_rucio_cannot(federation):
-    atlas, cms, _ = federation
+def test_advice_to_erase_says_when_rucio_cannot(sqlite_pair):
+    atlas, cms = sqlite_pair
     for name in ("plain", "open"):
         cms.add_did("atlas", name)
         atlas.add_files("atlas", [name])

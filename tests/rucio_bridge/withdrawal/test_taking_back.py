@@ -42,8 +42,8 @@ def differences(at):
         return list(Comparison(tx).differences())
 
 
-def test_a_file_leaves_with_its_last_shared_collection(either):
-    pair = atlas, cms = either[:2]
+def test_a_file_leaves_with_its_last_shared_collection(either_pair):
+    pair = atlas, cms = either_pair
     atlas.publish_dataset(*D[1:])
     settle(pair)
     change(atlas, D, detach=[F0])
@@ -89,8 +89,8 @@ def test_a_file_that_moves_to_new_open_data_stays(published):
     assert "Retract(key=Did" not in signed(cms)
 
 
-def test_a_dataset_leaves_with_its_files_and_its_rows_stay_at_home(either):
-    pair = atlas, cms = either[:2]
+def test_a_dataset_leaves_with_its_files_and_its_rows_stay_at_home(either_pair):
+    pair = atlas, cms = either_pair
     atlas.add_files(SCOPE, ["d.f0", "d.f1"])
     for dataset, files in ((D, [F0, F1]), (E, [F1])):
         atlas.add_did(*dataset[1:])
@@ -116,8 +116,8 @@ def test_the_files_of_an_erased_dataset_leave(published):
     assert atlas.names(SCOPE) >= ALL - {"d"}
 
 
-def test_a_shared_scope_keeps_its_files_and_its_end_retracts_nothing(either):
-    pair = atlas, cms = either[:2]
+def test_a_shared_scope_keeps_its_files_and_its_end_retracts_nothing(either_pair):
+    pair = atlas, cms = either_pair
     atlas.publish_dataset("atlas", "d")
     atlas.add_files("atlas", ["alone"])
     settle(pair)
@@ -129,8 +129,8 @@ def test_a_shared_scope_keeps_its_files_and_its_end_retracts_nothing(either):
 
 
 @pytest.mark.parametrize("scope", [pytest.param(SCOPE, marks=pytest.mark.long), "atlas"])
-def test_a_withdrawn_file_stays_out_until_that_is_undone(either, scope):
-    pair = atlas, cms = either[:2]
+def test_a_withdrawn_file_stays_out_until_that_is_undone(either_pair, scope):
+    pair = atlas, cms = either_pair
     dataset, file = Did(scope, "d"), Did(scope, "d.f0")
     atlas.publish_dataset(*dataset[1:])
     settle_and_compare(pair)
@@ -151,8 +151,8 @@ def test_a_withdrawn_file_stays_out_until_that_is_undone(either, scope):
 
 
 @pytest.mark.parametrize("scope", [SCOPE, pytest.param("atlas", marks=pytest.mark.long)])
-def test_a_withdrawn_dataset_takes_along_what_only_it_had_shared(either, scope):
-    pair = atlas, cms = either[:2]
+def test_a_withdrawn_dataset_takes_along_what_only_it_had_shared(either_pair, scope):
+    pair = atlas, cms = either_pair
     dataset = Did(scope, "d")
     atlas.publish_dataset(*dataset[1:], doi="10.5072/ATLAS.1")
     settle_and_compare(pair)
@@ -218,8 +218,8 @@ def test_another_member_keeps_its_attachment_and_its_copy_and_is_told(published)
     assert cms.parked() == {}
 
 
-def test_a_grantee_cannot_bring_a_withdrawn_did_back(either):
-    pair = atlas, cms = either[:2]
+def test_a_grantee_cannot_bring_a_withdrawn_did_back(either_pair):
+    pair = atlas, cms = either_pair
     file = Did("atlas.shared", "f")
     atlas.add_files("atlas.shared", ["f"])
     cms.add_files("atlas.shared", ["f"])
@@ -308,8 +308,8 @@ def test_a_suspension_passes_the_parts_of_a_withdrawal_and_no_part_is_offered(pu
     assert differences(atlas) == differences(cms) == []
 
 
-def test_an_undo_during_the_parts_of_a_withdrawal_offers_no_half_record(federation):
-    pair = atlas, cms = federation[:2]
+def test_an_undo_during_the_parts_of_a_withdrawal_offers_no_half_record(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     atlas.publish_dataset(*D.names)
     settle(pair)
     only_begin(atlas, D)
@@ -324,8 +324,8 @@ def test_an_undo_during_the_parts_of_a_withdrawal_offers_no_half_record(federati
     assert (cms.names(SCOPE), offered(cms)) == (ALL, {D, F0, F1})
 
 
-def test_an_undo_that_is_run_again_does_only_the_remaining_parts(federation):
-    pair = atlas, cms = federation[:2]
+def test_an_undo_that_is_run_again_does_only_the_remaining_parts(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     atlas.publish_dataset(*D.names)
     atlas.publish_dataset("atlas", "e", files=1)
     settle(pair)
@@ -380,8 +380,8 @@ def suspend_for_a_part(at):
         pytest.param(True, suspend_for_a_part, ALL, id="suspended for a part"),
     ],
 )
-def test_parts_follow_what_happens_between_them(federation, undo, event, names):
-    pair = atlas, cms = federation[:2]
+def test_parts_follow_what_happens_between_them(sqlite_pair, undo, event, names):
+    pair = atlas, cms = sqlite_pair
     atlas.publish_dataset(*D[1:])
     settle(pair)
     if undo:
@@ -397,8 +397,8 @@ def test_parts_follow_what_happens_between_them(federation, undo, event, names):
 @pytest.mark.parametrize(
     "scope", [SCOPE, pytest.param("atlas", marks=pytest.mark.long)], ids=["shared by the dataset", "in a shared scope"]
 )
-def test_the_home_keeps_all_its_rows_while_a_dataset_is_emptied(either, scope):
-    pair = atlas, cms = either[:2]
+def test_the_home_keeps_all_its_rows_while_a_dataset_is_emptied(either_pair, scope):
+    pair = atlas, cms = either_pair
     dataset = Did(scope, "d")
     atlas.publish_dataset(*dataset.names)
     publish(atlas, C, [dataset], DIDType.CONTAINER)
@@ -423,8 +423,8 @@ def test_the_home_keeps_all_its_rows_while_a_dataset_is_emptied(either, scope):
     assert len(cms.children(*dataset.names)) == 3
 
 
-def test_a_dataset_that_comes_into_other_open_data_while_it_is_emptied_returns(federation):
-    pair = atlas, cms = federation[:2]
+def test_a_dataset_that_comes_into_other_open_data_while_it_is_emptied_returns(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     atlas.add_files(SCOPE, ["d.f0", "d.f1"])
     atlas.add_did(*D[1:])
     atlas.attach(*D[1:], [F0[1:], F1[1:]])
@@ -438,8 +438,8 @@ def test_a_dataset_that_comes_into_other_open_data_while_it_is_emptied_returns(f
     assert cms.names(SCOPE) == {"e", "d", "d.f0", "d.f1"}
 
 
-def test_a_mirror_keeps_a_container_that_leaves_and_returns_in_parts(either):
-    pair = atlas, cms = either[:2]
+def test_a_mirror_keeps_a_container_that_leaves_and_returns_in_parts(either_pair):
+    pair = atlas, cms = either_pair
     atlas.add_files(SCOPE, ["d.f0", "d.f1"])
     for dataset, files in ((D, [F0, F1]), (E, [F1])):
         atlas.add_did(*dataset[1:])

@@ -189,8 +189,8 @@ def with_heir():
     return known([second], KnownDocuments.read(charter_document(), verify)).text()
 
 
-def test_an_heir_learns_what_its_predecessor_has_withdrawn(federation, heir):
-    atlas, cms, _ = federation
+def test_an_heir_learns_what_its_predecessor_has_withdrawn(sqlite_pair, heir):
+    atlas, cms = sqlite_pair
     atlas.publish_dataset(*D.names)
     atlas.work()
     withdraw(atlas, D)
@@ -208,8 +208,8 @@ def test_an_heir_learns_what_its_predecessor_has_withdrawn(federation, heir):
     assert stated(cms) == {}
 
 
-def test_a_sidecar_does_not_publish_what_another_instance_has_suspended_and_withdrawn(federation, heir, monkeypatch):
-    pair = atlas, _ = federation[0], heir
+def test_a_sidecar_does_not_publish_what_another_instance_has_suspended_and_withdrawn(sqlite_pair, heir, monkeypatch):
+    pair = atlas, _ = sqlite_pair[0], heir
     atlas.publish_dataset(*D.names)
     adopt(pair, with_heir())
     settle(pair)
@@ -221,8 +221,8 @@ def test_a_sidecar_does_not_publish_what_another_instance_has_suspended_and_with
     assert states(atlas) == {"d": "S"}
 
 
-def test_what_was_never_shared_is_not_named_and_no_grantee_changes_the_list(federation):
-    pair = atlas, cms = federation[:2]
+def test_what_was_never_shared_is_not_named_and_no_grantee_changes_the_list(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     secret, file = Did("atlas.shared", "secret"), Did("atlas.shared", "f")
     with atlas.bridge.database.writing() as tx:
         withdrawn.add(tx.connection, secret, atlas.now_ms)
@@ -243,8 +243,8 @@ def test_what_was_never_shared_is_not_named_and_no_grantee_changes_the_list(fede
     assert listed(atlas) == {secret, file}
 
 
-def test_a_reason_is_safe_to_print_and_other_values_have_no_effect(federation):
-    atlas, cms, _ = federation
+def test_a_reason_is_safe_to_print_and_other_values_have_no_effect(sqlite_pair):
+    atlas, cms = sqlite_pair
     for reason in ("two\nlines", "x" * 256):
         with pytest.raises(ConfigError, match="one line"):
             withdraw(atlas, D, reason=reason)
@@ -316,8 +316,8 @@ def held_at(peer):
         return {report.did: (report.holders[0].holds, report.archives) for report in withdrawn_data.of_others(tx)}
 
 
-def test_a_holder_counts_the_bytes_in_an_archive_of_its_user(federation):
-    atlas, cms = pair = federation[:2]
+def test_a_holder_counts_the_bytes_in_an_archive_of_its_user(sqlite_pair):
+    atlas, cms = pair = sqlite_pair
     atlas.publish_dataset(*D.names)
     settle(pair)
     users = Bystanders(cms)
@@ -327,8 +327,8 @@ def test_a_holder_counts_the_bytes_in_an_archive_of_its_user(federation):
     assert held_at(cms) == {D: ("bytes", (Did(users.scope, "own.zip"),))}
 
 
-def test_an_old_silent_or_cut_answer_is_never_taken_for_nothing(federation):
-    pair = atlas, cms = federation[:2]
+def test_an_old_silent_or_cut_answer_is_never_taken_for_nothing(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     for did in (D, E):
         atlas.publish_dataset(*did.names)
     settle(pair)
@@ -359,8 +359,8 @@ def test_a_malformed_answer_counts_as_none(value):
     assert headers.decode_status_report(f'{headers.encode_status_report(WORD)[:-1]},"withdrawn":{value}}}') == WORD
 
 
-def test_a_loss_is_not_taken_for_a_withdrawal(federation):
-    pair = atlas, cms = federation[:2]
+def test_a_loss_is_not_taken_for_a_withdrawal(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     atlas.add_files(SCOPE, ["d.f0", "d.f1"])
     atlas.add_did(*D.names)
     atlas.attach(*D.names, [F0.names, F1.names])
@@ -379,8 +379,8 @@ def test_a_loss_is_not_taken_for_a_withdrawal(federation):
     assert "last-copy" not in found(cms, pair)
 
 
-def test_a_kept_row_that_a_user_has_published_is_suspended_again_and_no_longer_reported(federation):
-    pair = atlas, cms = federation[:2]
+def test_a_kept_row_that_a_user_has_published_is_suspended_again_and_no_longer_reported(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     atlas.publish_dataset(*D.names)
     settle(pair)
     mirror(cms, D)
@@ -396,8 +396,8 @@ def test_a_kept_row_that_a_user_has_published_is_suspended_again_and_no_longer_r
     assert verdict(cms, D) is None
 
 
-def test_an_undo_at_once_ends_the_advice_to_delete_what_does_not_come_back(federation):
-    pair = atlas, cms = federation[:2]
+def test_an_undo_at_once_ends_the_advice_to_delete_what_does_not_come_back(sqlite_pair):
+    pair = atlas, cms = sqlite_pair
     atlas.publish_dataset(*D.names)
     settle(pair)
     mirror(cms, D)
@@ -411,8 +411,8 @@ def test_an_undo_at_once_ends_the_advice_to_delete_what_does_not_come_back(feder
     assert not kept(cms)[str(F0)].withdrawn
 
 
-def test_a_sidecar_shares_inherited_data_again_that_no_public_collection_holds(federation, monkeypatch):
-    pair = atlas, cms = federation[:2]
+def test_a_sidecar_shares_inherited_data_again_that_no_public_collection_holds(sqlite_pair, monkeypatch):
+    pair = atlas, cms = sqlite_pair
     atlas.publish_dataset(*D.names)
     settle(pair)
     change(atlas, D, detach=[F0])

@@ -42,6 +42,10 @@ class Prepared(NamedTuple):
     places: Mapping[str, Place]
     server: Optional[Server] = None
 
+    def only(self, *names: str) -> Prepared:
+        """Leaves out the other instances."""
+        return self._replace(places={name: self.places[name] for name in names})
+
     @contextmanager
     def copied(self, directory: Path) -> Iterator[list[Instance]]:
         """Yields instances on copies of the databases. They are closed at the end."""

@@ -118,6 +118,13 @@ def federation(prepared: dict[str, Path], tmp_path: Path) -> Iterator[list[Insta
         yield made
 
 
+@pytest.fixture
+def sqlite_pair(prepared_sqlite: Prepared, tmp_path: Path) -> Iterator[list[Instance]]:
+    """Provides only atlas and cms, which costs a third less."""
+    with prepared_sqlite.only("atlas", "cms").copied(tmp_path) as made:
+        yield made
+
+
 # ---- on SQLite and PostgreSQL
 
 
@@ -155,9 +162,17 @@ def either(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Inst
         yield made
 
 
+@pytest.fixture(params=EACH_KIND)
+def either_pair(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[list[Instance]]:
+    """Provides only atlas and cms in the same way."""
+    prepared: Prepared = request.getfixturevalue(f"prepared_{request.param}")
+    with prepared.only("atlas", "cms").copied(tmp_path) as made:
+        yield made
+
+
 @pytest.fixture(scope="session")
 def prepared_pair(prepared_postgresql: Prepared) -> Prepared:
-    return prepared_postgresql._replace(places={name: prepared_postgresql.places[name] for name in ("atlas", "cms")})
+    return prepared_postgresql.only("atlas", "cms")
 
 
 @pytest.fixture
