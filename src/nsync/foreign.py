@@ -12,6 +12,7 @@ from typing import Any, Optional
 
 from sqlalchemy.orm import Session
 
+from nsync.common.option_lists import list_items
 from nsync.core.catalogue.entries import RseEntry
 from nsync.rucio_access.foreign_storage import SiteStorage, is_path_below, protocol_problem
 from nsync.rucio_access.host import release
@@ -39,6 +40,7 @@ __all__ = [
     "is_path_below",
     "is_valid",
     "keeps_record_ids",
+    "list_items",
     "makes_eos_tokens",
     "metadata_problem",
     "name_problem",

@@ -105,10 +105,6 @@ def test_what_is_required(options: Options, option: str) -> None:
         (
             "scope_map",
             (
-                "atlas",
-                "atlas:",
-                ":far",
-                "atlas:a:b",
                 "nobody:far",
                 "cms:far",
                 "atlas:belle2.x",
@@ -116,10 +112,9 @@ def test_what_is_required(options: Options, option: str) -> None:
                 "atlas:far,belle2:far",
             ),
         ),
-        ("scope_map", ("atlas:far away", "atlas:" + "f" * 300, "atlas:..")),
+        ("scope_map", ("atlas:" + "f" * 300, "atlas:..")),
         ("instance", ("dune",)),
-        ("fts", ("fts.example.org", "https://", "https://a, https://b", "https://" + "f" * 250)),
-        ("allow_storage", ("true", "eos.example.org/eos", "root://eos", "root:///eos", "https://h:99999/")),
+        ("fts", ("https://" + "f" * 250,)),
         ("distance", ("0", "-1", "far", "1.5", "1000001")),
     ],
 )
@@ -153,6 +148,53 @@ def test_scopes_are_mapped_and_none_that_is_shared(options: Options) -> None:
     options["shared_scopes"] = "cms,atlas.shared"
     with pytest.raises(ConfigError, match=r"scope_map: a scope that has another name .* remove atlas.shared from"):
         config.read()
+
+
+@pytest.mark.parametrize("between", [",", " , ", "\n", ",\n"])
+def test_all_lists_take_commas_and_lines(options: Options, between: str) -> None:
+    lists = {
+        "shared_scopes": ("cms", "cms.open"),
+        "private_metadata": ("note", "review_*"),
+        "scope_map": ("atlas:far.a", "belle2:far.b"),
+        "mirrors": ("atlas", "belle2"),
+        "fts": ("https://a:8446", "https://b"),
+        "allow_storage": ("root://eos/open/", "https://[::1]/open/"),
+        "egress_direct": (".example.org", "::1"),
+    }
+    assert lists.keys() == config.options.LISTS.keys()
+    options.update({name: between + between.join(items) + between for name, items in lists.items()})
+    settings = config.read()
+    assert settings.misread == {}
+    assert lists == {
+        "shared_scopes": settings.shared_scopes,
+        "private_metadata": settings.private_metadata,
+        "scope_map": tuple(map(":".join, settings.scope_map.items())),
+        "mirrors": settings.mirrors,
+        "fts": tuple(settings.storage.fts.split(",")),
+        "allow_storage": settings.storage.allowed,
+        "egress_direct": settings.egress.direct,
+    }
+
+
+@pytest.mark.parametrize(
+    ("option", "values"),
+    [
+        ("shared_scopes", ("cms open", "cms;cms.open", '"cms"', "[cms]", "cms.*", "cms.open # not this, cms")),
+        ("private_metadata", ("a b", "a;b", "'a'", "“a”", "a # ours", "authors[].email", "a\u200b")),
+        ("scope_map", ("atlas", "atlas:", ":far", "atlas:a:b", "atlas:far away")),
+        ("mirrors", ("atlas;belle2", '"all"', "atlas # not all")),
+        ("fts", ("fts.example.org", "https://", "https://a https://b", "https://a;https://b")),
+        ("allow_storage", ("true", "eos.example.org/eos", "root://eos", "root:///eos", "https://h:99999/")),
+        ("egress_direct", ("*.example.org", "example.org:443", "http://example.org", "a;b")),
+    ],
+)
+def test_a_wrong_list_is_misread_and_shares_nothing(options: Options, option: str, values: tuple[str, ...]) -> None:
+    for value in values:
+        options[option] = value
+        settings = config.read()
+        assert list(settings.misread) == [option], value
+        assert settings.misread[option].startswith(f"[nsync] {option}")
+        assert (settings.shared_scopes, settings.mirrors) == ((), None)
 
 
 def test_without_tls_only_this_host_is_called() -> None:

@@ -13,7 +13,9 @@ from nsync.instance import config, misread, server_limits
 from tests.support.bridge.curating import set_meta, signed
 from tests.support.nodes import Federation, nsync
 from tests.support.waiting import wait_until
+from nsync.rucio_bridge.storage import settings
 
+FTS = "https://127.0.0.1:1"
 SPELLING = "private_metdata is not an option: write private_metadata"
 
 
@@ -42,6 +44,13 @@ def read(monkeypatch):
         ("[opendata]\nrse_expresion = a", "rse_expression"),
         ("max_publish = 1", "publish_max"),
         ("mirror = none", "mirrors"),
+        ("shared_scopes = 100%", "shared_scopes"),
+        ("rse_expression =", "rse_expression"),
+        ("rse_expression = OpenData = True", "rse_expression"),
+        ("rse_expression = a\n  b", "rse_expression"),
+        ("rse_expression = a)|(b", "rse_expression"),
+        ("[opendata]\nrse_expression = OpenData=True&", "rse_expression"),
+        ("rse_expression = (OpenData=True|tier<2)\\A_TAPE\n[opendata]\nrse_expression = &", None),
         ("private_metadata = a\nprivate_metdata = b", None),
         ("sleeptime = 1\npubilc = true\ncolour = red", None),
         ("[opendata]\nrse_expression = a\nrule_rse_expression = b", None),
@@ -61,6 +70,11 @@ def test_a_misread_option_gives_readers_and_guests_no_more_than_was_meant(read):
     assert not misread.of_sharing()
     read("public = true\nreaders_listen = 127.0.0.1:1\nreader_tls_cert = a\nreader_tls_key = b")
     assert config.read_readers_port() is None
+
+
+def test_the_keys_of_a_wrong_list_are_hidden_but_not_the_words_of_its_comment(read):
+    read('private_metadata = "a"; b  # not the title\n  c')
+    assert config.private_metadata() == ("a", "b", "c")
 
 
 @pytest.fixture
@@ -114,3 +128,29 @@ def test_a_reload_takes_the_correction_and_refuses_a_new_mistake(atlas):
     atlas.publish_dataset("atlas", "later")
     wait_until(lambda: "later.f0" in signed(atlas), node.said)
     assert "hush" not in signed(atlas)
+
+
+def test_a_node_starts_with_a_wrong_list_and_only_takes_data_back_and_a_reload_refuses_one(atlas):
+    def reload_with(**options):
+        atlas.options.update(options)
+        atlas.environment()
+        node.send(signal.SIGHUP)
+
+    atlas.options["private_metadata"] = atlas.options.pop("private_metdata")
+    atlas.options["fts"] = FTS
+    assert nsync(atlas, "serve", "--run-once").returncode == 0
+    atlas.options.update(private_metadata="campaign; project", fts=f'"{FTS}"')
+    atlas.publish_dataset("atlas", "later")
+    atlas.detach("atlas", "d", [("atlas", "d.f0")])
+    node = atlas.serve()
+    wait_until(lambda: "Retract" in signed(atlas), node.said)
+    problems = json.loads(nsync(atlas, "status", "--json").stdout)["problems"]
+    assert [problem["code"] for problem in problems if "'campaign; project'" in problem["text"]] == ["wrong-option"]
+    assert "later" not in signed(atlas)
+    with atlas.engine.connect() as connection:
+        assert settings.stored(connection).fts == FTS
+
+    reload_with(private_metadata="campaign\n  project", fts=FTS)
+    wait_until(lambda: "later.f0" in signed(atlas), node.said)
+    reload_with(rse_expression="OpenData = True")
+    wait_until(lambda: "the old ones: [nsync] rse_expression = OpenData = True is not" in node.said(), node.said)

@@ -20,7 +20,7 @@ from datetime import timezone
 from email.utils import parsedate_to_datetime
 from enum import Enum, auto, unique
 from pathlib import Path
-from typing import Callable, NamedTuple, Optional
+from typing import NamedTuple, Optional
 from urllib.parse import urljoin, urlsplit
 
 from nsync import __version__
@@ -172,10 +172,8 @@ class EgressProxy(NamedTuple):
 DIRECT = EgressProxy()
 
 
-def read_proxy(option: Callable[[str], str]) -> EgressProxy:
-    """Reads the options of [nsync] by `option`, which gives "" for one that is not set. Raises
-    ConfigError."""
-    url, direct = option("egress_proxy"), option("egress_direct")
+def read_proxy(url: str, direct: tuple[str, ...]) -> EgressProxy:
+    """Reads `[nsync] egress_proxy`, which is "" if it is not set. Raises ConfigError."""
     try:
         parts = urlsplit(url)
         is_right = parts.scheme == "http" and parts.hostname and parts.port and parts.path in ("", "/")
@@ -183,12 +181,7 @@ def read_proxy(option: Callable[[str], str]) -> EgressProxy:
         is_right = False
     if url and not is_right:  # the text leaves the value out: it may contain a password
         raise ConfigError("[nsync] egress_proxy: it should be http://HOST:PORT, or http://USER:PASSWORD@HOST:PORT")
-    hosts = tuple(direct.replace(",", " ").split())
-    if wrong := [host for host in hosts if "/" in host or "*" in host or host.count(":") == 1]:
-        raise ConfigError(
-            f"[nsync] egress_direct, {wrong[0]!r}: it should be a host or a domain without a port, as cern.ch"
-        )
-    return EgressProxy(url or None, hosts)
+    return EgressProxy(url or None, direct)
 
 
 def proxy_for(policy: HttpPolicy, url: str, egress: EgressProxy = DIRECT) -> Optional[str]:

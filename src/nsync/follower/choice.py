@@ -6,7 +6,7 @@ import re
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
-from nsync import ConfigError
+from nsync import ConfigError, foreign
 
 OPTION, NOTHING = "[nsync-follow] scopes", "none"
 
@@ -26,8 +26,8 @@ EVERYTHING = Choice(("*",))
 
 
 def parse(text: str) -> Choice:
-    """Reads patterns with commas or spaces between them. Raises ConfigError."""
-    patterns = sorted(set(text.replace(",", " ").split()))
+    """Reads patterns with commas, line breaks or spaces between them. Raises ConfigError."""
+    patterns = sorted(foreign.list_items(text, at_blanks=True))
     if not patterns:
         raise ConfigError(
             f"{OPTION} is empty; write patterns such as 'scopes = atlas.*', or 'scopes = *' for everything, or"

@@ -208,22 +208,24 @@ def _next_work(report: Report) -> str:
 
 def read_options() -> Options:
     """Reads rucio.cfg, and checks it against Rucio's database. Raises ConfigError."""
-    sidecar, fts = _option("sidecar"), _option("fts")
+    sidecar, fts = _option("sidecar"), foreign.list_items(_option("fts") or "")
     if sidecar is None:
         raise ConfigError(f"rucio.cfg needs a section [{SECTION}] with 'sidecar = postgresql://…'")
     if unknown := set(get_config().options(SECTION)) - {*OPTIONS, *get_config().defaults()}:
         raise ConfigError(f"[{SECTION}] has no option {min(unknown)}; its options are {', '.join(OPTIONS)}")
-    if fts is not None and not fts.startswith(("https://", "http://")):
-        raise ConfigError(f"[{SECTION}] fts = {fts} is not a URL, such as https://fts.example.org:8446")
+    for url in fts:
+        if not re.fullmatch(r"https?://\S+", url):
+            raise ConfigError(f"[{SECTION}] fts = {url} is not a URL, such as https://fts.example.org:8446")
     distance = _option("distance") or str(StorageOptions().distance)
     if not (distance.isascii() and distance.isdigit()):
         raise ConfigError(f"[{SECTION}] distance = {distance} is not a whole number")
-    allowed = [url.strip() for url in (_option("allow_storage") or "").split(",") if url.strip()]
+    allowed = foreign.list_items(_option("allow_storage") or "")
     foreign.SiteStorage({}, allowed, ALLOW_STORAGE)  # so that a wrong URL ends the start, and not each round
     chosen = choice.parse(get_config().get(SECTION, "scopes", raw=True, fallback="*"))
     if is_old_db():
         raise ConfigError("Rucio's database is not of the installed release of Rucio; upgrade it first")
-    return Options(sidecar, _vo(), StorageOptions(fts, int(distance), tuple(allowed), _derives_istape()), chosen)
+    storage = StorageOptions(",".join(fts) or None, int(distance), allowed, _derives_istape())
+    return Options(sidecar, _vo(), storage, chosen)
 
 
 def _derives_istape() -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Optional
 
+from nsync.common.option_lists import list_items
 from nsync.common.wording import choices
 from nsync.core.charter.charter import Charter, Instance, organisation_of
 from nsync.errors import ConfigError
@@ -13,10 +14,11 @@ from nsync.rucio_bridge.outgoing.grants.mirror_grants import ALL, NONE
 
 
 def read(charter: Charter, me: Instance) -> Optional[tuple[str, ...]]:
-    """Returns the words of the option, and none for `none`; None if it is not set. Raises
-    ConfigError."""
-    value = options.text("mirrors", "")
-    return checked(f"[nsync] mirrors = {value}", value, charter, me.organisation) if value.strip() else None
+    """Returns the words of the option, and none for `none`; None if it is not set or misread.
+    Raises ConfigError."""
+    if options.list_problem("mirrors") or not (value := options.text("mirrors", "")).strip():
+        return None
+    return checked(f"[nsync] mirrors = {value}", value, charter, me.organisation)
 
 
 def checked(source: str, value: str, charter: Optional[Charter], organisation: str) -> tuple[str, ...]:
@@ -25,7 +27,7 @@ def checked(source: str, value: str, charter: Optional[Charter], organisation: s
 
     A member stays in the charter when it leaves, so a value that was right stays right.
     """
-    words = tuple(dict.fromkeys(value.replace(",", " ").split()))
+    words = list_items(value, at_blanks=True)
     if words == (NONE,):
         return ()
     if words == (ALL,):

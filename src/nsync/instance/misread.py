@@ -1,4 +1,5 @@
-"""Finds the limiting options that an operator has meant to set, and that nothing reads (R7.24).
+"""Finds the limiting options that an operator has meant to set, and that nothing reads, and the
+lists and expressions that cannot be read (R7.24).
 
 Their defaults limit less than he wanted, and what is signed meanwhile can never be erased.
 """
@@ -7,13 +8,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import accumulate
 from typing import NamedTuple, Optional
 
 from rucio.common.config import get_config
 
-from nsync.common.wording import meant, slip_of
+from nsync.common.wording import meant, one_line, slip_of
 from nsync.instance.option_table import OPTIONS
-from nsync.instance.options import ONLY_OURS, SECTION, is_ours, unknown
+from nsync.instance.options import LISTS, ONLY_OURS, SECTION, is_ours, list_problem, unknown
 from nsync.store.misread_options import WAITING
 
 OF_SHARING = ("private_metadata", "publish_max", "rse_expression", "shared_scopes", "scope_map", "mirrors")
@@ -40,31 +42,59 @@ class Misread(NamedTuple):
 
 
 def find() -> dict[str, Misread]:
-    """Returns the limiting options that are not set, although a line was meant as them."""
+    """Returns the limiting options that are not set, although a line was meant as them, and the
+    options with values that cannot be meant."""
     parser = get_config()
-    return {
+    unread = {
         option: line
         for option, line in _lines()
         if option in _MEANWHILE and not parser.get(SECTION, option, raw=True, fallback="")
     }
+    return {**dict(_wrong_values()), **unread}
 
 
 def of_sharing() -> dict[str, str]:
-    """Returns those that limit what is shared, each with its problem."""
-    return {option: line.problem for option, line in find().items() if option in OF_SHARING}
+    """Returns those for which new data wait, each with its problem."""
+    return {option: line.problem for option, line in find().items() if _MEANWHILE.get(option, WAITING) == WAITING}
 
 
 def problems() -> list[str]:
     """Says of each what is wrong and what follows from it, and then names the other unknown
     options."""
     misread = find()
-    texts = [f"{line.problem}; {_MEANWHILE[option]}" for option, line in misread.items()]
+    texts = [f"{line.problem}; {_MEANWHILE.get(option, WAITING)}" for option, line in misread.items()]
     if names := [name for name in unknown() if _meant_by(SECTION, name) not in misread]:
         texts.append(
             f"[nsync] has unknown options: {', '.join(names)}. They have no effect; docs/operator/configuration.md"
             " lists those that exist"
         )
     return texts
+
+
+def _wrong_values() -> Iterator[tuple[str, Misread]]:
+    parser = get_config()
+    for option in LISTS:
+        if problem := list_problem(option):
+            yield option, Misread(problem, parser.get(SECTION, option, raw=True, fallback=""))
+    # The expression of Rucio's listing is the default of ours.
+    section = SECTION if parser.has_option(SECTION, "rse_expression") else "opendata"
+    expression = parser.get(section, "rse_expression", fallback=None)
+    if (expression or section == SECTION) and not _is_expression(expression or ""):
+        problem = (
+            f"[{section}] rse_expression = {one_line(expression or '')} is not a valid RSE expression: write it on one"
+            " line, without blanks, quotes or comments, as OpenData=True&tier=1"
+        )
+        yield "rse_expression", Misread(problem, expression or "")
+
+
+def _is_expression(text: str) -> bool:
+    """Tells whether a text has the syntax of Rucio's RSE expressions."""
+    if re.fullmatch(r"[A-Za-z]+=[A-Za-z]+", text):  # the usual case spares a command the import of Rucio's core
+        return True
+    from rucio.core.rse_expression_parser import PATTERN
+
+    depths = [0, *accumulate({"(": 1, ")": -1}.get(char, 0) for char in text)]
+    return re.fullmatch(PATTERN, text) is not None and min(depths) == depths[-1] == 0
 
 
 def _lines() -> Iterator[tuple[str, Misread]]:

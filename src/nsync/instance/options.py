@@ -1,23 +1,27 @@
 """Reads single options of `[nsync]` by their kind. `option_table` has their defaults.
 
-Each function raises a ConfigError that names the option, its value, and what it should be.
+Each function raises a ConfigError that names the option, its value, and what it should be. Only
+a wrong list raises none, since the node must start with it (`misread`).
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from configparser import ConfigParser
+from configparser import ConfigParser, InterpolationError
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from rucio.common.config import Config, config_get, get_config
 
+from nsync.common.net import EgressProxy, read_proxy
+from nsync.common.option_lists import list_items
 from nsync.common.wording import meant
 from nsync.errors import ConfigError
 from nsync.instance.option_table import OPTIONS
+from nsync.rucio_access.foreign_storage import DIRECTORY, is_directory
 from nsync.rucio_access.host.server_file import not_set
 
 SECTION = "nsync"
@@ -29,6 +33,35 @@ switched off."""
 ONLY_OURS = ("private_metadata", "publish_max", "shared_scopes")
 """The names that are ours in any section, as when they were added at the end of the file."""
 _URLS = ("fts", "allow_storage", "egress_proxy", "egress_direct")
+
+
+class ListForm(NamedTuple):
+    """Describes the items of an option that is a list."""
+
+    is_item: Callable[[str], object]
+    should_be: str
+    at_blanks: bool = False
+
+
+LISTS = {
+    "private_metadata": ListForm(
+        re.compile(r"""[^\s"'“”‘’;#\[\]]+""").fullmatch,
+        "a key or a pattern, as review_*; a ? stands for a blank or any other character in a key. Of a path such as"
+        " 'authors[].email', write the top-level key: 'authors'",
+    ),
+    "shared_scopes": ListForm(re.compile(r"[\w.-]+", re.ASCII).fullmatch, "the full name of a scope"),
+    "scope_map": ListForm(re.compile(r"[\w.-]+:[\w.-]+", re.ASCII).fullmatch, "FOREIGN_SCOPE:LOCAL_SCOPE"),
+    "mirrors": ListForm(re.compile(r"[\w-]+").fullmatch, "all, none, or the name of a member", at_blanks=True),
+    "fts": ListForm(
+        re.compile(r"https?://[^\s/;][^\s;]*").fullmatch, "the URL of an FTS server, as https://fts.example.org:8446"
+    ),
+    "allow_storage": ListForm(lambda url: is_directory(url) and ";" not in url, DIRECTORY),
+    "egress_direct": ListForm(
+        re.compile(r"[\w.-]+|[\da-fA-F]*(:[\da-fA-F.]*){2,}").fullmatch,
+        "a host or a domain without a port, as cern.ch",
+        at_blanks=True,
+    ),
+}
 
 
 def without_comment(urls: str) -> str:
@@ -114,8 +147,31 @@ def text(name: str, default: Optional[str] = None) -> str:
 
 
 def words(name: str) -> tuple[str, ...]:
-    """Reads a list that is separated by commas."""
-    return tuple(filter(None, map(str.strip, text(name, "").split(","))))
+    """Reads a list, up to its first wrong item. What follows that may be a comment."""
+    return _read_list(name)[0]
+
+
+def list_problem(name: str) -> Optional[str]:
+    """Says what is wrong with a list; None if it is right."""
+    return _read_list(name)[1]
+
+
+def _read_list(name: str) -> tuple[tuple[str, ...], Optional[str]]:
+    form = LISTS[name]
+    try:
+        items = list_items(text(name, ""), form.at_blanks)
+    except InterpolationError:
+        return (), f"[nsync] {name}: write %% for each %"
+    for position, item in enumerate(items):
+        if not (item.isprintable() and form.is_item(item)):
+            advice = "Separate items by commas or line breaks, without quotes or comments"
+            return items[:position], f"[nsync] {name}, {item!r}: it should be {form.should_be}. {advice}"
+    return items, None
+
+
+def egress_proxy() -> EgressProxy:
+    """Returns the proxy through which other instances are called. It needs no other option."""
+    return read_proxy(text("egress_proxy"), words("egress_direct"))
 
 
 def _assert_listed(name: str) -> None:

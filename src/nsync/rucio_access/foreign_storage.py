@@ -66,6 +66,7 @@ def is_path_below(path: str) -> bool:
 
 # ---- the storage of this site
 
+DIRECTORY = "the URL of a directory, as root://eos.example.org/eos/opendata/ or file:///mnt/open/"
 _DIRECTORY_URL = re.compile(
     r"(?:file://|[a-z][a-z0-9+.-]*://(?:[\w.-]+|\[[0-9a-f:]+\])(?::(?P<port>[0-9]{1,5}))?)/[^\s?#]*"
 )
@@ -85,12 +86,14 @@ class _StorageArea(NamedTuple):
 def require_directories(urls: Iterable[str], option: str) -> None:
     """Raises ConfigError unless each value of an option is the URL of a directory."""
     for url in urls:
-        match = _DIRECTORY_URL.fullmatch(url)
-        if match is None or int(match["port"] or 0) >= 1 << 16:
-            raise ConfigError(
-                f"{option}, {url!r}: it should be the URL of a directory, as"
-                " root://eos.example.org/eos/opendata/ or file:///mnt/open/"
-            )
+        if not is_directory(url):
+            raise ConfigError(f"{option}, {url!r}: it should be {DIRECTORY}")
+
+
+def is_directory(url: str) -> bool:
+    """Tells whether a text is the URL of a directory."""
+    match = _DIRECTORY_URL.fullmatch(url)
+    return match is not None and int(match["port"] or 0) < 1 << 16
 
 
 class SiteStorage:

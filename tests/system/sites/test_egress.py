@@ -11,8 +11,8 @@ from tests.system.sites import servers
 from tests.system.sites.site import configure, wait_for
 
 
-def options(proxy: str = "http://proxy.example.org:3128", direct: str = ""):
-    return read_proxy({"egress_proxy": proxy, "egress_direct": direct}.__getitem__)
+def options(proxy: str = "http://proxy.example.org:3128", direct: tuple[str, ...] = ()):
+    return read_proxy(proxy, direct)
 
 
 @pytest.mark.parametrize(
@@ -27,7 +27,7 @@ def options(proxy: str = "http://proxy.example.org:3128", direct: str = ""):
     ],
 )
 def test_hosts_and_domains_can_be_called_directly(url, is_direct):
-    assert (options(direct=".Lab.example, ::1").for_url(url) is None) == is_direct
+    assert (options(direct=(".Lab.example", "::1")).for_url(url) is None) == is_direct
 
 
 @pytest.mark.parametrize("proxy", ["proxy:3128", "http://proxy", "socks5://proxy:1080", "http://me:secret@proxy:99999"])
