@@ -122,12 +122,12 @@ def decoded_ops(frames):
     return [part for frame in frames for op in decode_frame(frame).ops for part in decode_op(op)]
 
 
-def anonymous_answers(client, names: Iterable[Names], of_nsync=True, routes=_ROUTES):
+def anonymous_answers(client, names: Iterable[Names], of_nsync=True, routes=_ROUTES, files=True):
     """Returns what a Flask client gets without a login, by Rucio's own routes and those of nsync.
     Ask only for names without a mark, since an error repeats the name."""
     paths = ["/opendata/public/dids", *(["/nsync/public/records"] if of_nsync else [])]
     for scope, name in names:
-        paths.append(f"/opendata/public/dids/{scope}/{name}?files=1&meta=1&doi=1")
+        paths.append(f"/opendata/public/dids/{scope}/{name}?files={int(files)}&meta=1&doi=1")
         paths += [f"/nsync/public/{route}?scope={scope}&name={name}" for route in routes if of_nsync]
     answers = {path: client.get(path) for path in paths}
     assert not [path for path, answer in answers.items() if answer.status_code == 500]

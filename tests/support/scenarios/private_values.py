@@ -63,11 +63,12 @@ def values_at(at: Instance) -> dict[Place, Any]:
     return values
 
 
-def anonymous_answers(at: Instance) -> dict[str, str]:
-    """Returns what anybody gets, by the routes of nsync and of Rucio."""
+def anonymous_answers(at: Instance, files: bool = False) -> dict[str, str]:
+    """Returns what anybody gets, by the routes of nsync and of Rucio. Rucio's listing of `files`
+    costs more than all the rest, and has no metadata."""
     with serving(at) as server:
         assert server.get("/nsync/public/records").status_code == 200
-        return twins.anonymous_answers(server, [did.names for did in DIDS], routes=["record"])
+        return twins.anonymous_answers(server, [did.names for did in DIDS], routes=["record"], files=files)
 
 
 class History:
@@ -98,7 +99,8 @@ class History:
         self.private.require_unchanged()
         twins.require_no_mark("the log", twins.decoded_ops(self.atlas.frames()), self.released)
         if act not in (self.edit, self.edit_in_bulk, self.erase_or_make):  # these change only the rows of cms
-            twins.require_no_mark("a reader at atlas", anonymous_answers(self.atlas), self.released)
+            answers = anonymous_answers(self.atlas, files=act == self.finish)
+            twins.require_no_mark("a reader at atlas", answers, self.released)
         if act in (self.exchange, self.withdraw_and_undo, self.finish):
             twins.require_no_mark("a reader at cms", anonymous_answers(self.cms), self.released)
 
