@@ -53,6 +53,7 @@ MISTAKES = [
     ("key relist {}", "ab" * 32, 1, "no manifest of atlas names the key abab"),
     ("bridge allow {}", "atlsa", 1, "there is no scope 'atlsa' here"),
     ("bridge allow --metadata {}", "reveiw_*", 1, "the pattern reveiw_* is not in effect"),
+    ("bridge allow --value {}", "/store/user", 1, "a folder that ends with a slash"),
     ("bridge install --drop {}", "ab" * 32, 1, "the upgrade voids no such key or version"),
     ("charter keygen {}", "HOME/none/root.key", 1, "cannot be written: No such file"),
     ("charter sign {} --root HOME/root.key", "HOME/rucio.cfg", 1, "cannot be read as JSON"),

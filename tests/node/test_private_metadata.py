@@ -50,6 +50,23 @@ def test_a_slip_publishes_nothing_and_the_release_shows_the_values_and_asks(temp
         wait_until(lambda: "hush" in signed(atlas), node.said)
 
 
+def test_a_value_is_released_after_its_question_and_a_key_also_beforehand(template_database, tmp_path):
+    with closing(Federation(template_database, tmp_path, ["atlas"])) as federation:
+        atlas = federation.site("atlas")
+        atlas.add_scope("atlas")
+        atlas.publish_dataset("atlas", "d")
+        set_meta(atlas, Did("atlas", "d"), {"campaign": "help@example.org", "project": "bob@example.org"})
+        set_meta(atlas, Did("atlas", "d.f0"), {"campaign": "ann@example.org"})
+        assert nsync(atlas, "bridge", "allow", "--metadata", "project", "--yes").returncode == 0
+        nsync(atlas, "serve", "--run-once")
+        assert nsync(atlas, "bridge", "allow", "--value", "/", "--yes").returncode == 1
+        done = nsync(atlas, "bridge", "allow", "--value", "help@example.org", "--yes", "--json")
+        assert 'campaign (column, 1 DID): "help@example.org" in atlas:d' in done.stderr
+        assert json.loads(done.stdout)["released"] == 1
+        nsync(atlas, "serve", "--run-once")
+        assert [name for name in ("help@", "bob@", "ann@") if name in signed(atlas)] == ["help@", "bob@"]
+
+
 def test_the_tables_are_not_dropped_while_only_they_know_a_pattern(template_database, tmp_path):
     with closing(Federation(template_database, tmp_path, ["atlas"])) as federation:
         atlas = federation.site("atlas")

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from nsync.records.personal_data import looks_personal, may_be_personal
+from nsync.records.personal_data import can_be_released, looks_personal, may_be_personal
 
 PERSONAL = [
     "ann@example.org",
@@ -40,6 +40,18 @@ PERSONAL = [
     "db_password",
     "--password=made-up",
     "oracle://ann:made-up@db/conditions",
+    "oracle://ann:123.456@db/conditions",
+    "20231234@student.example.edu",
+    "ann.19.85@example.org",
+    "27279.93@schedd.example.org by ann@example.org",
+    "CN=ann.smith",
+    "CN=ann.m.li",
+    "CN=ann.marie.smith,O=Example",
+    "/CN=host.example.org/CN=Ann Smith",
+    "/CN=host.example.org/emailAddress=ann@example.org",
+    "store/user/ann/skim.root",
+    "/home/ann/docs/user/guide.md",
+    "/store/user/ann.smith",
 ]
 PHYSICS = [
     "MadGraph5_aMC@NLO.2.6.5",
@@ -94,6 +106,14 @@ PHYSICS = [
     "https://example.org/~higgs/plots",
     "readable without a password",
     "/eos/work/skims/a.root",
+    "27279.93@justin-prod-sched01.example.org",
+    "job 12345.0@jobsub01.fnal.gov, 12346.0@jobsub01.fnal.gov",
+    "/DC=ch/DC=cern/OU=computers/CN=eospublic.cern.ch",
+    "CN=host/door-1.example.org,O=Example",
+    "CN = *.example.org",
+    "docs/user/guide.md",
+    "docs/user/tutorial/first_steps.ipynb",
+    "guides/users/intro.rst",
 ]
 
 
@@ -107,3 +127,22 @@ def test_a_personal_text_is_found_at_any_depth(text):
 @pytest.mark.parametrize("text", PHYSICS)
 def test_physics_passes(text):
     assert not looks_personal(text)
+
+
+def test_a_release_covers_its_whole_text_or_the_paths_below_its_folder_and_no_more():
+    released = ["help@example.org", "/CN=Robot", "/store/user/AGC/", "/eos/opendata/rucio/user/"]
+    assert all(map(can_be_released, released))
+    assert not any(map(can_be_released, ["", "/", "/store/", "@", "example.org"]))
+    passing = ["help@example.org", "/CN=Robot", "root://door//store/user/AGC/a", "/eos/opendata/rucio/user/ann/a"]
+    assert all(map(looks_personal, passing))
+    assert not looks_personal({"all": passing}, released)
+    for text in (
+        "self-help@example.org",
+        "help@example.org, ann@example.org",
+        "/CN=Robot Ann",
+        "/store/user/AGC2/a",
+        "/private/store/user/AGC/a",
+        "/store/user/AGC/a /store/user/ann/b",
+        "/store/user/AGC/ann@example.org",
+    ):
+        assert looks_personal([*passing, text], released), text

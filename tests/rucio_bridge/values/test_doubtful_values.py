@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 from urllib.parse import urlencode
 
@@ -31,14 +32,14 @@ from tests.support.bridge.drift import diff, repair_all
 from tests.support.bridge.foreign_links import audit
 from tests.support.bridge.taking_back import withdraw
 from tests.support.databases.instances import settle
-from tests.support.plugins.repetitions import seeds, times
+from tests.support.plugins.repetitions import sampled, seeds, times
 from tests.support.scenarios.private_values import DoubtfulHistory
 from tests.support.web.guest_server import ask, guest_token, serving
 
 pytestmark = pytest.mark.postgres
 
 SCOPE = "atlas.shared"
-D = Did(SCOPE, "d")
+D, FILE = Did(SCOPE, "d"), Did(SCOPE, "d.f0")
 MAIL = "SECRET@example.org"
 
 
@@ -71,7 +72,7 @@ def decide(at, problem):
     assert "allow" not in problem.command, "the command that stands alone is safe to paste"
     pattern = key_in(problem)
     with at.bridge.database.writing_rucio(snapshot=False) as tx:
-        operations.end_pattern(tx, pattern, [key.key for key in operations.leaving_with(tx, pattern).keys])
+        operations.end_pattern(tx, pattern, operations.leaving_with(tx, pattern))
 
 
 def test_personal_values_wait_for_the_operator_and_the_rest_is_complete(pair):
@@ -89,39 +90,62 @@ def test_personal_values_wait_for_the_operator_and_the_rest_is_complete(pair):
 
     decide(atlas, by_key["shift"])
     keep_private(atlas, "campaign")
-    set_meta(atlas, Did(SCOPE, "d.f0"), {"shift": "bob@example.org"})
+    set_meta(atlas, FILE, {"shift": "bob@example.org"})
     assert causes(pair, D) == ["", ""]
     assert (columns_of(cms, D)["campaign"], keys_of(cms, D)["shift"]) == (None, crew)
-    assert keys_of(cms, Did(SCOPE, "d.f0")) == {"shift": "bob@example.org"}
+    assert keys_of(cms, FILE) == {"shift": "bob@example.org"}
     assert withheld_at(atlas) == problems(atlas, pair) == []
 
 
-@pytest.mark.parametrize("key", ["who's on call", "*", "a[0]"])
-def test_the_advice_releases_an_unusual_key_and_no_other(pair, key):
+def test_the_advice_releases_an_unusual_key_and_no_other(pair):
     atlas, cms = pair
+    keys = ["who's on call", "*", "a[0]"]
     atlas.publish_dataset(*D.names, files=1)
-    set_meta(atlas, D, {key: "ann@example.org", "zz": MAIL})
+    set_meta(atlas, D, {**dict.fromkeys(keys, "ann@example.org"), "zz": MAIL})
     settle(pair)
-    decide(atlas, next(problem for problem in problems(atlas, pair) if key_in(problem) != "zz"))
+    for problem in problems(atlas, pair):
+        if key_in(problem) != "zz":
+            decide(atlas, problem)
     settle(pair)
-    assert keys_of(cms, D) == {key: "ann@example.org"}
+    assert keys_of(cms, D) == dict.fromkeys(keys, "ann@example.org")
 
 
-@pytest.mark.parametrize("author", [0, 1], ids=["the home's", "a grantee's"])
-def test_the_value_that_it_replaces_is_retracted_and_a_harmless_one_ends_the_doubt(pair, author):
+def test_a_released_text_or_folder_passes_and_other_values_of_its_key_are_still_judged(pair):
+    atlas, cms = pair
+    harmless = {"desk": "help@example.org", "inputs": ["/store/user/AGC/a.root"]}
+    atlas.publish_dataset(*D.names, files=1)
+    set_meta(atlas, D, {"job": harmless})
+    set_meta(atlas, FILE, {"job": {**harmless, "user": MAIL}})
+    for text, published in (("help@example.org", []), ("/store/user/AGC/", [("job", 1, str(D))])):
+        settle(pair)
+        assert keys_of(cms, D) == {}
+        with atlas.bridge.database.writing_rucio(snapshot=False) as tx:
+            leaving = operations.leaving_with_text(tx, text)
+            operations.allow_text(tx, text)
+        assert [(key.key, key.dids, key.sample_did) for key in leaving.keys] == published
+    settle(pair)
+    assert (keys_of(cms, D), listed(atlas)) == ({"job": harmless}, [("d.f0", "json.job")])
+    assert "SECRET" not in signed(atlas)
+
+
+def test_the_value_that_it_replaces_is_retracted_and_a_harmless_one_ends_the_doubt(pair):
     atlas, cms = pair
     atlas.publish_dataset(*D.names, files=1)
     settle(pair)
-    set_meta(pair[author], D, {"contact": "the office", "campaign": "mc"})
+    authors = {D: atlas, FILE: cms}
+    for did, author in authors.items():
+        set_meta(author, did, {"contact": "the office", "campaign": "mc"})
     settle(pair)
-    set_meta(atlas, D, {"contact": MAIL, "campaign": MAIL})
+    for did in authors:
+        set_meta(atlas, did, {"contact": MAIL, "campaign": MAIL})
     assert_at_rest(pair)
-    assert (columns_of(cms, D)["campaign"], keys_of(cms, D)) == (None, {})
-    assert (columns_of(atlas, D)["campaign"], keys_of(atlas, D)) == (MAIL, {"contact": MAIL})
-
-    set_meta(atlas, D, {"contact": "the desk", "campaign": None})
+    for did in authors:
+        assert (columns_of(cms, did)["campaign"], keys_of(cms, did)) == (None, {})
+        assert (columns_of(atlas, did)["campaign"], keys_of(atlas, did)) == (MAIL, {"contact": MAIL})
+        set_meta(atlas, did, {"contact": "the desk", "campaign": None})
     settle(pair)
-    assert (keys_of(cms, D), withheld_at(atlas)) == ({"contact": "the desk"}, [])
+    assert [keys_of(cms, did) for did in authors] == 2 * [{"contact": "the desk"}]
+    assert withheld_at(atlas) == []
 
 
 def test_sheets_runs_audits_and_an_undo_leave_it_out(pair):
@@ -154,16 +178,21 @@ def test_sheets_runs_audits_and_an_undo_leave_it_out(pair):
     assert len(problems(atlas, pair)) == 4
 
 
-@pytest.mark.parametrize("is_drained", [True, False])
-@pytest.mark.parametrize("keeper", [0, 1], ids=["home", "grantee"])
-def test_no_incoming_change_and_no_repair_overwrites_it(pair, keeper, is_drained):
+@pytest.mark.parametrize(
+    "case",
+    sampled(
+        ["home, waiting", "grantee, drained"],
+        ["home, waiting", "home, drained", "grantee, waiting", "grantee, drained"],
+    ),
+)
+def test_no_incoming_change_and_no_repair_overwrites_it(pair, case):
+    keeper, is_drained = int("grantee" in case), "drained" in case
     here, there = pair[keeper], pair[1 - keeper]
-    file = Did(SCOPE, "d.f0")
     pair[0].publish_dataset(*D.names, files=FILES_MIN)
     set_meta(pair[0], D, {"contact": "the office", "project": "p"})
     settle(pair)
     set_meta(here, D, {"contact": MAIL})
-    set_meta(here, file, {"campaign": MAIL})
+    set_meta(here, FILE, {"campaign": MAIL})
     if is_drained:
         settle(pair)
     set_meta(there, D, {"contact": "theirs", "energy": 8})
@@ -171,7 +200,7 @@ def test_no_incoming_change_and_no_repair_overwrites_it(pair, keeper, is_drained
     there.work()
     here.fetch(there)
     assert_at_rest(pair, here)
-    assert columns_of(there, file)["campaign"] == "theirs"
+    assert columns_of(there, FILE)["campaign"] == "theirs"
     if is_drained:  # otherwise it is concurrent with the retraction of the old value
         assert keys_of(there, D)["contact"] == "theirs"
 
@@ -179,7 +208,7 @@ def test_no_incoming_change_and_no_repair_overwrites_it(pair, keeper, is_drained
     assert repair_all(here).written == ((D,) if keeper else ())
     assert columns_of(here, D)["campaign"] == MAIL
     here.bridge.rebuild(here.now_ms)
-    assert (keys_of(here, D), columns_of(here, file)["campaign"]) == ({"contact": MAIL, "energy": 8}, MAIL)
+    assert (keys_of(here, D), columns_of(here, FILE)["campaign"]) == ({"contact": MAIL, "energy": 8}, MAIL)
 
 
 def test_a_did_that_its_grantee_erases_stays_while_it_has_one(pair):
@@ -222,19 +251,23 @@ def test_what_a_program_publishes_is_not_judged():
         assert here.get(D).metadata == {"contact": "ann@example.org"}
 
 
-@pytest.mark.parametrize("is_drained", [True, False])
-def test_guests_and_readers_get_it_nowhere(pair, is_drained):
+def test_guests_and_readers_get_it_nowhere(pair):
     atlas, _ = pair
-    keep_private(atlas, "Internal_Note")
+    keep_private(atlas, "Internal_Note", "room")
     atlas.publish_dataset(*D.names, files=3)
     for name in ("d.f1", "d.f2"):
         set_meta(atlas, Did(SCOPE, name), {"contact": "SEC office"})
     settle(pair)
-    for did in (D, Did(SCOPE, "d.f0")):
-        set_meta(atlas, did, {"contact": MAIL, "campaign": MAIL, "internal_note": "SECRET"})
-    set_open_data(atlas, D, meta={"title": "Muons", "internal_note": "SECRET"})
-    if is_drained:
-        settle(pair)
+    for did in (D, FILE):
+        set_meta(atlas, did, {"contact": MAIL, "campaign": MAIL, "internal_note": "SECRET", "room": "SECRET"})
+        set_meta(atlas, did, {"shift": {"room": "SECRET"}})
+    set_open_data(atlas, D, meta={"title": "Muons", "internal_note": "SECRET", "metadata": {"room": "SECRET"}})
+    assert_hidden(atlas)  # before the node has seen the values
+    settle(pair)
+    assert_hidden(atlas)
+
+
+def assert_hidden(atlas):
     token = guest_token("cms", "atlas")
     of_guests = [f"/dids/{SCOPE}/d/meta?plugin={plugin}" for plugin in ("ALL", "JSON", "DID_COLUMN")]
     of_guests += [f"/dids/{SCOPE}/d", f"/opendata/dids/{SCOPE}/d?meta=1", f"/nsync/did?scope={SCOPE}&name=d&part=meta"]
@@ -283,60 +316,79 @@ def test_the_key_of_a_slip_waits_until_the_pattern_is_corrected(pair):
         assert [key.key for key in operations.leaving_with(tx, "contact.room").keys] == ["contact"]
 
 
-@pytest.mark.parametrize("where", ["the same DID", "a private DID", "a later DID"])
-def test_a_pattern_that_matches_an_existing_key_is_no_slip(pair, where):
+def test_a_private_key_waits_at_any_depth_whichever_other_records_exist(pair):
     atlas, cms = pair
     keep_private(atlas, "internal_note", "campaign")
-    atlas.publish_dataset(*D.names, files=1)
-    atlas.add_did("atlas.private", "draft")
-    settle(pair)
-    set_meta(atlas, D, {"internal_notes": "public", "campaigns": 2})
-    if where == "a later DID":
+    before, plain, after = (Did(SCOPE, name) for name in ("before", "plain", "after"))
+    for did, values in (
+        (before, {"metadata": {"internal_note": "SECRET"}, "internal_notes": "SECRET"}),
+        (plain, {"internal_note": "SECRET"}),
+        (after, {"metadata": [{"Campaign": "SECRET"}], "Internal-Note": "SECRET"}),
+    ):
+        atlas.publish_dataset(*did.names, files=1)
+        set_meta(atlas, did, values)
+        set_open_data(atlas, did, meta={"title": "Muons", **values})
         settle(pair)
-        assert keys_of(cms, D) == {"campaigns": 2}
-    other = {"the same DID": D, "a private DID": Did("atlas.private", "draft"), "a later DID": Did(SCOPE, "d.f0")}
-    set_meta(atlas, other[where], {"internal_note": "SECRET"})
-    assert_at_rest(pair)
-    assert (keys_of(cms, D), withheld_at(atlas)) == ({"internal_notes": "public", "campaigns": 2}, [])
+        assert record_of(cms, did)["meta"] == {"title": "Muons"}
+    assert_at_rest(pair, did=before)
+    assert {key_in(problem) for problem in problems(atlas, pair)} == {"metadata", "internal_notes", "Internal-Note"}
 
 
-def test_a_release_does_not_cover_a_later_slip(pair):
+def test_a_release_covers_no_later_slip_and_no_private_key_that_the_operator_has_not_seen(pair):
     atlas, cms = pair
     atlas.publish_dataset(*D.names, files=1)
-    end_pattern(atlas, "contact")
-    keep_private(atlas, "Contact")
-    set_meta(atlas, D, {"contact": MAIL})
-    assert_at_rest(pair)
-    decide(atlas, *problems(atlas, pair))
+    keep_private(atlas, "room", "phone")
+    for key in ("contact", "shift"):
+        end_pattern(atlas, key)
+    keep_private(atlas, "room", "phone", "Contact")
+    values = {"contact": "ann@example.org", "shift": {"room": 7}}
+    set_meta(atlas, D, values)
     settle(pair)
-    assert keys_of(cms, D) == {"contact": MAIL}
+    assert keys_of(cms, D) == {}
+    for problem in problems(atlas, pair):
+        decide(atlas, problem)
+    set_meta(atlas, FILE, {"shift": {"room": 8, "phone": "SECRET"}})
+    settle(pair)
+    assert (keys_of(cms, D), listed(atlas)) == (values, [("d.f0", "json.shift")])
 
 
-@pytest.mark.parametrize("decision", ["private", "released"])
-def test_an_upgrade_takes_nothing_back_and_status_names_the_keys_that_a_slip_has_missed(pair, decision):
+def test_an_upgrade_takes_nothing_back_and_status_names_the_keys_that_a_slip_has_missed(pair):
+    def missed():
+        return {key_in(problem): problem for problem in problems(atlas, pair, "missed-key")}
+
     atlas, cms = pair
+    other, patterns = Did(SCOPE, "other"), ["Campaign", "Internal_Note", "room"]
+    old = {"internal_note": "old", "metadata": {"room": "old"}}
     atlas.publish_dataset(*D.names, files=FILES_MIN)
-    atlas.edit("UPDATE dids SET campaign = 'old' WHERE did_type = 'F'")
-    set_open_data(atlas, D, meta={"title": "Muosn", "internal_note": "old"})
+    atlas.publish_dataset(*other.names, files=1)
+    atlas.edit("UPDATE dids SET campaign = 'old' WHERE name LIKE 'd.f%'")
+    for did in (D, other):
+        set_open_data(atlas, did, meta={"title": "Muosn", **old})
     settle(pair)
-    with atlas.bridge.database.writing() as tx:  # as 0.8.0 has left it
-        named_values.write(tx.connection, "private metadata", b'["Campaign", "Internal_Note"]')
-    keep_private(atlas, "Campaign", "Internal_Note")
-    set_open_data(atlas, D, meta={"title": "Muons", "internal_note": "old"})
+    with atlas.bridge.database.writing() as tx:  # as 0.9.0 has left it
+        named_values.write(tx.connection, "private metadata", json.dumps(patterns).encode())
+        named_values.write(tx.connection, "metadata keys", b'{"allowed": {}, "matched": ["room"], "missed": {}}')
+        named_values.write(tx.connection, "repairs done", b"[1, 2, 3, 4, 5, 6, 7, 8]")
+    keep_private(atlas, *patterns)
+    settle(pair)
+    assert sorted(missed()) == ["campaign", "internal_note", "metadata"]
+    set_open_data(atlas, D, meta={"title": "Muons", **old})
     assert_at_rest(pair)
-    assert record_of(cms, D)["meta"] == {"title": "Muons", "internal_note": "old"}
+    assert record_of(cms, D)["meta"] == {"title": "Muons", **old}
     assert cms.query("SELECT count(campaign) FROM dids") == [(FILES_MIN,)]
-    missed = problems(atlas, pair, "missed-key")
-    assert sorted(map(key_in, missed)) == ["campaign", "internal_note"]
 
-    if decision == "private":
-        keep_private(atlas, "campaign", "internal_note")
-    else:
-        for problem in missed:
-            decide(atlas, problem)
-    assert_at_rest(pair)
-    assert problems(atlas, pair, "missed-key") == []
-    assert ("internal_note" in record_of(cms, D)["meta"]) == (decision == "released")
+    # Each of the three decisions ends one of the problems.
+    decide(atlas, missed()["internal_note"])
+    keep_private(atlas, *patterns, "campaign")
+    settle(pair)
+    for _ in (D, other):
+        (problem,) = missed().values()
+        named = other if str(other) in problem.text else D
+        set_open_data(atlas, named, meta={"internal_note": "old", "metadata": {}})
+        settle(pair)
+    assert missed() == {}
+    assert record_of(cms, D)["meta"] == record_of(cms, other)["meta"] == {"internal_note": "old", "metadata": {}}
+    assert cms.query("SELECT count(campaign) FROM dids") == [(0,)]
 
 
 @pytest.mark.parametrize("seed", seeds(1, 15))

@@ -123,39 +123,45 @@ def test_a_parked_edit_arrives_with_its_retry_and_is_not_undone_meanwhile(pair):
     assert_at_rest(pair)
 
 
-@pytest.mark.parametrize("key", ["campaign", "phone"])
-def test_a_did_that_its_grantee_erases_stays_while_it_has_a_private_value(pair, key):
+def test_a_did_that_its_grantee_erases_stays_while_it_has_a_private_value(pair):
     atlas, cms = pair
-    keep_private(atlas, key)
-    for name in ("d", "other"):
+    keys = ("campaign", "phone")  # a column and a JSON key; each is also the name of its DID
+    keep_private(atlas, *keys)
+    for name in (*keys, "other"):
         cms.add_did(SCOPE, name)
-        set_meta(cms, Did(SCOPE, name), {key: "theirs"})
+        set_meta(cms, Did(SCOPE, name), dict.fromkeys(keys, "theirs"))
     settle(pair)
-    set_meta(atlas, D, {key: "SECRET"})
-    for name in ("d", "other"):
+    for key in keys:
+        set_meta(atlas, Did(SCOPE, key), {key: "SECRET"})
+    for name in (*keys, "other"):
         cms.delete_did(SCOPE, name)
     settle(pair)
-    assert atlas.names(SCOPE) == {"d"}
-    assert "SECRET" in repr(values_of(atlas))
-    assert "private metadata" in atlas.parked()[D]
+    assert atlas.names(SCOPE) == set(keys)
+    for key in keys:
+        assert "SECRET" in repr(values_of(atlas, Did(SCOPE, key)))
+        assert "private metadata" in atlas.parked()[Did(SCOPE, key)]
 
-    atlas.edit("UPDATE dids SET campaign = NULL" if key == "campaign" else "DELETE FROM did_meta")
+    atlas.edit("UPDATE dids SET campaign = NULL", "DELETE FROM did_meta")
     atlas.bridge.retry_parked(atlas.now_ms)
     assert atlas.names(SCOPE) == set()
 
 
-@pytest.mark.parametrize("rest", [{}, {"authors": authors(1000)}], ids=["small", "large"])
-def test_a_key_that_becomes_private_is_taken_back_although_a_grantee_has_repeated_it(pair, rest):
+def test_a_key_that_becomes_private_is_taken_back_although_a_grantee_has_repeated_it(pair):
+    def set_documents(at, **values):
+        for did, rest in rests.items():
+            set_open_data(at, did, meta={**values, **rest})
+        settle(pair)
+
     atlas, cms = pair
-    atlas.publish_dataset(*D.names, files=1)
-    set_open_data(atlas, D, meta={"title": "Muosn", "phone": "555", **rest})
-    settle(pair)
-    set_open_data(cms, D, meta={"title": "Muons", "phone": "555", **rest})
-    settle(pair)
+    rests = {Did(SCOPE, "small"): {}, Did(SCOPE, "large"): {"authors": authors(1000)}}
+    for did in rests:
+        atlas.publish_dataset(*did.names, files=1)
+    set_documents(atlas, title="Muosn", phone="555")
+    set_documents(cms, title="Muons", phone="555")
     keep_private(atlas, "phone")
-    set_open_data(atlas, D, meta={"title": "Muons", "phone": "SECRET", **rest})
-    settle(pair)
-    assert record_of(cms, D)["meta"] == {"title": "Muons", **rest}
+    set_documents(atlas, title="Muons", phone="SECRET")
+    for did, rest in rests.items():
+        assert record_of(cms, did)["meta"] == {"title": "Muons", **rest}
 
 
 def test_a_private_key_that_a_grantee_brings_back_is_taken_back_at_once(pair):
@@ -205,16 +211,14 @@ def test_private_values_in_a_foreign_did_outlast_edits_and_repairs_unless_they_c
     assert diff(cms).differences == []
 
 
-@pytest.mark.parametrize("before", ["listed", "misread", "stored by 0.7.0"])
-def test_a_pattern_that_leaves_the_option_stays_in_effect_until_it_is_released(pair, before):
+def test_a_pattern_that_leaves_the_option_stays_in_effect_until_it_is_released(pair):
     atlas, cms = pair
-    if before == "stored by 0.7.0":
-        with atlas.bridge.database.writing() as tx:
-            named_values.write(tx.connection, "private metadata", b'["campaign", "ph*"]')
-    else:
-        keep_private(atlas, "campaign", "ph*", misread={"private_metadata": "a slip"} if before == "misread" else None)
+    with atlas.bridge.database.writing() as tx:  # as 0.7.0 has stored it
+        named_values.write(tx.connection, "private metadata", b'["campaign"]')
+    keep_private(atlas, "note")
+    keep_private(atlas, "note", "ph*", misread={"private_metadata": "a slip"})
     atlas.publish_dataset(*D.names, files=1)
-    set_meta(atlas, D, {"campaign": "SECRET", "phone": "SECRET", "photo": "SECRET"})
+    set_meta(atlas, D, {"campaign": "SECRET", "note": "SECRET", "phone": "SECRET", "photo": "SECRET"})
     set_open_data(atlas, D, meta={"title": "t", "phone": "SECRET"})
     keep_private(atlas, "campagin", "photo")
     assert causes(pair, D) == ["", ""]
@@ -225,16 +229,16 @@ def test_a_pattern_that_leaves_the_option_stays_in_effect_until_it_is_released(p
     assert "SECRET" not in answer.text
     assert [note.text.rpartition(": ")[2] for note in status(atlas, pair).notes if note.code == "still-private"] == [
         "nsync bridge allow --metadata campaign",
+        "nsync bridge allow --metadata note",
         "nsync bridge allow --metadata 'ph*'",
     ]
 
     with atlas.bridge.database.reading() as tx:
-        assert operations.leaving_with(tx, "ph*") == (
-            [("document", "phone", 1, '"SECRET"', str(D)), ("json", "phone", 1, '"SECRET"', str(D))],
-            True,
-        )
+        leaving = operations.leaving_with(tx, "ph*")
+    assert leaving.keys == [("document", "phone", 1, '"SECRET"', str(D)), ("json", "phone", 1, '"SECRET"', str(D))]
+    assert leaving.is_all
     end_pattern(atlas, "ph*")
-    keep_private(atlas, "campaign", "campagin", "photo")
+    keep_private(atlas, "campaign", "campagin", "note", "photo")
     assert causes(pair, D) == ["", ""]
     assert values_of(cms) == (None, {"phone": "SECRET"}, {"title": "t", "phone": "SECRET"})
     with atlas.engine.connect() as connection:

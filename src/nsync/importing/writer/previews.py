@@ -21,7 +21,7 @@ from nsync.importing.writer.desired_state import AT
 from nsync.importing.writer.parts import ImportCase, PartStore
 from nsync.instance import config, misread, options
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import doubtful_values, private_values, rse_rows
+from nsync.rucio_access.tables import private_values, rse_rows
 from nsync.rucio_access.tables.doubtful_values import Doubt, Doubts, with_values_of
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.rse_rows import LocalRse
@@ -44,7 +44,6 @@ class ImportPreview:
         self._listed = FactSet()
         self._unloaded: list[str] = []
         self._doubts: set[Doubt] = set()
-        self._matched: set[str] = set()
 
     def warnings(self) -> list[str]:
         """Says why a key that is meant to be private would be published, and which keys would wait
@@ -67,12 +66,12 @@ class ImportPreview:
         in_effect = private_values.stored(tx.connection).patterns  # also those that have left the option
         self.private_keys = tuple(dict.fromkeys((*self.private_keys, *in_effect)))
         shared, private = _shared_rses(tx), PrivateKeys(self.private_keys)
+        doubts = Doubts(private, tx.doubts.notes)
         written = [rse for rse in shared.values() if rse.name in rses]
         self.lists.add_rows(_entries_of(tx, written), tx.catalogue)
         for cases in self._shared_cases(tx, parts, items):
             rows: dict[Fact, Entry] = {}
             used = set()
-            doubts = self._doubts_about(tx, private, cases)
             shown = tx.catalogue.entries([case.did for case in cases if case.row and doubts.in_row(case.row)])
             for case in cases:
                 assert case.row is not None
@@ -88,13 +87,6 @@ class ImportPreview:
                         used.add(rse.id)
             rows |= _entries_of(tx, [shared[rse_id] for rse_id in used])
             self._listed.update(self.lists.add_rows(rows, tx.catalogue))
-
-    def _doubts_about(self, tx: RucioTransaction, private: PrivateKeys, cases: Iterable[ImportCase]) -> Doubts:
-        """Returns what judges the values of `cases`, as the node would after it has read them."""
-        keys = {key for case in cases if case.row for key in doubtful_values.keys_in(case.row)}
-        self._matched.update(pattern for pattern in private.patterns if doubtful_values.matches_any(pattern, keys))
-        notes = tx.doubts.notes
-        return Doubts(private, notes._replace(matched=[*notes.matched, *self._matched]))
 
     def _shared_cases(
         self, tx: RucioTransaction, parts: PartStore, items: Collection[Did]

@@ -4,18 +4,20 @@ A value is *suspect* if:
 
     it is in                          and
     --------------------------------  ---------------------------------------------------------
-    a JSON key or a text column       it looks personal
-    those, any column, or a document  a pattern of `private_metadata` is probably a slip of its key
+    a JSON key or a text column       it looks personal, apart from the texts that are released
+    those, any column, or a document  a pattern of `private_metadata` is probably a slip of its key,
+                                      or names a key within it
 
 It is *doubtful* if it is also new: the catalogue does not show it. The answer needs only the row,
-its entry and the `KeyNotes`, so Rucio's server can give it before the node has seen the row.
+its entry and the operator's decisions. So it never depends on other rows, and Rucio's server can
+give it before the node has seen the row.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from functools import lru_cache
 from typing import Any, NamedTuple, Optional
@@ -26,6 +28,7 @@ from nsync.common.wording import slip_of
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
 from nsync.core.namespace.canonical_json import written
+from nsync.core.namespace.keys import Did
 from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.records.file_lists import ADDED
 from nsync.records.personal_data import looks_personal, may_be_personal
@@ -36,6 +39,9 @@ from nsync.store.sql import named_values
 STEM_CHARS_MIN = 5
 """From which length the text beside a `*` can be taken for mistyped. Shorter ones resemble too many
 keys."""
+PATH_NAMES_MAX = 16
+"""How many of the last names of a path are compared with a pattern. A key can have any number of
+dots."""
 
 _NOTES = "metadata keys"
 
@@ -46,8 +52,15 @@ class Doubt(NamedTuple):
     field: str
     """A column, a JSON key with its prefix, or the document."""
     key: str
-    pattern: Optional[str] = None
-    """The pattern that was probably meant for the key; None if the value only looks personal."""
+    alike: Sequence[str] = ()
+    """The patterns that were probably meant for the key."""
+    within: Sequence[str] = ()
+    """The patterns that name keys within the value. Only a whole top-level key can be private."""
+
+    @property
+    def patterns(self) -> tuple[str, ...]:
+        """Returns both kinds of patterns; none if the value only looks personal."""
+        return (*self.alike, *self.within)
 
     @property
     def is_of_document(self) -> bool:
@@ -57,9 +70,11 @@ class Doubt(NamedTuple):
     @property
     def reason(self) -> str:
         """Says why the value is suspect, without quoting it."""
-        if self.pattern is None:
-            return "its value looks personal"
-        return f"{self.pattern} in [nsync] private_metadata matches no key, and may be meant for this one"
+        if self.within:
+            return f"its value has keys of [nsync] private_metadata, which must be removed: {', '.join(self.within)}"
+        if self.alike:
+            return f"{self.alike[0]} in [nsync] private_metadata may be meant for this key"
+        return "its value looks personal ('nsync bridge allow --value TEXT' releases one text or folder)"
 
     def value_in(self, entry: Optional[DidEntry]) -> Any:
         """Returns what `entry` has in this place, with JSON as text; None if it has nothing."""
@@ -76,27 +91,31 @@ class Doubt(NamedTuple):
 
 
 class KeyNotes(NamedTuple):
-    """Holds what the operator has decided about keys, and what the node has found out."""
+    """Holds what the operator has decided, and what the node has found out."""
 
     allowed: Mapping[str, Sequence[str]] = {}
     """The released keys, each with the patterns of that time. A later slip is a new doubt."""
-    matched: Sequence[str] = ()
-    """The patterns that have matched a key, and so are no slips."""
-    searched: Sequence[str] = ()
-    """The patterns for which the node has also searched rows that are not shared."""
-    missed: Mapping[str, str] = {}
-    """The keys that were published although a pattern was probably meant for them, each with it."""
+    allowed_within: Mapping[str, Sequence[str]] = {}
+    """Released keys, each with the patterns that the operator was told of within its values."""
+    allowed_texts: Sequence[str] = ()
+    """The released texts and folders, which do not look personal under any key."""
+    published: Sequence[Sequence[Any]] = ()
+    """One `Missed` for each key, as its scope, its name, and the fields of its doubt."""
+
+
+class Missed(NamedTuple):
+    """Names a value that was published although a pattern was probably meant for it."""
+
+    did: Did
+    doubt: Doubt
 
 
 class Doubts:
     """Judges values by the patterns and notes of one moment."""
 
     def __init__(self, private: PrivateKeys, notes: KeyNotes) -> None:
-        self._private, self.notes = private, notes
-        unseen = (pattern for pattern in private.patterns if pattern not in notes.matched)
-        self.unmatched = tuple(pattern for pattern in unseen if not matches_any(pattern, DIDS.c.keys()))
-        """The patterns that may be slips."""
-        self._words = [max(re.split(r"[*?.]", _folded(pattern)), key=len) for pattern in self.unmatched]
+        self._private, self._patterns, self.notes = private, private.patterns, notes
+        self._words = [max(re.split(r"[*?.]", _joined(pattern)), key=len) for pattern in private.patterns]
 
     # ---- values as Rucio's server returns them
 
@@ -109,17 +128,24 @@ class Doubts:
     def _judge(self, field: str, key: str, value: Any) -> Optional[Doubt]:
         if (slip := self._slip(field, key, value)) is not None:
             return slip
-        is_personal = key not in self.notes.allowed and looks_personal([key, value])
+        is_personal = key not in self.notes.allowed and looks_personal([key, value], self.notes.allowed_texts)
         return Doubt(field, key) if is_personal and not self._private.has(key) else None
 
     def _slip(self, field: str, key: str, value: Any) -> Optional[Doubt]:
-        for pattern in self.unmatched:
-            if (_is_slip(pattern, key) or _names_a_part(pattern, key, value)) and self._is_undecided(key, pattern):
-                return Doubt(field, key, pattern)
-        return None
+        if not self._patterns:
+            return None
+        alike = _alike(self._patterns, key)
+        within = {pattern for path in _paths(key, value) for pattern in _naming(self._patterns, path)}
+        return self._undecided(Doubt(field, key, alike, sorted(within))) if alike or within else None
 
-    def _is_undecided(self, key: str, pattern: str) -> bool:
-        return not self._private.has(key) and pattern not in self.notes.allowed.get(key, ())
+    def _undecided(self, slip: Doubt) -> Optional[Doubt]:
+        """Returns a doubt without the patterns that have ended, or for which its key is released;
+        None if none is left."""
+        alike = set(slip.alike).intersection(self._patterns).difference(self.notes.allowed.get(slip.key, ()))
+        within = set(slip.within).intersection(self._patterns).difference(self.notes.allowed_within.get(slip.key, ()))
+        if self._private.has(slip.key) or not (alike or within):
+            return None
+        return slip._replace(alike=tuple(sorted(alike)), within=tuple(sorted(within)))
 
     # ---- values as entries have them
 
@@ -127,20 +153,22 @@ class Doubts:
         """Judges one of the metadata of an entry."""
         key = field.removeprefix(fields.JSON_PREFIX)
         if key == field:
-            return self._judge(field, key, value) if self.unmatched or field in TEXT_COLUMNS else None
-        if may_be_personal(f"{key} {value}") or (self.unmatched and self._may_have_named_part(key, value)):
+            return self._judge(field, key, value) if self._patterns or field in TEXT_COLUMNS else None
+        if may_be_personal(f"{key} {value}") or (self._patterns and self._may_have_named_part(key, value)):
             return self._judge(field, key, _decoded(value))
-        return self._slip(field, key, None) if self.unmatched else None
+        return self._slip(field, key, None)
 
     def _may_have_named_part(self, key: str, text: str) -> bool:
         """Tells without parsing whether a pattern can name something within a JSON text."""
-        folded = _folded(f"{key} {text}")
-        return "{" in text and any(word in folded for word in self._words)
+        if "{" not in text:
+            return False
+        joined = _joined(f"{key}.{text}")
+        return any(word in joined for word in self._words)
 
     def suspect_files(self, field: str, names: Iterable[str], values: Collection[Any]) -> set[str]:
         """Returns those of many files whose value of `field` is suspect."""
         key = field.removeprefix(fields.JSON_PREFIX)
-        if any(_is_slip(pattern, key) and self._is_undecided(key, pattern) for pattern in self.unmatched):
+        if self._slip(field, key, None) is not None:
             return {name for name, value in zip(names, values) if value is not None}
         if key == field and field not in TEXT_COLUMNS:
             return set()
@@ -155,16 +183,16 @@ class Doubts:
         """Returns the suspect values of a row that `shown` does not have."""
         changed = row.meta if shown is None else sorted(set(row.meta).difference(shown.meta))
         found = [self.of_field(field, value) for field, value in changed]
-        if self.unmatched and row.opendata_meta not in (None, shown and shown.opendata_meta):
+        if self._patterns and row.opendata_meta not in (None, shown and shown.opendata_meta):
             document = parsed_document(row.opendata_meta) or {}
             found += [self.of_key(key, value, is_of_document=True) for key, value in document.items()]
         return [doubt for doubt in found if doubt is not None and not doubt.is_same_in(row, shown)]
 
-    def missed(self) -> dict[str, str]:
-        """Returns the published keys about which the operator has yet to decide, each with the
-        pattern that was probably meant for it."""
-        slips = ((key, pattern) for key, pattern in self.notes.missed.items() if pattern in self.unmatched)
-        return {key: pattern for key, pattern in slips if self._is_undecided(key, pattern)}
+    def missed(self) -> dict[str, Missed]:
+        """Returns the published keys about which the operator has yet to decide, each with one of
+        its values."""
+        noted = ((Did(scope, name), self._undecided(Doubt(*doubt))) for scope, name, *doubt in self.notes.published)
+        return {doubt.key: Missed(did, doubt) for did, doubt in noted if doubt is not None}
 
 
 def with_values_of(entry: DidEntry, doubts: Collection[Doubt], source: Optional[DidEntry]) -> DidEntry:
@@ -192,23 +220,16 @@ def _decoded(text: str) -> Any:
 # ---- slips
 
 
-def keys_in(row: DidEntry) -> list[str]:
-    """Returns the columns, the JSON keys and the keys of the document that a row has."""
-    keys = [field.removeprefix(fields.JSON_PREFIX) for field, _ in row.meta]
-    return [*keys, *(parsed_document(row.opendata_meta) or ())] if row.opendata_meta else keys
-
-
-def matches_any(pattern: str, keys: Iterable[str]) -> bool:
-    """Tells whether a pattern makes one of `keys` private."""
-    return any(map(PrivateKeys((pattern,)).has, keys))
-
-
 @lru_cache(maxsize=4096)
-def _is_slip(pattern: str, key: str) -> bool:
-    """Tells whether a pattern would match `key` but for capitals, dashes or a typing error."""
+def _alike(patterns: tuple[str, ...], key: str) -> tuple[str, ...]:
+    """Returns the patterns that would match `key` but for capitals, dashes or a typing error."""
+    return tuple(pattern for pattern in patterns if _matches_loosely(pattern, key) or _is_mistyped(pattern, key))
+
+
+def _is_mistyped(pattern: str, key: str) -> bool:
+    if any(fnmatchcase(column, pattern) for column in DIDS.c.keys()):  # noqa: SIM118 - it iterates over objects
+        return False
     typed, name = _folded(pattern), _folded(key)
-    if fnmatchcase(name, typed):
-        return True
     stem = typed.strip("*")
     if stem == typed:
         return slip_of(typed, [name]) is not None
@@ -221,28 +242,37 @@ def _is_slip(pattern: str, key: str) -> bool:
     return slip_of(stem, parts) is not None
 
 
-def _names_a_part(pattern: str, key: str, value: Any) -> bool:
-    """Tells whether a pattern names something within a value, as `email` or `contact.email` do.
-    Only a whole top-level key can be private."""
-    return isinstance(value, (dict, list)) and any(_matches_loosely(pattern, name) for name in _parts(key, value))
-
-
 @lru_cache(maxsize=4096)
+def _naming(patterns: tuple[str, ...], path: str) -> tuple[str, ...]:
+    """Returns the patterns that name the end of a path, as `email` and `contact.email` do for
+    `metadata.contact.email`."""
+    names = path.split(".")
+    endings = [".".join(names[start:]) for start in range(max(0, len(names) - PATH_NAMES_MAX), len(names))]
+    return tuple(pattern for pattern in patterns if any(_matches_loosely(pattern, ending) for ending in endings))
+
+
 def _matches_loosely(pattern: str, name: str) -> bool:
-    return fnmatchcase(_folded(name), _folded(pattern))
+    return fnmatchcase(_folded(name), _folded(pattern)) or _joined(name) == _joined(pattern)
 
 
-def _parts(key: str, value: Any) -> Iterator[str]:
-    """Yields the name and the path of each member within a value."""
+def _paths(key: str, value: Any) -> set[str]:
+    """Returns the paths of all members within a value."""
+    paths: set[str] = set()
     pending = [(key, value)]
     while pending:
         path, inner = pending.pop()
         if isinstance(inner, list):
             pending += [(path, element) for element in inner]
         elif isinstance(inner, dict):
-            for name, member in inner.items():
-                yield from (name, f"{path}.{name}")
-                pending.append((f"{path}.{name}", member))
+            members = [(f"{path}.{name}", member) for name, member in inner.items()]
+            paths.update(inner_path for inner_path, _ in members)
+            pending += members
+    return paths
+
+
+def _joined(name: str) -> str:
+    """Returns the same text for `internal_note` and `internalNote`."""
+    return _folded(name).replace("_", "")
 
 
 def _folded(name: str) -> str:

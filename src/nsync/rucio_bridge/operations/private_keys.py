@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import glob
 import json
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from more_itertools import chunked
@@ -30,6 +30,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import metadata, opendata, private_values
+from nsync.rucio_access.tables.doubtful_values import Doubt, Doubts, KeyNotes
 from nsync.rucio_access.tables.private_values import PrivateKeys
 from nsync.rucio_access.tables.scope_rows import all_scopes
 from nsync.rucio_bridge.capture import audit, outbox
@@ -57,55 +58,90 @@ class LeavingKey(NamedTuple):
 
 
 class Leaving(NamedTuple):
-    """Lists the values that the end of a pattern would publish."""
+    """Lists the values that a release would publish."""
 
     keys: list[LeavingKey]
     is_all: bool
     """False while the node has changes to publish, by which further DIDs may be shared."""
+    within: Mapping[str, Collection[str]] = {}
+    """The keys that would be released, each with the patterns that name keys within its values."""
+
+
+_NOTHING = Leaving([], is_all=True)
 
 
 def leaving_with(tx: RucioTransaction, pattern: str) -> Leaving:
     """Returns the values that only `pattern` keeps from being published, and the doubtful values
     of the keys that it matches."""
-    released, staying = PrivateKeys((pattern,)), _others(tx, pattern)
-    in_effect = [pattern] if pattern in tx.private.patterns else []
+    released = PrivateKeys((pattern,))
+    ending = [pattern] if pattern in tx.private.patterns else []
+    leaving = _leaving(tx, ending, lambda doubt, _: released.has(doubt.key) or pattern in doubt.patterns)
+    within = dict(leaving.within)
+    for key, missed in tx.doubts.missed().items():
+        if released.has(key):
+            within[key] = {*within.get(key, ()), *missed.doubt.within}
+    return leaving._replace(within=within)
+
+
+def leaving_with_text(tx: RucioTransaction, text: str) -> Leaving:
+    """Returns the values that are doubtful only for a text, or for the paths below a folder."""
+    afterwards = Doubts(tx.private, _notes_with(tx, text))
+    return _leaving(tx, (), lambda doubt, row: doubt not in afterwards.in_row(row))
+
+
+def _leaving(tx: RucioTransaction, ending: Sequence[str], is_released: Callable[[Doubt, DidEntry], bool]) -> Leaving:
+    """Returns the values that only the `ending` patterns keep private, and the doubtful ones that
+    are released."""
+    ended, staying = PrivateKeys(tuple(ending)), _others(tx, ending)
     keys: dict[tuple[str, str], LeavingKey] = {}
+    within: dict[str, set[str]] = {}
     for rows in _rows(tx, tx.may_write_in):
-        with_values = {did: row for did, row in rows.items() if released.values_in(row) or tx.doubts.in_row(row)}
+        with_values = {did: row for did, row in rows.items() if ended.values_in(row) or tx.doubts.in_row(row)}
         entries = tx.catalogue.entries(with_values)
         doubts_of = doubtful_rows.new_in(tx, with_values, entries)
         for did, row in with_values.items():
             entry = entries.get(did)
-            doubtful = [
-                doubt for doubt in doubts_of.get(did, ()) if released.has(doubt.key) or doubt.pattern == pattern
-            ]
-            leaving = PrivateKeys((*in_effect, *(glob.escape(doubt.key) for doubt in doubtful)))
+            doubtful = [doubt for doubt in doubts_of.get(did, ()) if is_released(doubt, row)]
+            for doubt in doubtful:
+                within.setdefault(doubt.key, set()).update(set(doubt.within).difference(ending))
+            leaving = PrivateKeys((*ending, *(glob.escape(doubt.key) for doubt in doubtful)))
             shared = _by_key(leaving, entry) if isinstance(entry, DidEntry) else {}
             for (kind, key), value in _by_key(leaving, row).items():
                 is_of_draft = kind == "document" and row.opendata is None
                 if not staying.has(key) and not is_of_draft and shared.get((kind, key)) != value:
                     first = keys.get((kind, key)) or LeavingKey(kind, key, 0, value[:SAMPLE_CHARS_MAX], str(did))
                     keys[kind, key] = first._replace(dids=first.dids + 1)
-    return Leaving(sorted(keys.values()), outbox_is_empty(tx.session) and not audit.pending(tx.connection))
+    return Leaving(sorted(keys.values()), outbox_is_empty(tx.session) and not audit.pending(tx.connection), within)
 
 
-def missed_by(tx: RucioTransaction, pattern: str) -> list[str]:
-    """Returns the keys that `pattern` matches, and that were published in spite of a slip."""
-    return list(filter(PrivateKeys((pattern,)).has, tx.doubts.missed()))
-
-
-def end_pattern(tx: RucioTransaction, pattern: str, keys: Collection[str] = ()) -> None:
+def end_pattern(tx: RucioTransaction, pattern: str, seen: Leaving = _NOTHING) -> None:
     """Lets the node publish the values of `pattern`. Raises RowsInUse.
 
-    It ends the doubts about the key of that name, and about the `keys` that the operator has seen.
-    A `*` does not release keys that appear later.
+    It ends the doubts about the key of that name, and about the keys that the operator has `seen`.
+    A `*` does not release keys that appear later, and a private key within a value stays a doubt
+    unless he has seen its pattern.
     """
-    notes, released = tx.doubts.notes, {pattern, *keys, *missed_by(tx, pattern)}
+    notes, released = tx.doubts.notes, {pattern, *(key.key for key in seen.keys), *seen.within}
     if pattern in tx.private.patterns:
         _end_pattern(tx, pattern)
-    tx.store_key_notes(notes._replace(allowed={**notes.allowed, **dict.fromkeys(released, tx.private.patterns)}))
-    names = set(map(withheld.as_pattern, released))
-    waiting = (row.fact for row in withheld.listing(tx.connection, [withheld.DOUBTFUL]) if row.key in names)
+    allowed = {**notes.allowed, **dict.fromkeys(released, tx.private.patterns)}
+    within = {key: sorted({*notes.allowed_within.get(key, ()), *patterns}) for key, patterns in seen.within.items()}
+    tx.store_key_notes(notes._replace(allowed=allowed, allowed_within={**notes.allowed_within, **within}))
+    _judge_again(tx)
+
+
+def allow_text(tx: RucioTransaction, text: str) -> None:
+    """Lets a text, or the paths below a folder, pass under every key from now on."""
+    tx.store_key_notes(_notes_with(tx, text))
+    _judge_again(tx)
+
+
+def _notes_with(tx: RucioTransaction, text: str) -> KeyNotes:
+    return tx.doubts.notes._replace(allowed_texts=sorted({*tx.doubts.notes.allowed_texts, text}))
+
+
+def _judge_again(tx: RucioTransaction) -> None:
+    waiting = (row.fact for row in withheld.listing(tx.connection, [withheld.DOUBTFUL]))
     for facts in chunked(waiting, PART_DIDS):
         outbox.capture_again(tx.connection, facts, tx.me.name)
 
@@ -127,7 +163,7 @@ def _end_pattern(tx: RucioTransaction, pattern: str) -> None:
 def _with_values_of_others(tx: RucioTransaction, rows: Mapping[Did, DidEntry], pattern: str) -> dict[Fact, Entry]:
     """Returns the rows that lack values which other instances have stated under `pattern`, each
     with these values."""
-    released, staying = PrivateKeys((pattern,)), _others(tx, pattern)
+    released, staying = PrivateKeys((pattern,)), _others(tx, [pattern])
     all_rows: dict[Fact, Entry] = dict(rows.items())
     as_shared = StatementMaker(tx, ()).without_private(all_rows, tx.catalogue.entries(rows))
     filled: dict[Fact, Entry] = {}
@@ -140,8 +176,8 @@ def _with_values_of_others(tx: RucioTransaction, rows: Mapping[Did, DidEntry], p
     return {did: row for did, row in filled.items() if did not in namesakes}
 
 
-def _others(tx: RucioTransaction, pattern: str) -> PrivateKeys:
-    return PrivateKeys(tuple(other for other in tx.private.patterns if other != pattern))
+def _others(tx: RucioTransaction, patterns: Collection[str]) -> PrivateKeys:
+    return PrivateKeys(tuple(other for other in tx.private.patterns if other not in patterns))
 
 
 def _rows(tx: RucioTransaction, is_wanted: Callable[[str], bool]) -> Iterator[dict[Did, DidEntry]]:

@@ -1,4 +1,4 @@
-"""Keeps doubtful values out of a drain, and notes what its rows tell about patterns (R7.28).
+"""Keeps doubtful values out of a drain, and notes the keys that were published before (R7.28).
 
 Sheets and runs leave each file with a suspect value to the drain, so all of them pass here.
 
@@ -17,15 +17,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple, Optional
 
-from sqlalchemy import text
-
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.namespace.keys import Attribute, Did, Fact
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.host.opendata_tables import DOCUMENTS
-from nsync.rucio_access.tables.doubtful_values import keys_in, matches_any, with_values_of
-from nsync.rucio_access.tables.metadata import DID_META, supports_json
+from nsync.rucio_access.tables.doubtful_values import Doubt, Missed, with_values_of
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.outgoing import predecessors
 from nsync.rucio_bridge.status import doubtful_rows
@@ -33,8 +29,6 @@ from nsync.store.withheld import Withheld
 
 Entries = Mapping[Fact, Entry]
 
-SEARCHED_ROWS_MAX = {DID_META.name: 20_000, DOCUMENTS.name: 2000}
-"""How many rows are searched for the key of a pattern, shared or not. The write lock is held."""
 MISSED_MAX = 100
 """How many published keys are noted as missed by a slip."""
 
@@ -79,51 +73,44 @@ def _stated_here(tx: RucioTransaction, keys: Collection[Attribute]) -> set[Attri
     return {key for key in keys if any(reader.own_statement(name, slots.get(key, ())) for name in names)}
 
 
-# ---- which patterns are slips
+# ---- what was published in spite of a pattern
 
 
 def note_keys(tx: RucioTransaction, rows: Entries, shown: Entries) -> None:
-    """Notes the patterns that match keys of `rows`, and the published keys that slips have
-    missed."""
-    if not tx.doubts.unmatched:
+    """Notes the keys that this instance has published, although a pattern was probably meant for
+    them. A note names one DID. When that is corrected, an audit looks for another."""
+    if not (tx.private.patterns or tx.doubts.notes.published):
         return
-    with_metadata = _with_metadata(rows)
-    _note_matched(tx, {key for row in with_metadata.values() for key in keys_in(row)})
-    slips = [(did, doubt) for did, row in with_metadata.items() for doubt in tx.doubts.in_row(row) if doubt.pattern]
-    if unsearched := {str(doubt.pattern) for _, doubt in slips}.difference(tx.doubts.notes.searched):
-        _note_matched(tx, _some_keys(tx))
-        tx.store_key_notes(tx.doubts.notes._replace(searched=sorted(unsearched.union(tx.doubts.notes.searched))))
+    noted = tx.doubts.missed()
+    entries = tx.catalogue.entries([did for did, _ in noted.values()]) if noted else {}
+    missed = {
+        key: Missed(did, doubt)
+        for key, (did, _) in noted.items()
+        for doubt in _published_slips(tx, _entry(rows, did) or _entry(entries, did), _entry(entries, did))
+        if doubt.key == key
+    }
+    if tx.private.patterns and len(missed) < len(tx.doubts.notes.published):
+        audit.request(tx.connection, "other DIDs may have published a key of [nsync] private_metadata")
 
-    missed = tx.doubts.missed()
-    published = [
-        (Attribute(did, doubt.field), doubt)
-        for did, doubt in slips
-        if doubt.pattern in tx.doubts.unmatched
-        and doubt.key not in missed
-        and doubt.value_in(_entry(shown, did)) is not None
+    found = [
+        Missed(did, doubt)
+        for did, row in _with_metadata(rows).items()
+        for doubt in _published_slips(tx, row, _entry(shown, did))
+        if doubt.key not in missed
     ]
-    own = _stated_here(tx, [key for key, _ in published]) if published and len(missed) < MISSED_MAX else ()
-    if own:
-        missed.update((doubt.key, str(doubt.pattern)) for key, doubt in published if key in own)
-        tx.store_key_notes(tx.doubts.notes._replace(missed=dict(list(missed.items())[:MISSED_MAX])))
+    own = _stated_here(tx, [Attribute(did, doubt.field) for did, doubt in found]) if found else ()
+    for did, doubt in found:
+        if Attribute(did, doubt.field) in own and len(missed) < MISSED_MAX:
+            missed.setdefault(doubt.key, Missed(did, doubt))
+    if missed != noted or len(missed) != len(tx.doubts.notes.published):
+        published = [(*did.names, *doubt) for did, doubt in missed.values()]
+        tx.store_key_notes(tx.doubts.notes._replace(published=published))
 
 
-def _note_matched(tx: RucioTransaction, keys: Collection[str]) -> None:
-    matched = {pattern for pattern in tx.doubts.unmatched if matches_any(pattern, keys)}
-    if matched.intersection(tx.doubts.notes.searched):  # it was taken for a slip, so values may wait
-        audit.request(tx.connection, "a pattern of [nsync] private_metadata has turned out to be no slip")
-    if matched:
-        tx.store_key_notes(tx.doubts.notes._replace(matched=sorted(matched.union(tx.doubts.notes.matched))))
-
-
-def _some_keys(tx: RucioTransaction) -> set[str]:
-    """Returns the keys in the first rows of Rucio's JSON metadata and documents."""
-    keys: set[str] = set()
-    for table, rows_max in SEARCHED_ROWS_MAX.items() if supports_json(tx.session) else ():
-        rows = f"(SELECT CAST(meta AS jsonb) AS meta FROM {table} LIMIT {rows_max}) m"
-        query = f"SELECT DISTINCT jsonb_object_keys(meta) FROM {rows} WHERE jsonb_typeof(meta) = 'object'"
-        keys.update(tx.connection.execute(text(query)).scalars())
-    return keys
+def _published_slips(tx: RucioTransaction, row: Optional[DidEntry], entry: Optional[DidEntry]) -> list[Doubt]:
+    if row is None or entry is None:
+        return []
+    return [doubt for doubt in tx.doubts.in_row(row) if doubt.patterns and doubt.is_same_in(row, entry)]
 
 
 def _with_metadata(rows: Entries) -> dict[Did, DidEntry]:

@@ -1,11 +1,12 @@
-"""Applies the checks that release 0.8.0 did not have to what it has stored.
+"""Applies the checks that earlier releases did not have to what they have stored.
 
 Words:
 
     comparison  the check whether a PUBLIC collection is complete here
     home        the organisation that owns a scope; for all others its DIDs are *foreign*
     audit       a scan of Rucio's tables for changes that no trigger has reported
-    slip        a pattern of `private_metadata` that is probably a mistyped key
+    slip        a pattern of `private_metadata` that is probably a mistyped key, or names a key
+                within a value
 """
 
 from __future__ import annotations
@@ -22,5 +23,5 @@ def compare_again(tx: RucioTransaction) -> None:
 
 def look_for_slips(tx: RucioTransaction) -> None:
     """Lets an audit look for slips among the stored patterns of private keys (R7.28)."""
-    if tx.doubts.unmatched:
+    if tx.private.patterns:
         audit.request(tx.connection, "[nsync] private_metadata is checked for slips")
