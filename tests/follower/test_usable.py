@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 import nsync
-from nsync.store import restores
-from tests.support.follower.site import files, public
+from tests.support.bridge import backups
+from tests.support.follower.site import files, following, public
 
 NAMES = ("old", "top", "inner", "draft", "mistake", "good")
 
@@ -33,13 +35,16 @@ def test_the_follower_publishes_exactly_the_usable_records(site):
     assert published() == {"old", "top", "good"}
 
 
-def test_until_a_restored_sidecar_has_caught_up_the_follower_only_suspends(site, monkeypatch):
-    site.publish(public("old"))
-    site.follow()
-    with monkeypatch.context() as patch:
-        patch.setattr(restores, "is_suspected", lambda _: True)
-        site.publish(public("good"), nsync.opendata("atlas.open:old", "SUSPENDED"))
-        site.follow()
+@pytest.mark.postgres
+def test_until_a_restored_sidecar_has_caught_up_the_follower_only_suspends(
+    engine, postgres_server, monkeypatch, tmp_path
+):
+    with postgres_server.database() as url, following(engine, monkeypatch, tmp_path, url) as site:
+        backups.stamp(site.sidecar.log)
+        site.follow(public("old"))
+        backups.from_a_dump(site.sidecar.log)
+        site.follow(public("good"), nsync.opendata("atlas.open:old", "SUSPENDED"))
         assert (site.state("old"), site.state("good")) == ("SUSPENDED", None)
-    site.follow()
-    assert site.state("good") == "PUBLIC"
+        backups.stamp(site.sidecar.log)
+        site.follow()
+        assert site.state("good") == "PUBLIC"

@@ -1,20 +1,25 @@
-"""Tests that a restored instance gets back everything that it had published before (R4.5).
-
-Real nodes run. The backup is restored while the peers are down, and they come back one by one. In
-the end every instance says whose log has branches.
-"""
+"""Tests with real nodes that a restored instance gets back everything that it had published before
+(R4.5), and waits for a peer that knows more (R7.30)."""
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from tests.support.bridge.backups import from_a_dump
-from tests.support.fixed_keys import NAMES
+from nsync.core.namespace.keys import Did
+from nsync.transport.http.client import PeerClient, open_session
+from nsync.transport.peer_state import Meter
+from tests.support.accidents.database import DatabaseService
+from tests.support.bridge.backups import examine, from_a_dump, stamp
+from tests.support.bridge.foreign_links import suspend
+from tests.support.databases import rucio_postgres
+from tests.support.fixed_keys import KEYS, NAMES
 from tests.support.network.postgres_nodes import places
 from tests.support.nodes import Federation, Process, Site, ask, nsync
 from tests.support.waiting import wait_until
@@ -96,7 +101,7 @@ def test_run_once_fails_while_new_data_wait_after_a_restore(bed, postgres_server
     with postgres_server.database(template=rucio_on_postgres) as url:
         (cms,) = places(bed, url, "cms", ["cms"], 1)
         cms.add_scope("cms")
-        assert not cms.bridge.look_for_restore()
+        stamp(cms)
         from_a_dump(cms)
         cms.publish_dataset("cms", "new")
         once = cms.start("--run-once")
@@ -108,3 +113,63 @@ def test_run_once_fails_while_new_data_wait_after_a_restore(bed, postgres_server
         once = cms.start("--run-once")
         assert once.ended() == 5, once.said()  # belle2 is down
         wait_until(lambda: ask(atlas.path, "SELECT name FROM dids_opendata") == [("new",)], once.said)
+
+
+@pytest.mark.postgres
+def test_a_node_tells_its_peers_at_once_that_it_may_be_restored(bed, postgres_server, rucio_on_postgres):
+    async def vouches():
+        meter, atlas, cms = Meter(), bed.charter.by_name("atlas"), bed.charter.by_name("cms")
+        async with open_session() as http:
+            await PeerClient(http, bed.charter, atlas, cms, KEYS["atlas"], meter).hello(bytes(16))
+        return meter.vouches
+
+    with postgres_server.database(template=rucio_on_postgres) as url:
+        (cms,) = places(bed, url, "cms", ["cms"], 1)
+        stamp(cms)
+        node = cms.serve()
+        assert asyncio.run(vouches())
+        from_a_dump(cms)
+        assert not asyncio.run(vouches())
+        wait_until(lambda: "'nsync did confirm'" in node.said(), node.said)
+        stamp(cms)
+        assert asyncio.run(vouches())
+        node.stop()
+        cms.close()
+
+
+@pytest.mark.long
+@pytest.mark.postgres
+def test_a_running_node_opens_a_late_standby_only_with_what_a_peer_knows_now(bed, tmp_path):
+    with closing(DatabaseService("cms")) as service:
+        rucio_postgres.build(service.primary.url("cms"), tmp_path)
+        (cms,) = places(bed, service.relay.url("cms"), "cms", ["cms"], 1)
+        atlas = bed.site("atlas", ["atlas"])
+        cms.options["gossip_interval"] = "3600"  # it asks only because of the failover
+        atlas.add_scope("atlas")
+        for name in ("first", "second"):
+            atlas.publish_dataset("atlas", name)
+        peer, node = atlas.serve(), cms.serve()
+
+        def states():
+            return [state for (state,) in cms.query("SELECT state FROM dids_opendata ORDER BY name")]
+
+        wait_until(lambda: states() == ["P", "P"], node.said)
+        with service.lost_in_a_failover():
+            suspend(atlas, Did("atlas", "first"))
+            wait_until(lambda: states() == ["S", "P"], node.said)
+        cms.close()
+        wait_until(lambda: not examine(cms).is_suspected, node.said)
+        assert states() == ["S", "P"]
+
+        with service.lost_in_a_failover():
+            suspend(atlas, Did("atlas", "second"))
+            wait_until(lambda: states() == ["S", "S"], node.said)
+            peer.stop()
+        cms.close()
+        wait_until(lambda: "no peer answers" in node.said(), node.said)
+        assert (examine(cms).is_suspected, states()) == (True, ["S", "P"])
+        atlas.serve()
+        wait_until(lambda: not examine(cms).is_suspected, node.said)
+        assert states() == ["S", "S"]
+        node.stop()
+        cms.close()

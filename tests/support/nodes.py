@@ -319,6 +319,7 @@ _NODE_VALUES = (
     "calls of peers",
     "peers with readers",
     "stamp against restores",
+    "server against restores",
     "probes of the nodes",
     "token key",
     "no guests by default",

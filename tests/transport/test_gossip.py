@@ -24,6 +24,7 @@ from nsync.core.charter.charter import Instance
 from nsync.core.log.heads import Head, Receipt
 from nsync.errors import NotAuthorised, NsyncError, ProtocolError, TransportError
 from nsync.signing import SigningKey
+from nsync.store.logs import progress
 from nsync.store.peers.peer_record import PeerRecord
 from nsync.transport.exchange import Peer
 from nsync.transport.gossip import RELAY_S_MAX, Gossip
@@ -414,6 +415,22 @@ async def test_a_peer_that_announces_what_it_does_not_send_is_backed_off() -> No
         await a.start()
         await until(lambda: a.peer("b").failures == 1, "a has noticed that something is missing")
         assert "did not come" in a.peer("b").reason
+
+
+@on_a_loop
+async def test_after_a_restore_only_a_new_answer_vouches() -> None:
+    async with federation("abc", interval_s=3600, start=False) as (a, b, c):
+        await b.start(gossip=False)
+        await c.start(gossip=False)
+        await a.start()
+        await a.gossip.all_met.wait()
+        b.log.append(b.me.author)
+        await c.stop()
+        assert progress.offers(a.gossip.records()) == [(), ()]
+        a.gossip.meet_again()
+        assert progress.offers(a.gossip.records()) == []
+        await a.gossip.all_met.wait()
+        assert progress.offers(a.gossip.records()) == [tuple(b.log.heads())]
 
 
 @on_a_loop

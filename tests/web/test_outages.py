@@ -7,14 +7,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import count
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from flask.testing import FlaskClient
-from sqlalchemy import Engine, event, text
+from sqlalchemy import Engine, create_engine, event, text
 from sqlalchemy.exc import DBAPIError
 
 from nsync.rucio_access.host.engine import server_engine
 from nsync.web.guests import accounts
+from nsync.web.malformed import NOT_NOW
 from tests.support.databases.instances import Instance
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.web.granted_scope import GUEST, SHARED, attacked, files
@@ -113,6 +115,30 @@ def test_rucios_public_route_answers_503_while_the_database_fails(atlas: Served)
     finally:
         event.remove(Engine, "before_cursor_execute", fail)
     assert codes == [503, 503]
+
+
+@pytest.mark.parametrize("did", ["", f"/{SHARED}/open"])
+def test_rucios_public_route_shows_no_sql_if_only_its_own_connection_fails(atlas: Served, did: str) -> None:
+    """After a restart, nsync's pool replaces its connections before it uses them. Rucio's does
+    not."""
+
+    def end_session(_connection, _cursor, statement: str, values, _context, _is_many: bool):
+        if "dids_opendata" in statement:
+            return "SELECT pg_terminate_backend(pg_backend_pid())", {}
+        return statement, values
+
+    (instance, client), path = atlas, f"/opendata/public/dids{did}"
+    rucios = instance.engine
+    event.listen(rucios, "before_cursor_execute", end_session, retval=True)
+    try:
+        disconnected = client.get(path)
+    finally:
+        event.remove(rucios, "before_cursor_execute", end_session)
+    with patch.object(rucios, "pool", create_engine(rucios.url.set(database="absent")).pool):
+        refused = client.get(path)
+    for answer in (disconnected, refused):
+        assert (answer.status_code, answer.headers["ExceptionMessage"]) == (503, NOT_NOW)
+        assert "psycopg" not in answer.text
 
 
 def test_a_token_that_was_first_used_in_a_read_only_spell_works_after_it(atlas: Served, postgres_server) -> None:

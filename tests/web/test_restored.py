@@ -21,7 +21,7 @@ from nsync.store import restores
 from nsync.store.peers.peer_record import PeerRecord
 from tests.support.bridge import mirrors
 from tests.support.bridge.backlogs import announce, lacking_frames, library_beside, receive
-from tests.support.bridge.backups import from_a_base_backup, from_a_dump, stamp_before_start
+from tests.support.bridge.backups import examine, from_a_base_backup, from_a_dump, stamp, stamp_before_start
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.foreign_links import suspend
 from tests.support.bridge.kept_copies import found
@@ -44,7 +44,7 @@ def members(prepared_postgresql, tmp_path):
         for record in (MISTAKE, GOOD):
             atlas.publish_dataset(*record.names, files=1)
         settle_and_compare([atlas, cms])
-        assert not cms.bridge.look_for_restore()
+        stamp(cms)
         atlas.add_files("atlas", ["first"])
         atlas.work()
         suspend(atlas, MISTAKE)
@@ -53,6 +53,7 @@ def members(prepared_postgresql, tmp_path):
 
 
 SILENT, ANSWERING = PeerRecord("atlas", heads=(), failures=1), PeerRecord("atlas", heads=())
+RESTORED = PeerRecord("belle2", heads=(), vouches=False)
 
 
 def look(at, *peers):
@@ -73,14 +74,13 @@ def test_no_door_answers_before_the_node_has_caught_up(members, restore):
     with serving(cms) as client:
         assert all_codes(client) == {503}
         announce(cms, atlas)
-        assert cms.bridge.look_for_restore()
-        cms.work()
+        look(cms, ANSWERING)
         receive(cms, lacking_frames(cms, atlas)[:1])
         cms.work()
         assert all_codes(client) == {503}
         settle(members)
         assert (doors.codes(client, MISTAKE), doors.codes(client, GOOD)) == ({404}, {200})
-        assert not cms.bridge.look_for_restore()
+        assert not examine(cms).is_suspected
 
 
 def test_neither_a_restart_nor_a_partition_is_an_outage(members):
@@ -96,7 +96,7 @@ def test_neither_a_restart_nor_a_partition_is_an_outage(members):
 @pytest.mark.parametrize(
     "way_forward",
     [
-        pytest.param(lambda at: look(at, SILENT, ANSWERING), id="a peer answers"),
+        pytest.param(lambda at: look(at, SILENT, RESTORED, ANSWERING), id="a peer answers"),
         pytest.param(look, id="there are no peers"),
         pytest.param(lambda at: confirm(at, yes=True), id="the operator confirms"),
     ],
@@ -105,7 +105,7 @@ def test_a_dump_is_not_served_while_no_peer_answers(members, way_forward):
     _, cms = members
     from_a_dump(cms)
     with serving(cms) as client:
-        look(cms, SILENT)
+        look(cms, SILENT, RESTORED)
         with pytest.raises(ConfigError, match="add --yes"):
             confirm(cms, yes=False)
         assert all_codes(client) == {503}
@@ -116,6 +116,46 @@ def test_a_dump_is_not_served_while_no_peer_answers(members, way_forward):
 
 def confirm(at, yes):
     unconfirmed.confirm(at.bridge.database, AskingOnStderr(yes), outside=InProcess(at))
+
+
+def test_neither_the_node_nor_the_operator_vouches_for_a_later_restore(members):
+    _, cms = members
+    from_a_base_backup(cms)
+    cms.bridge.note_restore(examine(cms))
+    from_a_dump(cms)
+    cms.work()
+    assert examine(cms).is_suspected
+
+    class RestoredAgain(InProcess):
+        def storages(self, *arguments):
+            from_a_base_backup(cms)
+            return super().storages(*arguments)
+
+    with pytest.raises(ConfigError, match="readers still wait"):
+        unconfirmed.confirm(cms.bridge.database, AskingOnStderr(True), outside=RestoredAgain(cms))
+
+
+def test_a_running_node_asks_its_peers_again_and_does_not_wait_for_a_silent_one(members, monkeypatch):
+    atlas, cms = members
+    monkeypatch.setattr(node_restores, "MEET_S_MAX", 0.01)
+
+    async def run(threads):
+        gossip = Mock(records=lambda: [ANSWERING], all_met=asyncio.Event())
+        gossip.meet_again.side_effect = lambda: announce(cms, atlas)
+        job = node_restores.job(cms.bridge, gossip, threads, Mock())
+        await job.step()
+        gossip.meet_again.assert_not_called()
+        from_a_dump(cms)
+        for _ in range(3):
+            await job.step()
+            cms.work()
+        gossip.meet_again.assert_called_once()
+
+    with closing(JobThreads()) as threads:
+        asyncio.run(run(threads))
+    assert examine(cms).is_suspected, "it lacks what atlas has announced since"
+    settle(members)
+    assert not examine(cms).is_suspected
 
 
 def test_guests_wait_too(members):

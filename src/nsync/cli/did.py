@@ -157,7 +157,7 @@ def confirm(tapes: tuple[str, ...], yes: bool, json_: bool) -> None:
     intact ones count as copies again. Nothing is recalled from tape. If the node has not caught up
     with a peer since the restore, it first asks whether to serve the backup as it is.
 
-    Exit codes: 0 all are confirmed, 1 failed, 4 some are not.
+    Exit codes: 0 all are confirmed, 1 failed or readers still wait, 4 some are not.
     """
     result = library.unconfirmed.confirm(library.mirrors.here().database, AskingOnStderr(yes), tapes)
     if json_:

@@ -57,7 +57,8 @@ class PeerReport(NamedTuple):
             "applied": status_report.applied.hex(),
             "examples": [{"did": did, "cause": cause} for did, cause in status_report.examples],
         }
-        shown = {name: value for name, value in record._asdict().items() if name != "refusal"}  # `reason` says it
+        # `reason` says the first, and the second is not stored.
+        shown = {name: value for name, value in record._asdict().items() if name not in ("refusal", "vouches")}
         return {**shown, "heads": heads, "version": self.release or None, "compared": compared}
 
 

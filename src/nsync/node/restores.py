@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-from functools import cache
 
+from nsync.common.clocks import wait_for_event
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
-from nsync.node.working import FAILED_PAUSE_S, Working
+from nsync.node.working import MEET_S_MAX, Working
 from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.store import restores
 from nsync.store.logs import progress
@@ -14,38 +14,51 @@ from nsync.transport.gossip import Gossip
 
 LOG = logging.getLogger(__name__)
 
-INTERVAL_S = 10.0
-"""The time between two looks. Readers wait so long if PostgreSQL is replaced under the node."""
+INTERVAL_S = 1.0
+"""The time between two looks, each of one statement. Readers wait for the next after a failover."""
 
 
 def job(bridge: Bridge, gossip: Gossip, threads: JobThreads, working: Working) -> Job:
-    """Returns the job. It begins when each peer has answered or failed, since only the peers know
-    what a restored database lacks."""
+    """Returns the job. It first asks the peers, since only they know what a backup lacks."""
+    last = restores.Finding()
 
-    async def meet_all_peers() -> None:
-        if gossip.status():
-            await gossip.all_met.wait()
-
-    @cache
-    def warn_once() -> None:
-        LOG.warning("no peer answers, and %s", restores.WHY_WAIT)
-
-    async def look() -> bool:
+    def is_cut_off() -> bool:
         peers = gossip.records()
-        is_cut_off = bool(peers) and not progress.offers(peers)
-        is_suspected = await threads.write(bridge.look_for_restore, is_cut_off)
-        if is_suspected and is_cut_off:
-            warn_once()
-        return is_suspected
+        return bool(peers) and not progress.offers(peers)
+
+    async def meet_peers() -> None:
+        """Waits until each peer has answered or failed. If one has answered, a silent one delays
+        the readers only by MEET_S_MAX."""
+        gossip.meet_again()  # the lost transactions may be newer than their last answers
+        while gossip.status() and not await wait_for_event(gossip.all_met, MEET_S_MAX):
+            if not is_cut_off():
+                return
+
+    async def act_on(finding: restores.Finding) -> bool:
+        """Tells whether the node now catches up."""
+        if finding.needs_stamp:
+            await threads.write(bridge.renew_stamp)
+        if not finding.is_suspected or (finding.is_certain and is_cut_off()):
+            return False
+        await threads.write(bridge.note_restore, finding)
+        return True
 
     async def step() -> Pause:
-        if await look():
+        nonlocal last
+        finding = await threads.run(restores.examine_now, bridge.engine)
+        is_new, last = finding != last, finding
+        if finding.is_suspected and is_new:
+            await meet_peers()
+            if finding.is_certain and is_cut_off():
+                LOG.warning("no peer answers, or only restored ones, and %s", restores.WHY_WAIT)
+            return Pause()  # this may be another server by now
+        if await act_on(finding):
             working.wake()
         return Pause(INTERVAL_S)
 
-    async def once() -> None:
-        if await look():
+    async def once() -> None:  # it follows an exchange with each peer
+        if await act_on(await threads.run(restores.examine_now, bridge.engine)):
             await working.until_idle()
 
-    on_error = ErrorPolicy("the node cannot tell whether its database was restored", Pause(FAILED_PAUSE_S))
-    return Job(step, on_error, begins_after=meet_all_peers, once=once)
+    on_error = ErrorPolicy("the node cannot tell whether its database was restored", Pause(INTERVAL_S))
+    return Job(step, on_error, once=once)

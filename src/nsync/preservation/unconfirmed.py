@@ -17,6 +17,7 @@ from nsync.preservation.verify import local_copies
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.replica_marks import MarkedReplica, is_available_sql, plain_id
+from nsync.rucio_bridge.readers.gate import CannotTell, require_informed
 from nsync.store import restores
 from nsync.store.sql.transactions import retried
 
@@ -58,7 +59,7 @@ def confirm(
     database: RucioDatabase, dialogue: Dialogue, tapes: Collection[str] = (), outside: Optional[Outside] = None
 ) -> Confirmation:
     """Opens each unconfirmed replica, and lets the intact ones count. Those at the RSEs `tapes`
-    count because the operator says so. Raises ConfigError."""
+    count because the operator says so. Raises ConfigError, also if readers still wait."""
     with database.reading() as tx:
         database.require_known(tx, "nothing is confirmed")
         _require_tapes(tx, tapes)
@@ -80,6 +81,7 @@ def confirm(
             confirmed += len(intact)
             if len(files) == PAGE_FILES:
                 dialogue.note(f"{confirmed + unconfirmed} replicas done")
+    _require_open(database)
     return Confirmation(confirmed, unconfirmed)
 
 
@@ -87,7 +89,8 @@ def _accept_backup(database: RucioDatabase, dialogue: Dialogue) -> None:
     """Ends the wait of a restored database on the operator's word (R7.30)."""
     dialogue.warn(
         "this database may have been restored, and its node has not caught up with a peer. Readers would get all that"
-        " was suspended or withdrawn since the backup. Go on only if no peer will answer again"
+        " was suspended or withdrawn since the backup, also those of other restored members. Go on only if no other"
+        " peer will answer again"
     )
     dialogue.confirm("Serve the data of the backup?")
     _stamp(database)
@@ -97,6 +100,15 @@ def _accept_backup(database: RucioDatabase, dialogue: Dialogue) -> None:
 def _stamp(database: RucioDatabase) -> None:
     with database.writing() as tx:
         restores.stamp(tx.connection)
+
+
+def _require_open(database: RucioDatabase) -> None:
+    """Raises ConfigError if readers get no answer, as after another failover during the command."""
+    try:
+        with database.reading() as tx:
+            require_informed(tx.connection, tx.me)
+    except CannotTell as error:
+        raise ConfigError(f"readers still wait, and 'nsync status' tells what to do: {error.args[0]}") from error
 
 
 def _require_tapes(tx: RucioTransaction, names: Collection[str]) -> None:

@@ -120,7 +120,9 @@ class Gossip:
         self._postponed_timer: Optional[asyncio.TimerHandle] = None
         self._applied = asyncio.Event()
         self.all_met = asyncio.Event()
-        """Is set when every peer was polled once since `run`, with or without an answer."""
+        """Is set when every peer was polled once since `run` or `meet_again`, with or without an
+        answer."""
+        self._unmet = set(self._links)
         self.failed_s = -math.inf
         """When a peer was last failing (`time.monotonic`), however briefly."""
         self.status_report: Optional[PeerStatusReport] = None
@@ -211,6 +213,16 @@ class Gossip:
             self._links[name].reset.set()
             self._links[name].woken.set()
 
+    def meet_again(self) -> None:
+        """Polls every peer now, also during its back-off. Until it has answered, it vouches for
+        nothing (R7.30)."""
+        self._unmet = set(self._links)
+        self.all_met.clear()
+        for name, link in self._links.items():
+            link.meter.vouches = False
+            link.want_exchange()
+            self.reset(name)
+
     def why_unreached(self, name: str) -> str:
         """Returns why the peer `name` gives no answer, for the peer itself. It cannot find out
         alone whether its URL works."""
@@ -293,9 +305,10 @@ class Gossip:
         due."""
         link.is_whole_due = True
         while True:
+            unmet = self._unmet  # an exchange does not count for a `meet_again` during it
             await self._exchange(link, client)
-            link.is_met = True
-            if all(other.is_met for other in self._links.values()):
+            unmet.discard(link.peer.name)
+            if not self._unmet:
                 self.all_met.set()
             await self._wait_until_due(link)
 
@@ -403,8 +416,6 @@ class PeerLink:
         self.meter = Meter()
         self.exchange: Optional[Exchange] = None
         """The exchange that is running."""
-        self.is_met = False
-        """Tells whether the peer was polled once since `Gossip.run`, with or without an answer."""
         self.busy = asyncio.Lock()
         self.woken = asyncio.Event()
         self.reset = asyncio.Event()

@@ -147,6 +147,8 @@ class Meter:
         self.called_version: Optional[str] = None
         """The release that it has named in a request since its last answer. It counts while the
         peer does not answer, as a member without incoming connections never does."""
+        self.vouches = True
+        """Whether its heads tell what is missing here (PeerRecord.vouches)."""
         self._heads_ms = 0
         self._clock_ms = 0
         self._ahead_ms: deque[int] = deque(maxlen=SAMPLES)
@@ -202,6 +204,7 @@ class Meter:
             version=self.called_version if state.failures and self.called_version else self.version,
             compared=self.compared,
             called_ms=wall(self.called_ms) if state.failures else None,
+            vouches=self.vouches,
         )
 
     def restore(self, record: PeerRecord, now_ms: int, wall_ms: int) -> PeerState:

@@ -51,10 +51,15 @@ _OF_THE_REQUEST = ("InvalidObject", "InvalidMetadata", "InvalidValueForKey")
 _UNFIT = "a value of the request is too long, too large or of the wrong type for its column in this Rucio"
 
 
-def check_path() -> None:
-    """Raises InvalidObject if the path of the present request has a control character."""
+def watch_request() -> None:
+    """Notes the errors of the database during the present request, for `corrected`."""
     flask.request.environ.setdefault(_REFUSED_VALUES, [])
     flask.request.environ.setdefault(_OUTAGES, [])
+
+
+def check_path() -> None:
+    """Raises InvalidObject if the path of the present request has a control character."""
+    watch_request()
     if _CONTROL.search(flask.request.path):
         raise InvalidObject("the request has a character that is not allowed in names")
 
@@ -162,9 +167,10 @@ def _note(context: ExceptionContext) -> None:
     if not flask.has_request_context() or context.is_pre_ping:
         return
     code = getattr(context.original_exception, "sqlstate", None) or ""
+    could_not_connect = context.connection is None  # such an error has no SQLSTATE
     if is_refused_value(context.sqlalchemy_exception):
         flask.request.environ.get(_REFUSED_VALUES, []).append(context.original_exception)
-    elif context.is_disconnect or code.startswith(_OF_AN_OUTAGE):
+    elif could_not_connect or context.is_disconnect or code.startswith(_OF_AN_OUTAGE):
         flask.request.environ.get(_OUTAGES, []).append(context.original_exception)
 
 
@@ -176,7 +182,7 @@ def is_refused_value(error: Optional[BaseException]) -> bool:
 
 
 def corrected(response: flask.Response) -> flask.Response:
-    """Returns the answer to send. It leaves alone the requests that `check_path` has not seen."""
+    """Returns the answer to send. It leaves alone the requests that are not watched."""
     refused_values = flask.request.environ.get(_REFUSED_VALUES)
     if refused_values is None:
         return response

@@ -19,7 +19,7 @@ from nsync.preservation.releasing.outside import AddressedCopy, Outside
 from nsync.preservation.verify import local_copies, repair
 from nsync.preservation.verify.request import VerifyWatcher
 from nsync.store import restores
-from tests.support.bridge import counts, mirrors, storage
+from tests.support.bridge import backups, counts, mirrors, storage
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
 from tests.support.bridge.taking_back import taking, withdraw
@@ -397,16 +397,18 @@ def test_a_withdrawn_file_is_neither_fetched_nor_to_be_put_back(pair, has_source
     assert (bad.declared, "do not put it back" in bad.why, atlas.fetch()) == (False, True, [])
 
 
-def test_no_file_is_fetched_until_a_restored_database_has_caught_up(pair, monkeypatch):
-    atlas, cms = pair
-    file = mirrored(atlas, cms)[0]
-    atlas.lose(file)
-    with monkeypatch.context() as patch:
-        patch.setattr(restores, "is_suspected", lambda _: True)
+@pytest.mark.postgres
+def test_no_file_is_fetched_until_a_restored_database_has_caught_up(prepared_pair, tmp_path):
+    with prepared_pair.copied(tmp_path) as instances, holders(instances) as (atlas, cms):
+        file = mirrored(atlas, cms)[0]
+        atlas.lose(file)
+        backups.stamp(atlas.instance)
+        backups.from_a_dump(atlas.instance)
         (bad,) = atlas.verify().bad
         assert (bad.declared, bad.why, atlas.fetch()) == (False, restores.WHY_WAIT, [])
-    atlas.verify()
-    assert atlas.fetch() == [file]
+        backups.stamp(atlas.instance)
+        atlas.verify()
+        assert atlas.fetch() == [file]
 
 
 def test_repaired_files_count_as_verified_only_after_they_were_read(pair):

@@ -92,6 +92,19 @@ class DatabaseService:
             yield
 
     @contextmanager
+    def lost_in_a_failover(self) -> Iterator[None]:
+        """The standby gets nothing of what happens in the block. At its end the primary crashes,
+        and the standby is promoted."""
+        standby = self._start_standby()
+        for server, setting in ((self.primary, "synchronous_standby_names"), (standby, "primary_conninfo")):
+            self.query(f"ALTER SYSTEM SET {setting} = ''", server=server)
+            self.query("SELECT pg_reload_conf()", server=server)
+        wait_until(lambda: not self.query("SELECT pid FROM pg_stat_wal_receiver", server=standby), "no replication")
+        yield
+        with self._on_standby(standby, is_silent=False):
+            pass
+
+    @contextmanager
     def disk_full(self) -> Iterator[None]:
         """The file system of the tables has no free block. It needs `move_to_small_disk`."""
         filler = Path(f"/proc/{self.primary.keeper.pid}/root{self.primary.plan.data}/filler")

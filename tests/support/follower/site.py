@@ -252,8 +252,11 @@ def sidecar_in(directory: Path, charter: nsync.Charter, key: SigningKey) -> Name
 
 
 @contextmanager
-def following(engine: Engine, monkeypatch: pytest.MonkeyPatch, directory: Path) -> Iterator[FollowingSite]:
-    """Yields a site on the emptied Rucio of `engine`. Atlas has shared its RSE."""
+def following(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch, directory: Path, sidecar_url: str = ""
+) -> Iterator[FollowingSite]:
+    """Yields a site on the emptied Rucio of `engine`. Atlas has shared its RSE. The sidecar is in
+    `directory`, unless it has a URL."""
     empty(engine)
     monkeypatch.setattr(rucio_session, "_ENGINE", engine)
     monkeypatch.setattr(rucio_session, "_MAKER", sessionmaker(bind=engine))
@@ -261,6 +264,8 @@ def following(engine: Engine, monkeypatch: pytest.MonkeyPatch, directory: Path) 
     charter = nsync.trial_charter(keys)
     with ExitStack() as stack:
         atlas = stack.enter_context(Namespace.open("sqlite://", charter, keys["atlas"]))
-        site = FollowingSite(engine, atlas, stack.enter_context(sidecar_in(directory, charter, keys["ska"])))
+        key = keys["ska"]
+        sidecar = Namespace.open(sidecar_url, charter, key) if sidecar_url else sidecar_in(directory, charter, key)
+        site = FollowingSite(engine, atlas, stack.enter_context(sidecar))
         site.publish(nsync.rse("DISK", "root://atlas.example.org:1094//open/"))
         yield site

@@ -49,11 +49,13 @@ class CatchingUp(LagWatch):
         """Whether `_due_ms` is that of the stored backlog."""
         self._lost_logs = self._lost_after_commit = frozenset[bytes]()
         """After a restore, the logs that have not been current since."""
+        self._suspicion = restores.Finding()
 
-    def note_restore(self, charter: Charter) -> None:
+    def note_restore(self, charter: Charter, suspicion: restores.Finding) -> None:
         """Notes that the database may be restored. Call it when the peers have announced their
         heads. The stamp is renewed when each log has once been current (R7.30)."""
-        if not self._lost_logs:
+        if not self._lost_logs or suspicion != self._suspicion:
+            self._suspicion = suspicion
             LOG.warning("this database may have been restored; readers and mirrors wait until the node has caught up")
             authors = frozenset(key.author for instance in charter.instances for key in instance.keys)
             self._lost_logs = self._lost_after_commit = authors
@@ -82,7 +84,8 @@ class CatchingUp(LagWatch):
         backlog.save(tx.connection, tx.backlog)
         outdated.end_replayed(tx)
         self._lost_after_commit = self._lost_logs.intersection(tx.backlog.lags)
-        if self._lost_logs and not self._lost_after_commit:
+        # After another failover, the peers must be asked again.
+        if self._lost_logs and not self._lost_after_commit and restores.examine(tx.connection) == self._suspicion:
             restores.stamp(tx.connection)
         self._due_ms = self.patient_until_ms
         self.can_write_postponed = bool(tx.backlog.free_scopes(tx.catalogue))

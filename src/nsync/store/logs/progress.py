@@ -122,8 +122,8 @@ def believed_heads(records: Iterable[PeerRecord], charter: Charter) -> list[Head
 
 
 def offers(records: Iterable[PeerRecord]) -> list[Sequence[Head]]:
-    """Returns the heads of each peer whose last exchange has worked."""
-    return [record.heads for record in records if record.heads is not None and not record.failures]
+    """Returns the heads of each peer that vouches for them, and whose last exchange has worked."""
+    return [record.heads for record in records if record.heads is not None and record.vouches and not record.failures]
 
 
 def progress(connection: Connection, branches: Branches, theirs: Iterable[Head]) -> Progress:

@@ -53,6 +53,9 @@ class PeerRecord(NamedTuple):
     """When the peer last sent a signed request; None if it has not, or if it answers itself."""
     refusal: str = ""
     """Why the peer refused a segment in the last attempt; empty if it refused none."""
+    vouches: bool = True
+    """Whether its heads tell what is missing here. They do not if the peer may be restored, or has
+    not answered since this database became suspected (R7.30). It is not stored."""
 
     @property
     def is_older(self) -> bool:

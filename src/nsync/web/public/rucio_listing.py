@@ -37,7 +37,7 @@ from nsync.rucio_bridge.status import twins
 from nsync.store import comparisons, withdrawn
 from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.bound_rows import is_among
-from nsync.web import did_paths
+from nsync.web import did_paths, malformed
 from nsync.web.guests import accounts
 from nsync.web.guests.request_filter import refusal
 from nsync.web.hidden_values import HiddenValues
@@ -54,6 +54,7 @@ def ask_gate() -> None:
     """Runs before each request. Rucio reads in a transaction of its own, and the node may write a
     parked row just after that. So the gate is asked both before and afterwards."""
     if flask.request.blueprint == PUBLIC_BLUEPRINT:
+        malformed.watch_request()
         flask.g.nsync_answer = _answer_by(_instead_of_rucio)
 
 
@@ -65,7 +66,9 @@ def filter_answer(response: flask.Response) -> flask.Response:
     instead = flask.g.get("nsync_answer")
     if response.status_code not in (200, 404):  # Rucio calls a failure of the database a bad request
         instead = instead or _answer_by(_instead_of_rucio)
-        return response_headers(instead) if instead is not None and instead.status_code == 503 else response
+        is_unavailable = instead is not None and instead.status_code == 503
+        # After a restart, only Rucio's own connection may have failed.
+        return response_headers(instead if is_unavailable else malformed.corrected(response))
     if instead is None and request.view_args:
         instead = _answer_by(lambda tx: _instead_of_rucio(tx) or _with_public_files(tx, _hide_keys(tx, response)))
     return response if instead is None else response_headers(instead)
