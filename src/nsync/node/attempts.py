@@ -18,7 +18,9 @@ from sqlalchemy.exc import DBAPIError
 
 from nsync.core.log.heads import Receipt
 from nsync.node.outage import outage_of
-from nsync.transport.ports import AsyncLog, OnReceived, SegmentLog
+from nsync.store import restores
+from nsync.store.peer_log import PeerLog
+from nsync.transport.ports import AsyncLog, OnReceived
 
 STORING_FAILURE_S_MAX = 90.0
 """How long a failure to store segments counts. Peers try again within a minute. If none does, they
@@ -71,13 +73,18 @@ class Attempts:
 
 
 class ObservedLog(AsyncLog):
-    """Notes whether the database takes the segments that peers send."""
+    """Notes whether the database takes the segments that peers send, and tells them if it may be
+    restored."""
 
     def __init__(
-        self, log: SegmentLog, executor: Executor, listener: OnReceived, storing: Executor, attempts: Attempts
+        self, log: PeerLog, executor: Executor, listener: OnReceived, storing: Executor, attempts: Attempts
     ) -> None:
         super().__init__(log, executor, listener, storing=storing)
-        self._attempts = attempts
+        self._attempts, self._engine = attempts, log.engine
+
+    async def may_be_restored(self) -> bool:
+        """Asks the database each time: after a common failover, a peer may notice it first."""
+        return (await self._run(restores.examine_now, self._engine)).is_suspected
 
     async def receive(self, frames: Sequence[bytes], sender: str) -> Receipt:
         try:

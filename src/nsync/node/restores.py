@@ -51,7 +51,6 @@ def job(bridge: Bridge, gossip: Gossip, threads: JobThreads, working: Working) -
             await meet_peers()
             if finding.is_certain and is_cut_off():
                 LOG.warning("no peer answers, or only restored ones, and %s", restores.WHY_WAIT)
-            return Pause()  # this may be another server by now
         if await act_on(finding):
             working.wake()
         return Pause(INTERVAL_S)

@@ -51,12 +51,9 @@ _SERVER = literal_column(
 _NOW_S = literal_column("CAST(extract(epoch FROM now()) AS bigint)", BigInteger)
 _VALUES = schema.named_value.c
 _STAMPED_SERVER = select(_VALUES.value).where(_VALUES.name == _SERVER_NAME).correlate(None).scalar_subquery()
-_SIGNS = (
-    select(_VALUES.value, _STAMPED_SERVER, literal_column("tableoid"), _SERVER, _NOW_S)
-    .where(_VALUES.name == _NAME)
-    .suffix_with(BY_KEY)
-)
-_NEW_STAMP = select(literal_column("CAST(CAST('nsync_kept' AS regclass) AS bigint)"), _SERVER, _NOW_S)
+_COLUMNS = (_VALUES.value, _STAMPED_SERVER, literal_column("tableoid", BigInteger), _SERVER, _NOW_S)
+_SIGNS = select(*_COLUMNS).where(_VALUES.name == _NAME).suffix_with(BY_KEY)
+_NEW_STAMP = select(literal_column("CAST(CAST('nsync_kept' AS regclass) AS bigint)", BigInteger), _SERVER, _NOW_S)
 
 
 class Server(NamedTuple):

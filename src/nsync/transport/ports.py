@@ -98,6 +98,10 @@ class AsyncLog:
     async def heads(self) -> list[Head]:
         return await self._run(self._log.heads)
 
+    async def may_be_restored(self) -> bool:
+        """Tells whether the log may have lost its end (R7.30). Only a node can find that out."""
+        return False
+
     async def documents_digest(self) -> bytes:
         return await self._run(self._log.documents_digest)
 

@@ -167,10 +167,9 @@ def _note(context: ExceptionContext) -> None:
     if not flask.has_request_context() or context.is_pre_ping:
         return
     code = getattr(context.original_exception, "sqlstate", None) or ""
-    could_not_connect = context.connection is None  # such an error has no SQLSTATE
     if is_refused_value(context.sqlalchemy_exception):
         flask.request.environ.get(_REFUSED_VALUES, []).append(context.original_exception)
-    elif could_not_connect or context.is_disconnect or code.startswith(_OF_AN_OUTAGE):
+    elif context.connection is None or context.is_disconnect or code.startswith(_OF_AN_OUTAGE):
         flask.request.environ.get(_OUTAGES, []).append(context.original_exception)
 
 
