@@ -15,9 +15,9 @@ from nsync.instance.dialogue import Dialogue
 from nsync.preservation.releasing.outside import AddressedCopy, Outside
 from nsync.preservation.verify import local_copies
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.host import schema_version
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.replica_marks import MarkedReplica, is_available_sql, plain_id
-from nsync.rucio_bridge.readers.gate import CannotTell, require_informed
 from nsync.store import restores
 from nsync.store.sql.transactions import retried
 
@@ -81,7 +81,9 @@ def confirm(
             confirmed += len(intact)
             if len(files) == PAGE_FILES:
                 dialogue.note(f"{confirmed + unconfirmed} replicas done")
-    _require_open(database)
+    with database.reading() as tx:  # there may have been another failover meanwhile
+        if tx.may_be_restored or schema_version.may_miss_suspensions(tx.connection):
+            raise ConfigError("readers still wait; make sure that the node runs, and see 'nsync status'")
     return Confirmation(confirmed, unconfirmed)
 
 
@@ -99,15 +101,6 @@ def _accept_backup(database: RucioDatabase, dialogue: Dialogue) -> None:
 def _stamp(database: RucioDatabase) -> None:
     with database.writing() as tx:
         restores.stamp(tx.connection)
-
-
-def _require_open(database: RucioDatabase) -> None:
-    """Raises ConfigError if readers get no answer, as after another failover during the command."""
-    try:
-        with database.reading() as tx:
-            require_informed(tx.connection, tx.me)
-    except CannotTell as error:
-        raise ConfigError(f"readers still wait, and 'nsync status' tells what to do: {error.args[0]}") from error
 
 
 def _require_tapes(tx: RucioTransaction, names: Collection[str]) -> None:

@@ -91,14 +91,12 @@ def examine(connection: Connection) -> Finding:
     else:  # only its time tells whether the running server has written it
         stamped = server if stamped_s >= int(server.started_s) else server._replace(started_s="")
 
-    is_standby = server.timeline == _STANDBY
-    is_promoted = not is_standby and server.timeline != stamped.timeline
-    if table != stamped_table or server.cluster != stamped.cluster or is_promoted:
-        return Finding(is_suspected=True, is_certain=True, server=server)
+    is_promoted = server.timeline not in (stamped.timeline, _STANDBY)
+    is_certain = table != stamped_table or server.cluster != stamped.cluster or is_promoted
     # A standby gets new stamps all the time, unless it is late.
-    expected_s = now_s if is_standby else int(server.started_s)
-    if server != stamped and abs(expected_s - stamped_s) > GAP_S_MAX:
-        return Finding(is_suspected=True, server=server)
+    expected_s = now_s if server.timeline == _STANDBY else int(server.started_s)
+    if is_certain or (server != stamped and abs(expected_s - stamped_s) > GAP_S_MAX):
+        return Finding(is_suspected=True, is_certain=is_certain, server=server)
     return Finding(needs_stamp=server_value is None or server != stamped or abs(now_s - stamped_s) >= RENEW_S)
 
 
