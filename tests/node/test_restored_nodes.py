@@ -7,7 +7,7 @@ import asyncio
 import json
 import shutil
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -173,3 +173,27 @@ def test_a_running_node_opens_a_late_standby_only_with_what_a_peer_knows_now(bed
         assert states() == ["S", "S"]
         node.stop()
         cms.close()
+
+
+@pytest.mark.long
+@pytest.mark.postgres
+def test_restored_members_wait_until_one_of_them_is_confirmed(bed, postgres_server, rucio_on_postgres):
+    with ExitStack() as stack:
+        sites = []
+        for name in ("cms", "belle2"):
+            url = stack.enter_context(postgres_server.database(template=rucio_on_postgres))
+            (site,) = places(bed, url, name, [], 1)
+            stack.callback(site.close)
+            stamp(site)
+            from_a_dump(site)
+            sites.append(site)
+        cms, belle2 = sites
+        nodes = [cms.serve(), belle2.serve()]
+        wait_until(lambda: "only restored ones" in nodes[1].said(), nodes[1].said)
+        assert (examine(cms).is_suspected, examine(belle2).is_suspected) == (True, True)
+
+        confirmed = nsync(belle2, "did", "confirm", "--yes")
+        assert (confirmed.returncode, examine(belle2).is_suspected) == (0, False), confirmed.stderr
+        wait_until(lambda: not examine(cms).is_suspected, nodes[0].said)
+        for node in nodes:
+            node.stop()
