@@ -66,10 +66,9 @@ def filter_answer(response: flask.Response) -> flask.Response:
     instead = flask.g.get("nsync_answer")
     if response.status_code not in (200, 404):  # Rucio calls a failure of the database a bad request
         instead = instead or _answer_by(_instead_of_rucio)
-        is_unavailable = instead is not None and instead.status_code == 503
-        # After a restart, only Rucio's own connection may have failed.
-        return response_headers(instead if is_unavailable else malformed.corrected(response))
-    if instead is None and request.view_args:
+        if instead is None or instead.status_code != 503:
+            instead = malformed.corrected(response)  # after a restart, only Rucio's own connection may have failed
+    elif instead is None and request.view_args:
         instead = _answer_by(lambda tx: _instead_of_rucio(tx) or _with_public_files(tx, _hide_keys(tx, response)))
     return response if instead is None else response_headers(instead)
 
