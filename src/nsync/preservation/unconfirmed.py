@@ -15,6 +15,7 @@ from nsync.instance.dialogue import Dialogue
 from nsync.preservation.releasing.outside import AddressedCopy, Outside
 from nsync.preservation.verify import local_copies
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
+from nsync.rucio_access.host import schema_version
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.replica_marks import MarkedReplica, is_available_sql, plain_id
 from nsync.store import restores
@@ -58,7 +59,7 @@ def confirm(
     database: RucioDatabase, dialogue: Dialogue, tapes: Collection[str] = (), outside: Optional[Outside] = None
 ) -> Confirmation:
     """Opens each unconfirmed replica, and lets the intact ones count. Those at the RSEs `tapes`
-    count because the operator says so. Raises ConfigError."""
+    count because the operator says so. Raises ConfigError, also if readers still wait."""
     with database.reading() as tx:
         database.require_known(tx, "nothing is confirmed")
         _require_tapes(tx, tapes)
@@ -80,14 +81,17 @@ def confirm(
             confirmed += len(intact)
             if len(files) == PAGE_FILES:
                 dialogue.note(f"{confirmed + unconfirmed} replicas done")
+    with database.reading() as tx:  # there may have been another failover meanwhile
+        if tx.may_be_restored or schema_version.may_miss_suspensions(tx.connection):
+            raise ConfigError("readers still wait; make sure that the node runs, and see 'nsync status'")
     return Confirmation(confirmed, unconfirmed)
 
 
 def _accept_backup(database: RucioDatabase, dialogue: Dialogue) -> None:
     """Ends the wait of a restored database on the operator's word (R7.30)."""
     dialogue.warn(
-        "this database may have been restored, and its node has not caught up with a peer. Readers would get all that"
-        " was suspended or withdrawn since the backup. Go on only if no peer will answer again"
+        "this database may have been restored, and its node has not caught up. Readers here and at other restored"
+        " members would get all that was taken back since the backup. Go on only if no other peer will answer again"
     )
     dialogue.confirm("Serve the data of the backup?")
     _stamp(database)
