@@ -15,7 +15,7 @@ from nsync.common.wording import counted, printable, size
 from nsync.errors import some_of
 
 if TYPE_CHECKING:
-    from nsync.client import Release
+    from nsync.client import Release, UploadedRecord
 
 TITLE_CHARS_MAX = 60
 """Limits the title in the line of a record."""
@@ -54,8 +54,9 @@ def publish(drafts: tuple[str, ...], include: tuple[str, ...], dry_run: bool, ye
     A name with * is a pattern. It matches only drafts, and must match at least one. A named record
     that is PUBLIC already stays as it is. If the command is interrupted, run it again.
 
-    Each draft gets the checks of 'nsync upload --publish'. The command also refuses what is
-    suspended or withdrawn, and what the node would withhold from other members. It then shows a
+    A draft container is published with all that it holds, also with the drafts in it.
+
+    Each draft gets the same checks as with 'nsync upload --publish'. The command then shows a
     summary, and asks. If a draft changes after that summary, nothing is published.
 
     Other members get the release as one change. 'nsync did status' tells the operator where a
@@ -97,7 +98,7 @@ def _show(release: Release) -> None:
     warned: dict[str, list[str]] = defaultdict(list)
     for record in release.records:
         title = record.citation.title[:TITLE_CHARS_MAX]
-        line = f"  {record.did}  {record_review.amount(record)}  {record.doi or 'no DOI'}  {title}"
+        line = f"  {record.did}  {_content(record)}  {record.doi or 'no DOI'}  {title}"
         click.echo(printable(line), err=True)
         if record.predecessor is not None:
             click.echo(f"    {record_review.sharing(record)}", err=True)
@@ -105,6 +106,13 @@ def _show(release: Release) -> None:
             warned[warning].append(record.did)
     record_review.show_warnings(f"{some_of(dids)}: {warning}" for warning, dids in warned.items())
     click.echo(record_review.FOR_EVER, err=True)
+
+
+def _content(record: UploadedRecord) -> str:
+    if not record.collections:
+        return record_review.amount(record)
+    content = f"container of {counted(len(record.collections), 'collection')}"
+    return f"{content}, and so of {record_review.amount(record)} in no other record" if record.files else content
 
 
 def _amount(release: Release) -> str:

@@ -140,6 +140,7 @@ def did_lines(status: DidStatus) -> Iterator[str]:
         yield "readers without an account do not get it here, nor see it in lists, until its change is written"
     if status.still_public:
         yield _still_public(status)
+    yield from status.containers.values()
     yield f"row in Rucio: {'yes' if status.has_row else 'no'}"
     if (verdict := status.verdict) is not None:
         is_below = verdict.cause == "parked" and status.parked and verdict.example

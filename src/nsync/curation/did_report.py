@@ -28,6 +28,7 @@ from nsync.instance.names import no_doi, with_doi
 from nsync.instance.open import snapshot
 from nsync.records import doi
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import public_containers
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.completeness import CurrentVerdicts, NotPublic, current_sums, not_public
 from nsync.rucio_bridge.diagnosis.drift import OUTRULED, Comparison, Difference
@@ -114,6 +115,8 @@ class DidStatus(NamedTuple):
     """What readers do not get of a PUBLIC collection."""
     still_public: Mapping[Did, Sequence[Did]] = {}
     """The files of a SUSPENDED dataset that readers still get, with the records that have them."""
+    containers: Mapping[Did, str] = {}
+    """The PUBLIC containers that hold a SUSPENDED record, each with the advice that mends it."""
 
     @property
     def parked(self) -> dict[str, str]:
@@ -142,6 +145,7 @@ class DidStatus(NamedTuple):
             "still_public": [
                 {"did": str(file), "within": list(map(str, records))} for file, records in self.still_public.items()
             ],
+            "public_containers": list(map(str, self.containers)),
             "withheld": [wait.row.as_json() for wait in self.waits if wait.row is not None],
             "waiting": [wait.as_json() for wait in self.waits],
             "cut": self.cut,
@@ -272,6 +276,7 @@ def _status(tx: RucioTransaction, did: Did, history: DidHistory, limit: int = 0)
     effects = _known_effects(tx, did, waits, differences, comparison.waits.are_answers_old)
     verdict = None if entry is None else CurrentVerdicts(tx)({did: entry}).get(did)
     is_summed = is_compared(entry) and verdict is not None and verdict.cause != DUE
+    is_suspended = entry is not None and entry.opendata == SUSPENDED
     return DidStatus(
         did=did,
         instance=tx.me.name,
@@ -286,7 +291,8 @@ def _status(tx: RucioTransaction, did: Did, history: DidHistory, limit: int = 0)
         withdrawal=withdrawals.covering(tx.catalogue, [did]).get(did),
         is_outdated=bool(outdated.among(tx.connection, [did])),
         not_public=not_public(current_sums(tx, kind=ReaderSums), did) if is_summed else None,
-        still_public=_still_public(tx, did) if entry is not None and entry.opendata == SUSPENDED else {},
+        still_public=_still_public(tx, did) if is_suspended else {},
+        containers=public_containers.of_taken_back(tx, did) if is_suspended else {},
     )
 
 

@@ -15,6 +15,7 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.errors import some_of
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import public_containers
 from nsync.rucio_access.tables.lookup import internal
 from nsync.rucio_bridge.status import twins
 from nsync.rucio_bridge.status.shared_rows import SharedRows
@@ -52,6 +53,14 @@ def lost_dois(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
                 f"the DOI {printable(entry.doi)} of {did} loses its page. If the record is wrong but not secret,"
                 " retract it instead, which keeps its citation: see docs/user/citing.md#a-retracted-record"
             )
+
+
+def in_containers(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
+    """Names the PUBLIC containers that will lack a DID. Call it before the withdrawal."""
+    for did in sorted(dids):
+        for container, sentence in public_containers.of_taken_back(tx, did).items():
+            if container not in dids:
+                yield sentence
 
 
 def may_return(tx: RucioTransaction, spared: Mapping[Did, str]) -> Iterator[str]:

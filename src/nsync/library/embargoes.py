@@ -6,7 +6,6 @@ Uploads and imports refuse such a record too, by the same keys (`records.restric
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime, timezone
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
@@ -23,12 +22,12 @@ from nsync.store.sql.queries import chunks
 def require_open(catalogue: Catalogue, ops: Sequence[bytes], now_ms: int) -> None:
     """Raises ValueError if `ops` have stated the state or the document of a DID that is now PUBLIC,
     and states an embargo or restricted access. Call it after they are applied."""
-    today = datetime.fromtimestamp(now_ms / 1000, timezone.utc).date().isoformat()
     for some in chunks(sorted(_records_in(ops))):
         for dids in sizes.in_parts(some, catalogue.tables.sizes):
             for did, entry in catalogue.entries(dids).items():
                 if isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC:
-                    for key, value in restrictions(document_of(entry), today) + restrictions(metadata_of(entry), today):
+                    found = restrictions(document_of(entry), now_ms) + restrictions(metadata_of(entry), now_ms)
+                    for key, value in found:
                         raise ValueError(
                             f"nothing is published: {did} would be PUBLIC, but states an embargo or restricted access"
                             f" ({key} = {fields.show(value)}); wait until the data are open, and correct it if they are"

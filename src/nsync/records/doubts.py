@@ -8,9 +8,13 @@ calls it.
     SECRET           always               names: all; content: the uploading client
     HIDDEN           if public or shared  all
     LINK, EXCLUDE    if public or shared  the uploading client
-    RESTRICTED       if public or shared  all
+    RESTRICTED       if public or shared, all
+                     or at a shared RSE
     LIFETIME         if public or shared  whoever reads Rucio's tables
-    INCOMPLETE       if public            uploads
+    INCOMPLETE       if public            the server, for uploads and releases
+
+INCOMPLETE is all by which readers would get less than the curator means. Released clients list only
+the kinds that they know, so a new check takes one of these.
 """
 
 from __future__ import annotations
@@ -23,7 +27,7 @@ from shlex import quote
 from typing import Any, NamedTuple, Optional
 
 from nsync.records import secret_files
-from nsync.records.file_lists import shortfall
+from nsync.records.file_lists import is_given_on_demand, shortfall
 from nsync.records.restrictions import restrictions
 
 LISTED_MAX = 20
@@ -109,8 +113,8 @@ class Publication:
     """False if the refusal is stored or logged, where no redaction reaches it (R5.10)."""
 
 
-def doubts(publication: Publication, today: str, before: Optional[Publication] = None) -> list[Doubt]:
-    """Returns all reasons to refuse a publication on `today`, a date of ISO 8601 (R9.9).
+def doubts(publication: Publication, now_ms: int, before: Optional[Publication] = None) -> list[Doubt]:
+    """Returns all reasons to refuse a publication now (R9.9).
 
     `before` is what is public or shared already. Then only the doubts that are added count.
     """
@@ -118,15 +122,15 @@ def doubts(publication: Publication, today: str, before: Optional[Publication] =
         *filter(None, map(doubt_about, publication.files)),
         *_of_excludes(publication.unused_excludes),
         *_of_draft(publication.of_draft),
-        *_of_restrictions(publication.document, "the document", today, publication.quotes_values),
-        *_of_restrictions(publication.metadata, "a key of 'rucio did metadata'", today, publication.quotes_values),
+        *_of_restrictions(publication.document, "the document", now_ms, publication.quotes_values),
+        *_of_restrictions(publication.metadata, "a key of 'rucio did metadata'", now_ms, publication.quotes_values),
         *map(_of_lifetime, publication.lifetimes),
         *_of_amount(publication.document, publication.amount),
     ]
     if publication.is_private:
         found = [doubt for doubt in found if doubt.kind is Kind.SECRET]
     if before is not None:
-        known = {(doubt.kind, doubt.subject) for doubt in doubts(before, today)}
+        known = {(doubt.kind, doubt.subject) for doubt in doubts(before, now_ms)}
         found = [doubt for doubt in found if (doubt.kind, doubt.subject) not in known]
     return distinct(found)
 
@@ -213,8 +217,8 @@ def _of_draft(kinds: Collection[Kind]) -> Iterator[Doubt]:
             yield Doubt(kind, "draft", f"the draft was uploaded with {what}; {remedy}")
 
 
-def _of_restrictions(description: Any, where: str, today: str, quotes_values: bool) -> Iterator[Doubt]:
-    for key, value in restrictions(description, today):
+def _of_restrictions(description: Any, where: str, now_ms: int, quotes_values: bool) -> Iterator[Doubt]:
+    for key, value in restrictions(description, now_ms):
         stated = f"{key} = {value[:VALUE_CHARS_MAX]!r}"
         yield Doubt(
             Kind.RESTRICTED,
@@ -231,7 +235,7 @@ def _of_lifetime(lifetime: Lifetime) -> Doubt:
 
 
 def _of_amount(document: Any, amount: Optional[tuple[int, int]]) -> Iterator[Doubt]:
-    if amount is not None and (lacking := shortfall(document, *amount)):
+    if amount is not None and not is_given_on_demand(document) and (lacking := shortfall(document, *amount)):
         yield Doubt(
             Kind.INCOMPLETE,
             "distribution",

@@ -118,6 +118,11 @@ def shortfall(document: Any, files: int, files_bytes: int) -> Optional[str]:
     return f"{files} of {counted(stated_files, 'file')}{sizes}: {cause}"
 
 
+def is_given_on_demand(document: Any) -> bool:
+    """Tells whether a record says that its home gives files only on demand."""
+    return is_on_demand(object_in(document, "distribution"))
+
+
 def _bytes_of(entries: list[Mapping[str, Any]]) -> int:
     return sum(whole_number(entry.get("size")) or 0 for entry in entries)
 
@@ -135,6 +140,6 @@ def _why_fewer_than_stated(document: Any) -> Optional[str]:
     """Says why a record has less than it states; None if it has parts, whose sums it states."""
     if any(relation.kind == PART for relation in relations_in(document)):
         return None
-    if is_on_demand(object_in(document, "distribution")):
+    if is_given_on_demand(document):
         return "its home gives the others only on demand"
     return "its document states more than its home has registered"

@@ -10,8 +10,10 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Iterator, Mapping
-from typing import Any, NamedTuple
+from datetime import datetime, timedelta, timezone
+from typing import Any, NamedTuple, Optional
 
+from nsync.records.file_lists import ADDED
 from nsync.records.forms import as_object, in_english
 
 _ENVELOPES = ("metadata", "attributes", "data", "hits")
@@ -20,6 +22,16 @@ _ACCESS_KEY = re.compile(r"access(rights?|status|level)?")
 _RIGHTS_KEY = re.compile(r"rights(list)?")
 _NO_EMBARGO = ("", "0", "false", "no", "none", "null", "n/a")
 _DATE = re.compile(r"[0-9]{4}(-[0-9]{2}(-[0-9]{2}([T ].*)?)?)?")
+_INSTANT = re.compile(
+    r"(?P<day>[0-9]{4}-[0-9]{2}-[0-9]{2})"
+    r"([T ](?P<hours>[0-9]{2})(:?(?P<minutes>[0-9]{2})(:?(?P<seconds>[0-9]{2}([.,][0-9]+)?))?)?"
+    r" ?(Z|UTC|GMT|(?P<sign>[+-])(?P<zone_hours>[0-9]{2})(:?(?P<zone_minutes>[0-9]{2}))?)?)?"
+)
+_OTHER_DATE = re.compile(r"[0-9]{4}([./][0-9]{1,2}){2}|([0-9]{1,2}[-./ ]+\w+|[A-Za-z]+ [0-9]{1,2})[-./, ]+[0-9]{4}")
+"""Matches dates such as 2027/03/04, 04.03.2027 and March 4, 2027. Only their year is certain."""
+_YEAR = re.compile("[0-9]{4}")
+_OF_TIME = re.compile("year|until|end|date|lift|release")
+"""Matches the keys in which a number of four digits is a year."""
 
 # The codes are those of COAR's vocabulary of access rights.
 _EMBARGOED = re.compile(r"(?<![a-z])embargo|/c_f1cf", re.IGNORECASE)
@@ -35,18 +47,19 @@ class Restriction(NamedTuple):
     value: str
 
 
-def restrictions(document: Any, today: str) -> list[Restriction]:
-    """Returns all by which a document says that its data are not open on `today`, a date of ISO
-    8601. An embargo without a readable end has not ended."""
-    fields = list(_fields(document))
+def restrictions(document: Any, now_ms: int) -> list[Restriction]:
+    """Returns all by which a document says that its data are not open now. An embargo without a
+    readable end has not ended."""
+    now, fields = datetime.fromtimestamp(now_ms / 1000, timezone.utc), list(_fields(document))
     ends = [end for key, name, value in fields for end in _embargo_ends(key, name, value)]
     available = [date for key, name, value in fields if name == "dates" for date in _available(key, value)]
     states = [state for key, name, value in fields for state in _access_states(key, name, value)]
 
-    found = [end for end in ends if not _has_passed(end.value, today)]
-    found += [date for date in available if _is_ahead(date.value, today)]
+    found = [end for end in ends if not _has_passed(end.value, now)]
+    found += [stated for stated in _other_embargoes(document, now) if stated not in ends]
+    found += [date for date in available if _is_ahead(date.value, now)]
     # The word "embargoed" often stays in a document whose date has passed. Then the date decides.
-    if not ends and not any(_has_passed(date.value, today) for date in available):
+    if not ends and not any(_has_passed(date.value, now) for date in available):
         found += [state for state in states if _EMBARGOED.search(state.value)]
     return found + [state for state in states if _RESTRICTED.search(state.value)]
 
@@ -74,7 +87,7 @@ def _envelopes(document: Any) -> Iterator[tuple[str, Mapping[str, Any]]]:
 def stating_keys(envelope: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the keys by which an envelope itself limits the access to its record, at any time."""
     own = {key: value for key, value in envelope.items() if key not in _ENVELOPES}
-    return {key: value for key, value in own.items() if restrictions({key: value}, "0000-01-01")}
+    return {key: value for key, value in own.items() if restrictions({key: value}, now_ms=0)}
 
 
 def _plain(key: object) -> str:
@@ -91,6 +104,31 @@ def _embargo_ends(key: str, name: str, value: Any) -> Iterator[Restriction]:
     elif value.get("active", any(value.values())):
         end = next((inner for inner in ("until", "end", "date") if value.get(inner)), None)
         yield Restriction(key, "active") if end is None else Restriction(f"{key}.{end}", str(value[end]).strip())
+
+
+def _other_embargoes(document: Any, now: datetime) -> Iterator[Restriction]:
+    """Yields `is_embargoed` if it is true, and each date that has not come in or below a key with
+    "embargo" in its name, at any depth."""
+    pending = deque([("", document)])
+    while pending:
+        path, value = pending.popleft()
+        if isinstance(value, list):
+            pending += [(path, entry) for entry in value]
+        elif isinstance(value, dict):
+            is_lifted = "embargo" in path.lower() and value.get("active") is False
+            if not is_lifted:  # the keys below ADDED are names of files
+                pending += [(f"{path}.{key}", inner) for key, inner in value.items() if key != ADDED]
+        elif "embargo" in path.lower() and _states_embargo(_plain(path.rpartition(".")[2]), str(value).strip(), now):
+            yield Restriction(path[1:], str(value).strip())
+
+
+def _states_embargo(name: str, value: str, now: datetime) -> bool:
+    if name == "isembargoed":
+        return value.lower() not in _NO_EMBARGO
+    if _DATE.fullmatch(value):
+        is_number = _YEAR.fullmatch(value) and not _OF_TIME.search(name)
+        return not is_number and not _has_passed(value, now)
+    return bool(_OTHER_DATE.fullmatch(value)) and not _has_passed(_YEAR.findall(value)[-1], now)
 
 
 def _available(key: str, dates: Any) -> Iterator[Restriction]:
@@ -121,14 +159,32 @@ def _as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]
 
 
-def _has_passed(end: str, today: str) -> bool:
-    """Tells whether a day has begun, or a month or a year is over."""
-    if not _DATE.fullmatch(end):
-        return False
-    return end[: len(today)] <= today if len(end) >= len(today) else end < today[: len(end)]
+def _has_passed(end: str, now: datetime) -> bool:
+    """Tells whether an instant has come, a day has begun, or a month or a year is over."""
+    if (instant := _instant(end)) is not None:
+        return instant <= now
+    return re.fullmatch("[0-9]{4}(-[0-9]{2})?", end) is not None and end < now.isoformat()[: len(end)]
 
 
-def _is_ahead(date: str, today: str) -> bool:
-    """Tells whether a date or a range has yet to begin. In an unknown form, its year counts."""
-    start = _DATE.match(date) or re.search("[0-9]{4}", date)
-    return start is not None and start[0][: len(today)] > today
+def _is_ahead(date: str, now: datetime) -> bool:
+    """Tells whether a date or a range has yet to begin. A time in an unknown form lasts all its
+    day, and of a date in an unknown form the year counts."""
+    if (instant := _instant(date.partition("/")[0])) is not None:
+        return instant > now
+    start = _DATE.match(date) or _YEAR.search(date)
+    return start is not None and start[0] > now.date().isoformat()
+
+
+def _instant(text: str) -> Optional[datetime]:
+    """Reads a day or a time of ISO 8601, in UTC unless it has an offset; None for anything else.
+    Python's own function reads other forms in each of its releases."""
+    if (parts := _INSTANT.fullmatch(text)) is None:
+        return None
+    seconds = float((parts["seconds"] or "0").replace(",", "."))
+    time = timedelta(hours=int(parts["hours"] or 0), minutes=int(parts["minutes"] or 0), seconds=seconds)
+    offset = timedelta(hours=int(parts["zone_hours"] or 0), minutes=int(parts["zone_minutes"] or 0))
+    try:
+        day = datetime.fromisoformat(parts["day"]).replace(tzinfo=timezone.utc)
+        return day + time + (offset if parts["sign"] == "-" else -offset)
+    except (ValueError, OverflowError):
+        return None

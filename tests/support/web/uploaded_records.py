@@ -8,12 +8,15 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
+from rucio.core.rse import add_rse_attribute, get_rse_id
 
 from nsync.cli.upload import upload
 from nsync.client import NsyncClient
 from tests.support.web.storage_site import SCOPE, SESSION, Patch, Site, running
 
 RSE, PRIVATE = "WEB", "atlas.private"
+CLOSED_RSE = "CLOSED"
+"""An RSE that is not shared."""
 DOCUMENT = {"title": "Muons", "authors": [{"name": "A. Curator"}], "year": 2026, "publisher": "ATLAS", "size": 1e22}
 
 
@@ -25,7 +28,11 @@ def site(postgres_server: Any, rucio_on_postgres: str, tmp_path_factory: pytest.
         running(url, tmp_path_factory.mktemp("records"), patch) as made,
     ):
         made.log_in(SESSION)
-        made.add_rse(RSE, made.dav.protocol(RSE))
+        for rse in (RSE, CLOSED_RSE):
+            made.add_rse(rse, made.dav.protocol(rse))
+        with made.atlas.session() as session:
+            add_rse_attribute(get_rse_id(RSE, session=session), "OpenData", True, session=session)
+        made.atlas.work()
         for scope in (PRIVATE, "nobody"):
             made.atlas.add_scope(scope)
         NsyncClient().upload_record(

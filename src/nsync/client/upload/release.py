@@ -87,4 +87,5 @@ def _record(answer: Mapping[str, Any]) -> UploadedRecord:
         warnings,
         metadata=answer["metadata"],
         unchanged=unchanged,
+        collections=tuple(answer.get("collections", ())),
     )

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Optional, Union
 
 from more_itertools import chunked
 
+from nsync.common.clocks import wall_ms
 from nsync.common.wording import counted, size
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
@@ -36,7 +37,6 @@ from nsync.importing.writer.items import (
     ImportOutcome,
     OpenDataValues,
 )
-from nsync.importing.writer.publishing import today
 from nsync.importing.writer.rses import RECORDS, PrefixTaken, RseTaken
 from nsync.importing.writer.same_paths import OTHER_SCOPE
 from nsync.instance import config
@@ -153,7 +153,7 @@ class RecordImport:
         except BadRecord:
             return record
         stays_public = read.before.state == fields.PUBLIC and self._options.state != fields.SUSPENDED
-        if stays_public and doubts(Publication(opendata.document), today(), Publication(read.before.document)):
+        if stays_public and doubts(Publication(opendata.document), wall_ms(), Publication(read.before.document)):
             return record
         changes = outcome.changes
         for done in self._importer.correct(

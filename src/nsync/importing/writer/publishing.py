@@ -15,12 +15,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime, timezone
 from shlex import quote
 from typing import Any, Optional
 
 from more_itertools import chunked
 
+from nsync.common.clocks import wall_ms
 from nsync.core.catalogue.entries import DidEntry, ReplicaEntry
 from nsync.core.namespace import blanks
 from nsync.core.namespace.fields import CONTAINER, FILE, OPENDATA, OPENDATA_META, PUBLIC, SUSPENDED, Identity
@@ -198,7 +198,7 @@ class PublishingChecks:
             publication = Publication(
                 review.document, review.files, lifetimes=ending, metadata=item.metadata, quotes_values=False
             )
-            found = doubts(publication, today(), before) if item.is_checked else []
+            found = doubts(publication, wall_ms(), before) if item.is_checked else []
             if self._is_restored and review.adds_dids:
                 review.report.refuse(DOUBT, restores.WHY_WAIT)
             elif found or review.redacted or review.returning:
@@ -308,11 +308,6 @@ def public_among(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
     states = {did: row.opendata for did, row in tx.rows.read_states({*dids, *content}).items() if row.opendata}
     inheriting = {parent: children - states.keys() for parent, children in content.items()}
     return reached_from([did for did, state in states.items() if state == PUBLIC], inheriting).intersection(dids)
-
-
-def today() -> str:
-    """Returns the date by which embargoes are judged."""
-    return datetime.now(timezone.utc).date().isoformat()
 
 
 def _review(item: ImportedDid, report: ItemReport, own: ImportCase, is_in_public: bool) -> Optional[_Review]:

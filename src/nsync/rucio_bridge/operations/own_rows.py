@@ -8,8 +8,8 @@ An import writes many rows at once, as the bridge does for the data of other ins
 the same writers. It also obeys the limit `publish_max`. If its source has corrected a file, it
 withdraws the former one.
 
-Before `web.uploads.release` makes uploaded records PUBLIC, it asks `forecast` what the node would
-do with them.
+Before `web.uploads.publishing` makes uploaded records PUBLIC, it asks `forecast` what the node
+would do with them.
 
 Words:
 

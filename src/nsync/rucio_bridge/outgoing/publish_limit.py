@@ -131,6 +131,12 @@ class PublishLimit:
         """Returns those of `dids` that have too many files which are not shared yet."""
         return {did for did, count in self._count(dids, only_new_children).items() if count > self._files_max}
 
+    def would_pause(self, did: Did, coming: int) -> bool:
+        """Tells whether a DID is above the limit once it has so many further new files."""
+        if not self._files_max or did in self._exempt:
+            return False
+        return self._count({did}).get(did, 0) + coming > self._files_max
+
     def _in_outbox(self, dids: set[Did]) -> set[Did]:
         """Returns those of `dids` that the outbox names: alone, or at either end of a link."""
         row, connection = schema.outbox.c, self._tx.connection

@@ -74,7 +74,8 @@ upload_part = Table(
     Column("files", LargeBinary, nullable=False),
 )
 """The files of each part of an upload as compressed JSON, so that the last request only names
-the parts (web.uploads.reservations)."""
+the parts (web.uploads.reservations). A row without an owner marks a dataset whose upload has not
+finished (web.uploads.unfinished)."""
 
 returned = Table(
     "nsync_returned",

@@ -6,7 +6,6 @@ that the client lists them together with those about its folder.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from operator import itemgetter
@@ -17,10 +16,12 @@ from more_itertools import map_reduce
 from rucio.common.exception import UnsupportedOperation
 from sqlalchemy.orm import Session
 
+from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.records.doubts import Doubt, Kind, Lifetime, Publication, causes, distinct, doubts, has_checksums_of, refusal
 from nsync.rucio_access.tables import lifetimes
 from nsync.web.guests.rights import DidName
+from nsync.web.uploads import shared_storage
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.record_content import RecordContent
 from nsync.web.uploads.request import Upload, UploadedFiles, is_guest, to_store
@@ -36,9 +37,29 @@ def of_files(session: Session, upload: Upload, missing: Missing) -> list[Doubt]:
     """Returns the doubts about the files that a dataset gains, after their rows were written."""
     dataset = DidName(upload.scope, upload.dataset)
     content = RecordContent(session, dataset)
-    copies = withdrawn_copies(content, {file["name"]: file for file in to_store(missing.to_attach) if "md5" in file})
-    if not missing.to_attach or not (upload.record == "public" or content.is_shared()):
-        return copies
+    found = withdrawn_copies(content, {file["name"]: file for file in to_store(missing.to_attach) if "md5" in file})
+    is_shared = bool(missing.to_attach) and content.is_shared()
+    is_rse_shared = bool(missing.to_store) and shared_storage.is_shared(session, upload.rse)
+    if is_shared or (missing.to_attach and upload.record == "public"):
+        found += judged(Publication(lifetimes=_lifetimes_of_files(session, upload, missing)))
+    if upload.record == "public" and content.catalogue is not None:
+        # A trial has not written all replicas.
+        gained = _dids(missing.to_attach) - (_dids(missing.to_store) if is_rse_shared else set())
+        if unreadable := shared_storage.unreadable(session, list(map(str, gained))):
+            advice = f"give --rse a shared RSE. Or upload a draft; {shared_storage.how_to_copy(session, dataset)}"
+            found.append(shared_storage.doubt(unreadable, advice))
+    # The requests of a record judge the document that it brings. A guest's word is not enough.
+    if (is_shared or is_rse_shared) and (upload.record is None or is_guest()):
+        correction = f"nsync upload --document FILE {quote(str(dataset))}"
+        stated = judged(Publication(content.document()))
+        stated = [doubt._replace(cause=f"{doubt.cause}, with: {correction}") for doubt in stated]
+        stated += judged(Publication(metadata=content.metadata()))
+        found += stated if is_shared else at_shared_rse(upload, stated)
+    return found
+
+
+def _lifetimes_of_files(session: Session, upload: Upload, missing: Missing) -> list[Lifetime]:
+    """Returns the lifetimes of the dataset, of the files that it gains, and of their last rules."""
     gained, stored = _dids(missing.to_attach), set(map(str, _dids(missing.to_store)))
     # A trial leaves out the new rules of files that have lost theirs.
     with_rules = gained - _dids(missing.to_protect)
@@ -48,15 +69,22 @@ def of_files(session: Session, upload: Upload, missing: Missing) -> list[Doubt]:
         rule._replace(remedy=elsewhere) if rule.did in stored else rule
         for rule in lifetimes.of_last_rules(session, with_rules)
     ]
-    ending = [*lifetimes.of_dids(session, {Did(*dataset), *gained}), *of_rules]
-    found = copies + judged(Publication(lifetimes=ending))
-    # The requests of a record judge the document that it brings. A guest's word is not enough.
-    if content.is_shared() and (upload.record is None or is_guest()):
-        correction = f"nsync upload --document FILE {quote(str(dataset))}"
-        for doubt in judged(Publication(content.document())):
-            found.append(doubt._replace(cause=f"{doubt.cause}, with: {correction}"))
-        found += judged(Publication(metadata=content.metadata()))
-    return found
+    return [*lifetimes.of_dids(session, {Did(upload.scope, upload.dataset), *gained}), *of_rules]
+
+
+def at_shared_rse(upload: Upload, restricted: Iterable[Doubt]) -> list[Doubt]:
+    """Explains why an embargo counts for data that stay private."""
+    why = f"anybody can read what is stored at the shared {upload.rse}, so give --rse one that is not shared"
+    return [doubt._replace(cause=f"{why}: {doubt.cause}") for doubt in restricted]
+
+
+def withdrawn_among(session: Session, files: Collection[str]) -> list[str]:
+    """Returns those of these DIDs that were withdrawn by name."""
+    withdrawn: set[str] = set()
+    for scope in {file.partition(":")[0] for file in files}:  # a predecessor may be in another
+        content = RecordContent(session, DidName(scope, ""))
+        withdrawn.update(str(content.local(did)) for did in content.withdrawn)
+    return sorted(withdrawn.intersection(files))
 
 
 def withdrawn_copies(content: RecordContent, files: Mapping[str, Mapping[str, Any]]) -> list[Doubt]:
@@ -87,13 +115,13 @@ def lifetimes_of_record(
 
 def judged(publication: Publication, before: Optional[Publication] = None, readable: Any = None) -> list[Doubt]:
     """Returns the doubts as the user may read them. Of the document, a guest knows `readable`."""
-    today = time.strftime("%Y-%m-%d", time.gmtime())
+    now_ms = wall_ms()
     if not is_guest():
-        return doubts(publication, today, before)
+        return doubts(publication, now_ms, before)
     # A command could name a private collection (R9.2).
     ending = [lifetime._replace(remedy="ask the operator of this Rucio") for lifetime in publication.lifetimes]
-    found = doubts(replace(publication, lifetimes=ending), today, before)
-    known = doubts(Publication(readable), today)
+    found = doubts(replace(publication, lifetimes=ending), now_ms, before)
+    known = doubts(Publication(readable), now_ms)
     return distinct(_UNTOLD if doubt.kind is Kind.RESTRICTED and doubt not in known else doubt for doubt in found)
 
 

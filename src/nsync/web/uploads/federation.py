@@ -6,7 +6,8 @@ here, and no other instance would ever follow (R5.2).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import closing, contextmanager
 from typing import NamedTuple, Optional
 
 from rucio.common.exception import AccessDenied, UnsupportedOperation
@@ -16,7 +17,8 @@ from nsync.common.clocks import wall_ms
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Instance
 from nsync.core.namespace.keys import Attachment, Did
-from nsync.rucio_access.tables import own_instance
+from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import own_instance, scope_names
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.store import restores
 from nsync.store.catalogue import withdrawals
@@ -44,6 +46,27 @@ def _member(session: Session) -> Optional[_Member]:
     if (own := own_instance.read(connection)) is None:
         return None
     return _Member(own.me, Transaction(connection, own.charter).catalogue, stored_swaps(connection))
+
+
+@contextmanager
+def as_node(session: Session) -> Iterator[Optional[RucioTransaction]]:
+    """Provides the transaction as the node sees it, with the map of scopes in effect; None if this
+    Rucio is in no federation yet."""
+    if (own := own_instance.read(session.connection())) is None:
+        yield None
+        return
+    with scope_names.in_effect(session.connection()), closing(RucioTransaction(session, *own)) as tx:
+        yield tx
+
+
+def common(did: DidName) -> Did:
+    """Returns the name in the shared namespace, while the map of scopes is in effect."""
+    return Did(scope_names.swapped(did.scope), did.name)
+
+
+def local(did: Did) -> DidName:
+    """Does the opposite."""
+    return DidName(scope_names.swapped(did.scope), did.name)
 
 
 def refuse_restored(session: Session) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from functools import cached_property
 from shlex import quote
 from typing import Any, NamedTuple, Optional
@@ -10,6 +10,7 @@ from typing import Any, NamedTuple, Optional
 from rucio.common.exception import UnsupportedOperation
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
+from rucio.db.sqla.constants import DIDType
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
@@ -40,6 +41,9 @@ from nsync.web.uploads.request import is_guest
 
 _LINK, _FORMER = models.DataIdentifierAssociation, models.DataIdentifierAssociationHistory
 
+Files = Mapping[str, Mapping[str, Any]]
+"""The true name, size and checksums of each DID."""
+
 
 class Withdrawal(NamedTuple):
     """Says why a record is out of the shared namespace."""
@@ -50,7 +54,7 @@ class Withdrawal(NamedTuple):
 
 
 class RecordContent:
-    """Answers for one dataset that exists, within one transaction."""
+    """Answers for one collection that exists, within one transaction."""
 
     def __init__(self, session: Session, did: DidName) -> None:
         self._session, self._did = session, did
@@ -69,13 +73,18 @@ class RecordContent:
         return stored_swaps(self._session.connection())
 
     def files(self, document: Any, limit: int) -> dict[str, dict[str, Any]]:
-        """Returns the true name, size and checksums of each DID in the dataset."""
+        """Returns the true name, size and checksums of each file that is directly in it."""
         query = select(_LINK.child_scope, _LINK.child_name, _LINK.bytes, _LINK.adler32, _LINK.md5)
         true_names, files = TrueNames(document), {}
-        for row in self._session.execute(query.filter_by(**self._key).limit(limit)):
+        for row in self._session.execute(query.filter_by(**self._key, child_type=DIDType.FILE).limit(limit)):
             did = f"{row.child_scope.external}:{row.child_name}"
             files[did] = {"path": true_names.of(row.child_name), **_content_of(row)}
         return files
+
+    def collections(self) -> list[str]:
+        """Returns the datasets and containers that are directly in it."""
+        query = select(_LINK.child_scope, _LINK.child_name).filter_by(**self._key, did_type=DIDType.CONTAINER)
+        return [f"{scope.external}:{name}" for scope, name in self._session.execute(query)]
 
     def document(self) -> Any:
         """Returns the stored document; None if there is none."""
@@ -224,9 +233,13 @@ class RecordContent:
 
     def is_shared(self) -> bool:
         """Tells whether other members get the files at once, by their scope or by open data
-        above. A configured scope counts also while the node has yet to share it."""
+        above."""
+        return self.is_in_shared_scope() or self._is_published()
+
+    def is_in_shared_scope(self) -> bool:
+        """A configured scope counts also while the node has yet to share it."""
         scopes = {*options.words("shared_scopes"), *self._session.scalars(select(schema.shared_scope.c.scope))}
-        return self.common(self._did).scope in scopes or self._is_published()
+        return self.common(self._did).scope in scopes
 
     def cited_metadata(self) -> dict[str, Any]:
         """Returns the metadata that a citation would take."""

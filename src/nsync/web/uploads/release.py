@@ -1,50 +1,35 @@
 """Makes many drafts PUBLIC in one transaction, or none of them (R9.10).
 
-Each draft goes through `RecordWriter`, as that of an upload without a folder does. The *review*
-returns a digest of each record, and the publication refuses a record that no longer has it.
+Each draft goes through `RecordWriter` and `publishing`, as that of an upload without a folder does.
+A container brings its content along (`containers`). The *review* returns a digest of each record,
+and the publication refuses a record that no longer has it.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
 from typing import Any, Optional
 
-from rucio.common.exception import (
-    DatabaseException,
-    DataIdentifierNotFound,
-    InvalidObject,
-    RucioException,
-    UnsupportedOperation,
-)
+from rucio.common.exception import DataIdentifierNotFound, InvalidObject, UnsupportedOperation
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from nsync.common.wording import counted
-from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, did_of
 from nsync.errors import some_of
-from nsync.instance import config
-from nsync.records.doubts import LISTED_MAX
+from nsync.records.doubts import LISTED_MAX, causes, distinct
 from nsync.records.file_lists import ADDED
-from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.opendata_tables import OpenData
-from nsync.rucio_access.tables import own_instance, scope_names
 from nsync.rucio_access.tables.metadata import supports_json
-from nsync.rucio_access.tables.scope_names import swapped
-from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.operations.own_rows import capture_again, forecast, limit_of_node
-from nsync.store import misread_options
-from nsync.store.sql import lock_waits
-from nsync.web.guests.rights import DidName, conditions_for
-from nsync.web.uploads import request, review
-from nsync.web.uploads.record import RecordWriter, WantedRecord
-from nsync.web.uploads.record_content import RecordContent
+from nsync.web.guests.rights import DidName
+from nsync.web.uploads import containers, request, review
+from nsync.web.uploads.publishing import IN_PARTS, STAYS, Verdict, publish
+from nsync.web.uploads.record import RecordWriter, Written
+from nsync.web.uploads.record_content import Files, RecordContent
+from nsync.web.uploads.record_request import WantedRecord
 from nsync.web.uploads.request import Upload
 
 RECORDS_MAX = 1000
@@ -54,8 +39,6 @@ FILES_MAX = request.FILES_MAX * request.PARTS_MAX
 
 _DID = models.DataIdentifier
 _DRAFT, _PUBLIC = OpenDataDIDState.DRAFT, OpenDataDIDState.PUBLIC
-_STAYS = ", and a release does not undo that; leave it out"
-_IN_PARTS = "publish these records in several releases"
 
 
 def wanted() -> list[DidName]:
@@ -89,7 +72,7 @@ def matching(session: Session, names: Sequence[DidName]) -> set[DidName]:
     for did in names:
         found.update(_drafts_like(session, did) if "*" in did.name else [did])
         if len(found) > RECORDS_MAX:
-            raise UnsupportedOperation(f"a release has at most {RECORDS_MAX} records; {_IN_PARTS}")
+            raise UnsupportedOperation(f"a release has at most {RECORDS_MAX} records; {IN_PARTS}")
     return found
 
 
@@ -115,161 +98,124 @@ class Release:
     """Publishes some records within one transaction. Its caller undoes a trial."""
 
     def __init__(self, session: Session, issuer: str, dids: Collection[DidName]) -> None:
-        self._session, self._issuer, self._dids = session, issuer, sorted(dids)
-        self._own = own_instance.read(session.connection())
-        self._files: dict[DidName, dict[str, dict[str, Any]]] = {}
-        self._drafts: list[DidName] = []
-        self._refusals: dict[DidName, list[str]] = defaultdict(list)
-        self._answers: dict[DidName, dict[str, Any]] = {did: {"did": str(did)} for did in dids}
+        self._session, self._issuer, self._named = session, issuer, set(dids)
+        self._verdicts: dict[DidName, Verdict] = defaultdict(Verdict)
+        self._answers: dict[DidName, dict[str, Any]] = {}
+        self._drafts: dict[DidName, dict[DidName, Files]] = {}
+        """The files of each draft, and of its parts."""
+        self._containers: set[DidName] = set()
+        self._file_count = 0
 
     def run(self, digests: Optional[Mapping[DidName, str]] = None) -> Iterator[dict[str, Any]]:
         """Yields a line after each step. Without the `digests` of a review it is a trial, whose
         last line describes each record with its refusals. Otherwise it raises these."""
         if not supports_json(self._session):
             raise UnsupportedOperation("a release consists of records, and only a Rucio on PostgreSQL has these")
-        is_trial = digests is None
-        states = self._locked_states()
         # All are read before the first is written, since publishing one can change another.
-        for did in self._dids:
-            with self._noting_refusal(did):
-                self._read(did, states.get(did), None if digests is None else digests[did])
-            if sum(map(len, self._files.values())) > FILES_MAX:
-                raise UnsupportedOperation(f"a release has at most {FILES_MAX:,} files; {_IN_PARTS}")
-            yield {"read": str(did)}
-        self._refuse_suspended()
-        for did in self._passing():
-            with self._noting_refusal(did):
-                self._write(did, is_trial)
+        yield from self._read_all(digests)
+        written = {}
+        for did in sorted(self._drafts):
+            with self._verdicts[did].noting_error():
+                written[did] = self._write(did, is_trial=digests is None)
+                self._verdicts[did] = written[did].verdict
+            yield {"written": str(did)}
+        drafts = [record.draft for record in written.values() if record.draft is not None]
+        for did in publish(self._session, drafts, self._verdicts):
             yield {"checked": str(did)}
-        self._ask_node()
 
-        if is_trial:
-            yield {"records": [{**self._answers[did], "refusals": self._refusals.get(did, [])} for did in self._dids]}
-        elif self._refusals:
-            causes = [f"- {did}: {cause}" for did, its in self._refusals.items() for cause in its]
-            raise UnsupportedOperation("\n".join(["nothing is published:", *causes[:LISTED_MAX]]))
+        if digests is None:
+            for did, record in written.items():
+                self._answers[did].update(record.as_json())
+            yield {"records": [{**self._answers[did], "refusals": self._errors(did)} for did in sorted(self._answers)]}
+        elif refusals := [f"- {did}: {cause}" for did in sorted(self._answers) for cause in self._causes(did)]:
+            raise UnsupportedOperation("\n".join(["nothing is published:", *refusals[:LISTED_MAX]]))
 
-    def _passing(self) -> list[DidName]:
-        return [did for did in self._drafts if did not in self._refusals]
+    def _errors(self, did: DidName) -> list[str]:
+        error = self._verdicts[did].error
+        return [] if error is None else [str(error.args[0] if error.args else error)]
 
-    @contextmanager
-    def _noting_refusal(self, did: DidName) -> Iterator[None]:
-        """Goes on after a refusal, so that the user hears of all at once."""
-        try:
-            yield
-        except RucioException as error:
-            if isinstance(error, DatabaseException) or lock_waits.is_lock_timeout(error):
-                raise
-            self._refusals[did].append(str(error.args[0] if error.args else error))
+    def _causes(self, did: DidName) -> list[str]:
+        return [*causes(distinct(self._verdicts[did].doubts)), *self._errors(did)]
 
-    def _locked_states(self) -> dict[DidName, OpenDataDIDState]:
-        """Locks the records until the commit, and returns their states."""
-        review.lock(self._session, self._dids)
-        states = {}
-        for scope, named in conditions_for(self._dids, OpenData.scope, OpenData.name):
-            rows = self._session.execute(select(OpenData.name, OpenData.state).where(named))
-            states.update({DidName(scope, row.name): row.state for row in rows})
-        return states
+    def _read_all(self, digests: Optional[Mapping[DidName, str]]) -> Iterator[dict[str, Any]]:
+        """Locks and reads the named records, and the drafts in their containers."""
+        level = self._named
+        while level:
+            if len(self._answers) + len(level) > RECORDS_MAX:
+                raise UnsupportedOperation(f"a release has at most {RECORDS_MAX} records; {IN_PARTS}")
+            review.lock(self._session, level)
+            inner: set[DidName] = set()
+            for did in sorted(level):
+                self._answers[did] = {"did": str(did)}
+                with self._verdicts[did].noting_error():
+                    inner |= self._read(did, None if digests is None else digests.get(did, ""))
+                if self._file_count > FILES_MAX:
+                    raise UnsupportedOperation(f"a release has at most {FILES_MAX:,} files; {IN_PARTS}")
+                yield {"read": str(did)}
+            level = inner - self._answers.keys()
 
-    def _read(self, did: DidName, state: Optional[OpenDataDIDState], reviewed_digest: Optional[str]) -> None:
-        """Notes the files and the digest of a record. Raises RucioException if it cannot be part of
-        the release."""
-        if state is None:
-            advice = "check the name, or make it with 'nsync upload --record'"
+    def _read(self, did: DidName, reviewed_digest: Optional[str]) -> set[DidName]:
+        """Notes the files and the digest of a record, and returns the drafts in it. Raises
+        RucioException if it cannot be part of the release."""
+        session, key = self._session, {"scope": InternalScope(did.scope), "name": did.name}
+        if (state := session.scalar(select(OpenData.state).filter_by(**key))) is None:
+            advice = "check the name, or make it with 'nsync upload --record' or 'rucio opendata did add'"
             raise DataIdentifierNotFound(f"there is no such draft; {_about_wildcards(did) or advice}")
         if state not in (_DRAFT, _PUBLIC):
-            raise UnsupportedOperation(f"it is {state.name}{_STAYS}")
-        kind = self._session.scalar(select(_DID.did_type).filter_by(scope=InternalScope(did.scope), name=did.name))
-        if kind is not DIDType.DATASET:
-            raise UnsupportedOperation("it is no dataset; leave it out, and publish it with Rucio's client")
-        content = RecordContent(self._session, did)
-        if (withdrawal := content.withdrawal()) is not None:
-            raise UnsupportedOperation(f"{withdrawal.cause}{_STAYS}")
+            raise UnsupportedOperation(f"it is {state.name}{STAYS}")
+        if (kind := session.scalar(select(_DID.did_type).filter_by(**key))) is DIDType.FILE:
+            raise UnsupportedOperation("it is a file; leave it out, and publish the dataset that has it")
+        if (withdrawal := RecordContent(session, did).withdrawal()) is not None:
+            raise UnsupportedOperation(f"{withdrawal.cause}{STAYS}")
 
-        document = content.document() or {}
-        self._files[did] = files = content.files(document or {ADDED: {"folder": f"{did.name}/"}}, FILES_MAX + 1)
-        digest = "".join(review.digests(self._session, did, document, files).values())
-        if reviewed_digest not in (None, digest):
+        document = RecordContent(session, did).document() or {}
+        content = {did: self._files_of(did, document)}
+        digest = "".join(review.digests(session, did, document, content[did]).values())
+        inner = containers.ContainerContent(set(), set(), set())
+        if kind is DIDType.CONTAINER and state is _DRAFT:
+            inner = containers.content_of(session, did)
+            content.update({part: self._files_of(part, document) for part in sorted(inner.parts)})
+            digest += self._digest_of_content(inner, content)
+            self._containers.add(did)
+        # Of a PUBLIC container, nothing is left to publish, so only its own digest must still fit.
+        if reviewed_digest is not None and not reviewed_digest.startswith(digest):
             raise UnsupportedOperation("it has changed since its review; run the command again")
         self._answers[did].update(digest=digest, is_published=state is _PUBLIC)
         if state is _DRAFT:
-            self._drafts.append(did)
+            self._answers[did]["collections"] = sorted(map(str, inner.all))
+            self._drafts[did] = content
+        return inner.drafts
 
-    def _write(self, did: DidName, is_trial: bool) -> None:
-        """Publishes one draft as `nsync upload --publish` does without a folder."""
-        files = self._files[did]
+    def _files_of(self, did: DidName, document: Mapping[str, Any]) -> Files:
+        """Reads the files of a collection, until the release has too many."""
+        named_by = document or {ADDED: {"folder": f"{did.name}/"}}
+        files = RecordContent(self._session, did).files(named_by, max(0, FILES_MAX + 1 - self._file_count))
+        self._file_count += len(files)
+        return files
+
+    def _digest_of_content(self, inner: containers.ContainerContent, content: Mapping[DidName, Files]) -> str:
+        """Returns a hash of what is in a container. Its drafts have digests of their own."""
+        of_parts = [(part, review.digests(self._session, part, None, content[part])) for part in sorted(inner.parts)]
+        return hashlib.sha256(repr((sorted(inner.all), of_parts)).encode()).hexdigest()
+
+    def _write(self, did: DidName, is_trial: bool) -> Written:
+        """Writes one draft as `nsync upload --publish` does without a folder."""
+        session, content = self._session, self._drafts[did]
         upload = Upload(
             rse="", scope=did.scope, dataset=did.name, create=False, files=[], issuer=self._issuer, owner=self._issuer
         )
-        as_it_is = WantedRecord(
-            document=None,
-            doi=None,
-            paths={},
-            publishes=True,
-            length=len(files),
-            digest=None,
-            detach=frozenset(),
-            keeps_files=True,
-            takes_doi=False,
-            bytes=None,
-            lists_doubts=True,
-            draft_doubts=[],
-        )
-        written = RecordWriter(self._session, upload, as_it_is, self._drafts).write(is_trial)
+        writer = RecordWriter(session, upload, WantedRecord(len(content[did]), publishes=True, keeps_files=True))
+        before = writer.described() if is_trial else {}
+        written = writer.write(is_trial)
+        assert written.draft is not None
+        draft = written.draft
+        if did in self._containers:
+            draft = draft._replace(content=content, amount=containers.amount_of(session, did))
         if is_trial:
-            told = ("files", "shared", "document", "doi", "metadata", "warnings", "doubts")
-            self._answers[did].update({key: written[key] for key in told})
+            files = draft.files
             sizes = {file["bytes"] for file in files.values() if file["bytes"]}
-            named = [file for file in written["withdrawn"] if file["bytes"] in sizes]
-            self._answers[did]["withdrawn"] = named + RecordContent(self._session, did).left_files(sizes)
-
-    @contextmanager
-    def _as_node(self) -> Iterator[RucioTransaction]:
-        assert self._own is not None
-        with (
-            scope_names.in_effect(self._session.connection()),
-            closing(RucioTransaction(self._session, *self._own)) as tx,
-        ):
-            yield tx
-
-    def _refuse_suspended(self) -> None:
-        """Refuses the drafts that are suspended by a collection above them, or in the logs. Their
-        own state would let readers have them again."""
-        if self._own is None:
-            return
-        with self._as_node() as tx:
-            drafts = {_common(did): did for did in self._drafts}
-            inherited = tx.visibility(Audience.GUEST).above_each(drafts)
-            for common, entry in tx.catalogue.outlines(drafts).items():
-                if isinstance(entry, DidEntry) and entry.opendata == fields.SUSPENDED:
-                    self._refusals[drafts[did_of(common)]].append(f"it is SUSPENDED for other members{_STAYS}")
-            for did, located in inherited.items():
-                if located.state == fields.SUSPENDED and located.within:
-                    self._refusals[drafts[did]].append(f"it is in the SUSPENDED {located.within[0]}{_STAYS}")
-
-    def _ask_node(self) -> None:
-        """Refuses what the node would not publish whole, in one changeset."""
-        drafts = self._passing()
-        if self._own is None or not drafts:
-            return
-        with self._as_node() as tx:
-            if misread := misread_options.stored(tx.connection):
-                raise UnsupportedOperation(f"the node would withhold the release: {misread_options.describe(misread)}")
-            records = {_common(did): did for did in drafts}
-            files = {_common(_did_in(file)): did for did in drafts for file in self._files[did]}
-            files_max = limit_of_node(tx.connection)
-            expected = forecast(tx, records, files, config.publish_max() if files_max is None else files_max)
-            if expected.changesets > 1:
-                raise UnsupportedOperation(
-                    f"the release would take {counted(expected.changesets, 'changeset')}; {_IN_PARTS}"
-                )
-            record_of = {**files, **records}
-            for row in expected.withheld:
-                self._refusals[record_of[did_of(row.fact)]].append(f"the node would withhold {row}; {row.fix}")
-            # So that one drain takes them all, also where it polls, or cuts a backlog (R7.1).
-            capture_again(tx.connection, records, tx.me.name)
-
-
-def _common(did: DidName) -> Did:
-    """Returns the name in the shared namespace, while the scope map is in effect."""
-    return Did(swapped(did.scope), did.name)
+            withdrawn = [file for file in before["withdrawn"] if file["bytes"] in sizes]
+            withdrawn += RecordContent(session, did).left_files(sizes)
+            told = {"files": files, "shared": before["shared"], "metadata": before["metadata"], "withdrawn": withdrawn}
+            self._answers[did].update(told)
+        return written._replace(draft=draft)

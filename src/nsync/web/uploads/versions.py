@@ -15,12 +15,12 @@ from rucio.core.opendata import update_opendata_meta
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from rucio.gateway.permission import has_permission
-from sqlalchemy import select
+from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from nsync.core.namespace import fields, large_values
 from nsync.core.namespace.canonical_json import written
-from nsync.core.namespace.keys import Attachment
+from nsync.core.namespace.keys import Attachment, Did
 from nsync.errors import some_of
 from nsync.records.file_lists import ADDED
 from nsync.records.relations import NEWER
@@ -29,6 +29,7 @@ from nsync.records.versions import predecessors_in, shared_files, with_version
 from nsync.rucio_access.host import open_states
 from nsync.rucio_access.host.opendata_tables import OPEN, OpenData, OpenDataDocument, OpenDataDoi
 from nsync.rucio_access.host.vouching import IMPORTED, SOURCE
+from nsync.rucio_access.tables import public_containers
 from nsync.rucio_access.tables.lifetimes import has_lasting_copy_sql
 from nsync.rucio_access.tables.lookup import look_up
 from nsync.rucio_access.tables.metadata import checksum
@@ -39,7 +40,7 @@ from nsync.store.sql.queries import chunks
 from nsync.web.granted_scopes import Writer
 from nsync.web.guests.rights import DidName, Rights
 from nsync.web.hidden_values import HiddenValues
-from nsync.web.uploads import request
+from nsync.web.uploads import federation, request
 from nsync.web.uploads.federation import is_foreign, require_grants
 from nsync.web.uploads.record_content import RecordContent
 
@@ -66,7 +67,7 @@ class Predecessor:
 
     def __init__(self, session: Session, did: DidName, successor: DidName) -> None:
         self._session, self.did, self._successor = session, did, successor
-        self._key = {"scope": InternalScope(did.scope), "name": did.name}
+        self.key = {"scope": InternalScope(did.scope), "name": did.name}
         self._content = RecordContent(session, did)
         visit = flask.g.get("nsync_visit")
         self._guest = None if visit is None else Rights(session, visit.guest)
@@ -197,7 +198,7 @@ class Predecessor:
         if self._is_imported():
             return "it is imported; add the relation IsPreviousVersionOf at its source"
         # The lock keeps a correction that somebody writes meanwhile.
-        stored = self._session.scalar(select(OpenDataDocument.meta).filter_by(**self._key).with_for_update())
+        stored = self._session.scalar(select(OpenDataDocument.meta).filter_by(**self.key).with_for_update())
         document = with_version(stored or {}, NEWER, str(self._content.common(self._successor)), doi)
         if (problem := large_values.value_problem(fields.OPENDATA_META, written(document))) is not None:
             return f"its document could not be shared then: {problem}"
@@ -205,7 +206,7 @@ class Predecessor:
             return None
         if not self._is_allowed(meta=document):
             return "the policy of this Rucio forbids that change"
-        update_opendata_meta(**self._key, meta=document, session=self._session)
+        update_opendata_meta(**self.key, meta=document, session=self._session)
         return None
 
     @cached_property
@@ -248,7 +249,7 @@ class Predecessor:
         ]
         at_imported_rse = (
             select(_LINK.name)
-            .filter_by(**self._key)
+            .filter_by(**self.key)
             .join(replica, (replica.scope == _LINK.child_scope) & (replica.name == _LINK.child_name))
             .join(attribute, (attribute.rse_id == replica.rse_id) & attribute.key.in_((SOURCE, IMPORTED)))
         )
@@ -257,7 +258,7 @@ class Predecessor:
         return any(self._session.scalar(query.limit(1)) is not None for query in queries)
 
     def _value(self, column: Any) -> Any:
-        return self._session.scalar(select(column).filter_by(**self._key))
+        return self._session.scalar(select(column).filter_by(**self.key))
 
 
 def why_not_public(
@@ -286,16 +287,44 @@ def why_not_named(session: Session, record: DidName, document: Any, before: Any)
 
 def _predecessors(session: Session, record: DidName, common_names: list[str]) -> Iterator[Predecessor]:
     for named in filter(request.is_did, common_names[:PREDECESSORS_MAX]):
-        common = RecordContent(session, record).common  # a swap of scopes works both ways
-        if (did := DidName(*common(DidName(*named.split(":", 1))).names)) != record:
+        if (did := RecordContent(session, record).local(Did(*named.split(":", 1)))) != record:
             yield Predecessor(session, did, record)
 
 
 def lead_on(session: Session, record: DidName) -> list[str]:
     """Lets the predecessors of a PUBLIC record name it. Warns of each that does not."""
-    content, warnings = RecordContent(session, record), []
+    warnings = []
     doi = session.scalar(select(OpenDataDoi.doi).filter_by(scope=InternalScope(record.scope), name=record.name))
-    for older in _predecessors(session, record, predecessors_in(content.document())):
+    for older in _stated_predecessors(session, record):
         if (why_not := older.lead_on(doi)) is not None:
             warnings.append(f"{older.did} does not lead its readers on to this version, since {why_not}")
     return warnings
+
+
+def in_containers(session: Session, record: DidName) -> list[str]:
+    """Warns of each PUBLIC container that has a predecessor of a record, and not the record."""
+    predecessors, warnings = [older.did for older in _stated_predecessors(session, record)], []
+    with federation.as_node(session) as tx:
+        if tx is None or not predecessors:
+            return []
+        new = federation.common(record)
+        has_new = public_containers.holding(tx, new)
+        for old in map(federation.common, predecessors):
+            for container in public_containers.holding(tx, old):
+                if container not in has_new:
+                    warnings.append(
+                        f"the PUBLIC container {container} holds the old version {old}; to replace that once this"
+                        f" one is PUBLIC, {public_containers.how_to_mend(tx, container, old, new)}"
+                    )
+    return warnings
+
+
+def files_of_predecessors(session: Session, record: DidName) -> int:
+    """Returns how many files a record can share at most."""
+    count = select(func.count()).select_from(_LINK)
+    keys = [older.key for older in _stated_predecessors(session, record)]
+    return sum(session.execute(count.filter_by(**key)).scalar_one() for key in keys)
+
+
+def _stated_predecessors(session: Session, record: DidName) -> Iterator[Predecessor]:
+    return _predecessors(session, record, predecessors_in(RecordContent(session, record).document()))

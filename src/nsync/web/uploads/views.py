@@ -55,7 +55,7 @@ from nsync.store.sql.queries import using_indexes
 from nsync.web.guests import tokens
 from nsync.web.guests.request_filter import refusal
 from nsync.web.guests.rights import DidName
-from nsync.web.uploads import checks, record, release, request, reservations
+from nsync.web.uploads import checks, record, record_request, release, request, reservations, unfinished
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.record_content import RecordContent
 from nsync.web.uploads.registration import UploadRegistration
@@ -185,6 +185,7 @@ def _reserve() -> tuple[dict[str, Any], int]:
 
     def reserve_names(session: Session) -> Iterator[dict[str, Any]]:
         until_ms = reservations.begin(session, upload, missing)
+        unfinished.begin(session, DidName(upload.scope, upload.dataset), missing)
         answer = {"until_ms": until_ms, "missing": list(map(request.did_of, missing.to_store))}
         if request.body().get("is_part") is True:
             answer["part"] = reservations.store_part(session, upload, until_ms)
@@ -206,10 +207,10 @@ def _rehearse(session: Session, upload: Upload) -> tuple[Missing, list[Doubt]]:
 
 
 def _record(is_trial: bool) -> dict[str, Any]:
-    upload, asked = request.upload([]), record.wanted()
+    upload, asked = request.upload([]), record_request.wanted(is_trial)
 
     def write(session: Session) -> Iterator[dict[str, Any]]:
-        yield record.RecordWriter(session, upload, asked).write(is_trial)
+        yield record.answer(session, upload, asked, is_trial)
         if is_trial:
             raise _Undo
 
@@ -268,6 +269,8 @@ def _write(upload: Upload, parts: Sequence[str]) -> Iterator[int]:
                 registration.write(missing, is_large=len(parts) > 1)
                 checks.refuse(upload, checks.of_files(session, upload, missing))
             yield number, len(files)
+        if upload.record is None:
+            unfinished.end_plain(session, DidName(upload.scope, upload.dataset))
         failpoint("upload-rows")
 
     counted = set()  # a transaction that is repeated yields its parts again
