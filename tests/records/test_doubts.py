@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from nsync.records.doubts import LISTED_MAX, File, Kind, Lifetime, Publication, causes, doubts
 
-TODAY = "2026-06-15"
+NOW_MS = 1_781_524_800_000  # 2026-06-15, 12:00 UTC
 DOUBTFUL = Publication(
     document={"access_right": "closed", "distribution": {"number_files": 9, "size": 900}},
     files=[
@@ -23,7 +23,7 @@ DOUBTFUL = Publication(
 
 
 def found(publication, before=None):
-    return [(doubt.kind, doubt.subject) for doubt in doubts(publication, TODAY, before)]
+    return [(doubt.kind, doubt.subject) for doubt in doubts(publication, NOW_MS, before)]
 
 
 def test_all_doubts_are_listed_at_once():
@@ -51,7 +51,7 @@ def test_a_correction_is_refused_only_for_the_doubt_that_it_adds():
 
 def test_many_doubts_of_one_kind_do_not_hide_another_kind():
     files = [File(f".{number}") for number in range(LISTED_MAX + 5)]
-    *hidden, rest, last = causes(doubts(Publication({"embargo": True}, files), TODAY))
+    *hidden, rest, last = causes(doubts(Publication({"embargo": True}, files), NOW_MS))
     assert len(hidden) == LISTED_MAX
     assert "5 more" in rest
     assert "embargo" in last

@@ -4,7 +4,7 @@ import pytest
 
 from nsync.records.restrictions import restrictions
 
-TODAY = "2026-06-15"
+TODAY, NOW_MS = "2026-06-15", 1_781_524_800_000  # 12:00 UTC
 COAR = "http://purl.org/coar/access_right"
 
 
@@ -42,10 +42,14 @@ def datacite(right, available=None):
         (datacite({"rights": "Embargoed Access"}), ["data.attributes.rightsList"]),
         (datacite({"rights": "CC0"}, "2026-07/2030"), ["data.attributes.dates"]),
         ({"rightsList": [{"rights": "MIT"}] * 500 + [{"rights": "restricted access"}]}, ["rightsList"]),
+        ({"is_embargoed": True}, ["is_embargoed"]),
+        ({"access": [{"status": "dandi:EmbargoedAccess", "embargoedUntil": "2029-01-01"}]}, ["access.embargoedUntil"]),
+        ({"paper": {"Press-Embargo": {"lifted": "2026-06-15T13:00Z"}}}, ["paper.Press-Embargo.lifted"]),
+        ({"embargo_lift": "04.03.2027", "embargo_year": 2026}, ["embargo_lift", "embargo_year"]),
     ],
 )
 def test_each_key_that_closes_the_data_is_named(document, keys):
-    assert [found.key for found in restrictions(document, TODAY)] == keys
+    assert [found.key for found in restrictions(document, NOW_MS)] == keys
 
 
 @pytest.mark.parametrize(
@@ -62,9 +66,32 @@ def test_each_key_that_closes_the_data_is_named(document, keys):
         {"rights": "Free, and not restricted to private use", "title": "Closed orbits after the embargo"},
         {"distribution": {"availability": "ondemand"}},
         {"access": [7], "dates": 7, "rights": [None, {"title": {}}], "metadata": "text"},
+        {"is_embargoed": False, "embargo_days": 3650, "embargo_reason": "ticket 4711", "embargo_start": "2026-01-01"},
+        {"old": {"embargo": {"active": False, "until": "2099-01-01"}}, "_nsync": {"paths": {"embargo": "2099"}}},
         None,
         [],
     ],
 )
 def test_open_data_and_an_embargo_that_has_ended_state_nothing(document):
-    assert restrictions(document, TODAY) == []
+    assert restrictions(document, NOW_MS) == []
+
+
+@pytest.mark.parametrize(
+    ("time", "has_come"),
+    [
+        ("2026-06-15", True),
+        ("2026-06-15T12:00:00Z", True),
+        ("2026-06-15T12:00:00.001Z", False),
+        ("2026-06-15 11:59", True),
+        ("2026-06-15 12:01 UTC", False),
+        ("2026-06-15T17:29+05:30", True),
+        ("2026-06-15T17:31+0530", False),
+        ("2026-06-16T01+14", True),
+        ("2026-06-14T24:30:00-12:00", False),
+        ("2026-06-15 at dawn", False),
+        ("9999-12-31T23:59:59-12:00", False),
+    ],
+)
+def test_an_embargo_ends_at_the_instant_that_it_states(time, has_come):
+    for document in ({"embargo_until": time}, {"a": [{"press_embargo": time}]}, datacite({}, f"{time}/2099")):
+        assert (restrictions(document, NOW_MS) == []) is has_come, document

@@ -3,37 +3,48 @@
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, timezone
 from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
+from requests import RequestException
 from rucio.client import Client
 from rucio.common.exception import AccessDenied, UnsupportedOperation
 from rucio.common.types import InternalAccount
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
+from nsync.cli import texts
 from nsync.cli.output import Terminal
 from nsync.cli.publish import publish
 from nsync.client import NsyncClient
+from nsync.client.upload import checks as client_checks
+from nsync.client.upload.requests import UploadRequests
 from nsync.core.log import segment
 from nsync.core.namespace.keys import Did
+from nsync.curation import did_report, provenance
+from nsync.errors import TransportError
+from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.outgoing import publish_limit
-from nsync.web.uploads.record import RecordWriter
+from nsync.web.uploads import checks, publishing
 from tests.support.bridge import taking_back
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.databases.rucio_postgres import PostgresInstance
 from tests.support.plugins.repetitions import sampled
 from tests.support.web.guest_server import application, ask, guest_token
 from tests.support.web.storage_site import SCOPE, SESSION, Patch, Site
-from tests.support.web.uploaded_records import DOCUMENT, PRIVATE, RSE, planted
+from tests.support.web.uploaded_records import CLOSED_RSE, DOCUMENT, PRIVATE, RSE, planted
 from tests.support.web.uploaded_records import run as upload
 from tests.support.web.uploaded_records import site as site
 
 pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
+
+CUT = (TransportError, RequestException)
+"""The errors of an answer that ends before its result."""
 
 
 @pytest.fixture(scope="module")
@@ -81,6 +92,31 @@ def first_changeset(site: Site, cms: Instance, prefix: str) -> list[str]:
     cms.fetch(site.atlas)
     cms.work()
     return public(cms, prefix)
+
+
+def refusal_of_both(site: Site, did: str) -> str:
+    """Returns the error of a release, whose causes an upload that publishes must name too."""
+    said, uploaded = refusal(site, did), upload("--publish", "--yes", did)
+    causes = [line.removeprefix("- ") for line in said.splitlines() if line.startswith("- ")]
+    assert causes
+    assert all(cause in str(uploaded.exception) for cause in causes), uploaded.exception
+    return said
+
+
+def container(site: Site, name: str, *children: str, is_draft: bool = True, **document: Any) -> str:
+    site.atlas.add_did(PRIVATE, name, DIDType.CONTAINER)
+    site.atlas.attach(PRIVATE, name, [tuple(child.split(":")) for child in children])
+    if is_draft:
+        site.atlas.add_open_data(PRIVATE, name)
+        Client().update_opendata_did(scope=PRIVATE, name=name, meta={**DOCUMENT, **document})
+    return f"{PRIVATE}:{name}"
+
+
+def plain_dataset(site: Site, name: str, *files: str) -> str:
+    site.atlas.add_files(PRIVATE, files)
+    site.atlas.add_did(PRIVATE, name)
+    site.atlas.attach(PRIVATE, name, [(PRIVATE, file) for file in files])
+    return f"{PRIVATE}:{name}"
 
 
 def test_a_release_is_one_transaction_one_question_and_one_changeset(site, cms, tmp_path, monkeypatch):
@@ -146,20 +182,24 @@ def test_another_wildcard_is_explained(site, did):
 
 
 def test_both_versions_lead_to_each_other_in_the_transaction_of_the_release(site, cms, tmp_path, monkeypatch):
-    old, new, write = f"{PRIVATE}:led.v1", f"{PRIVATE}:led.v2", RecordWriter.write
+    old, new, write = f"{PRIVATE}:led.v1", f"{PRIVATE}:led.v2", publishing.publish_with_rule
     NsyncClient().upload_record(RSE, PRIVATE, "led.v1", [planted(tmp_path, {"a": "led"})], DOCUMENT, publish=True)
     NsyncClient().upload_record(RSE, PRIVATE, "led.v2", [planted(tmp_path, {"b": "b"})], DOCUMENT, predecessor=old)
     last = draft(site, "led.z")
     settle([site.atlas, cms])
 
-    def fail_at_the_last(self, is_trial):
-        if not is_trial and str(self._did) == last:
+    def fail_at_the_last(session, scope, name):
+        if name == "led.z":
             raise OSError("the server ends")
-        return write(self, is_trial)
+        return write(session, scope, name)
 
-    with monkeypatch.context() as patch:
-        patch.setattr(RecordWriter, "write", fail_at_the_last)
-        refusal(site, new, last)  # so the old document has not changed either
+    def interrupt(release):
+        patch.setattr(publishing, "publish_with_rule", fail_at_the_last)
+
+    before = everything(site.atlas)
+    with monkeypatch.context() as patch, pytest.raises(CUT):
+        NsyncClient().publish([new, last], interrupt)
+    assert everything(site.atlas) == before, "so the old document has not changed either"
     assert run("--yes", new, last).exit_code == 0
     assert first_changeset(site, cms, "led.") == ["led.v1", "led.v2", "led.z"]
     for at in (site.atlas, cms):
@@ -196,20 +236,19 @@ def test_a_draft_that_matches_only_after_the_review_stays_a_draft(site):
 
 
 def test_a_failure_after_the_first_record_publishes_none_and_a_lost_answer_is_harmless(site, monkeypatch):
-    dids, write, send = [draft(site, "cut.a"), draft(site, "cut.b")], RecordWriter.write, NsyncClient._ask_release
+    dids, send = [draft(site, "cut.a"), draft(site, "cut.b")], NsyncClient._ask_release
+    write, written = publishing.publish_with_rule, []
 
-    written = []
-
-    def fail_at_the_second(self, is_trial):
-        if not is_trial and self._did.name == "cut.b":
+    def fail_at_the_second(session, scope, name):
+        if name == "cut.b":
             raise OSError("the server ends")
-        written.extend([] if is_trial else [self._did.name])
-        return write(self, is_trial)
+        written.append(name)
+        return write(session, scope, name)
 
-    with Patch.context() as patch:
-        patch.setattr(RecordWriter, "write", fail_at_the_second)
-        refusal(site, *dids)
-    assert written == ["cut.a"]
+    before = everything(site.atlas)
+    with Patch.context() as patch, pytest.raises(CUT):
+        NsyncClient().publish(dids, lambda release: patch.setattr(publishing, "publish_with_rule", fail_at_the_second))
+    assert (written, everything(site.atlas)) == (["cut.a"], before)
     monkeypatch.setattr(NsyncClient, "_ask_release", lambda *given, **body: [send(*given, **body) for _ in "12"][-1])
     assert run("--yes", *dids).exit_code == 0
     assert public(site.atlas, "cut.") == ["cut.a", "cut.b"]
@@ -230,9 +269,10 @@ def test_it_lifts_no_suspension_and_no_withdrawal(site):
     assert f"{suspended}\n- it is SUSPENDED" in said
     assert f"{inner}\n- it is in the SUSPENDED {PRIVATE}:back.outer" in said
     assert "withdrawn" in said.partition(f"{withdrawn}\n")[2].replace(withdrawn, "")
+    refusal_of_both(site, inner)
 
 
-def test_what_the_node_would_withhold_is_refused_until_the_operator_allows_it(site, cms, request):
+def test_what_the_node_would_withhold_is_refused_until_the_operator_allows_it(site, cms, request, tmp_path):
     atlas = site.atlas
 
     def limit(files_max: int) -> None:
@@ -249,10 +289,150 @@ def test_what_the_node_would_withhold_is_refused_until_the_operator_allows_it(si
     assert "3 of 4 records" in said
     assert f"nsync bridge allow {large}" in said
     assert said.count("its size is not known") == 2
+    assert "publish_max" in refusal_of_both(site, large)
+    site.dav.requests.clear()
+    command = ("--publish", "--yes", f"{PRIVATE}:coming", planted(tmp_path, dict.fromkeys("abc", "held")))
+    assert ("publish_max" in str(upload(*command).exception), site.dav.requests) == (True, [])
     with atlas.bridge.database.writing_rucio() as tx:
-        publish_limit.allow(tx, Did(PRIVATE, "held.large"))
+        for name in ("held.large", "coming"):
+            publish_limit.allow(tx, Did(PRIVATE, name))
+    assert upload("--dry-run", *command).exit_code == 0
     assert run("--yes", small, large).exit_code == 0
     assert first_changeset(site, cms, "held.") == ["held.large", "held.small"]
+
+
+def test_both_commands_refuse_a_doubtful_value(site):
+    did = draft(site, "personal")
+    Client().set_metadata(PRIVATE, "personal", "contact", "ada@example.org")
+    assert "the node would withhold" in refusal_of_both(site, did)
+
+
+def test_a_container_is_judged_and_published_with_all_that_it_makes_public(site, cms):
+    atlas, earlier = site.atlas, draft(site, "earlier", 2)
+    NsyncClient().publish([earlier])
+    record, part = draft(site, "box.record", embargo=True), plain_dataset(site, "box.part", "box.f", "box.d/.notes")
+    inner = container(site, "box.inner", record, part, earlier, is_draft=False)
+    outer = container(site, "box.all", inner, distribution={"number_files": 9, "size": 900})
+    Client().set_metadata(PRIVATE, "box.part", "embargo_until", "2999-01-01")
+    Client().set_metadata(PRIVATE, "box.f", "lifetime", 9999)
+    settle([atlas, cms])
+    said = refusal(site, outer)
+    for cause in (f"{record}\n- the document states an embargo", f"in {part}, a key of", "box.f expires"):
+        assert cause in said
+    assert "is hidden" in said
+    assert "5 of 9 files" in said
+
+    Client().set_metadata(PRIVATE, "box.part", "embargo_until", "2001-01-01")
+    Client().set_metadata(PRIVATE, "box.f", "lifetime", None)
+    Client().update_opendata_did(scope=PRIVATE, name="box.record", meta=DOCUMENT)
+    Client().update_opendata_did(scope=PRIVATE, name="box.all", meta={"distribution": {"number_files": 5, "size": 50}})
+    with pytest.raises(UnsupportedOperation, match=f"{outer}: it has changed since its review"):
+        NsyncClient().publish([outer], lambda _: atlas.detach(PRIVATE, "box.part", [(PRIVATE, "box.f")]), include=["*"])
+    atlas.attach(PRIVATE, "box.part", [(PRIVATE, "box.f")])
+    atlas.work()
+    send = NsyncClient._ask_release
+    with Patch.context() as patch:  # each answer is lost once
+        patch.setattr(NsyncClient, "_ask_release", lambda *given, **body: [send(*given, **body) for _ in "12"][-1])
+        done = run("--yes", "--include=*", outer)
+    assert "2 records with 3 files" in done.stdout
+    assert "container of 4 collections" in done.stderr
+    assert first_changeset(site, cms, "box.") == ["box.all", "box.record"]
+    assert cms.children(PRIVATE, "box.part") == {"box.f", "box.d/.notes"}
+
+    atlas.set_open_data(PRIVATE, "earlier", OpenDataDIDState.SUSPENDED)
+    assert f"it holds the SUSPENDED {earlier}" in refusal(site, container(site, "box.next", earlier))
+
+
+def test_what_replaces_or_takes_back_a_record_names_its_public_containers(site, tmp_path):
+    atlas, old, new = site.atlas, Did(PRIVATE, "swap.v1"), Did(PRIVATE, "swap.v2")
+    NsyncClient().upload_record(RSE, *old.names, [planted(tmp_path, {"a": "swap"})], DOCUMENT)
+    whole, private = container(site, "swap.all", str(old)), container(site, "swap.mine", str(old), is_draft=False)
+    NsyncClient().publish([whole])
+    atlas.work()
+    record = NsyncClient().upload_record(RSE, *new.names, [tmp_path], DOCUMENT, publish=True, predecessor=str(old))
+    (swap,) = record.warnings
+    assert [shlex.split(command) for command in swap.partition("run: ")[2].split("&&")] == [
+        ["rucio", "did", "update", "--open", whole],
+        ["rucio", "did", "content", "add", "--to-did", whole, str(new)],
+        ["rucio", "did", "content", "remove", "--from-did", whole, str(old)],
+        ["rucio", "did", "update", "--close", whole],
+    ]
+
+    atlas.set_open_data(*old.names, OpenDataDIDState.SUSPENDED)
+    atlas.work()
+    with atlas.bridge.database.reading() as tx:
+        status = did_report._status(tx, old, provenance.did_history(tx.catalogue, old, 200))
+    assert status.as_json()["public_containers"] == [whole]
+    (line,) = (line for line in texts.did_lines(status) if f"remove --from-did {whole} {old}" in line)
+    notes, dialogue = [], Dialogue()
+    dialogue.note = notes.append
+    taking_back.taking(atlas, old, dialogue=dialogue).withdraw("", with_content=False)
+    assert line in notes
+    assert private not in swap + line
+
+
+@pytest.mark.parametrize("is_record", [True, False], ids=["record", "plain"])
+def test_a_draft_waits_for_an_upload_that_has_begun(site, tmp_path, is_record):
+    def interrupt(*arguments):
+        raise KeyboardInterrupt
+
+    if is_record:
+        did, folder = f"{PRIVATE}:begun.record", planted(tmp_path / "data", {"a": "wrong"})
+        assert upload("--record", did, folder).exit_code == 0
+        command = ("--record", "--replace", did, planted(folder, {"a": "right"}))
+    else:
+        did = draft(site, "begun.plain")
+        command = (did, planted(tmp_path / "begun", {"a": "more"}))
+    with Patch.context() as patch:
+        patch.setattr(UploadRequests, "register", interrupt)
+        assert upload(*command).exit_code == 1
+    if is_record:
+        site.atlas.edit("DELETE FROM nsync_upload")  # as after a day
+        assert upload("--record", did).exit_code == 0
+    else:
+        assert upload(did, planted(tmp_path / "other", {"b": "another upload"})).exit_code == 0
+    assert "has begun and not finished" in refusal_of_both(site, did)
+    assert upload(*command).exit_code == 0
+    assert run("--yes", did).exit_code == 0
+
+
+def test_embargoed_data_wait_on_closed_storage_and_are_released_once_readers_can_fetch_them(site, tmp_path):
+    atlas, did, folder = site.atlas, f"{PRIVATE}:blind", planted(tmp_path / "data", {"a": "blinded"})
+    ends = datetime.now(timezone.utc) + timedelta(minutes=30)
+    (tmp_path / "blind.json").write_text(json.dumps({**DOCUMENT, "embargo_until": ends.isoformat()}))
+    command = (f"--document={tmp_path / 'blind.json'}", did, folder)
+    site.dav.requests.clear()
+    assert "give --rse one that is not shared" in str(upload(*command).exception)
+    assert "no shared RSE has" in str(upload(f"--rse={CLOSED_RSE}", "--publish", "--yes", did, folder).exception)
+    assert site.dav.requests == []
+    assert upload(f"--rse={CLOSED_RSE}", *command).exit_code == 0
+    for again in (command, (did, folder / "a")):  # as a record, and as a plain upload
+        assert "give --rse one that is not shared" in str(upload(*again).exception)
+    early = refusal_of_both(site, did)
+    assert ("states an embargo" in early, "no shared RSE has" in early, "rucio rule add" in early) == (
+        True,
+        True,
+        False,
+    )
+
+    with Patch.context() as patch:
+        for module in (checks, client_checks):
+            patch.setattr(module, "wall_ms", lambda: int(ends.timestamp() * 1000) + 1)
+        assert refusal_of_both(site, did).endswith(f"rucio rule add {did} --copies 1 --rses 'DISK|{RSE}'")
+        Client().add_replication_rule([{"scope": PRIVATE, "name": "blind"}], 1, RSE)
+        assert "no shared RSE has" in refusal(site, did), "the transfer has not ended"
+        atlas.edit("UPDATE replicas SET state = 'T' WHERE name = 'blind--a' AND state = 'C'")  # and then a downtime
+        assert run("--yes", did).exit_code == 0
+
+
+def test_a_record_whose_files_exist_only_on_demand_is_no_doubt(site):
+    stated = {"number_files": 5, "size": 5000}
+    for name, distribution in (("demand.yes", {**stated, "availability": "ondemand"}), ("demand.no", stated)):
+        draft(site, name, distribution=distribution)
+        site.atlas.detach(PRIVATE, name, [(PRIVATE, f"{name}.f0")])
+    assert "has no files" in refusal(site, f"{PRIVATE}:demand.no")
+    assert upload("--dry-run", "--publish", f"{PRIVATE}:demand.yes").exit_code == 0
+    assert run("--yes", f"{PRIVATE}:demand.yes").exit_code == 0
 
 
 def test_what_the_node_would_split_is_refused(site, monkeypatch):

@@ -22,6 +22,7 @@ from nsync.client import NsyncClient
 from nsync.client.upload.checks import Doubted
 from nsync.core.namespace.keys import Did
 from nsync.records.doubts import Kind
+from nsync.records.file_lists import UNKNOWN_LENGTH
 from tests.support.bridge.backups import suspected
 from tests.support.bridge.taking_back import publish, withdraw
 from tests.support.databases.instances import everything
@@ -123,7 +124,8 @@ def test_a_draft_is_judged_again_when_it_is_published_without_its_folder(site, t
     did, folder = f"{PRIVATE}:later", planted(tmp_path / "data", {"a": "a", ".notes": "", "Private/b": "b"})
     (folder / "link").symlink_to(planted(tmp_path, {"outside": "c"}) / "outside")
     for _ in range(2):
-        assert files_of(document(tmp_path, EMBARGOED), "--exclude=private/", did, folder) == 4
+        assert files_of("--record", "--exclude=private/", did, folder) == 4
+    assert "anybody can read" in run(document(tmp_path, EMBARGOED), "--exclude=private/", did, folder).stderr
     assert kinds(refused(site, "--publish", did)) == [Kind.HIDDEN, Kind.LINK, Kind.EXCLUDE, Kind.RESTRICTED]
     files_of(document(tmp_path, {}), "--exclude=Private/", "--include=link", "--replace", did, folder)
     assert files_of("--publish", "--include=.notes", did) == 3
@@ -233,11 +235,19 @@ def test_the_server_refuses_a_client_that_judges_nothing(site, tmp_path):
     assert not site.atlas.children(SCOPE, "brief")
 
 
+def test_an_upload_with_as_many_files_as_a_first_look_states_is_judged(site):
+    server = NsyncClient()._upload_target(RSE, PRIVATE, "largest", create=True).server
+    request = {"publish": True, "length": UNKNOWN_LENGTH, "document": json.dumps(EMBARGOED)}
+    assert "digests" in server.try_record(request)
+    with pytest.raises(UnsupportedOperation, match="embargo"):
+        server.try_record({**request, "keeps_files": False})
+
+
 def test_a_guest_is_refused_alike_and_reads_no_draft_of_others(site, tmp_path, request):
     files_of("--record", f"{SCOPE}:ours", planted(tmp_path / "ours", {"a": "a"}))
     files_of(document(tmp_path, EMBARGOED), f"{SCOPE}:ours")
     request.addfinalizer(lambda: site.log_in(SESSION))
-    site.log_in(guest_token("cms", "atlas"), "guest-cms")
+    site.log_in(token := guest_token("cms", "atlas"), "guest-cms")
     Client().whoami()  # the first visit makes the account
     with site.atlas.session() as session:
         account = InternalAccount("guest-cms")
@@ -248,6 +258,13 @@ def test_a_guest_is_refused_alike_and_reads_no_draft_of_others(site, tmp_path, r
     ours = refused(site, f"{SCOPE}:ours", folder)
     assert kinds(own) == kinds(ours) == [Kind.HIDDEN, Kind.RESTRICTED]
     assert ("2099" in str(own), "2099" in str(ours)) == (True, False)
+
+    files_of("--record", f"{SCOPE}:hers", folder / "a")
+    site.log_in(SESSION)
+    Client().set_metadata(SCOPE, "hers", "referee", "ada@example.org")
+    site.log_in(token, "guest-cms")
+    withheld = str(refused(site, "--publish", f"{SCOPE}:hers"))
+    assert ("the node would withhold" in withheld, "referee" in withheld) == (True, False)
 
 
 def test_zarr_stores_and_a_checkout_meet_no_refusal(site, tmp_path):

@@ -90,7 +90,7 @@ def test_it_shows_what_becomes_public_and_writes_nothing_without_a_yes(
     for said in (
         *("with 2 files (7 B)", "  a\\x1b[2J.csv  1 B", '"title": "Red \\x9b31m"', "for ever"),
         "https://doi.org/10.5072/shown",
-        *("has no authors, year, publisher", "WEB is not shared"),
+        "has no authors, year, publisher",
     ):
         assert said in done.stderr
 

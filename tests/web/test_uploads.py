@@ -89,7 +89,7 @@ def test_the_files_are_there_together_and_only_once(atlas: Served) -> None:
     names = ["together.1", "together.2"]
     before = everything(atlas[0])
     assert send(atlas, "POST", files(*names)) == RESERVED
-    assert changed(before, everything(atlas[0])) == {"nsync_upload"}, "it only reserves"
+    assert changed(before, everything(atlas[0])) == {"nsync_upload", "nsync_upload_part"}, "it only reserves"
     assert send(atlas, "PUT", files(*names)) == DONE
     assert rows(atlas[0], names) == [2, 2, 2, 2]
     assert [send(atlas, method, files(*names)) for method in ("PUT", "POST")] == [DONE, DONE]

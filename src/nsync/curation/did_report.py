@@ -28,13 +28,12 @@ from nsync.instance.names import no_doi, with_doi
 from nsync.instance.open import snapshot
 from nsync.records import doi
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import public_containers
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.completeness import CurrentVerdicts, NotPublic, current_sums, not_public
 from nsync.rucio_bridge.diagnosis.drift import OUTRULED, Comparison, Difference
 from nsync.rucio_bridge.diagnosis.extent import CONTENT_LINKS, Extent, of_did
 from nsync.rucio_bridge.diagnosis.reasons import INCOMING, OF_LOGS, OLD_ANSWERS, OUTGOING, PARKING, Cause, Wait, Waits
-from nsync.rucio_bridge.status import outdated
+from nsync.rucio_bridge.status import outdated, public_containers
 from nsync.rucio_bridge.sums import ReaderSums
 from nsync.store import withdrawn, withheld
 from nsync.store.catalogue import withdrawals

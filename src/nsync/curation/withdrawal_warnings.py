@@ -15,9 +15,8 @@ from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.errors import some_of
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import public_containers
 from nsync.rucio_access.tables.lookup import internal
-from nsync.rucio_bridge.status import twins
+from nsync.rucio_bridge.status import public_containers, twins
 from nsync.rucio_bridge.status.shared_rows import SharedRows
 from nsync.rucio_bridge.withdrawal import own_content, stored_files
 from nsync.rucio_bridge.withdrawal.deletion_plan import TWIN

@@ -15,6 +15,7 @@ import pytest
 from nsync.testbed import control, layout, stock
 from nsync.testbed.instance import client_environment
 from nsync.testbed.layout import Layout
+from nsync.testbed.site import lent_rse
 from tests.support.plugins.repetitions import sampled
 from tests.support.released import LAST_RELEASE, RELEASE_0_8
 from tests.support.testbeds import NSYNC, open_directory, operate, rucio, run, running, succeed
@@ -80,15 +81,19 @@ def test_she_works_and_storage_gets_no_token(bed: Layout, storage: WebDav, tmp_p
 
 
 @pytest.mark.parametrize("released", sampled(["atlas"], ["client", "atlas"]))
-def test_a_record_and_its_next_version_are_published(bed: Layout, tmp_path: Path, released: str) -> None:
+def test_a_record_and_its_next_version_are_published(bed, storage, tmp_path, released):
     atlas, first = bed.instance("atlas"), f"{SCOPE}:of-{released}"
     client = of_release(client_environment(atlas), released == "client")
-    upload = (*NSYNC, "upload", "--rse", RSE, "--publish", "--yes")
+    upload = (*NSYNC, "upload", "--rse", lent_rse(atlas), "--publish", "--yes")
     with server(atlas, LAST_RELEASE if released == "atlas" else None):
-        rucio(atlas, "account", "limit", "set", "root", "--rse", RSE, "--bytes", "1000")
         succeed(client, *upload, first, str(planted(tmp_path / "data", {"a": "1"})))
         succeed(client, *upload, "--predecessor", first, f"{first}-v2", str(planted(tmp_path / "data", {"b": "2"})))
         assert f"{first}--a" in rucio(atlas, "did", "content", "list", f"{first}-v2")
+        if released == "client":  # it gets the refusals of the newer server before it stores anything
+            rucio(atlas, "account", "limit", "set", "root", "--rse", RSE, "--bytes", "1000")
+            storage.requests.clear()
+            refused = run(client, *upload, "--rse", RSE, f"{first}-unshared", str(tmp_path / "data"))
+            assert (refused.returncode, "no shared RSE has" in refused.stderr, storage.requests) == (1, True, [])
 
 
 def test_the_client_refuses_an_older_server_and_stores_nothing(bed: Layout, storage: WebDav, tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session
 from nsync.common.wording import counted
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import did_of
+from nsync.core.namespace.keys import Attachment, did_of
 from nsync.errors import some_of
 from nsync.instance import config
 from nsync.records.doubts import OF_FOLDERS, Doubt, Kind, Lifetime, Publication
@@ -228,7 +228,10 @@ def _withheld(tx: RucioTransaction, drafts: Sequence[Draft]) -> Iterator[tuple[D
         raise UnsupportedOperation(f"the release would take {counted(expected.changesets, 'changeset')}; {IN_PARTS}")
 
     draft_of = {**files, **collections}
-    for row in [*expected.withheld, *_too_many_coming(tx, drafts, files_max)]:
+    # The node still lists the links that were just detached.
+    with_rows = tx.rows.read({row.fact for row in expected.withheld})
+    withheld = [row for row in expected.withheld if row.fact in with_rows or not isinstance(row.fact, Attachment)]
+    for row in [*withheld, *_too_many_coming(tx, drafts, files_max)]:
         draft = draft_of[did_of(row.fact)]
         yield draft.did, Doubt(Kind.INCOMPLETE, f"{row.fact} {row.field}", _as_told(row, draft))
     # So that one drain takes them all, also where it polls, or cuts a backlog (R7.1).

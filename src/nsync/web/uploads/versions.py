@@ -29,10 +29,10 @@ from nsync.records.versions import predecessors_in, shared_files, with_version
 from nsync.rucio_access.host import open_states
 from nsync.rucio_access.host.opendata_tables import OPEN, OpenData, OpenDataDocument, OpenDataDoi
 from nsync.rucio_access.host.vouching import IMPORTED, SOURCE
-from nsync.rucio_access.tables import public_containers
 from nsync.rucio_access.tables.lifetimes import has_lasting_copy_sql
 from nsync.rucio_access.tables.lookup import look_up
 from nsync.rucio_access.tables.metadata import checksum
+from nsync.rucio_bridge.status import public_containers
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.sql.bound_rows import has_row, same
