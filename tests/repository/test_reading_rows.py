@@ -34,6 +34,7 @@ READERS_OF_ALL_ROWS = {
         "rucio_bridge/withdrawal/withdrawing.py:_undo_content",
         "rucio_bridge/withdrawal/withdrawing.py:_undo_root",
         "rucio_bridge/withdrawal/withdrawing.py:withdraw",
+        "web/uploads/publishing.py:_withheld",
     ),
     "they write or remove rows, so they must know all that is there": (
         "importing/",
