@@ -434,7 +434,7 @@ paths:
             the detached ones (`former`), the sizes and checksums of `withdrawn`
             files, why none can leave (`why_fixed`), whether a draft `is_shared`, whether the record `is_published`
             and `is_suspended`, the `metadata` that its citation would take, and the `doubts`. With the `length`
-            100000, also the `digests` of the stored `document`, `DOI`, `metadata` and `content`.
+            100000 and neither `keeps_files` nor `bytes`, also the `digests` of the stored `document`, `DOI`, `metadata` and `content`.
           content: {application/json: {schema: {type: object}}}
         default: {$ref: '#/components/responses/error'}
     put:
@@ -483,6 +483,8 @@ paths:
             Lines of progress, then `{"records": [...]}`, and last `{"done": true}` or an error. Each record has its
             `did` and its `refusals`. Without any, it has a `digest` and `is_published`, and a draft also has the
             `files`, `shared`, `document`, `doi`, `metadata`, `warnings` and `doubts` of `POST /nsync/uploads/record`.
+            A draft container adds the drafts in it to the records. It names its `collections`, and its `files` are
+            those of the collections without a state.
           content: {application/x-json-stream: {}}
         default: {$ref: '#/components/responses/error'}
     put:
@@ -604,6 +606,7 @@ components:
         facets: {type: object, additionalProperties: {type: array, items: {type: string}}, description: The values of each facet. Only a search has them.}
         lacks: {type: array, items: {type: string}, description: 'Only for a hit that is not exact. The words that it lacks, or none if it spells them differently.'}
         is_incomplete: {type: boolean, nullable: true, description: 'Only for a hit. Whether its record is incomplete, or lacks one of its parts; null if that is not known yet.'}
+        has_parts: {type: boolean, nullable: true, description: 'Only for a hit. Whether some of its data lie in other records; null if that is not known yet. Unless it is false, `length` and `bytes` are null.'}
         excerpt: {type: string, description: 'The start of the description, as plain text.'}
     counts:
       type: object
@@ -733,7 +736,7 @@ components:
         rse: {type: string}
         dataset: {type: object, required: [scope, name], properties: {scope: {type: string}, name: {type: string}}}
         create: {type: boolean, description: Makes the dataset if it is missing.}
-        length: {type: integer, minimum: 0, maximum: 100000, description: How many files the dataset must have at the PUT. Only a published one that keeps its files may have none.}
+        length: {type: integer, minimum: 0, maximum: 100000, description: How many files the dataset must have at the PUT. Only one that keeps its files may have none.}
         document: {type: string, nullable: true, description: 'The open-data document, as a text with JSON. Without it, the stored one stays.'}
         doi: {type: string, nullable: true, description: 'Without it, the stored one stays.'}
         paths: {type: object, additionalProperties: {type: string}, description: 'The true names that do not follow from the names of their DIDs, by these names.'}

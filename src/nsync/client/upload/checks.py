@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import errno
 import os
-import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -26,6 +25,7 @@ from nsync.client.upload.files import (
 )
 from nsync.client.upload.pointers import real_path
 from nsync.client.upload.withdrawn_bytes import Original, WithdrawnBytes, marked
+from nsync.common.clocks import wall_ms
 from nsync.errors import some_of
 from nsync.records.doubts import (
     LISTED_MAX,
@@ -66,11 +66,11 @@ class UploadChecks:
 
     def judge(self, publication: Publication) -> None:
         """Notes the doubts about a part of the upload."""
-        counting = doubts(publication, _today())
+        counting = doubts(publication, wall_ms())
         self._doubts += counting
         if publication.is_private:
             known = set(counting)
-            if_public = doubts(replace(publication, is_private=False), _today())
+            if_public = doubts(replace(publication, is_private=False), wall_ms())
             self.postponed += [doubt for doubt in if_public if doubt not in known]
 
     def hear(self, answers: Iterable[Mapping[str, Any]]) -> None:
@@ -99,11 +99,11 @@ class UploadChecks:
                 doubtful.append(file)
                 if not (is_readable and is_there(file)):
                     new.append(file)
-        counting = doubts(Publication(files=list(map(_facts, new)), is_private=is_private), _today())
+        counting = doubts(Publication(files=list(map(_facts, new)), is_private=is_private), wall_ms())
         refused = set(counting)
         left_out = {file.name: file for file in new if doubt_about(_facts(file)) in refused}
         admitted = [_facts(file) for file in doubtful if file.name not in left_out]
-        self.postponed += doubts(Publication(files=admitted), _today())
+        self.postponed += doubts(Publication(files=admitted), wall_ms())
         files = [file for file in found.files if file.name not in left_out]
         links = {doubt.subject: doubt for doubt in _links_into(left_out, found, is_there)}
 
@@ -213,7 +213,3 @@ def _refuse_unfit(files: Sequence[FileToUpload]) -> None:
     for file in files:
         if not os.access(file.path, os.R_OK):
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), file.path)
-
-
-def _today() -> str:
-    return time.strftime("%Y-%m-%d", time.gmtime())

@@ -315,18 +315,19 @@ class RecordImport:
     def _mapped(self, read: _Input, state: Optional[str]) -> tuple[MappedRecord, str]:
         """Returns the dataset, and why it is without the files of its indexes. Raises BadRecord."""
         what = (read.record, self._options.scope, self._target.locations, state)
+        known = (read.before.document, self._corrected, self._indexes.measured)
         why_not = ""
         if _needs_consent(read) and read.recid not in self._agreed:
             why_not = "it is published, so it gains them only with --expand-indexes"
         elif has_indexes(read.record):
             try:
                 indexed = self._indexes.entries(read.record)
-                return mapping.mapped(*what, indexed, read.before.document, self._corrected), ""
+                return mapping.mapped(*what, indexed, *known), ""
             except UnreadableIndex as error:
                 if is_expanded(read.before.document):  # it must not lose files for that
                     raise BadRecord(str(error)) from error
                 why_not = str(error)
-        return mapping.mapped(*what, None, read.before.document, self._corrected), why_not
+        return mapping.mapped(*what, None, *known), why_not
 
     def _corrected(self, files: Mapping[str, ImportedFile]) -> list[str]:
         if not (self._options.allows_corrections and files):

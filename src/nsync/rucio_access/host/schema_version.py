@@ -13,12 +13,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Optional
 
-from sqlalchemy import Connection, exists, select
+from sqlalchemy import Connection, select
 from sqlalchemy.exc import DBAPIError
 
 from nsync.rucio_access.host import later_columns, references, release
 from nsync.rucio_access.host.opendata_tables import DOCUMENTS, DOIS, OPEN, RECORD_TABLE, has_table
-from nsync.store import schema
+from nsync.store.logs.branches import IS_BEHIND
 from nsync.store.sql import direct, named_values
 from nsync.store.sql.watch import BY_KEY
 
@@ -138,7 +138,6 @@ class _Check:
 _ALL = _Check(needed_columns())
 _OF_SUSPENSIONS = _Check({table: names.split() for table, names in FOR_SUSPENSIONS.items()})
 _MISSED = "suspensions could not be applied"
-_IS_BEHIND = select(exists().where(schema.branch.c.applied < schema.branch.c.last, schema.branch.c.refused.is_(None)))
 
 
 def unknown_schema(connection: Connection) -> Optional[str]:
@@ -165,7 +164,7 @@ def may_miss_suspensions(connection: Connection) -> bool:
     """Tells whether the schema keeps the node from applying suspensions, or has done so and the
     node has not caught up since. Beside an unknown schema, a changeset can also fail for a column
     that suspensions do not need."""
-    if not connection.scalar(_IS_BEHIND):
+    if not connection.scalar(select(IS_BEHIND)):
         return not takes_suspensions(connection)
     return bool(named_values.read(connection, _MISSED)) or _ALL.problem(connection) is not None
 

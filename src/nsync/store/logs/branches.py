@@ -22,7 +22,7 @@ from contextlib import contextmanager
 from functools import cached_property, partial
 from typing import Any, NamedTuple, Optional, Union
 
-from sqlalchemy import Connection, bindparam, func, select, update
+from sqlalchemy import Connection, bindparam, exists, func, select, update
 
 from nsync.core.charter.charter import Charter, Instance, Organisation, Place
 from nsync.core.charter.permissions import RecordedGrant
@@ -43,6 +43,8 @@ STEP_QUERIES_MAX = 3
 many members wrote would cost a query for each pair of them."""
 
 _BRANCH, _STEP, _SEGMENT = schema.branch.c, schema.step.c, schema.segment.c
+IS_BEHIND = exists().where(_BRANCH.applied < _BRANCH.last, _BRANCH.refused.is_(None))
+"""The condition that a log has stored changes that are neither applied nor refused."""
 _OP = schema.op.c
 _DAMAGED = select(func.min(schema.damaged.c.first)).where(schema.damaged.c.branch == _BRANCH.id).scalar_subquery()
 _BETWEEN = (_STEP.branch == bindparam("branch"), _STEP.other == bindparam("other"))
