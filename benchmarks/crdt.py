@@ -3,16 +3,20 @@
 Both rivals bind libraries in Rust. They neither sign nor store, and nor does `nsync.crdt`. They
 have no set, so a map with empty values stands for one.
 
-All take turns in one process, and the figures are medians of five rounds. The rivals write many
-keys in one transaction. Keys are names of files, and values are checksums. Every tenth key is
-removed. Memory is the growth of the resident peak of a new process that holds both copies.
+All take turns in one process, and the figures are medians of five rounds. A row compares with the
+faster rival. The rivals write many keys in one transaction. Keys are names of files, and values are
+checksums. Every tenth key is overwritten or removed. Memory is the growth of the resident peak of a
+new process that holds both copies.
 """
 
 from __future__ import annotations
 
 import gc
+import random
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from itertools import permutations
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -23,6 +27,7 @@ from nsync.crdt import LWWMap, ORSet
 
 ROUNDS = 5
 SINGLE_CHANGES = 100
+WRITERS = 4
 STEPS = {
     "write": "to write a key",
     "send": "to take a key to a new copy, as bytes",
@@ -32,18 +37,20 @@ STEPS = {
 COMPARED = {
     **{step: f"CPU µs {purpose}" for step, purpose in STEPS.items()},
     "bulk": "CPU µs to write a key and take it to a new copy",
+    "overwrite": "CPU µs to overwrite a key at both copies",
+    "loop": "CPU µs to write a key by a call of its own, and take all to a new copy",
+    "dicts": "CPU µs to write a dict of four fields and take it to a new copy",
+    "writers": f"CPU µs for a write by one of {WRITERS} copies with overlapping keys, until all have it",
     "authors": "CPU µs to merge each of the copies that wrote one key",
     "memory": "bytes for a key at two copies, at the peak",
 }
 KEYS_PER_AUTHOR = 100
 """Merging 1000 copies that wrote one key should cost no more than 100,000 ordinary writes."""
 KINDS = ("set", "map")
-NAMES = tuple(f"crdt_{kind}_{row}" for kind in KINDS for row in (*COMPARED, "growth", "contention"))
-GOALS = {
-    f"crdt_{kind}_{row}": Goal(most=most)
-    for kind in KINDS
-    for row, most in {"bulk": 2.5, "memory": 1.25, "growth": 2, "contention": 1}.items()
-}
+ROWS = {"set": [row for row in COMPARED if row != "dicts"], "map": list(COMPARED)}
+NAMES = tuple(f"crdt_{kind}_{row}" for kind in KINDS for row in (*ROWS[kind], "growth", "contention"))
+MOST = {"bulk": 0.5, "overwrite": 1, "remove": 1, "single": 1, "memory": 1.25, "growth": 2, "contention": 1}
+GOALS = {f"crdt_{kind}_{row}": Goal(most=most) for kind in KINDS for row, most in MOST.items()}
 
 
 class NsyncMap:
@@ -54,6 +61,10 @@ class NsyncMap:
 
     def write(self, items: Mapping[str, Any]) -> None:
         self.content.update(items)
+
+    def write_each(self, items: Mapping[str, Any]) -> None:
+        for key, value in items.items():
+            self.content[key] = value
 
     def remove(self, keys: Iterable[str]) -> None:
         for key in keys:
@@ -78,6 +89,10 @@ class NsyncSet(NsyncMap):
     def __init__(self) -> None:
         self.content = ORSet()
 
+    def write_each(self, items: Mapping[str, Any]) -> None:
+        for key in items:
+            self.content.add(key)
+
     def remove(self, keys: Iterable[str]) -> None:
         for key in keys:
             self.content.remove(key)
@@ -98,6 +113,11 @@ class PycrdtMap:
     def write(self, items: Mapping[str, Any]) -> None:
         with self.document.transaction():
             self.content.update(items)
+
+    def write_each(self, items: Mapping[str, Any]) -> None:
+        with self.document.transaction():
+            for key, value in items.items():
+                self.content[key] = value
 
     def remove(self, keys: Iterable[str]) -> None:
         with self.document.transaction():
@@ -131,6 +151,8 @@ class LoroMap:
         for key, value in items.items():
             self.content.insert(key, value)
         self.document.commit()
+
+    write_each = write
 
     def remove(self, keys: Iterable[str]) -> None:
         for key in keys:
@@ -189,9 +211,49 @@ def steps_us(new_copy: Callable[[], Any], kind: str, size: int) -> dict[str, flo
     return spent
 
 
-def _cpu_us(work: Callable[[], None]) -> float:
+def _cpu_us(work: Callable[[], object]) -> float:
     gc.collect()  # no step pays for the garbage of the step before
     return timed(work).cpu_s * 1e6
+
+
+def _sent_us(write: Callable[[Any], None], items: Mapping[str, Any], sender: Any, receiver: Any) -> float:
+    """Returns the CPU microseconds for each item to write it at `sender`, and take it to `receiver`."""
+    spent = _cpu_us(lambda: (write(items), receiver.pull(sender)))
+    assert items.items() <= receiver.shown().items()
+    return spent / len(items)
+
+
+def _further_us(new_copy: Callable[[], Any], kind: str, size: int) -> dict[str, float]:
+    """Returns the CPU microseconds for a key in a loop, for overwriting it, and for a dict."""
+    sender, receiver, items = new_copy(), new_copy(), items_of(kind, range(size))
+    spent = {"loop": _sent_us(sender.write_each, items, sender, receiver)}
+    tenth = dict.fromkeys(list(items)[::10], "again" if kind == "map" else None)
+    spent["overwrite"] = _sent_us(sender.write, tenth, sender, receiver)
+    if kind == "map":
+        sender, receiver = new_copy(), new_copy()
+        dicts = {key: {"adler32": items[key], "bytes": n, "rse": "CERN", "open": True} for n, key in enumerate(tenth)}
+        spent["dicts"] = _sent_us(sender.write, dicts, sender, receiver)
+    return spent
+
+
+def _writers_us(new_copy: Callable[[], Any], kind: str, size: int) -> float:
+    """Returns the CPU microseconds for a write, if each of several copies writes a random half of
+    the keys, then all pull from each other, and all this happens twice."""
+    rng, keys, copies = random.Random(0), list(items_of(kind, range(size))), [new_copy() for _ in range(WRITERS)]
+    spent = 0.0
+    for turn in range(2):
+        values = [f"{turn}.{writer}" if kind == "map" else None for writer in range(WRITERS)]
+        halves = [dict.fromkeys(rng.sample(keys, size // 2), value) for value in values]
+        spent += _cpu_us(partial(_write_and_exchange, copies, halves))
+    assert all(copy.shown() == copies[0].shown() for copy in copies)
+    return spent / (WRITERS * size)
+
+
+def _write_and_exchange(copies: Sequence[Any], items: Sequence[Mapping[str, Any]]) -> None:
+    for copy, its_items in zip(copies, items):
+        copy.write(its_items)
+    for receiver, sender in permutations(copies, 2):
+        receiver.pull(sender)
 
 
 def _author_us(new_copy: Callable[[], Any], kind: str, authors: int) -> float:
@@ -229,6 +291,8 @@ def _round(library: str, kind: str, size: int) -> dict[str, float]:
     return {
         **spent,
         "bulk": spent["write"] + spent["send"],
+        **_further_us(new_copy, kind, size),
+        "writers": _writers_us(new_copy, kind, size // 10),
         "authors": _author_us(new_copy, kind, size // KEYS_PER_AUTHOR),
         "memory": in_own_process("benchmarks.crdt", library, kind, size),
     }
@@ -244,11 +308,12 @@ def measure(directory: Path, entries: int) -> Iterator[Row]:
             for library, results in rounds.items():
                 results.append(_round(library, kind, size))
             smaller.append(steps_us(libraries(kind)["ours"], kind, size // 10))
-        for row, unit in COMPARED.items():
+        for row in ROWS[kind]:
             figures = {library: _median(results, row) for library, results in rounds.items()}
             ours, pycrdt, loro = map(number, figures.values())
-            what = f"times pycrdt, in a {kind}: {ours} {unit}; pycrdt {pycrdt}, loro {loro}"
-            yield Row(f"crdt_{kind}_{row}", figures["ours"] / figures["rival"], what, {**figures, **sizes})
+            what = f"times the better rival, in a {kind}: {ours} {COMPARED[row]}; pycrdt {pycrdt}, loro {loro}"
+            ratio = figures["ours"] / min(figures["rival"], figures["loro"])
+            yield Row(f"crdt_{kind}_{row}", ratio, what, {**figures, **sizes})
         growth = _median(rounds["ours"], "single") / _median(smaller, "single")
         yield Row(f"crdt_{kind}_growth", growth, f"times the CPU for one more key in this {kind} as in a tenth of it")
         contention = _median(rounds["ours"], "authors") / (_median(rounds["ours"], "write") * KEYS_PER_AUTHOR)

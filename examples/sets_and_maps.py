@@ -19,7 +19,7 @@ runs_at_kek.update({"run2", "run3"})
 exchange(runs_at_cern, runs_at_kek)
 print("an addition wins over a removal:", *sorted(runs_at_cern))
 
-at_cern = LWWMap({"title": "Muons"}, clock=time.time)
+at_cern = LWWMap({"title": "Muons"})
 at_kek = at_cern.copy()
 at_cern.update(title="Muon pairs", year=2024)
 time.sleep(0.01)

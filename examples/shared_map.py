@@ -20,7 +20,7 @@ from nsync.crdt import LWWMap, MissingChanges
 
 
 def load(path):
-    shared = LWWMap(name=path.name, clock=time.time)
+    shared = LWWMap(name=path.name)
     with suppress(FileNotFoundError):
         shared.merge(path.read_bytes())
     return shared

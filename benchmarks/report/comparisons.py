@@ -100,11 +100,14 @@ TABLES: Mapping[str, Sequence[Line]] = {
 """The lines of each table, by the name of its mark on the page."""
 
 CRDT_LINES = {
-    "crdt_map_write": "write each of {units} keys of a map, CPU µs",
-    "crdt_map_send": "send each key to a new copy, CPU µs",
-    "crdt_map_memory": "the peak memory of these two steps, bytes for each key",
+    "crdt_map_bulk": "write each of {units} keys of a map and send it to a new copy, CPU µs",
+    "crdt_map_memory": "the peak memory of this, bytes for each key",
+    "crdt_map_loop": "the same with a call for each key, CPU µs",
+    "crdt_map_dicts": "a tenth as many keys, whose values are dicts of four fields, CPU µs",
+    "crdt_map_overwrite": "overwrite each tenth key at both copies, CPU µs",
+    "crdt_map_remove": "remove each tenth key at both copies, CPU µs",
     "crdt_map_single": "write and send one more key, CPU µs",
-    "crdt_map_remove": "remove a key at both copies, CPU µs",
+    "crdt_map_writers": "a write by one of four copies with overlapping keys, until all have it, CPU µs",
     "crdt_map_authors": "merge each of {authors} copies that wrote one key, CPU µs",
 }
 """The tasks of the table that has two rivals, by their rows."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import sys
 import zlib
 
@@ -53,8 +54,8 @@ def test_a_delta_that_comes_again_changes_nothing():
 
 def test_a_delta_cannot_rewrite_changes_that_are_known():
     def adding(*elements):
-        writes = [[seq, 0, seq, element, msgpack.packb(None), []] for seq, element in enumerate(elements, 1)]
-        body = msgpack.packb([1, "set", [["author", 0, len(writes), writes]]])
+        writes = [[seq, 0, seq, [element], [msgpack.packb(None)], []] for seq, element in enumerate(elements, 1)]
+        body = msgpack.packb([2, "set", [["author", 0, len(writes), writes]]])
         return body + zlib.crc32(body).to_bytes(4, "big")
 
     files = ORSet()
@@ -100,3 +101,26 @@ def test_a_change_costs_the_same_among_many_keys():
         return calls(lambda: (sender.remove(0), receiver.merge(bytes(sender.delta(receiver.version)))))
 
     assert cost(1000) < 1.5 * cost(2)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_writes_that_share_a_change_merge_as_if_each_had_its_own(seed):
+    """A copy that is asked for its version ends its change. The clock moves between the steps."""
+
+    def history(one_by_one):
+        rng, now_s = random.Random(seed), 0
+        copies = [LWWMap(name=name, clock=lambda: now_s) for name in "abc"]
+        for now_s in range(1, 60):
+            copy = rng.choice(copies)
+            for key in rng.choices("stuvwxyz", k=rng.randrange(5)):
+                if rng.random() < 0.4:
+                    copy.pop(key, None)
+                else:
+                    copy[key] = now_s
+                if one_by_one:
+                    copy.version  # noqa: B018
+            receiver, sender = rng.sample(copies, 2)
+            if rng.random() < 0.5:
+                yield receiver.merge(bytes(sender.delta(receiver.version))), dict(receiver), len(receiver.delta())
+
+    assert list(history(one_by_one=False)) == list(history(one_by_one=True))

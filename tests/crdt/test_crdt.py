@@ -7,8 +7,11 @@ import json
 import os
 import pickle
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import count
+from unittest.mock import patch
 
 import msgpack
 import pytest
@@ -16,7 +19,7 @@ import pytest
 from nsync.crdt import Delta, LWWMap, MissingChanges, ORSet
 from nsync.crdt.clock import STAMP_MAX
 from nsync.errors import ProtocolError
-from tests.support.deltas import CONTENT, sealed, variants
+from tests.support.deltas import CONTENT, FORMAT_1, sealed, variants
 
 pytestmark = pytest.mark.quick
 
@@ -30,6 +33,10 @@ def test_the_set_behaves_like_a_set():
     assert type(files & {2}) is set
     with pytest.raises(KeyError):
         files.remove(1)
+    assert {files.pop() for _ in range(3)} == {2, 3, ("scope", b"name")}
+    assert not files.copy()
+    with pytest.raises(KeyError):
+        files.pop()
 
 
 def test_the_map_behaves_like_a_dict_that_copies_its_values():
@@ -41,15 +48,39 @@ def test_the_map_behaves_like_a_dict_that_copies_its_values():
     assert repr(metadata.copy()) == "LWWMap({'runs': [1], 'doi': None})"
     with pytest.raises(KeyError):
         del metadata["old"]
+    assert dict([metadata.popitem(), metadata.popitem()]) == {"runs": [1], "doi": None}
+    assert not metadata.copy()
+
+
+def test_values_keep_their_types_and_a_change_of_type_is_a_change():
+    sender, receiver = LWWMap(), LWWMap()
+    for value in (1, 1.0, True, "1", b"1", "é", None, [1], {"1": 1}):
+        sender["alone"] = value
+        sender.update(together=value, text="same")
+        assert receiver.merge(bytes(sender.delta())) >= {"alone", "together"}
+        assert repr(receiver["alone"]) == repr(receiver["together"]) == repr(value)
+
+
+def test_a_repr_shows_the_content():
+    files = ORSet(range(100), name="atlas")
+    assert repr(files.delta()) == "<Delta of a set, changes: 100, keys: [0, 1, 2, 3, 4, 5, ...]>"
+    files &= {7}
+    assert repr(files) == "ORSet([7], name='atlas')"
 
 
 @pytest.mark.parametrize(
-    ("key", "value"), [(1.5, 0), (True, 0), ([], 0), (1 << 70, 0), ("\ud800", 0), ("k", {1}), ("k", {(1,): 2})]
+    ("key", "value"),
+    [
+        *((key, 0) for key in (1.5, True, [], 1 << 70, "\ud800", ("k", 1.5))),
+        *(("k", value) for value in ({1}, {(1,): 2}, 1 << 70, "\ud800")),
+    ],
 )
 def test_what_cannot_be_sent_is_refused_at_once(key, value):
     metadata = LWWMap()
     with pytest.raises(TypeError, match="cannot be a"):
         metadata[key] = value
+    with pytest.raises(TypeError, match=r"cannot be a|unhashable"):
+        metadata.update([("good", 0), (key, value)])
     assert metadata.version == {}
 
 
@@ -81,12 +112,23 @@ def test_a_clone_is_another_author(clone):
     assert twin.merge(files) == {1}
 
 
-@pytest.mark.parametrize("pid", [-1, 1 << 40])
-def test_a_forked_process_is_another_author(monkeypatch, pid):
-    files = ORSet([0])
-    with monkeypatch.context() as patch:
-        patch.setattr(os, "getpid", lambda: pid)
-        files.add(1)
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_process_is_another_author_that_has_seen_all_earlier_writes():
+    files = ORSet(["before"])
+    reading, writing = os.pipe()
+    if (child := os.fork()) == 0:
+        try:
+            files.remove("before")
+            files.add("child")
+            os.write(writing, bytes(files.delta()))
+        finally:
+            os._exit(0)
+    files.add("parent")
+    os.close(writing)
+    with open(reading, "rb") as pipe:
+        files.merge(pipe.read())
+    os.waitpid(child, 0)
+    assert files == {"child", "parent"}
     assert len(files.version) == 2
 
 
@@ -106,33 +148,44 @@ def test_a_delta_holds_only_the_change_and_needs_what_came_before():
     assert len(delta) == 1
     with pytest.raises(AttributeError):
         delta._logs = []
-    assert len(bytes(delta)) < 64
-    with pytest.raises(MissingChanges, match="follows change 1000"):
+    assert len(bytes(delta)) < 72
+    with pytest.raises(MissingChanges, match=r"follows change 1\b"):
         ORSet().merge(delta)
 
 
 def test_the_format_stays():
     metadata = LWWMap()
     metadata.merge(sealed(CONTENT))
-    assert metadata == {"k": 7}
+    assert metadata == {"k": 7, "list": []}
     assert metadata.delta().to_bytes() == sealed(CONTENT)
 
 
 def stamps(copy):
     """Returns the stamp of each key in the bytes of a copy."""
     _, _, logs = msgpack.unpackb(bytes(copy.delta())[:-4])
-    return {key: (ms, logical) for *_, writes in logs for _, ms, logical, key, _, _ in writes}
+    return {key: (ms, logical) for *_, changes in logs for _, ms, logical, keys, _, _ in changes for key in keys}
 
 
 @pytest.mark.parametrize(
-    ("clock", "stamp"), [(None, (0, 1)), (lambda: 2.5, (2500, 0)), (lambda: STAMP_MAX / 1000, (STAMP_MAX, 0))]
+    ("clock", "stamp"), [(lambda: 0, (0, 1)), (lambda: 2.5, (2500, 0)), (lambda: STAMP_MAX / 1000, (STAMP_MAX, 0))]
 )
 def test_a_stamp_has_the_milliseconds_of_the_clock(clock, stamp):
     assert stamps(LWWMap({"k": 1}, clock=clock)) == {"k": stamp}
 
 
+def test_the_later_of_two_concurrent_values_wins_by_default(monkeypatch):
+    """The earlier writer has made more changes, has the greater name, and sends last."""
+    early, late = LWWMap(name="z"), LWWMap(name="a")
+    for now_s, writer in enumerate([early, early, early, late], 1_800_000_000):
+        monkeypatch.setattr(time, "time", lambda now_s=now_s: now_s)
+        writer["k"] = now_s
+    early.merge(late)
+    late.merge(early)
+    assert early == late == {"k": 1_800_000_003}
+
+
 def test_the_least_stamp_shows_and_does_not_turn_the_clock_back():
-    metadata = LWWMap({"first": 1})
+    metadata = LWWMap({"first": 1}, clock=lambda: 0)
     metadata.merge(sealed([1, "map", [["", 0, 1, [[1, 0, 0, "k", b"\x07", []]]]]]))
     metadata["second"] = metadata["k"]
     assert stamps(metadata) == {"k": (0, 0), "first": (0, 1), "second": (0, 2)}
@@ -170,7 +223,7 @@ def test_cut_and_damaged_bytes_are_refused():
 
 def test_odd_content_is_refused_or_leaves_a_working_copy():
     last_stamp = [1, "map", [["a", 0, 1, [[1, STAMP_MAX, STAMP_MAX, "k", b"\x07", []]]]]]
-    for content in [last_stamp, *variants(CONTENT)]:
+    for content in [last_stamp, *variants(CONTENT), *variants(FORMAT_1)]:
         metadata = LWWMap()
         try:
             metadata.merge(sealed(content))
@@ -212,11 +265,27 @@ def interrupted(call, line):
 
 
 def whole_state(copy):
-    return dict(copy), copy.version, copy.delta().to_bytes(), copy._stamp
+    """Returns all that a copy knows. Undoing may change the order of the keys within a change."""
+    _, _, logs = msgpack.unpackb(bytes(copy.delta())[:-4])
+    statements = {
+        (author, seq, key): (ms, logical, value, seen)
+        for author, _, _, changes in logs
+        for seq, ms, logical, keys, values, seen in changes
+        for key, value in zip(keys, values)
+    }
+    return dict(copy), copy.version, statements, copy._state._stamp
 
 
-@pytest.mark.parametrize("action", ["merge", "write"])
-def test_an_interrupted_change_is_undone(action):
+CHANGES = {
+    "merge": lambda copy, delta: copy.merge(delta),
+    "write": lambda copy, _: copy.update(replaced=3, new=3),
+    "remove": lambda copy, _: copy.pop("replaced"),
+    "remove any": lambda copy, _: copy.popitem(),
+}
+
+
+@pytest.mark.parametrize("action", CHANGES)
+def test_an_interrupted_change_is_undone_or_complete(action):
     start = LWWMap({"replaced": 0, "removed": 0, "concurrent": 0})
     source = start.copy()
     source.update(replaced=1, concurrent=1, new=1)
@@ -224,18 +293,26 @@ def test_an_interrupted_change_is_undone(action):
     start["concurrent"] = 2
     delta = source.delta(since=start.version)
 
-    def change(copy):
-        return copy.merge(delta) if action == "merge" else copy.update(replaced=3)
+    def with_pending_write():
+        """Returns a copy that first has to make its last write a change."""
+        with patch.object(os, "urandom", bytes):
+            copy = LWWMap(clock=count().__next__)
+        copy.merge(start)
+        copy["removed"] = "pending"
+        return copy
 
-    changed_keys, undone = change(wanted := start.copy()), 0
+    before, wanted, undone = whole_state(with_pending_write()), with_pending_write(), 0
+    result = CHANGES[action](wanted, delta)
     for line in count(1):
-        copy = start.copy()
-        if not interrupted(lambda: change(copy), line):  # noqa: B023
+        copy = with_pending_write()
+        if not interrupted(partial(CHANGES[action], copy, delta), line):
             break
         if copy._lock.locked():  # only a trace function can raise between a block and its `__exit__`
             copy._lock.release()
-        if whole_state(copy) == whole_state(start):
+        assert copy == copy.copy()
+        if whole_state(copy) == before:
             undone += 1
-            assert change(copy) == changed_keys
+            assert CHANGES[action](copy, delta) == result
         assert copy == wanted == copy.copy()
-    assert undone >= line - 3 > 20
+    # A merge must be undone, since its caller would not learn which keys have changed.
+    assert undone >= (line - 3 if action == "merge" else line - 15) > 20
