@@ -47,10 +47,11 @@ COMPARED = {
 KEYS_PER_AUTHOR = 100
 """Merging 1000 copies that wrote one key should cost no more than 100,000 ordinary writes."""
 KINDS = ("set", "map")
-ROWS = {"set": [row for row in COMPARED if row != "dicts"], "map": list(COMPARED)}
+# In a set, loro would skip a second write of a key, since the value is the same.
+ROWS = {"set": [row for row in COMPARED if row not in ("overwrite", "writers", "dicts")], "map": list(COMPARED)}
 NAMES = tuple(f"crdt_{kind}_{row}" for kind in KINDS for row in (*ROWS[kind], "growth", "contention"))
 MOST = {"bulk": 0.5, "overwrite": 1, "remove": 1, "single": 1, "memory": 1.25, "growth": 2, "contention": 1}
-GOALS = {f"crdt_{kind}_{row}": Goal(most=most) for kind in KINDS for row, most in MOST.items()}
+GOALS = {name: Goal(most=most) for name in NAMES for row, most in MOST.items() if name.endswith(row)}
 
 
 class NsyncMap:
@@ -61,6 +62,7 @@ class NsyncMap:
 
     def write(self, items: Mapping[str, Any]) -> None:
         self.content.update(items)
+        _ = self.content.version  # it ends the change, as the rivals end their transaction
 
     def write_each(self, items: Mapping[str, Any]) -> None:
         for key, value in items.items():
@@ -191,7 +193,7 @@ def steps_us(new_copy: Callable[[], Any], kind: str, size: int) -> dict[str, flo
 
     def change_singly() -> None:
         for key, value in further.items():
-            sender.write({key: value})
+            sender.write_each({key: value})
             receiver.pull(sender)
 
     def remove() -> None:
@@ -211,39 +213,46 @@ def steps_us(new_copy: Callable[[], Any], kind: str, size: int) -> dict[str, flo
     return spent
 
 
-def _cpu_us(work: Callable[[], object]) -> float:
+def _cpu_us(work: Callable[[], None]) -> float:
     gc.collect()  # no step pays for the garbage of the step before
     return timed(work).cpu_s * 1e6
 
 
 def _sent_us(write: Callable[[Any], None], items: Mapping[str, Any], sender: Any, receiver: Any) -> float:
-    """Returns the CPU microseconds for each item to write it at `sender`, and take it to `receiver`."""
-    spent = _cpu_us(lambda: (write(items), receiver.pull(sender)))
+    """Returns the CPU microseconds to write an item at `sender`, and take it to `receiver`."""
+    spent = _cpu_us(lambda: write(items)) + _cpu_us(lambda: receiver.pull(sender))
     assert items.items() <= receiver.shown().items()
     return spent / len(items)
 
 
-def _further_us(new_copy: Callable[[], Any], kind: str, size: int) -> dict[str, float]:
-    """Returns the CPU microseconds for a key in a loop, for overwriting it, and for a dict."""
-    sender, receiver, items = new_copy(), new_copy(), items_of(kind, range(size))
-    spent = {"loop": _sent_us(sender.write_each, items, sender, receiver)}
-    tenth = dict.fromkeys(list(items)[::10], "again" if kind == "map" else None)
-    spent["overwrite"] = _sent_us(sender.write, tenth, sender, receiver)
-    if kind == "map":
-        sender, receiver = new_copy(), new_copy()
-        dicts = {key: {"adler32": items[key], "bytes": n, "rse": "CERN", "open": True} for n, key in enumerate(tenth)}
-        spent["dicts"] = _sent_us(sender.write, dicts, sender, receiver)
-    return spent
+def _loop_us(new_copy: Callable[[], Any], kind: str, size: int) -> float:
+    """Returns the CPU microseconds to write a key in a loop, and take it to a new copy."""
+    sender = new_copy()
+    return _sent_us(sender.write_each, items_of(kind, range(size)), sender, new_copy())
 
 
-def _writers_us(new_copy: Callable[[], Any], kind: str, size: int) -> float:
+def _overwrite_us(new_copy: Callable[[], Any], size: int) -> float:
+    """Returns the CPU microseconds to overwrite a key at two copies of a map."""
+    sender, receiver, items = new_copy(), new_copy(), items_of("map", range(size))
+    sender.write(items)
+    receiver.pull(sender)
+    return _sent_us(sender.write, dict.fromkeys(list(items)[::10], "again"), sender, receiver)
+
+
+def _dicts_us(new_copy: Callable[[], Any], size: int) -> float:
+    """Returns the CPU microseconds to write a dict, and take it to a new copy."""
+    sender, items = new_copy(), items_of("map", range(size))
+    dicts = {key: {"adler32": value, "bytes": 1 << 30, "rse": "CERN", "open": True} for key, value in items.items()}
+    return _sent_us(sender.write, dicts, sender, new_copy())
+
+
+def _writers_us(new_copy: Callable[[], Any], size: int) -> float:
     """Returns the CPU microseconds for a write, if each of several copies writes a random half of
     the keys, then all pull from each other, and all this happens twice."""
-    rng, keys, copies = random.Random(0), list(items_of(kind, range(size))), [new_copy() for _ in range(WRITERS)]
+    rng, keys, copies = random.Random(0), list(items_of("map", range(size))), [new_copy() for _ in range(WRITERS)]
     spent = 0.0
     for turn in range(2):
-        values = [f"{turn}.{writer}" if kind == "map" else None for writer in range(WRITERS)]
-        halves = [dict.fromkeys(rng.sample(keys, size // 2), value) for value in values]
+        halves = [dict.fromkeys(rng.sample(keys, size // 2), f"{turn}.{writer}") for writer in range(WRITERS)]
         spent += _cpu_us(partial(_write_and_exchange, copies, halves))
     assert all(copy.shown() == copies[0].shown() for copy in copies)
     return spent / (WRITERS * size)
@@ -285,14 +294,17 @@ def _peak_bytes(library: str, kind: str, size: int) -> float:
 
 
 def _round(library: str, kind: str, size: int) -> dict[str, float]:
-    """Returns a library's figure for each of COMPARED."""
+    """Returns a library's figure for each of the ROWS of a kind."""
     new_copy = libraries(kind)[library]
     spent = steps_us(new_copy, kind, size)
+    if kind == "map":
+        spent["overwrite"] = _overwrite_us(new_copy, size)
+        spent["dicts"] = _dicts_us(new_copy, size // 10)
+        spent["writers"] = _writers_us(new_copy, size // 10)
     return {
         **spent,
         "bulk": spent["write"] + spent["send"],
-        **_further_us(new_copy, kind, size),
-        "writers": _writers_us(new_copy, kind, size // 10),
+        "loop": _loop_us(new_copy, kind, size),
         "authors": _author_us(new_copy, kind, size // KEYS_PER_AUTHOR),
         "memory": in_own_process("benchmarks.crdt", library, kind, size),
     }

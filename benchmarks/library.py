@@ -111,6 +111,8 @@ class Stored:
             (file(did, 0), set_metadata(did, "version", value) if value else ()) for did, value in items.items()
         )
 
+    write_each = write
+
     def remove(self, keys: Iterable[str]) -> None:
         self.namespace.publish(map(remove, keys))
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import random
 import sys
+import tracemalloc
 import zlib
+from itertools import count
 
 import msgpack
 import pytest
@@ -101,6 +103,19 @@ def test_a_change_costs_the_same_among_many_keys():
         return calls(lambda: (sender.remove(0), receiver.merge(bytes(sender.delta(receiver.version)))))
 
     assert cost(1000) < 1.5 * cost(2)
+
+
+def test_replaced_keys_take_no_memory_although_their_change_stays():
+    metadata, often = LWWMap(clock=count().__next__), dict.fromkeys(range(1000), 0)
+    tracemalloc.start()
+    try:
+        sizes = []
+        for turn in range(50):
+            metadata.update({**often, f"once{turn}": 0})
+            sizes.append(tracemalloc.get_traced_memory()[0])
+    finally:
+        tracemalloc.stop()
+    assert sizes[-1] < 2 * sizes[2]
 
 
 @pytest.mark.parametrize("seed", range(20))

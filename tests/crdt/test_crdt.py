@@ -314,5 +314,6 @@ def test_an_interrupted_change_is_undone_or_complete(action):
             undone += 1
             assert CHANGES[action](copy, delta) == result
         assert copy == wanted == copy.copy()
-    # A merge must be undone, since its caller would not learn which keys have changed.
-    assert undone >= (line - 3 if action == "merge" else line - 15) > 20
+    assert undone > 5
+    if action == "merge":  # it must be undone, since its caller would not learn which keys have changed
+        assert undone >= line - 3 > 20

@@ -211,7 +211,8 @@ class LWWMap(Mergeable[K], MutableMapping[K, V]):
         return value
 
     def __setitem__(self, key: K, value: V) -> None:
-        self._write({plain_key(key): stored_value(value)})
+        stored = stored_value(value)
+        self._write({plain_key(key): stored})
 
     def __delitem__(self, key: K) -> None:
         if not self._remove(key):

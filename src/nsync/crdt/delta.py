@@ -66,12 +66,12 @@ class Delta:
 
     def __setstate__(self, state: Mapping[str, Any]) -> None:
         """Reads a pickle of a release up to 0.6.0."""
-        indexes = {log.author: index for index, log in enumerate(state["_logs"])}
-        logs = []
+        logs, indexes = [], {log.author: index for index, log in enumerate(state["_logs"])}
         for author, base, last, writes in state["_logs"]:
-            changes = [
-                (slot.dot.seq, *slot.stamp, key, slot.value, indexed(seen, indexes)) for key, slot, seen in writes
-            ]
+            changes = []
+            for key, slot, seen in writes:
+                pairs = tuple(sorted((indexes[other], seq) for other, seq in seen.items()))
+                changes.append((slot.dot.seq, *slot.stamp, key, slot.value, pairs))
             logs.append((author.decode(), base, last, tuple(changes)))
         vars(self).update(state, _logs=tuple(map(_from_format_1, logs)))
 
@@ -85,11 +85,6 @@ class Delta:
         """Reads what `to_bytes` has returned, in any release. Raises ProtocolError for malformed
         bytes."""
         return cls(*decode(data))
-
-
-def indexed(seen: Mapping[Any, int], indexes: Mapping[Any, int]) -> tuple[tuple[int, int], ...]:
-    """Returns the `seen` of a change with the index of each author's log in place of the author."""
-    return tuple(sorted((indexes[author], seq) for author, seq in seen.items())) if seen else ()
 
 
 def decode(data: bytes) -> tuple[str, tuple[Log, ...]]:

@@ -19,13 +19,14 @@ from __future__ import annotations
 
 import os
 import time
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Callable, Optional
 
 from nsync.crdt.clock import STAMP_MAX, ZERO, stamp_after
-from nsync.crdt.delta import Log, indexed
+from nsync.crdt.delta import Log
 from nsync.crdt.values import Stored
 from nsync.errors import NsyncError, ProtocolError
 
@@ -48,10 +49,11 @@ class Change:
     the changes of that author up to there.
     """
 
-    __slots__ = ("author", "seen", "seq", "stamp", "values")
+    __slots__ = ("author", "seen", "seq", "size", "stamp", "values")
 
     def __init__(self, author: str, seq: int, stamp: tuple[int, int], seen: Mapping[str, int], values: Values) -> None:
         self.author, self.seq, self.stamp, self.seen, self.values = author, seq, stamp, seen, values
+        self.size = len(values)  # the keys for which `values` has room
 
     def saw(self, other: Change) -> bool:
         """Tells of two changes of one key whether `other` is in the past of this one."""
@@ -61,17 +63,20 @@ class Change:
 
 
 Changes = tuple[Change, ...]
+"""Changes of one key of which none has seen another, in ascending `_ORDER`."""
 Forgotten = list[tuple[Change, Any, Stored]]
 """The change, key and value of each statement that was forgotten, for `State._undo`."""
 
 
 # ---- the rule
 
+_ORDER = attrgetter("stamp", "author", "seq")  # as `Slot.order`
+
 
 def _compare(concurrent: Changes, new: Change) -> tuple[Changes, Changes]:
     """Compares a new change of a key with its others. Returns those that remain, and those that are
     replaced."""
-    remaining, replaced = [], []
+    remaining, replaced = [new], []
     for other in concurrent:
         if new.saw(other):
             replaced.append(other)
@@ -79,16 +84,17 @@ def _compare(concurrent: Changes, new: Change) -> tuple[Changes, Changes]:
             return concurrent, (new,)
         else:
             remaining.append(other)
-    return (*remaining, new), tuple(replaced)
-
-
-_ORDER = attrgetter("stamp", "author", "seq")  # as `Slot.order`
+    if len(remaining) > 1:
+        remaining.sort(key=_ORDER)
+    return tuple(remaining), tuple(replaced)
 
 
 def _shown_value(concurrent: Changes, key: object) -> Stored:
     """Returns the value with the greatest stamp; None if all changes remove the key."""
-    setting = [change for change in concurrent if change.values[key] is not None]
-    return max(setting, key=_ORDER).values[key] if setting else None
+    for change in reversed(concurrent):
+        if (value := change.values[key]) is not None:
+            return value
+    return None
 
 
 def _seen_with(replaced: Iterable[Changes], own_author: str) -> dict[str, int]:
@@ -103,6 +109,11 @@ def _seen_with(replaced: Iterable[Changes], own_author: str) -> dict[str, int]:
 
 
 # ---- one copy
+
+
+def _indexed(seen: Mapping[str, int], authors: Sequence[str]) -> tuple[tuple[int, int], ...]:
+    """Returns the `seen` of a change as it is sent: with indexes into the sorted `authors`."""
+    return tuple(sorted((bisect_left(authors, author), seq) for author, seq in seen.items()))
 
 
 class State:
@@ -128,18 +139,22 @@ class State:
     def logs_since(self, since: Mapping[str, int]) -> tuple[Log, ...]:
         """Returns the logs of a delta for a copy with the version `since`."""
         self.commit()
-        indexes = {author: index for index, author in enumerate(sorted(self._version))}
-        logs = []
-        for author in indexes:
-            last = self._version[author]
-            base = min(since.get(author, 0), last)
+        authors = sorted(self._version)
+        logs: list[Log] = []
+        for author in authors:
+            last, base = self._version[author], since.get(author, 0)
+            if base >= last:
+                logs.append((author, last, last, ()))
+                continue
             sent = []
             for change in reversed(self._logs[author].values()):  # earlier ones cost nothing
                 if change.seq <= base:
                     break
-                keys, values = tuple(change.values), tuple(change.values.values())
-                sent.append((change.seq, *change.stamp, keys, values, indexed(change.seen, indexes)))
-            logs.append((author, base, last, tuple(sent[::-1])))
+                (ms, logical), values = change.stamp, change.values
+                seen = _indexed(change.seen, authors) if change.seen else ()
+                sent.append((change.seq, ms, logical, tuple(values), tuple(values.values()), seen))
+            sent.reverse()
+            logs.append((author, base, last, tuple(sent)))
         return tuple(logs)
 
     # ---- local changes
@@ -175,7 +190,7 @@ class State:
         if not self.shown:
             raise KeyError("nothing is left to remove")
         try:
-            # Any other way to find a key would walk over the empty slots of all keys removed before.
+            # Any other way to find a key would walk over the slots of all keys removed before.
             key, value = self.shown.popitem()
             self.remove(key)
         except BaseException:
@@ -264,27 +279,37 @@ class State:
     # ---- for both
 
     def _add(self, change: Change, forgotten: Forgotten) -> Values:
-        """Adds a change, and forgets what is replaced. Returns the values that its keys now have."""
+        """Adds a change, and forgets what is replaced. Returns the new values of its keys."""
         self._logs[change.author][change.seq] = change
         if change.stamp > self._stamp:
             self._stamp = change.stamp
         by_key, values = self._by_key, change.values.copy()
-        compared = None
+        alone = (change,)
+        outcomes: dict[Changes, tuple[Changes, Changes]] = {}
         for key in values:
-            others = by_key.get(key, ())
-            if others != compared:
-                compared = others
-                remaining, replaced = _compare(others, change)
-                is_alone = remaining == (change,)
+            others = by_key.get(key)
+            if others is None:
+                by_key[key] = alone
+                continue
+            if others not in outcomes:
+                outcomes[others] = _compare(others, change)
+            remaining, replaced = outcomes[others]
             by_key[key] = remaining
             for other in replaced:
                 forgotten.append((other, key, other.values[key]))
                 del other.values[key]
-                if not other.values:
-                    del self._logs[other.author][other.seq]
-            if not is_alone:
+            if remaining != alone:
                 values[key] = _shown_value(remaining, key)
+        for _, replaced in outcomes.values():
+            for other in replaced:
+                self._free_memory(other)
         return values
+
+    def _free_memory(self, change: Change) -> None:
+        if not change.values:
+            self._logs[change.author].pop(change.seq, None)
+        elif len(change.values) < change.size // 2:  # a dict keeps the room of its deleted keys
+            change.values, change.size = dict(change.values.items()), len(change.values)
 
     def _show(self, values: Values) -> set[Any]:
         """Shows these values. Returns the keys that show differently."""
