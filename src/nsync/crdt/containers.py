@@ -125,12 +125,14 @@ class Mergeable(Generic[K]):
         with self._lock:
             if key not in self._shown:
                 return False
-            try:
-                stored_key = plain_key(key)
-            except TypeError:  # it is equal to a stored key and yet not plain, as 1.0 is to 1
-                stored_key = next(shown for shown in self._shown if shown == key)
-            self._state.remove(stored_key)
+            self._state.remove(key if type(key) is str else self._stored_key(key))
             return True
+
+    def _stored_key(self, key: K) -> Any:
+        try:
+            return plain_key(key)
+        except TypeError:  # it is equal to a stored key and yet not plain, as 1.0 is to 1
+            return next(shown for shown in self._shown if shown == key)
 
     def _remove_last(self) -> tuple[K, Any]:
         """Removes the last key, and returns it with its value. Raises KeyError if there is none."""

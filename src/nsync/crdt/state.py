@@ -97,11 +97,11 @@ def _shown_value(concurrent: Changes, key: object) -> Stored:
     return None
 
 
-def _seen_with(replaced: Iterable[Changes], own_author: str) -> dict[str, int]:
+def _seen_with(replaced: Iterable[Optional[Changes]], own_author: str) -> dict[str, int]:
     """Returns the `seen` of a new change: those that it replaces, and all that they had seen."""
     seen: dict[str, int] = {}
     for concurrent in replaced:
-        for change in concurrent:
+        for change in concurrent or ():
             for author, seq in [(change.author, change.seq), *change.seen.items()]:
                 if author != own_author and seq > seen.get(author, 0):
                     seen[author] = seq
@@ -206,7 +206,7 @@ class State:
         last, stamp_before = self._version.get(author, 0), self._stamp
         # After a peer has sent the last stamp, the deltas of this copy must still be valid.
         stamp = _LAST_STAMP if stamp_before == _LAST_STAMP else stamp_after(self._pending_ms, stamp_before)
-        seen = _seen_with({self._by_key[key] for key in self._pending if key in self._by_key}, author)
+        seen = _seen_with(set(map(self._by_key.get, self._pending)), author)
         forgotten: Forgotten = []
         try:
             self._add(Change(author, last + 1, stamp, seen, self._pending.copy()), forgotten)
@@ -291,9 +291,10 @@ class State:
             if others is None:
                 by_key[key] = alone
                 continue
-            if others not in outcomes:
-                outcomes[others] = _compare(others, change)
-            remaining, replaced = outcomes[others]
+            outcome = outcomes.get(others)
+            if outcome is None:
+                outcome = outcomes[others] = _compare(others, change)
+            remaining, replaced = outcome
             by_key[key] = remaining
             for other in replaced:
                 forgotten.append((other, key, other.values[key]))

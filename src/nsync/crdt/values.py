@@ -107,12 +107,12 @@ def from_packed(packed: bytes) -> Stored:
 
 def check_values(values: Collection[Any]) -> None:
     """Fails if a peer has sent a value that would fail later, when it is read."""
-    if _UNPACKED_TYPES.issuperset(map(type, values)):
-        return
-    if not _STORED_TYPES.issuperset(map(type, values)):
+    types = set(map(type, values))
+    if not types <= _STORED_TYPES:
         raise ValueError("a value is not packed")
-    for value in set(values):
-        read_value(value)
+    if bytes in types:
+        for value in set(values):
+            read_value(value)
 
 
 def read_value(stored: Stored) -> Any:
