@@ -175,9 +175,9 @@ def test_a_stamp_has_the_milliseconds_of_the_clock(clock, stamp):
 
 def test_the_later_of_two_concurrent_values_wins_by_default(monkeypatch):
     """The earlier writer has made more changes, has the greater name, and sends last."""
+    monkeypatch.setattr(time, "time", lambda: now_s)
     early, late = LWWMap(name="z"), LWWMap(name="a")
     for now_s, writer in enumerate([early, early, early, late], 1_800_000_000):
-        monkeypatch.setattr(time, "time", lambda now_s=now_s: now_s)
         writer["k"] = now_s
     early.merge(late)
     late.merge(early)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping, MutableSet
 from itertools import chain
 from typing import Any, Callable, ClassVar, Generic, Optional, TypeVar, Union
@@ -45,8 +46,9 @@ class Mergeable(Generic[K]):
 
     def __init__(self, name: str, clock: Optional[Callable[[], float]]) -> None:
         str(name).encode()  # an author must be valid Unicode
+        self._clock = clock
         self._lock = threading.Lock()
-        self._state = State(name, clock)
+        self._state = State(name, clock or time.time)
         self._shown = self._state.shown  # it is read without the lock
         _copies[id(self)] = self
 
@@ -103,7 +105,7 @@ class Mergeable(Generic[K]):
 
     def __getstate__(self) -> tuple[Any, ...]:
         """Gives `pickle` and `copy` everything but the author."""
-        return (self._state.name, self._state.clock, self.delta().to_bytes())
+        return (self._state.name, self._clock, self.delta().to_bytes())
 
     def __setstate__(self, state: tuple[Any, ...]) -> None:
         name, clock, delta = state

@@ -18,7 +18,6 @@ Ctrl-C or a time limit may end a method at any line. The caller holds the lock.
 from __future__ import annotations
 
 import os
-import time
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
@@ -119,9 +118,9 @@ def _indexed(seen: Mapping[str, int], authors: Sequence[str]) -> tuple[tuple[int
 class State:
     """The changes that one copy keeps, and the values that follow from them."""
 
-    def __init__(self, name: str, clock: Optional[Callable[[], float]]) -> None:
+    def __init__(self, name: str, clock: Callable[[], float]) -> None:
         self.name = name
-        self.clock = clock
+        self._clock = clock
         self.shown: Values = {}
         self._version: dict[str, int] = {}
         self._stamp: tuple[int, int] = ZERO
@@ -218,7 +217,7 @@ class State:
             raise
 
     def _now_ms(self) -> int:
-        now_ms = int((self.clock or time.time)() * 1000)
+        now_ms = int(self._clock() * 1000)
         if now_ms > STAMP_MAX:
             raise ValueError(f"`clock` must return seconds since 1970, not {now_ms // 1000}")
         return now_ms
