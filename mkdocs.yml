@@ -98,6 +98,7 @@ nav:
   - Programmer:
       - started/programmer.md
       - reference/python.md
+      - reference/convergence.md
       - reference/crdt.md
       - reference/api.md
       - reference/json.md

@@ -28,6 +28,8 @@ TESTS = [
     "tests/property/test_reference.py",
     "tests/property/test_crdt.py",
     "tests/property/test_laws.py",
+    "tests/property/test_convergence.py::test_merging_is_commutative_associative_and_idempotent",
+    "tests/property/test_convergence.py::test_a_delta_does_what_a_full_merge_does",
 ]
 """The fast tests of the core, the quickest first."""
 SAMPLE = 300

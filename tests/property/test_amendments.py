@@ -93,6 +93,7 @@ def test_the_words_have_every_member_key_and_prefix_that_changes(proposal):
             assert any(re.match(f"{proposer} would hold \\d+ of \\d+ votes", line) for line in request.description)
 
 
+@pytest.mark.system
 @settings(max_examples=times(200, 3000), deadline=None)
 @given(st.data())
 def test_versions_that_differ_in_one_field_have_different_words(data):
@@ -106,6 +107,7 @@ def test_versions_that_differ_in_one_field_have_different_words(data):
         assert said.setdefault(words, facts(version)) == facts(version)
 
 
+@pytest.mark.system
 @settings(max_examples=times(200, 3000), deadline=None)
 @given(st.lists(proposals(), min_size=1, max_size=4), st.booleans(), st.data())
 def test_what_is_signed_is_what_was_listed(proposed, is_overtaken, data):

@@ -1,12 +1,11 @@
-"""Tests that the public set and map are lattices, and show what an obvious oracle shows.
+"""Tests that the public set and map show what an obvious oracle shows.
 
 The oracle keeps every change, with the set of all changes that its copy knew. The readings of the
-namespace must show the same of these changes. The laws compare whole states, as bytes.
+namespace must show the same of these changes. The laws of merging are in test_convergence.py.
 """
 
 from __future__ import annotations
 
-from itertools import permutations
 from typing import NamedTuple, Optional
 
 import pytest
@@ -116,36 +115,6 @@ def join(first, *others):
     for other in others:
         joined.merge(other.delta())
     return joined
-
-
-@often
-@given(steps=STEPS)
-def test_merging_is_commutative_associative_and_idempotent(kind, steps):
-    for first, second, third in permutations(Story(kind, steps).copies):
-        assert state(join(first, second)) == state(join(second, first))
-        assert state(join(join(first, second), third)) == state(join(first, join(second, third)))
-        assert state(join(first, first)) == state(first)
-
-
-@often
-@given(steps=STEPS)
-def test_every_change_is_an_inflation(kind, steps):
-    story = Story(kind, [])
-    for action, index, *arguments in steps:
-        copy = story.copies[index]
-        before = copy.copy()
-        getattr(story, action)(index, *arguments)
-        assert state(join(before, copy)) == state(copy)
-
-
-@often
-@given(steps=STEPS)
-def test_a_delta_does_what_a_full_merge_does(kind, steps):
-    for receiver, sender in permutations(Story(kind, steps).copies, 2):
-        by_delta = receiver.copy()
-        by_delta.merge(sender.delta(since=receiver.version).to_bytes())
-        assert state(by_delta) == state(join(receiver, sender))
-        assert not sender.delta(since=by_delta.version)
 
 
 @often

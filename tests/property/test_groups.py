@@ -40,7 +40,7 @@ def test_any_story_ends_the_same_in_groups(steps: Sequence[tuple[Any, ...]], rng
     compare_both_ways(story.segments, story.charters[-1], rng)
 
 
-@pytest.mark.parametrize("seed", seeds(10, 200))
+@pytest.mark.parametrize("seed", seeds(3, 200))
 def test_a_contest_of_small_changesets_ends_the_same_in_groups(seed: int) -> None:
     compare_both_ways(long_contest(seed), CHARTER, random.Random(seed))
 

@@ -190,10 +190,11 @@ class Histories(RuleBasedStateMachine):
         assert others == [first, first]
 
 
-TestHistories = Histories.TestCase
+TestHistories = pytest.mark.system(Histories.TestCase)
 TestHistories.settings = settings(max_examples=times(5, 100), stateful_step_count=times(10, 25))
 
 
+@pytest.mark.system
 def test_a_call_with_other_content_and_a_new_replica_can_be_repeated():
     history = Histories()
     history.begin(with_files=False)

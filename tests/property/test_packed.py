@@ -160,6 +160,7 @@ def test_new_files_of_a_sheet_are_shown_by_the_rules(steps: Sequence[Step]) -> N
                 way(engine, story, random.Random(seed))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("steps", STORIES.values(), ids=STORIES)
 def test_sheets_end_the_same_in_groups(steps: Sequence[Step]) -> None:
     story = play([says("atlas", [Assert(RSE, True)]), *steps])
@@ -167,6 +168,7 @@ def test_sheets_end_the_same_in_groups(steps: Sequence[Step]) -> None:
         compare_both_ways(story.segments, story.charters[-1], random.Random(seed))
 
 
+@pytest.mark.system
 def test_the_batches_of_a_large_changeset_may_come_in_any_order(monkeypatch: pytest.MonkeyPatch) -> None:
     """The mark concerns the attachments of new files, whose dataset may come in a later batch."""
     steps = STORIES["of many sheets, one comes after the close of its dataset and one after a mark"]

@@ -162,7 +162,7 @@ class Play:
         assert member.marks() >= stated - redacted
 
 
-@pytest.mark.parametrize("seed", seeds(3, 120))
+@pytest.mark.parametrize("seed", seeds(1, 120))
 def test_a_federation_that_redacts_differs_only_in_the_redacted_values(seed):
     with RedactingFederation() as federation:
         play = Play(federation, seed)

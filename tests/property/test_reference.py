@@ -1,31 +1,20 @@
-"""Tests the catalogue in memory with histories of several authors: every order gives the same
-state, an updated catalogue equals one that is computed anew, and the reference agrees."""
+"""Tests the catalogue in memory with histories of several authors: an updated catalogue equals one
+that is computed anew, and the reference agrees."""
 
 from __future__ import annotations
 
-import random
 from typing import Any
 
 import pytest
 from hypothesis import given
-from hypothesis import strategies as st
 
 from tests.property.contests import contest
 from tests.property.histories import COLLECTION_HISTORIES, HISTORIES
 from tests.support.plugins.repetitions import seeds
-from tests.support.stores.database import reference_contents
 from tests.support.stores.outcomes import by_the_rules
-from tests.support.stores.reference_writers import everything, in_order, play
+from tests.support.stores.reference_writers import play
 
 pytestmark = pytest.mark.quick
-
-
-@given(HISTORIES | COLLECTION_HISTORIES, st.randoms(use_true_random=False))
-def test_any_causal_order_gives_one_state(history: Any, rng: random.Random) -> None:
-    segments = everything(play(history))
-    one, other = in_order(segments, rng), in_order(segments, rng)
-    assert one.state.heads == other.state.heads
-    assert reference_contents(one.state) == reference_contents(other.state)
 
 
 @given(HISTORIES | COLLECTION_HISTORIES)

@@ -136,6 +136,7 @@ def test_runs_are_shown_by_the_rules_and_leave_files_packed(steps: Sequence[Step
         assert packed_names(engine) == list(packed)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(("steps", "packed"), STORIES.values(), ids=STORIES)
 def test_runs_end_the_same_between_groups(steps: Sequence[Step], packed: Sequence[str]) -> None:
     story = play([*START, *steps])
@@ -215,6 +216,7 @@ def random_steps(rng: random.Random) -> Iterator[Step]:
         yield says(who, *ops, machine=machine) if rng.random() < 0.65 else rng.choice(others)
 
 
+@pytest.mark.system
 def test_random_runs_are_shown_by_the_rules(monkeypatch: pytest.MonkeyPatch) -> None:
     seeds, with_runs = range(times(20, 500)), 0
     for seed in seeds:

@@ -161,6 +161,7 @@ def test_what_an_instance_may_publish_is_what_is_valid_or_waits(
         check_allowed(engine, steps, rng)
 
 
+@pytest.mark.system
 @given(FORK_STORIES, st.randoms(use_true_random=False))
 def test_clones(steps: Sequence[tuple[Any, ...]], rng: random.Random) -> None:
     with disposed(memory_engine()) as engine:

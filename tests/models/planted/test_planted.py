@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 from tests.models.planted.deletion_faults import DELETION_FAULTS
+from tests.models.planted.divergence_faults import DIVERGENCES
 from tests.models.planted.faults import FAULTS, Fault
 from tests.models.planted.follower_faults import FOLLOWER_FAULTS
 from tests.models.planted.guest_faults import GUEST_FAULTS
@@ -34,6 +35,7 @@ from tests.support.waiting import TimedOut, wait_until
 
 ALL = [
     *FAULTS,
+    *DIVERGENCES,
     *LOG_FAULTS,
     *GUEST_FAULTS,
     *WHOLE_FAULTS,
@@ -113,7 +115,17 @@ def is_caught(test: Callable[[], None]) -> bool:
 
 @pytest.mark.parametrize(
     "fault",
-    sampled([*DELETION_FAULTS[:3], *GRANTEE_FAULTS, *PRIVATE_VALUE_FAULTS, *TWIN_FAULTS, *REDACTION_FAULTS], ALL),
+    sampled(
+        [
+            *DIVERGENCES[:5],
+            *DELETION_FAULTS[:3],
+            *GRANTEE_FAULTS,
+            *PRIVATE_VALUE_FAULTS,
+            *TWIN_FAULTS,
+            *REDACTION_FAULTS,
+        ],
+        ALL,
+    ),
     ids=lambda fault: f"{fault.name} -> {fault.caught_by}",
 )
 def test_a_planted_fault_is_caught(

@@ -92,6 +92,14 @@ def pytest_report_header() -> str:
     return "full numbers" if LONG else "a sample; 'make test-long' takes full numbers"
 
 
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Prints what tests have recorded as `played`: how many of their random cases met what."""
+    for report in terminalreporter.getreports("passed"):
+        for name, text in report.user_properties:
+            if name == "played":
+                terminalreporter.line(text)
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     if LONG and not item.get_closest_marker("timeout"):
         item.add_marker(pytest.mark.timeout(LONG_TEST_S_MAX))
