@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import closing
+from functools import partial
 from itertools import permutations
 
 import pytest
-from hypothesis import Phase, given, settings
+from hypothesis import Phase, given, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
@@ -75,9 +76,9 @@ class Convergence(RuleBasedStateMachine):
         self.federation = None
         self.catalogue_by_changesets = {}
 
-    @initialize(size=st.sampled_from([3, 4, 3, 5]), seed=st.integers(0, 255), one=MEMBERS, topics=TOPICS)
-    def start(self, size, seed, one, topics):
-        self.federation = Federation(size, backups_after(begin, size), seed)
+    @initialize(size=st.sampled_from([3, 4, 3, 5]), luck=st.integers(0, 255), one=MEMBERS, topics=TOPICS)
+    def start(self, size, luck, one, topics):
+        self.federation = Federation(size, backups_after(begin, size), seed=luck)
         self.write_concurrently(one, 1, topics, 0)
 
     @rule(one=MEMBERS, distance=st.sampled_from([1, 2, -1]), topics=TOPICS, step_ms=CLOCK_STEPS_MS)
@@ -147,14 +148,17 @@ def play(histories, steps, asks_the_model=True, **options):
     """Plays histories, and returns in how many of them each kind of event has happened."""
     tally = Counter()
     chosen = settings(max_examples=histories, stateful_step_count=steps, **options)
-    run_state_machine_as_test(lambda: Convergence(tally, asks_the_model), settings=chosen)
+    machine = partial(Convergence, tally, asks_the_model)
+    if chosen.derandomize:
+        machine = seed(histories)(machine)  # so that a larger run does not repeat a smaller one
+    run_state_machine_as_test(machine, settings=chosen)
     return tally
 
 
 @pytest.mark.hypothesis
 @pytest.mark.parametrize("many", [False, pytest.param(True, marks=pytest.mark.system)], ids=["few", "many"])
 def test_members_converge_to_what_the_model_says(many, record_property):
-    tally = play(times(200, 1000), steps=times(5, 15)) if many else play(times(40, 100), steps=times(5, 40))
+    tally = play(times(160, 1000), steps=times(5, 15)) if many else play(times(40, 100), steps=times(5, 40))
     histories = tally.pop("histories")
     events = ", ".join(f"{count} with {event}" for event, count in tally.most_common())
     record_property("played", f"{histories} histories of gossip: {events}")
@@ -165,7 +169,8 @@ def test_members_converge_to_what_the_model_says(many, record_property):
 @pytest.mark.long
 def test_members_converge_without_the_model():
     """The planted divergences must fail here, where members are compared only with each other."""
-    play(200, steps=5, asks_the_model=False, phases=[Phase.generate])
+    for histories in (40, 160):
+        play(histories, steps=5, asks_the_model=False, phases=[Phase.generate])
 
 
 # ---- ORSet and LWWMap

@@ -45,6 +45,7 @@ def test_a_contest_of_small_changesets_ends_the_same_in_groups(seed: int) -> Non
     compare_both_ways(long_contest(seed), CHARTER, random.Random(seed))
 
 
+@pytest.mark.system
 @pytest.mark.postgres
 @settings(max_examples=times(1, 30))
 @given(st.integers(0, 1000))

@@ -150,6 +150,7 @@ ALONE = {name: (steps,) for name, steps in STORIES.items()}
 """The arguments of each case, for the planted faults."""
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("steps", STORIES.values(), ids=STORIES)
 def test_new_files_of_a_sheet_are_shown_by_the_rules(steps: Sequence[Step]) -> None:
     """The SQL store ends with what the reference says, whether it derives the catalogue with each

@@ -21,6 +21,7 @@ RULES = ROOT / "docs/developer/rules.md"
 RULE = re.compile(r"\bR\d+\.\d+\b|\b(?:DESIGN|STYLE) \d+")
 """Also finds chapters of texts that are not in this repository, so that the test reports them."""
 TEST = re.compile(r"`(tests/[\w/]+\.py)::(\w+)`")
+LINKED_TEST = re.compile(r'^\[[\w-]+\]: (\S+\.py) "(test_\w+)"$', re.MULTILINE)
 PATH = re.compile(r"`((?:src|tests|examples|docs|benchmarks|tools)/[\w./-]+)(?:::\w+)?`")
 
 TASK_PAGE_WORDS_MAX = 1800
@@ -88,6 +89,7 @@ def test_every_file_and_test_that_is_named_exists(document: Path) -> None:
     text = document.read_text(encoding="utf-8")
     assert [path for path in PATH.findall(text) if not (ROOT / path).exists()] == []
     assert [name for path, name in TEST.findall(text) if name not in functions_in(ROOT / path)] == []
+    assert [name for path, name in LINKED_TEST.findall(text) if name not in functions_in(document.parent / path)] == []
 
 
 def test_each_task_fits_one_page() -> None:

@@ -26,14 +26,8 @@ DIVERGENCES = (
         TEST,
     ),
     Fault(
-        "the order of arrival decides between equal stamps",
-        method(Slot, "order", property(lambda slot: (slot.stamp, slot.dot.branch, slot.dot.seq))),
-        TEST,
-    ),
-    Fault("the order of arrival decides the content of a file", function(identity.first_claim, _by_arrival), TEST),
-    Fault(
-        "a DID keeps its DOI when a better claim arrives",
-        function(dids._claimants, lambda update, names, besides: set()),
+        "a link does not follow its ends when they come or go",
+        method(derive._Derivation, "_changed_ends", lambda self, changed_keys: set()),
         TEST,
     ),
     Fault(
@@ -42,8 +36,8 @@ DIVERGENCES = (
         TEST,
     ),
     Fault(
-        "an attachment that was shown is not hidden when an older one closes a cycle",
-        function(cycles.affected, lambda changed, below, above: set(changed)),
+        "the order of arrival decides between equal stamps",
+        method(Slot, "order", property(lambda slot: (slot.stamp, slot.dot.branch, slot.dot.seq))),
         TEST,
     ),
     Fault(
@@ -52,8 +46,15 @@ DIVERGENCES = (
         TEST,
     ),
     Fault(
-        "a link does not follow its ends when they come or go",
-        method(derive._Derivation, "_changed_ends", lambda self, changed_keys: set()),
+        "a DID keeps its DOI when a better claim arrives",
+        function(dids._claimants, lambda update, names, besides: set()),
         TEST,
     ),
+    Fault(
+        "an attachment that was shown is not hidden when an older one closes a cycle",
+        function(cycles.affected, lambda changed, below, above: set(changed)),
+        TEST,
+    ),
+    Fault("the order of arrival decides the content of a file", function(identity.first_claim, _by_arrival), TEST),
 )
+"""Those that are found soonest come first."""
