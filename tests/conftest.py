@@ -23,18 +23,16 @@ from typing import Callable, Optional
 import pytest
 from sqlalchemy import Engine
 
-from nsync.cli.main import OBJECTS_BEFORE_GC
 from nsync.store.sql.stand_alone import create_tables, open_store
 from tests.support.programs import postgres
 
-pytest_plugins = [f"tests.support.plugins.{name}" for name in ("costs", "repetitions", "tiers", "whole_run")]
+pytest_plugins = [f"tests.support.plugins.{name}" for name in ("costs", "repetitions", "savings", "tiers", "whole_run")]
 
 # An `assert` in these helpers shows its values when it fails, as one in a test does.
 pytest.register_assert_rewrite(
     *(f"tests.support.{name}" for name in ("bridge", "network", "scenarios", "stores", "web"))
 )
 
-gc.set_threshold(OBJECTS_BEFORE_GC)  # as in a node
 os.environ["NSYNC_PATIENCE"] = "0"  # many tests read from storage that fails for good
 
 _HOME = Path(tempfile.mkdtemp(prefix="nsync-tests-"))
@@ -68,22 +66,12 @@ def _take_own_ports() -> None:
     layout._PORTS = layout._PORTS[worker::workers]
 
 
-def _trust_schemas_of_rucio() -> None:
-    """Rucio checks its own schema each time that it validates a name. That takes twenty times as
-    long as the validation, and a quarter of a test with many requests."""
-    from jsonschema.validators import _META_SCHEMAS
-
-    for validator in _META_SCHEMAS.values():
-        validator.check_schema = classmethod(lambda cls, schema: None)
-
-
 try:
     import rucio.common  # noqa: F401 - nsync itself installs a file below `rucio`
 
     HAS_RUCIO = True
     _take_own_ports()
     _write_config()
-    _trust_schemas_of_rucio()
 except ImportError:
     HAS_RUCIO = False
 
@@ -109,11 +97,6 @@ def pytest_ignore_collect(collection_path: Path) -> Optional[bool]:
 def pytest_report_header() -> list[str]:
     """Says that tests are left out because Rucio is not installed."""
     return [] if HAS_RUCIO else [f"rucio is not installed here: only the tests in {', '.join(_NO_RUCIO)} are run"]
-
-
-def pytest_collection_finish() -> None:
-    """Keeps the garbage collector from searching all modules and tests again and again."""
-    gc.freeze()
 
 
 def pytest_sessionfinish() -> None:
