@@ -50,7 +50,7 @@ def update(namespace, folder):
     is_first = DATASET not in namespace
     if is_first and any(storage.instance == namespace.instance for storage in namespace.rses()):
         raise SystemExit(f"somebody has removed {DATASET}, so it is not published again")
-    shown = set() if is_first else {str(did) for did, _ in namespace.files(DATASET)}
+    shown = set() if is_first else {did for did, _ in namespace.files(DATASET)}
     new, gone = sorted(wanted.keys() - shown), sorted(shown - wanted.keys())
 
     changes = [*map(remove, gone), *(wanted[did] for did in new)]
@@ -64,7 +64,8 @@ def update(namespace, folder):
 if __name__ == "__main__":
     folder, state, url = sys.argv[1:]
     with Namespace.found(state, name="lab", url=url, scopes=["lab."]) as namespace, namespace.gossip() as gossip:
-        gossip.sync()
+        reports = gossip.sync()  # a peer that is down does not stop the job, but makes it fail in the end
         update(namespace, Path(folder))
-        problems = [report.error for report in gossip.sync() if report.error] + namespace.problems()
-    raise SystemExit("\n".join(problems) or None)
+        reports += gossip.sync()
+        problems = [f"{report.peer}: {report.error}" for report in reports if report.error] + namespace.problems()
+    raise SystemExit("\n".join(dict.fromkeys(problems)) or None)

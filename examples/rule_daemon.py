@@ -34,7 +34,7 @@ STOP = threading.Event()
 
 @transactional_session
 def make_rule(did, logger, *, session):
-    done = {"did": str(did), "rses": RSE_EXPRESSION}
+    done = {"did": did, "rses": RSE_EXPRESSION}
     # Earlier rules have taken time, so ask again. If it is usable later, it comes again.
     if session.execute(DONE.select().filter_by(**done)).first() or not namespace.usable([did]):
         return
@@ -53,7 +53,7 @@ def run_once(heartbeat_handler, **_):
             _, _, logger = heartbeat_handler.live()
             if STOP.is_set():
                 return
-            if entry and entry.opendata and entry.origin != namespace.instance and fnmatchcase(str(did), PATTERN):
+            if entry and entry.opendata and entry.origin != namespace.instance and fnmatchcase(did, PATTERN):
                 try:
                     make_rule(did, logger)
                 except RucioException as error:  # the others go on, and the next round tries this one again

@@ -33,9 +33,9 @@ async def follow(namespace, records):
             records.clear()
         for did, entry in changed:
             if entry is not None and entry.opendata == "PUBLIC":  # not the datasets that only inherit that
-                records[str(did)] = {"doi": entry.doi, "origin": entry.origin}
+                records[did] = {"doi": entry.doi, "origin": entry.origin}
             else:
-                records.pop(str(did), None)
+                records.pop(did, None)
 
 
 async def list_records(request):

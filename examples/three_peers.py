@@ -44,7 +44,8 @@ def peer(name, folder, invitations, together):
 
         with namespace.gossip() as gossip:
             together.wait()
-            gossip.sync()
+            if errors := [report.error for report in gossip.sync() if report.error]:
+                raise SystemExit(f"{name} may lack changes: {errors}")
             show("in the end", namespace)
             together.wait()
 

@@ -17,26 +17,28 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from nsync import crdt, daemon
-    from nsync.core.catalogue.entries import Conflict, DidEntry, RseEntry
-    from nsync.core.catalogue.explain import Explanation, StatementLine
+    from nsync.core.catalogue.entries import DidEntry, RseEntry
+    from nsync.core.catalogue.explain import Outcome, StatementLine
     from nsync.core.charter.charter import AuthorId, Charter, FederationId, Instance, InstanceKey, Organisation, Place
     from nsync.core.charter.documents import KeyHolder
     from nsync.core.charter.known_documents import trial_charter
     from nsync.core.log.heads import Head, Receipt, Refusal, RefusalCode, StoredSegment
-    from nsync.core.namespace.fields import Inventory
-    from nsync.core.namespace.keys import (
+    from nsync.core.namespace.fields import DidType, Identity, Inventory, OpenDataState, ReplicaState
+    from nsync.core.namespace.names import (
+        Assert,
         Attachment,
         Attribute,
         Constituent,
         Did,
         Fact,
-        Identity,
         Key,
         Replica,
+        Retract,
         Rse,
         Scope,
+        Statement,
     )
-    from nsync.core.namespace.ops import Assert, Grant, Retract, Revoke, Statement
+    from nsync.core.namespace.ops import Grant, Revoke
     from nsync.core.namespace.storage import StorageProtocol
     from nsync.errors import (
         CharterChanged,
@@ -52,6 +54,7 @@ if TYPE_CHECKING:
     )
     from nsync.library.arguments import Name
     from nsync.library.changes import Change, ChangeStream
+    from nsync.library.conflicts import Conflict, Explanation
     from nsync.library.gossiping import Gossiping
     from nsync.library.reading import DidDetails, FileReplica
     from nsync.library.recipes import Deferred
@@ -84,8 +87,8 @@ if TYPE_CHECKING:
 __version__ = "0.10.0.dev0"
 
 _NAMES_IN = {
-    "nsync.core.catalogue.entries": ("Conflict", "DidEntry", "RseEntry"),
-    "nsync.core.catalogue.explain": ("Explanation", "StatementLine"),
+    "nsync.core.catalogue.entries": ("DidEntry", "RseEntry"),
+    "nsync.core.catalogue.explain": ("Outcome", "StatementLine"),
     "nsync.core.charter.charter": (
         "AuthorId",
         "Charter",
@@ -98,20 +101,22 @@ _NAMES_IN = {
     "nsync.core.charter.documents": ("KeyHolder",),
     "nsync.core.charter.known_documents": ("trial_charter",),
     "nsync.core.log.heads": ("Head", "Receipt", "Refusal", "RefusalCode", "StoredSegment"),
-    "nsync.core.namespace.fields": ("Inventory",),
-    "nsync.core.namespace.keys": (
+    "nsync.core.namespace.fields": ("DidType", "Identity", "Inventory", "OpenDataState", "ReplicaState"),
+    "nsync.core.namespace.names": (
+        "Assert",
         "Attachment",
         "Attribute",
         "Constituent",
         "Did",
         "Fact",
-        "Identity",
         "Key",
         "Replica",
+        "Retract",
         "Rse",
         "Scope",
+        "Statement",
     ),
-    "nsync.core.namespace.ops": ("Assert", "Grant", "Retract", "Revoke", "Statement"),
+    "nsync.core.namespace.ops": ("Grant", "Revoke"),
     "nsync.core.namespace.storage": ("StorageProtocol",),
     "nsync.errors": (
         "CharterChanged",
@@ -127,6 +132,7 @@ _NAMES_IN = {
     ),
     "nsync.library.arguments": ("Name",),
     "nsync.library.changes": ("Change", "ChangeStream"),
+    "nsync.library.conflicts": ("Conflict", "Explanation"),
     "nsync.library.gossiping": ("Gossiping",),
     "nsync.library.reading": ("DidDetails", "FileReplica"),
     "nsync.library.recipes": ("Deferred",),
@@ -175,6 +181,7 @@ __all__ = [
     "Did",
     "DidDetails",
     "DidEntry",
+    "DidType",
     "Explanation",
     "Fact",
     "FederationId",
@@ -194,7 +201,9 @@ __all__ = [
     "NoEffectWarning",
     "NotAuthorised",
     "NsyncError",
+    "OpenDataState",
     "Organisation",
+    "Outcome",
     "PeerLog",
     "Place",
     "Progress",
@@ -204,6 +213,7 @@ __all__ = [
     "RefusalCode",
     "RejectedSegment",
     "Replica",
+    "ReplicaState",
     "Retract",
     "Revoke",
     "Rse",

@@ -18,11 +18,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Optional, TypeVar, Union, overload
 
 from nsync.common.clocks import in_thread, wall_ms
-from nsync.core.catalogue.entries import Conflict, DidEntry, RseEntry
-from nsync.core.catalogue.explain import Explanation
-from nsync.core.charter.charter import Charter
+from nsync.core.catalogue.entries import DidEntry, RseEntry
+from nsync.core.charter.charter import Charter, Organisation
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Key, Rse
+from nsync.core.namespace.names import Did, Key, Rse, public_did, public_key
 from nsync.core.namespace.ops import Grant
 from nsync.errors import ConfigError
 from nsync.library import (
@@ -39,8 +38,9 @@ from nsync.library import (
 )
 from nsync.library.arguments import Name
 from nsync.library.changes import ChangeStream
+from nsync.library.conflicts import Conflict, Explanation, public_explanation, with_values
 from nsync.library.database import LibraryDatabase
-from nsync.library.reading import DidDetails, FileReplica
+from nsync.library.reading import DidDetails, FileReplica, with_public_dids
 from nsync.library.statements import Said, attach, container, dataset, detach, file, grant
 from nsync.signing import SigningKey
 from nsync.store import backlog, feed
@@ -200,6 +200,11 @@ class Namespace:
         """Ends the gossip and each wait for changes, and closes the database."""
         self._database.close()
 
+    def __repr__(self) -> str:
+        state = ", closed" if self._database.closed.is_set() else ""
+        database = self.log.engine.url.set(query={})  # a URL hides its password, but not one in its query
+        return f"<Namespace of {self.log.charter.name!r}, instance={self.instance!r}, database='{database}'{state}>"
+
     def __enter__(self) -> Namespace:
         return self
 
@@ -349,7 +354,7 @@ class Namespace:
         asked = arguments.dids(dids)
         with self._database.reading() as tx:
             self._database.require_not_restored(tx)
-            return Usability(tx, self._database.rucio_rows).usable(asked, with_content)
+            return set(map(public_did, Usability(tx, self._database.rucio_rows).usable(asked, with_content)))
 
     def __getitem__(self, did: Name) -> DidEntry:
         """Returns what the namespace shows of a DID. Raises KeyError if it shows nothing."""
@@ -371,7 +376,16 @@ class Namespace:
         return self.get(did) is not None
 
     def __iter__(self) -> Iterator[Did]:
-        return chain.from_iterable(reading.names(self._database.read, None, "*", arguments.did_types("all")))
+        pages = reading.names(self._database.read, None, "*", arguments.did_types("all"))
+        return map(public_did, chain.from_iterable(pages))
+
+    def keys(self) -> Iterator[Did]:
+        """Reads all DIDs, as iteration does."""
+        return iter(self)
+
+    def items(self) -> Iterator[tuple[Did, DidEntry]]:
+        """Reads all DIDs, each with its entry, as `dids` does without arguments."""
+        return self.dids()
 
     def dids(
         self,
@@ -392,23 +406,23 @@ class Namespace:
         scope = None if scope is None else arguments.scope_name(scope)
         state = None if opendata is None else arguments.choice(opendata, "opendata", (fields.PUBLIC, fields.SUSPENDED))
         start = None if after is None else arguments.did(after, "after")
-        return reading.matching(self._database.read, scope, name, types, state, start)
+        return with_public_dids(reading.matching(self._database.read, scope, name, types, state, start))
 
     def content(self, did: Name) -> Iterator[tuple[Did, DidEntry]]:
         """Reads what is directly in a collection or an archive. Raises KeyError."""
-        return chain.from_iterable(content.pages(self._database, did, files=False))
+        return with_public_dids(chain.from_iterable(content.pages(self._database, did, files=False)))
 
     def files(self, did: Name) -> Iterator[tuple[Did, DidEntry]]:
         """Reads each file in a collection once, at any depth; of a file, itself. Raises
         KeyError."""
-        return chain.from_iterable(content.pages(self._database, did, files=True))
+        return with_public_dids(chain.from_iterable(content.pages(self._database, did, files=True)))
 
     def parents(self, did: Name) -> Iterator[tuple[Did, DidEntry]]:
         """Reads the collections and archives that hold a DID directly. Raises KeyError."""
         with self._database.reading() as tx:
             child, _ = reading.require_shown(tx.catalogue, did)
             found = sorted(reading.parents(tx.catalogue, [child]))
-        return reading.shown(self._database.read, [found])
+        return with_public_dids(reading.shown(self._database.read, [found]))
 
     def replicas(self, did: Name) -> Iterator[FileReplica]:
         """Reads the replicas of all `files` of a DID, in any state. Raises KeyError."""
@@ -419,7 +433,7 @@ class Namespace:
         not shown is left out."""
         asked = arguments.dids(dids)
         with self._database.reading() as tx:
-            return reading.details(tx.catalogue, asked)
+            return dict(with_public_dids(reading.details(tx.catalogue, asked).items()))
 
     def withdrawn(self, dids: Iterable[Name]) -> set[Did]:
         """Returns those of `dids` that their home has withdrawn, alone or with their collection."""
@@ -429,14 +443,16 @@ class Namespace:
         """Returns the same DIDs as `withdrawn`, each with the DID that its withdrawal names."""
         asked = arguments.dids(dids)
         with self._database.reading() as tx:
-            return {did: withdrawal.did for did, withdrawal in withdrawals.covering(tx.catalogue, asked).items()}
+            covering = withdrawals.covering(tx.catalogue, asked)
+        return {public_did(did): public_did(withdrawal.did) for did, withdrawal in covering.items()}
 
     def archives_of(self, dids: Iterable[Name]) -> dict[Did, set[Did]]:
         """Returns those of `dids` that are or were in archives, each with these at any depth. A
         copy of such an archive has the bytes even of a withdrawn file."""
         asked = arguments.dids(dids)
         with self._database.reading() as tx:
-            return archives.ever_around(tx.catalogue, asked)
+            found = archives.ever_around(tx.catalogue, asked)
+        return {public_did(did): set(map(public_did, around)) for did, around in found.items()}
 
     def urls(self, did: Name) -> list[str]:
         """Returns the addresses at which a file can be read from disk now, as curl and ROOT take
@@ -450,7 +466,12 @@ class Namespace:
     def rses(self) -> dict[Rse, RseEntry]:
         """Returns the RSEs that the instances share."""
         with self._database.reading() as tx:
-            return reading.rses(tx.catalogue)
+            return {public_key(rse): entry for rse, entry in reading.rses(tx.catalogue).items()}
+
+    def members(self) -> dict[str, Organisation]:
+        """Returns the members of the federation by their names, without those that have left."""
+        with self._database.reading() as tx:
+            return {member.name: member for member in tx.charter.organisations if not member.has_left}
 
     def home(self, scope: str) -> Optional[str]:
         """Returns the name of the organisation that owns a scope; None if no member does."""
@@ -470,11 +491,11 @@ class Namespace:
 
     def by_doi(self, doi: str) -> Did:
         """Returns the DID that has a DOI, which may be written as a URL. Raises KeyError."""
-        return identifiers.by_doi(self._database.read, arguments.text(doi, "doi"))
+        return public_did(identifiers.by_doi(self._database.read, arguments.text(doi, "doi")))
 
     def by_record_id(self, record_id: int) -> Did:
         """Returns the DID that has this number in the open-data portal. Raises KeyError."""
-        return identifiers.by_record_id(self._database.read, arguments.number(record_id, "record_id"))
+        return public_did(identifiers.by_record_id(self._database.read, arguments.number(record_id, "record_id")))
 
     def in_rucio(self, did: Name) -> Optional[Did]:
         """Returns the name that a shown DID has in this Rucio, which may give its scope another
@@ -483,20 +504,21 @@ class Namespace:
         if self._database.rucio_instance is None:
             raise ConfigError("only a namespace of Namespace.of_rucio has a Rucio")
         with self._database.reading() as tx:
-            return reading.in_rucio(tx.catalogue, arguments.did(did))
+            local = reading.in_rucio(tx.catalogue, arguments.did(did))
+        return None if local is None else public_did(local)
 
     def explain(self, did: Name, field: Optional[str] = None) -> Explanation:
         """Explains why the namespace shows what it shows of a DID, or of one of its fields or
         metadata keys."""
         wanted = arguments.did(did)
         with self._database.reading() as tx:
-            return reading.explain(tx.catalogue, wanted, field)
+            return public_explanation(tx.catalogue, reading.explain(tx.catalogue, wanted, field))
 
     def conflicts(self) -> list[tuple[Key, Conflict]]:
         """Returns the statements that a rule has overruled, each with what resolves the
         conflict."""
         with self._database.reading() as tx:
-            return progress.conflicts(tx.connection)
+            return with_values(tx.catalogue, progress.conflicts(tx.connection))
 
     def progress(self) -> Progress:
         """Returns how much this database has of all that this instance and its peers have."""

@@ -31,6 +31,9 @@ class SigningKey:
         self._key = signing.SigningKey(seed)
         self.public: bytes = bytes(self._key.verify_key)
 
+    def __repr__(self) -> str:
+        return f"<SigningKey public={self.public.hex()}>"
+
     @classmethod
     def generate(cls) -> SigningKey:
         """Returns a new random key."""

@@ -9,8 +9,8 @@ from typing import Optional
 import pytest
 from sqlalchemy import insert
 
-from nsync import Did, Namespace, NoEffectWarning, SigningKey, attach, dataset, file, trial_charter
-from nsync.core.namespace.keys import Attachment, Attribute, Fact
+from nsync import Namespace, NoEffectWarning, SigningKey, attach, dataset, file, trial_charter
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact
 from nsync.core.namespace.ops import Assert
 from nsync.curation import did_list, did_search
 from nsync.curation.did_list import HIDDEN, PARKED, DidFilter

@@ -10,6 +10,7 @@ from nsync.core.charter.charter import author_id
 from nsync.core.log.segment import EMPTY, Tip, build_changeset
 from nsync.core.namespace import codec
 from nsync.core.namespace.keys import Attribute, Did, to_wire
+from nsync.core.namespace.names import core_statement
 from nsync.core.namespace.ops import GRANT_KIND, STATEMENTS_KIND, encode_op
 from nsync.crdt.clock import Stamp
 from nsync.federation import founding
@@ -45,7 +46,8 @@ print(json.dumps(results))
 def log_with(op: tuple[Any, ...]) -> list[str]:
     """Returns the frames of three changesets in hex: a dataset, `op`, and another dataset."""
     key, tip, frames = KEYS["atlas"], EMPTY, []
-    ops = (encode_op([dataset("atlas:before")]), codec.encode(op), encode_op([dataset("atlas:after")]))
+    before, after = (encode_op([core_statement(dataset(name))]) for name in ("atlas:before", "atlas:after"))
+    ops = (before, codec.encode(op), after)
     for seq, raw in enumerate(ops, 1):
         stamp = Stamp(1_700_000_000_000 + seq, 0)
         (segment,) = build_changeset(

@@ -9,10 +9,10 @@ from importlib import import_module
 
 import pytest
 
-from nsync import Did, Namespace, SigningKey, attach, dataset, file, trial_charter
+from nsync import Namespace, SigningKey, attach, dataset, file, trial_charter
 from nsync.core import catalogue
 from nsync.core.catalogue import collections, explain, identity, opendata
-from nsync.core.namespace.keys import Attribute
+from nsync.core.namespace.keys import Attribute, Did
 from nsync.core.namespace.ops import Assert
 from nsync.curation import conflicts
 from nsync.store.transaction import Transaction

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from nsync import Assert, Did, Grant, Namespace, Retract, attach, dataset, file
-from nsync.core.namespace.keys import Attribute, Replica, Rse
+from nsync import Assert, Attribute, Did, Grant, Namespace, Replica, Retract, Rse, attach, dataset, file
 from nsync.store.sql.transactions import writing
 from nsync.store.transaction import Transaction
 from tests.support.charters import after, founded, key, listed, naming

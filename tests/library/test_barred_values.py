@@ -14,7 +14,7 @@ from nsync.core.charter.charter import author_id
 from nsync.core.charter.documents import key_entry
 from nsync.core.charter.redactions import Order
 from nsync.core.log.segment import decode_frame
-from nsync.library.packing import packed
+from nsync.library.packing import flattened, packed
 from nsync.store import documents, restating
 from tests.models.reference.redaction import marks_in
 from tests.support.charters import key, signed
@@ -91,7 +91,8 @@ def test_the_way_back_from_a_wrong_stamp_does_not_sign_a_barred_value_again(valu
         publish(atlas, nsync.delete_metadata(D1, "contact"))
         cms.pull(atlas)
         patch.setattr(federation, "clock", count(now_ms + YEAR_MS))
-        cms.publish(*packed([nsync.set_metadata(D1, "contact", value), nsync.set_metadata(D2, "a", "MARK2X")], "cms"))
+        said = [nsync.set_metadata(D1, "contact", value), nsync.set_metadata(D2, "a", "MARK2X")]
+        cms.publish(*packed(flattened(said, "cms")))
         atlas.vote(atlas.order(D1))
         cms.learn(atlas.known)
 

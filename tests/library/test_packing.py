@@ -7,6 +7,7 @@ from itertools import repeat
 import pytest
 
 from nsync import attach, file, remove, remove_replica, replica, replica_state, set_metadata
+from nsync.core.namespace.names import core_statement
 from nsync.errors import RejectedSegment
 from nsync.library import packing
 
@@ -15,7 +16,7 @@ NAMES = [f"atlas:f{number:03d}" for number in range(100)]
 
 
 def ops(*said):
-    return list(packing.packed(said, "atlas"))
+    return list(packing.packed(packing.flattened(said, "atlas")))
 
 
 STEPS = {
@@ -40,8 +41,8 @@ def test_a_wrong_statement_in_a_run_is_named():
 
 def test_an_endless_stream_about_one_file_yields_ops(monkeypatch):
     monkeypatch.setattr(packing, "STRETCH_STATEMENTS_MAX", 100)
-    link = attach(D, NAMES[0])
-    assert next(packing.packed(repeat(link), "atlas")) == packing.encode(link)
+    link = core_statement(attach(D, NAMES[0]))
+    assert next(packing.packed(repeat(link))) == packing.encode(link)
 
 
 def test_a_state_is_left_out_if_its_replica_is_removed_after_it():

@@ -11,6 +11,7 @@ from sqlalchemy import event
 
 import nsync
 from nsync import Did, Namespace, attach, close, container, dataset, detach, file, grant, opendata
+from nsync.core.namespace import keys
 from nsync.library import database, gossiping
 from nsync.store import lag_watch
 from nsync.store.catalogue import withdrawals
@@ -149,7 +150,7 @@ def test_a_collection_with_a_draft_of_another_home_waits_for_that_home(atlas, cm
 
 def test_nothing_is_usable_while_its_withdrawal_is_under_way(atlas):
     atlas.publish(TREE, opendata(TOP, "PUBLIC"))
-    atlas.publish(withdrawals.statement(Did("atlas", "top"), "consent", is_finished=False))
+    atlas.publish(withdrawals.statement(keys.Did("atlas", "top"), "consent", is_finished=False))
     assert TOP in atlas
     assert usable(atlas, with_content=False) == set()
 

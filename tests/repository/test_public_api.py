@@ -72,6 +72,16 @@ nsync.datset("a:b")  # wrong
 nsync.daemon.runn()  # wrong
 nsync.client.Raeder  # wrong
 namespace.get("a:b").size  # wrong
+namespace.publish(nsync.Assert(nsync.Attribute(nsync.Did("a", "b"), "doi"), "10.5072/b"))
+"a:b" in namespace.withdrawn(["a:b"]) or namespace.explain("a:b").key == "a:b"
+namespace["a:b"].opendata == "public"  # wrong
+namespace["a:b"].did_type == "file"  # wrong
+next(namespace.replicas("a:b")).state == "available"  # wrong
+reader = nsync.client.Reader()
+for hit in reader.search("muon"):
+    namespace.get(hit), [file["path"] for file in reader.files(hit)]
+    hit["titel"]  # wrong
+    reader.record(hit)["state"] == "public"  # wrong
 """
 
 

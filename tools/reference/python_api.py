@@ -88,7 +88,8 @@ def _class(kind: type, tables: Tables) -> Iterator[str]:
     elif constructor and HANDED_OUT not in " ".join(inspect.getdoc(kind).split()):
         yield fenced(_call(kind.__name__, constructor), "python")
     yield from _docstring(_definition(kind))
-    attributes = [*_fields(body), *_instance_attributes(constructor), *_properties(methods)]
+    fields = {row[0]: row for row in _fields(body)}  # a subclass may describe a field again
+    attributes = [*fields.values(), *_instance_attributes(constructor), *_properties(methods)]
     yield from tables.write(attributes, f"[`{kind.__name__}`](#{kind.__name__.lower()})")
     if issubclass(kind, Enum):
         yield wrapped("One of " + ", ".join(f"`{member.name}`" for member in kind) + ".")

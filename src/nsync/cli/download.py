@@ -186,7 +186,7 @@ class _Report:
             line = json.dumps(result._asdict(), default=str)
             print(f"{',' if self._counts else ''}\n{line}", end="", flush=True)
         else:
-            details = [str(result.bytes), ", ".join(result.rses)] if self._is_preview else [result.state]
+            details: list[str] = [str(result.bytes), ", ".join(result.rses)] if self._is_preview else [result.state]
             if self._shows_paths:
                 details += map(str, result.paths)
             cells = [result.did, *details, "SUSPENDED" if result.suspended else "", result.reason]

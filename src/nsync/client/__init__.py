@@ -19,7 +19,9 @@ from typing import TYPE_CHECKING, Any
 
 from nsync.client.citing import cite
 from nsync.client.download import Download, FileResult, FilesMissing, download_files
+from nsync.client.download.results import FileState
 from nsync.client.reader import DataIncomplete, DataNotFound, Reader, WrongRequest
+from nsync.client.reader.results import Child, Counts, File, Named, Record, Source, Summary, Totals
 from nsync.client.reader.shapes import Json
 from nsync.records.authors import Creator
 from nsync.records.bibtex import as_bibtex
@@ -47,16 +49,21 @@ _MODULE_OF = {
 }
 
 __all__ = [
+    "Child",
     "Citation",
+    "Counts",
     "Creator",
     "DataIncomplete",
     "DataNotFound",
     "Download",
+    "File",
     "FileResult",
+    "FileState",
     "FilesMissing",
     "Found",
     "Funder",
     "Json",
+    "Named",
     "NsyncClient",
     "OnPublish",
     "OnRelease",
@@ -64,7 +71,11 @@ __all__ = [
     "OnStored",
     "OnUploadStep",
     "Reader",
+    "Record",
     "Release",
+    "Source",
+    "Summary",
+    "Totals",
     "UploadedRecord",
     "WrongRequest",
     "as_bibtex",

@@ -7,8 +7,8 @@ import operator
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Optional, Union
 
-from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did
+from nsync.core.namespace import fields, keys
+from nsync.core.namespace.names import Did, core_key, public_did
 
 Name = Union[str, Did, Mapping[str, Any]]
 """A `Did`, its text "scope:name", or a dict with "scope" and "name"."""
@@ -22,23 +22,31 @@ _TYPES = {
 }
 
 
-def did(given: Name, argument: str = "did") -> Did:
-    """Returns the DID. Raises ValueError or TypeError."""
+def named(given: Union[Name, keys.Did], argument: str = "did") -> Did:
+    """Returns a DID as programs see it. Raises ValueError or TypeError."""
+    if isinstance(given, Did):
+        return given
     if isinstance(given, str):
         scope, _, name = given.partition(":")
         if not (scope and name):
             raise ValueError(f"{argument}={given!r} is not a DID: write scope:name")
         return Did(scope, name)
-    if isinstance(given, Did):
-        return given
+    if isinstance(given, keys.Did):
+        return public_did(given)
     if isinstance(given, Mapping) and "scope" in given and "name" in given:
         return Did(scope_name(given["scope"]), text(given["name"], "name"))
     raise TypeError(f"{argument}={fields.show(given)} is not a DID: write scope:name, or a dict with scope and name")
 
 
-def dids(given: Iterable[Name]) -> set[Did]:
-    """Returns the DIDs of a list. Raises ValueError or TypeError."""
-    if isinstance(given, (str, Did, Mapping)):
+def did(given: Name, argument: str = "did") -> keys.Did:
+    """Returns the core's key of a DID. Raises ValueError or TypeError."""
+    key: keys.Did = core_key(named(given, argument))
+    return key
+
+
+def dids(given: Iterable[Name]) -> set[keys.Did]:
+    """Returns the core's keys of a list of DIDs. Raises ValueError or TypeError."""
+    if isinstance(given, (str, keys.Did, Mapping)):
         raise TypeError(f"dids={fields.show(given)} is not a list of DIDs")
     return {did(name, "dids") for name in given}
 

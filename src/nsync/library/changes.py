@@ -11,8 +11,9 @@ from typing import Any, Optional
 from more_itertools import chunked
 
 from nsync.core.catalogue.entries import DidEntry
-from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Rse, ends_of
+from nsync.core.namespace import fields, keys
+from nsync.core.namespace.keys import Fact, ends_of
+from nsync.core.namespace.names import Did, Rse, public_key
 from nsync.errors import TransportError
 from nsync.library import arguments, reading
 from nsync.library.database import POLL_S, LibraryDatabase, NamespaceClosed
@@ -67,21 +68,21 @@ class Change:
         types = arguments.did_types(did_type)
         parts = reading.names(self._read, None, "*", types) if self.read_all else self._parts(fields.FILE in types)
         found = (self._read(partial(self._entries, part, types)) for part in reading.by_size(self._read, parts))
-        return (pair for entries in found for pair in entries.items())
+        return reading.with_public_dids(pair for entries in found for pair in entries.items())
 
-    def _entries(self, dids: Collection[Did], types: str, tx: Transaction) -> dict[Did, Optional[DidEntry]]:
+    def _entries(self, dids: Collection[keys.Did], types: str, tx: Transaction) -> dict[keys.Did, Optional[DidEntry]]:
         shown: Any = tx.catalogue.entries(dids)
         return {did: shown.get(did) for did in dids if did not in shown or shown[did].identity.type in types}
 
-    def _parts(self, new_files_too: bool) -> Iterator[list[Did]]:
+    def _parts(self, new_files_too: bool) -> Iterator[list[keys.Did]]:
         """Yields each changed DID once, and reads no more than the next part needs."""
         seen = FactSet()
         for dids in self._pieces(new_files_too):
             for some in chunked(dids, reading.PAGE_DIDS):
                 yield seen.add_new(some)
 
-    def _pieces(self, new_files_too: bool) -> Iterator[Iterator[Did]]:
-        def in_ops(piece: FeedRecord, tx: Transaction) -> list[Did]:
+    def _pieces(self, new_files_too: bool) -> Iterator[Iterator[keys.Did]]:
+        def in_ops(piece: FeedRecord, tx: Transaction) -> list[keys.Did]:
             return list(changed_dids(tx.catalogue, piece, new_files_too))
 
         yield (did for fact in self._record.listed_facts() for did in _dids_of(fact))
@@ -91,22 +92,22 @@ class Change:
     def rses(self) -> list[Rse]:
         """Returns the RSEs whose protocols or attributes may differ."""
         if self.read_all:
-            return self._read(lambda tx: list(reading.rses(tx.catalogue)))
-        return sorted({fact for fact in self._record.listed_facts() if isinstance(fact, Rse)})
+            return self._read(lambda tx: list(map(public_key, reading.rses(tx.catalogue))))
+        return sorted({public_key(fact) for fact in self._record.listed_facts() if isinstance(fact, keys.Rse)})
 
 
-def changed_dids(catalogue: Catalogue, record: FeedRecord, new_files_too: bool) -> Iterator[Did]:
+def changed_dids(catalogue: Catalogue, record: FeedRecord, new_files_too: bool) -> Iterator[keys.Did]:
     """Yields the DIDs that a record concerns, some of them several times."""
     for fact in record.facts(catalogue):
         yield from _dids_of(fact)
     for sheet in record.sheets(catalogue):
         yield from (parent.did for parent in sheet.parents)
         if new_files_too:
-            yield from (Did(sheet.scope, name) for name in sheet.names)
+            yield from (keys.Did(sheet.scope, name) for name in sheet.names)
 
 
-def _dids_of(fact: Fact) -> list[Did]:
-    return [did for did in (fact, *ends_of(fact)) if isinstance(did, Did)]
+def _dids_of(fact: Fact) -> list[keys.Did]:
+    return [did for did in (fact, *ends_of(fact)) if isinstance(did, keys.Did)]
 
 
 class ChangeStream:
@@ -122,6 +123,9 @@ class ChangeStream:
         """When the present wait ends."""
         self._has_ended = False
         self._looking: Optional[tuple[float, asyncio.Future[Found]]] = None
+
+    def __repr__(self) -> str:
+        return f"<ChangeStream since={self._cursor and str(self._cursor)!r}, wait={self._wait_s}>"
 
     def __iter__(self) -> ChangeStream:
         return self

@@ -49,7 +49,8 @@ def replicas(database: LibraryDatabase, name: Name) -> Iterator[FileReplica]:
 
 def _replicas_of(database: LibraryDatabase, page: ContentPage) -> list[FileReplica]:
     with database.reading() as tx:
-        return reading.replicas(tx.catalogue, [did for did, _ in page])
+        found = reading.replicas(tx.catalogue, [did for did, _ in page])
+    return [reading.file_replica(key, entry) for key, entry in found.items()]
 
 
 def _pages_from(database: LibraryDatabase, listing: Listing, first: ContentPage) -> Iterator[ContentPage]:

@@ -108,7 +108,7 @@ class _Comparison:
                 if before.get(key) != value or not self._is_needless(key)
             ]
         self._note(statement.key for statement in rest)
-        return [op for op in packing.packed(rest, self._me.name) if isinstance(op, bytes)]
+        return [op for op in packing.packed(rest) if isinstance(op, bytes)]
 
     def _packed(self, topic: RunTopic, names: Collection[str]) -> tuple[PackedColumns, set[str]]:
         """Returns those of the files that sheets and runs describe fully. Also returns the names of

@@ -98,6 +98,9 @@ class Gossiping:
         """Done when the caller no longer waits for the start or the end."""
         self._process = os.getpid()
 
+    def __repr__(self) -> str:
+        return f"<Gossiping of {self._database.instance!r}, {'running' if self._thread.is_alive() else 'not running'}>"
+
     def __enter__(self) -> Gossiping:
         """Listens, and tries each peer once. Raises ConfigError."""
         self._start()

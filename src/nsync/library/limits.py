@@ -30,7 +30,7 @@ def packed(said: Iterable[Said], instance: str) -> list[Packed]:
     """Returns what `packing.packed` yields. Raises ValueError if that is more than a changeset
     holds, and NoEffect if a DID gets more metadata than it can show."""
     items = _with_values_that_fit(_with_joined_counted(packing.flattened(said, instance)))
-    return in_one_changeset(packing.packed(items, instance))
+    return in_one_changeset(packing.packed(items))
 
 
 def in_one_changeset(items: Iterable[_P]) -> list[_P]:

@@ -14,6 +14,8 @@ from sqlalchemy import Select, select, text, tuple_
 from nsync.core.catalogue.entries import DidEntry, ReplicaEntry, RseEntry
 from nsync.core.catalogue.explain import Explanation
 from nsync.core.namespace import fields, storage
+from nsync.core.namespace import names as public
+from nsync.core.namespace.fields import ReplicaState
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Replica, Rse, did_of
 from nsync.core.namespace.large_values import large_field
 from nsync.core.namespace.ops import Grant
@@ -45,14 +47,14 @@ class Read(Protocol):
 class FileReplica(NamedTuple):
     """Describes a replica."""
 
-    did: Did
+    did: public.Did
     """The file."""
-    rse: Rse
+    rse: public.Rse
     """The RSE that stores the replica."""
     path: str
     """The path below the prefix of the RSE's protocols."""
-    state: str
-    """The state of the replica, such as "AVAILABLE"."""
+    state: ReplicaState
+    """The state of the replica."""
 
 
 class DidDetails(NamedTuple):
@@ -60,10 +62,21 @@ class DidDetails(NamedTuple):
 
     entry: DidEntry
     """Its identity, state and metadata."""
-    parents: list[Did]
+    parents: list[public.Did]
     """The collections and archives that contain it directly."""
     replicas: list[FileReplica]
     """Its replicas, in any state."""
+
+
+def file_replica(key: Replica, entry: Any) -> FileReplica:
+    """Returns a replica as programs see it."""
+    _, scope, name, instance, rse = key
+    return FileReplica(public.Did(scope, name), public.Rse(instance, rse), entry.path, entry.state)
+
+
+def with_public_dids(pairs: Iterable[tuple[Did, T]]) -> Iterator[tuple[public.Did, T]]:
+    """Yields the pairs with each DID as programs see it."""
+    return ((public.public_did(did), value) for did, value in pairs)
 
 
 def entries(read: Read, parts: Iterable[Collection[Did]]) -> Iterator[tuple[Did, Optional[DidEntry]]]:
@@ -187,15 +200,11 @@ def links_to_parents(catalogue: Catalogue, dids: Collection[Did]) -> Iterable[An
     return catalogue.entries([key for key in stated if isinstance(key, (Attachment, Constituent))])
 
 
-def replicas(catalogue: Catalogue, dids: Collection[Did]) -> list[FileReplica]:
-    """Returns the replicas of these files."""
+def replicas(catalogue: Catalogue, dids: Collection[Did]) -> dict[Replica, ReplicaEntry]:
+    """Returns the replicas of these files, sorted."""
     stated = [key for about in catalogue.about(dids).values() for key in about.slots if isinstance(key, Replica)]
     found = catalogue.entries(stated)
-    return [
-        FileReplica(key.did, key.rse, entry.path, entry.state)
-        for key in sorted(stated)
-        if isinstance(entry := found.get(key), ReplicaEntry)
-    ]
+    return {key: entry for key in sorted(stated) if isinstance(entry := found.get(key), ReplicaEntry)}
 
 
 def details(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, DidDetails]:
@@ -208,10 +217,9 @@ def details(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, DidDetails
     # A link is shown only while both its ends are (R6.4).
     for link in sorted(link for link in links if link in shown_entries):
         if isinstance(link, Replica):
-            replica = shown_entries[link]
-            by_did[link.did].replicas.append(FileReplica(link.did, link.rse, replica.path, replica.state))
+            by_did[link.did].replicas.append(file_replica(link, shown_entries[link]))
         else:
-            by_did[link.child].parents.append(did_of(link))
+            by_did[link.child].parents.append(public.public_did(did_of(link)))
     return by_did
 
 
@@ -229,10 +237,10 @@ def rses(catalogue: Catalogue) -> dict[Rse, RseEntry]:
 def urls(catalogue: Catalogue, did: Did) -> list[str]:
     """Returns the addresses of a file's available replicas on disk, by the priorities of the
     protocols."""
-    available = [replica for replica in replicas(catalogue, [did]) if replica.state == fields.AVAILABLE]
-    rse_entries, ranked = catalogue.entries([replica.rse for replica in available]), []
-    for replica in available:
-        rse = rse_entries[replica.rse]
+    available = {key.rse: entry for key, entry in replicas(catalogue, [did]).items() if entry.state == fields.AVAILABLE}
+    rse_entries, ranked = catalogue.entries(available), []
+    for key, replica in available.items():
+        rse = rse_entries[key]
         assert isinstance(rse, RseEntry), "the ends of a shown replica are shown"
         if storage.is_readable_disk(rse.attributes) and ".." not in replica.path.split("/"):
             for protocol in rse.protocols:

@@ -15,7 +15,7 @@ import hashlib
 import re
 from collections.abc import Callable, Iterable
 from functools import cache, partial
-from typing import Any
+from typing import Any, Union
 
 from rucio import rse
 from rucio.common import cache as memcached
@@ -25,6 +25,7 @@ from rucio.db.sqla import models
 from sqlalchemy import Connection, select, text
 from sqlalchemy.orm import Session
 
+from nsync.core.namespace import names as public
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.host import release
 from nsync.rucio_access.tables.scope_names import stored_swaps
@@ -82,7 +83,7 @@ def _forget_rses(connection: Connection) -> None:
     )
 
 
-def forget_listing(did: Did) -> None:
+def forget_listing(did: Union[Did, public.Did]) -> None:
     """Deletes the files of an open-data DID from Rucio's cache. Raises the errors of memcached."""
     if (region := release.listing_region()) is not None:
         region.delete_multi([key for key in release.listing_keys(did.scope, did.name) if _KEY.fullmatch(key)])

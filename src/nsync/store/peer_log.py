@@ -69,6 +69,9 @@ class PeerLog:
         """The last batch, if there was no room for some of it. The peer will send the same
         batch again."""
 
+    def __repr__(self) -> str:
+        return f"<PeerLog of {self.charter.name!r}>"
+
     def _transaction(self, connection: Connection) -> Transaction:
         return Transaction(connection, self.charter)
 

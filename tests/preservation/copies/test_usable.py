@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from nsync import Did, Namespace
+from nsync import Namespace
+from nsync.core.namespace.keys import Did
 from tests.support.bridge import mirrors
 from tests.support.bridge.backlogs import announce, lacking_frames, library_beside, receive
 from tests.support.bridge.curating import settle_and_compare

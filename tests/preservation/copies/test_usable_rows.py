@@ -49,7 +49,7 @@ def test_a_record_waits_while_the_change_that_takes_a_part_out_is_parked(sqlite_
     settle([atlas, cms])
     assert other in cms.parked()
     assert copied_by_a_rule(cms, TOP) == {"good.f", "secret.f"}
-    assert index.namespace.usable([TOP, MIDDLE, GOOD]) == {GOOD}
+    assert index.namespace.usable([TOP, MIDDLE, GOOD]) == {str(GOOD)}
     assert index.follow() == {"good"}
 
     atlas.edit("UPDATE dids SET project = 'short' WHERE name = 'other'")

@@ -19,6 +19,7 @@ from nsync.common.clocks import wall_ms
 from nsync.core.charter.charter import author_id
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace.keys import Did
+from nsync.core.namespace.names import core_statement
 from nsync.core.namespace.ops import encode_grant
 from nsync.library import database
 from nsync.library.packing import encode
@@ -273,7 +274,7 @@ def backlog_costs(members, rounds):
             for number in range(rounds):
                 round_before = [LogPosition(branch, head.applied) for branch, head in tx.heads().items()]
                 for name, key in keys.items():
-                    ops = [encode(nsync.dataset(f"{name}:d{number}"))]
+                    ops = [encode(core_statement(nsync.dataset(f"{name}:d{number}")))]
                     tx.publish_seeing(round_before, ops, author_id(key.public), key.sign, wall_ms(), catalogue=False)
         counts = counted(reader.log.engine, partial(reader.pull, source))
         assert len(list(reader.dids())) == members * rounds

@@ -7,9 +7,8 @@ from rucio.core import did as core_did
 from rucio.core import rule as core_rule
 from rucio.db.sqla.constants import DIDType
 
-from nsync import Assert, Grant, Retract
 from nsync.core.namespace.keys import Did, Replica, Rse, Scope
-from nsync.core.namespace.ops import encode_grant
+from nsync.core.namespace.ops import Assert, Grant, Retract, encode_grant
 from nsync.errors import ConfigError
 from nsync.rucio_bridge.capture import triggers
 from nsync.rucio_bridge.diagnosis.drift.compare import Comparison

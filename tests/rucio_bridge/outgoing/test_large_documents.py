@@ -178,6 +178,6 @@ def test_neither_side_holds_all_documents_of_one_transaction(pair, monkeypatch):
     dids, library = [Did(SCOPE, name) for name in NAMES], library_beside(cms)
     with cms.bridge.database.reading() as tx:
         assert [did for did, _ in published_documents(tx.catalogue, dids)] == dids
-    assert [did for did, _ in library.dids(SCOPE)] == dids
-    assert {did for change in library.changes() for did, _ in change.dids()} >= set(dids)
+    assert [did for did, _ in library.dids(SCOPE)] == list(map(str, dids))
+    assert {did for change in library.changes() for did, _ in change.dids()} >= set(map(str, dids))
     assert DOCUMENT_BYTES < max(held) < 5 * DOCUMENT_BYTES

@@ -26,6 +26,7 @@ from sqlalchemy.orm import Session, sessionmaker
 import nsync
 from nsync import Did, Namespace, SigningKey
 from nsync.common.clocks import wall_ms
+from nsync.core.namespace.names import core_key
 from nsync.follower.rounds import Follower, Report
 from nsync.store.catalogue import withdrawals
 from nsync.store.peers import running_nodes
@@ -98,7 +99,7 @@ def note_node(engine: Engine, ended: bool = False) -> None:
 def withdrawal(name: str) -> list[Any]:
     """Returns the statements with which atlas withdraws a DID."""
     did = Did("atlas.open", name)
-    return [nsync.remove(did, recursive=True), withdrawals.statement(did, "consent", True)]
+    return [nsync.remove(did, recursive=True), withdrawals.statement(core_key(did), "consent", True)]
 
 
 class FollowingSite:

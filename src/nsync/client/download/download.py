@@ -84,6 +84,9 @@ class Download:
         self.length, self.bytes = len(self._plan), self._plan.bytes
         self.incomplete, self.empty = selection.gaps(), self._plan.empty
 
+    def __repr__(self) -> str:
+        return f"<Download of {self.length} files, {self.bytes} bytes, to '{self._folder}'>"
+
     def __enter__(self) -> Download:
         return self
 

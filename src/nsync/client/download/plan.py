@@ -70,7 +70,7 @@ class DownloadPlan:
             for record in records:
                 self._add(record, reader._files_of([record]), is_wanted)
                 for inner in record["suspended"]:
-                    self._suspended.update(map(did_of, reader._files_of([reader.record(inner)])))
+                    self._suspended.update(map(did_of, reader._files_of([reader._one_record(inner)])))
             if len(self._paths) == limit:
                 selection.is_narrowed = True
             if not self._paths:

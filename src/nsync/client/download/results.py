@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, Optional
+from typing import Any, Final, Literal, NamedTuple, Optional
 
 from nsync.client.reader import DataIncomplete
 from nsync.errors import NsyncError, some_of
 
-DONE, ALREADY_DONE, AVAILABLE = "DONE", "ALREADY_DONE", "AVAILABLE"
-FILE_NOT_FOUND, FAIL_VALIDATE, FAILED = "FILE_NOT_FOUND", "FAIL_VALIDATE", "FAILED"
-"""Names the states of a file. All but AVAILABLE are those of Rucio's download client."""
+FileState = Literal["DONE", "ALREADY_DONE", "AVAILABLE", "FILE_NOT_FOUND", "FAIL_VALIDATE", "FAILED"]
+"""The states of a file. All but AVAILABLE are those of Rucio's download client."""
+DONE: Final = "DONE"
+ALREADY_DONE: Final = "ALREADY_DONE"
+AVAILABLE: Final = "AVAILABLE"
+FILE_NOT_FOUND: Final = "FILE_NOT_FOUND"
+FAIL_VALIDATE: Final = "FAIL_VALIDATE"
+FAILED: Final = "FAILED"
 
 NO_CHECKSUM = "no-checksum"
 """The problem of a local file that cannot be verified."""
@@ -25,7 +30,7 @@ class FileResult(NamedTuple):
 
     did: str
     """The DID of the file, as `SCOPE:NAME`."""
-    state: str
+    state: FileState
     """A code for the outcome, as in the JSON of `nsync download`."""
     bytes: int
     """The size of the file in bytes."""
@@ -63,6 +68,6 @@ class FilesMissing(DataIncomplete):
 class NotFetched(NsyncError):
     """Reports one file that stays missing. The download goes on with the others."""
 
-    def __init__(self, problem: str, reason: str, state: str = FAILED) -> None:
+    def __init__(self, problem: str, reason: str, state: FileState = FAILED) -> None:
         super().__init__(reason)
         self.problem, self.state = problem, state

@@ -79,7 +79,7 @@ class FileTransfer:
         """Tells whether the file could be fetched. Storage is not asked."""
         return self._result(self._preview)
 
-    def _result(self, work: Callable[[], str]) -> FileResult:
+    def _result(self, work: Callable[[], results.FileState]) -> FileResult:
         """Does `work`, which returns the state of the file, and turns a failure of this one file
         into a result. A full disk raises NsyncError, since it ends the whole download."""
         problem, is_verified = None, False
@@ -104,7 +104,7 @@ class FileTransfer:
         result = FileResult(did, state, size, rses, self._paths, self._file.suspended, problem, reason)
         return result._replace(may_be_lost=self._may_be_lost, is_verified=is_verified, is_draft=self._file.is_draft)
 
-    def _verify(self) -> str:
+    def _verify(self) -> results.FileState:
         for path in self._paths:
             if not path.is_file():
                 why = "" if self._replicas else f", and {why_unreadable(self._listed)}"
@@ -116,7 +116,7 @@ class FileTransfer:
             raise NotFetched(results.NO_CHECKSUM, why)
         return results.ALREADY_DONE
 
-    def _preview(self) -> str:
+    def _preview(self) -> results.FileState:
         try:
             replicas = self._readable()
         except NotFetched:
@@ -133,7 +133,7 @@ class FileTransfer:
             self._notes.append(results.ABSENT_HOLDERS)
         return results.AVAILABLE
 
-    def _fetch(self) -> str:
+    def _fetch(self) -> results.FileState:
         """Fetches the file unless one of its paths has it intact, and copies it to its other paths.
         Returns its state."""
         intact = [path for path in self._paths if self._is_right(path)]

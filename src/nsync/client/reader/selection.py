@@ -177,7 +177,7 @@ class Selection:
             try:
                 if not (part.get("name") or part.get("doi")):
                     raise DataNotFound(_label(part))
-                yield self._reader.record(_label(part))
+                yield self._reader._one_record(_label(part))
             except DataNotFound:
                 gap = f"{did_of(parent)} is incomplete: its part {_label(part)} is not public here"
                 self._lacking[printable(gap)] = None

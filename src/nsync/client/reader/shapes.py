@@ -8,6 +8,7 @@ releases.
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Any
 
 Json = dict[str, Any]
@@ -92,6 +93,6 @@ def _is_plain(value: Any, types: tuple[Any, ...]) -> bool:
     return not isinstance(value, int) or value >= 0
 
 
-def did_of(item: Json) -> str:
+def did_of(item: Mapping[str, Any]) -> str:
     """Returns SCOPE:NAME of a record or a file."""
     return f"{item['scope']}:{item['name']}"

@@ -6,18 +6,19 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from datetime import datetime, timezone
+from itertools import starmap
 from operator import attrgetter
 from typing import Any, NamedTuple, Optional, Union
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.fields import Identity
+from nsync.core.namespace.fields import DidType, Identity, OpenDataState
 from nsync.core.namespace.keys import Fact, Wire, key_of
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.crdt import Slot
 from nsync.crdt.clock import Stamp
 
 FLAGS = (fields.MONOTONIC, fields.HIDDEN, fields.OBSOLETE)
-_TYPE_NAMES = {fields.FILE: "FILE", fields.DATASET: "DATASET", fields.CONTAINER: "CONTAINER"}
+_TYPE_NAMES: dict[str, DidType] = {fields.FILE: "FILE", fields.DATASET: "DATASET", fields.CONTAINER: "CONTAINER"}
 
 
 class ScopeEntry(NamedTuple):
@@ -37,7 +38,7 @@ class DidEntry(NamedTuple):
     """The instance that first published this identity."""
     closed: Optional[bool]
     """Whether a collection is closed; None for a file."""
-    opendata: Optional[str]
+    opendata: Optional[OpenDataState]
     """Its own open-data state: "PUBLIC", "SUSPENDED" or None. The content of a collection does not
     inherit it."""
     doi: Optional[str]
@@ -62,7 +63,7 @@ class DidEntry(NamedTuple):
     that."""
 
     @property
-    def did_type(self) -> str:
+    def did_type(self) -> DidType:
         """Returns "FILE", "DATASET" or "CONTAINER"."""
         return _TYPE_NAMES[self.identity.type]
 
@@ -85,19 +86,19 @@ class DidEntry(NamedTuple):
     def metadata(self) -> dict[str, Any]:
         """Returns the columns, flags and JSON keys that are set, as plain values. A JSON key with
         the name of a column keeps its prefix "json."."""
-        plain_values: dict[str, Any] = {flag: True for flag in FLAGS if getattr(self, flag)}
-        for field, value in self.meta:
-            key = field.removeprefix(fields.JSON_PREFIX)
-            if key == field:
-                plain_values[key] = value.hex() if isinstance(value, bytes) else value
-            else:
-                plain_values[field if key in fields.METADATA or key in FLAGS else key] = json.loads(value)
-        return plain_values
+        flags = {flag: True for flag in FLAGS if getattr(self, flag)}
+        return {**flags, **dict(starmap(plain_field, self.meta))}
 
     @property
     def document(self) -> dict[str, Any]:
         """Returns the open-data document; empty if there is none."""
         return dict(json.loads(self.opendata_meta or "{}"))
+
+    def __repr__(self) -> str:
+        """Shows what is set, as plain values. The document can be large, so it is cut."""
+        named = [f"{name}={value!r}" for name in _SHOWN if (value := getattr(self, name)) not in (None, {})]
+        document = [] if self.opendata_meta is None else [f"document={fields.show(self.document)}"]
+        return f"DidEntry({', '.join(named + document)})"
 
     def stated(self) -> dict[str, Any]:
         """Returns the value of each field that a row of Rucio stands for, and that has one. A flag
@@ -115,6 +116,17 @@ class DidEntry(NamedTuple):
         return self._replace(meta=tuple(sorted(pair for pair in meta.items() if pair[1] is not None)), **own)
 
 
+def plain_field(field: str, value: Any) -> tuple[str, Any]:
+    """Returns the name and the value of a field as the properties of `DidEntry` give them."""
+    if field == fields.OPENDATA_META:
+        return "document", json.loads(value)
+    key = field.removeprefix(fields.JSON_PREFIX)
+    if key == field:
+        return key, value.hex() if isinstance(value, bytes) else value
+    return field if key in fields.METADATA or key in FLAGS else key, json.loads(value)
+
+
+_SHOWN = ("did_type", "origin", "size", "adler32", "md5", "closed", "opendata", "doi", "record", "metadata")
 _STATED = ("closed", "opendata", "doi", "record", "opendata_meta", "monotonic", "hidden", "obsolete")
 """The fields of a DidEntry that have the names of their keys."""
 _stated_values = attrgetter(*_STATED)

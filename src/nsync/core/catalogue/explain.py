@@ -13,7 +13,7 @@ has seen it, and a statement is *maximal* if no later one has seen it (`crdt.rea
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, Optional
+from typing import Literal, NamedTuple, Optional, cast
 
 from nsync.core.catalogue import identity, opendata
 from nsync.core.catalogue.collections import ATTACHABLE_RULE
@@ -36,6 +36,8 @@ _REGISTERS = {
 
 SUPERSEDED = "superseded"
 """The outcome of a statement that a later one has answered."""
+Outcome = Literal["effective", "waits", "void", "superseded"]
+"""What has become of a statement."""
 
 
 class RuledStatement(NamedTuple):
@@ -53,8 +55,8 @@ class StatementLine(NamedTuple):
     seq: int
     time: str
     said: str
-    outcome: str
-    """EFFECTIVE, WAITING, VOID or SUPERSEDED, for programs."""
+    outcome: Outcome
+    """Its effect, for programs."""
     standing: str
     """The same for people, with the reason."""
 
@@ -151,7 +153,7 @@ class _Explaining:
             slot.dot.seq,
             time_of(slot.stamp),
             said,
-            self._outcome(statement),
+            cast(Outcome, self._outcome(statement)),
             self._describe_effect(statement),
         )
 

@@ -141,15 +141,19 @@ class SlotReader:
 
     # ---- what a rule took away
 
+    def text_of(self, side: Side) -> str:
+        """Returns the text by which a conflict names a statement."""
+        return f"{self.name(side.slot.dot.author)}: {side.text}"
+
     def conflict(self, rule: str, winner: Union[Side, str], loser: Side, resolve: str) -> Conflict:
         """Returns the conflict in which `loser` is overruled. The winner is only a text if it is
         not a single statement."""
         loser_instance = self.name(loser.slot.dot.author)
-        loser_text = f"{loser_instance}: {loser.text}"
+        loser_text = self.text_of(loser)
         if isinstance(winner, str):
             return Conflict(rule, winner, loser_text, resolve, stamps_of(None, loser.slot), "", loser_instance)
         winner_instance = self.name(winner.slot.dot.author)
-        winner_text = f"{winner_instance}: {winner.text}"
+        winner_text = self.text_of(winner)
         stamps = stamps_of(winner.slot, loser.slot)
         return Conflict(rule, winner_text, loser_text, resolve, stamps, winner_instance, loser_instance)
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, Callable, NamedTuple, Optional
+from typing import Any, Callable, Final, Literal, NamedTuple, Optional
 
 from nsync.core.namespace import codec
 from nsync.core.namespace.canonical_json import check_json, check_json_object
@@ -43,12 +43,20 @@ MD5_BYTES = 16
 GUID_BYTES = 16
 INVENTORY_DIGEST_BYTES = 16
 
-FILE, DATASET, CONTAINER = "F", "D", "C"
-"""The types of DIDs, by Rucio's letters."""
+DidType = Literal["FILE", "DATASET", "CONTAINER"]
+"""The types of DIDs, by Rucio's names."""
+# The same by Rucio's letters.
+FILE: Final = "F"
+DATASET: Final = "D"
+CONTAINER: Final = "C"
 
-PUBLIC, SUSPENDED = "PUBLIC", "SUSPENDED"
+OpenDataState = Literal["PUBLIC", "SUSPENDED"]
 """The open-data states that are shared. A draft is an entry without a state."""
+PUBLIC: Final = "PUBLIC"
+SUSPENDED: Final = "SUSPENDED"
 
+ReplicaState = Literal["AVAILABLE", "BAD", "TEMPORARY_UNAVAILABLE"]
+"""The states that a shared replica can have."""
 STATES = AVAILABLE, BAD, TEMPORARY_UNAVAILABLE = "AVAILABLE", "BAD", "TEMPORARY_UNAVAILABLE"
 """The states of a replica that concern other instances. A replica without a state is
 AVAILABLE.
@@ -105,7 +113,7 @@ class Identity(NamedTuple):
     """What a DID name stands for, for ever (R3.6). Checksums are raw bytes, so that each has
     only one form."""
 
-    type: str
+    type: Literal["F", "D", "C"]
     """The type: "F" for a file, "D" for a dataset, or "C" for a container."""
     size: Optional[int] = None
     """The size of a file in bytes; None for a collection."""

@@ -74,7 +74,8 @@ class DesiredStates:
             yield item.did, DesiredState(as_file.identity, {**as_file.values, **own_values})
             return
 
-        yield item.did, DesiredState(Identity(item.did_type), {**own_values, fields.CLOSED: not item.is_open})
+        collection_type: Any = item.did_type
+        yield item.did, DesiredState(Identity(collection_type), {**own_values, fields.CLOSED: not item.is_open})
         if item.did_type == fields.DATASET:
             for file in item.files:
                 yield self._file(file, report)

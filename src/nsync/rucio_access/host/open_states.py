@@ -13,9 +13,9 @@ As no state it would leave a record PUBLIC at all peers, and visible in a PUBLIC
 
 from __future__ import annotations
 
-from typing import Optional
+from typing import Optional, cast
 
-from nsync.core.namespace.fields import PUBLIC, SUSPENDED
+from nsync.core.namespace.fields import PUBLIC, SUSPENDED, OpenDataState
 
 DRAFT = "DRAFT"
 
@@ -31,10 +31,10 @@ def of_name(name: str) -> str:
     return name if name in LETTERS else SUSPENDED
 
 
-def of_letter(letter: Optional[str]) -> Optional[str]:
+def of_letter(letter: Optional[str]) -> Optional[OpenDataState]:
     """Returns the state of the catalogue for a value of the column."""
     name = _NAMES.get(letter, SUSPENDED)
-    return None if name == DRAFT else name
+    return None if name == DRAFT else cast(OpenDataState, name)
 
 
 def is_unknown(letter: Optional[str]) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import Any, Optional
+from typing import Any, Optional, Union
 
 from rucio.common.exception import RucioException
 from rucio.db.sqla import models
@@ -19,7 +19,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import RseEntry
-from nsync.core.namespace import storage
+from nsync.core.namespace import names, storage
 from nsync.core.namespace.keys import Rse
 from nsync.rucio_access import failures
 from nsync.rucio_access.host import late
@@ -41,7 +41,7 @@ def foreign_columns(stated: Mapping[str, str]) -> dict[str, Any]:
 
 
 def harmless_entry(
-    session: Session, rse: Rse, entry: RseEntry, rse_id: Optional[str], vo: str = "def"
+    session: Session, rse: Union[Rse, names.Rse], entry: RseEntry, rse_id: Optional[str], vo: str = "def"
 ) -> tuple[RseEntry, Optional[str]]:
     """Returns the entry of a foreign RSE without the changes that would break an active
     subscription, and why these must wait, or None. Protocols and downtimes never wait.
@@ -89,7 +89,7 @@ def _present_values(session: Session, rse_id: str) -> dict[str, str]:
 
 
 def _try_values(
-    session: Session, rse: Rse, rse_id: Optional[str], vo: str, values: Mapping[str, str]
+    session: Session, rse: Union[Rse, names.Rse], rse_id: Optional[str], vo: str, values: Mapping[str, str]
 ) -> dict[object, str]:
     """Returns each harm that the RSE would do with these values, with a text about it."""
     savepoint = session.begin_nested()
@@ -115,7 +115,7 @@ def _is_deleted(session: Session, rse_id: str) -> bool:
     return bool(session.scalar(select(_RSES.c.deleted).where(_RSES.c.id == rse_id)))
 
 
-def _ensure(session: Session, rse: Rse, rse_id: Optional[str], vo: str) -> str:
+def _ensure(session: Session, rse: Union[Rse, names.Rse], rse_id: Optional[str], vo: str) -> str:
     """Adds or restores the RSE if that is needed. Returns its id."""
     rse_id = rse_id or session.scalar(select(_RSES.c.id).where(_RSES.c.rse == rse_name(rse), _RSES.c.vo == vo))
     if rse_id is None:

@@ -7,8 +7,9 @@ is, so the name alone decides nothing.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Union
 
+from nsync.core.namespace import names
 from nsync.core.namespace.keys import Rse
 from nsync.rucio_access.host.vouching import FOREIGN as FOREIGN
 from nsync.rucio_access.host.vouching import ORIGIN as ORIGIN
@@ -22,7 +23,7 @@ FORMER = "former:"
 outbox."""
 
 
-def rse_name(rse: Rse) -> str:
+def rse_name(rse: Union[Rse, names.Rse]) -> str:
     """Returns the name that nsync gives to a foreign RSE in this Rucio."""
     return f"{rse.instance.upper()}_{rse.rse}"
 

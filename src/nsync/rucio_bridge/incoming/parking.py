@@ -687,7 +687,7 @@ class Parking:
             self._new_reasons.update(reason.text for reason in reasons.values())
 
 
-def _state(entry: Optional[Entry]) -> Optional[str]:
+def _state(entry: Optional[Entry]) -> Optional[fields.OpenDataState]:
     return entry.opendata if isinstance(entry, DidEntry) else None
 
 
