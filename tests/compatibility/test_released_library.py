@@ -8,6 +8,7 @@ import pickle
 
 import pytest
 
+import nsync
 from nsync import Namespace, NoEffectWarning, SigningKey, attach, trial_charter
 from tests.support import released
 from tests.support.plugins.repetitions import times
@@ -52,3 +53,27 @@ print(json.dumps(told[0].message.reasons))"""
     with Namespace.open(url, trial_charter({"lab": key}), key) as lab, pytest.warns(NoEffectWarning) as told:
         lab.publish(attach("lab:d", "lab:f"), strict=False)
     assert told[0].message.reasons == reasons
+
+
+def values(nsync):
+    """Returns statements, and what a namespace returns after them."""
+    key, d, f = nsync.SigningKey(bytes(32)), "lab:d", "lab:f"
+    said = [nsync.rse("DISK", "https://example.org/"), nsync.dataset(d), nsync.dataset("lab:old"), nsync.file(f, 1)]
+    said += [nsync.replica(f, "DISK"), nsync.replica_state(f, "DISK", "BAD"), nsync.remove("lab:old")]
+    said += [nsync.attach(d, f), nsync.set_metadata(d, "a", [1]), nsync.opendata(d, "PUBLIC")]
+    with nsync.Namespace.open("sqlite://", nsync.trial_charter({"lab": key}), key) as lab:
+        lab.publish(said)
+        return said, [dict(lab.dids()), lab.usable([d]), lab.details([f]), lab.rses(), lab.explain(d, "a").key]
+
+
+def test_the_pickles_of_the_last_release_are_read_as_the_values_of_today():
+    program = f"import nsync, pickle\n{inspect.getsource(values)}\nprint(pickle.dumps(values(nsync)).hex())"
+    said, returned = pickle.loads(bytes.fromhex(released.python(released.LAST_RELEASE, program)))
+    assert (said, returned) == values(nsync)
+    entries, usable, *_ = returned
+    assert "lab:d" in usable
+    key = SigningKey(bytes(32))
+    with Namespace.open("sqlite://", trial_charter({"lab": key}), key) as lab:
+        lab.publish(said)
+        assert dict(lab) == entries
+        assert [replica.state for replica in lab.replicas("lab:f")] == ["BAD"]

@@ -22,7 +22,7 @@ from nsync.core.charter.permissions import EFFECTIVE
 from nsync.core.log.branches import LogPosition, passes, path_to
 from nsync.core.log.heads import Head
 from nsync.core.namespace import blanks, fields, large_values
-from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_of, key_of
+from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_of, typed_key
 from nsync.crdt import Dot, Slot
 from nsync.crdt.clock import Stamp
 from nsync.rucio_access.database import RucioTransaction
@@ -178,7 +178,7 @@ def explain_did(state: Catalogue, did: Did, field: Optional[str], newest: int) -
 def _keys_in(values: Mapping[Any, Any]) -> Iterator[Key]:
     """Yields the keys of an op. A large value stands for its field, and its parts for nothing."""
     for wire, value in values.items():
-        key = key_of(wire)
+        key = typed_key(wire)
         if not isinstance(key, Attribute) or not key.field.startswith(fields.LARGE_PREFIX):
             yield key
         elif (large := large_values.named_by(key.field, value)) is not None:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, Optional, Union
 from nsync.core.charter.charter import Instance
 from nsync.core.charter.verbs import REMOVE
 from nsync.core.namespace import fields, runs
-from nsync.core.namespace.keys import Attribute, Did, Rse, Wire, anchor_of, key_of, scope_of
+from nsync.core.namespace.keys import Attribute, Did, Rse, Wire, anchor_of, scope_of, typed_key
 from nsync.core.namespace.ops import Assert, is_sheet, stored_op
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import Sheet, read_sheet
@@ -103,7 +103,7 @@ class _Comparison:
             if before.get(file) != stated[file] or not self._is_needless(file):
                 before = {}
             rest += [
-                Assert(key_of(key), fields.typed(key, value))
+                Assert(typed_key(key), fields.typed(key, value))
                 for key, value in stated.items()
                 if before.get(key) != value or not self._is_needless(key)
             ]

@@ -18,7 +18,7 @@ from nsync.core.catalogue.inventory import InventorySum, added, inventory_author
 from nsync.core.charter.charter import Instance
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import INVENTORY_DIGEST_BYTES, Inventory
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, did_of, key_of
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, did_of, typed_key
 from nsync.core.namespace.ops import Assert
 from nsync.library import reading
 from nsync.library.changes import changed_dids
@@ -139,7 +139,9 @@ class _Difference:
                 self._flipped ^= {fact}
         for sheet in record.sheets(self._catalogue):
             keys = ((*parent, sheet.scope, name) for parent in sheet.parents for name in sheet.names)
-            self._of_new_files.update(link for link in map(key_of, keys) if isinstance(link, (Attachment, Constituent)))
+            self._of_new_files.update(
+                link for link in map(typed_key, keys) if isinstance(link, (Attachment, Constituent))
+            )
         return True
 
     def dids(self) -> set[Did]:

@@ -11,6 +11,7 @@ from nsync.core.namespace.keys import (
     Key,
     Replica,
 )
+from nsync.core.namespace.names import core_key
 from nsync.core.namespace.ops import OpContent
 from nsync.store.transaction import Transaction
 
@@ -22,6 +23,16 @@ class NothingToState(Exception):
 class Deferred:
     """Stands for statements that `publish` works out, from what the namespace holds after the
     statements before them. Get it from functions such as `remove`."""
+
+    def __setstate__(self, pickled: dict[str, Any]) -> None:
+        vars(self).update({name: _with_core_keys(value) for name, value in pickled.items()})
+
+
+def _with_core_keys(value: Any) -> Any:
+    """Takes back what `keys.key_of` does to the keys in an old pickle. Other texts are no DIDs."""
+    if type(value) is tuple:
+        return tuple(map(_with_core_keys, value))
+    return value if type(value) is str else core_key(value)
 
 
 @dataclass(frozen=True)

@@ -26,9 +26,9 @@ from nsync.core.namespace.keys import (
     from_key_bytes,
     from_wire,
     key_bytes,
-    key_of,
     scope_of,
     to_wire,
+    typed_key,
 )
 from nsync.errors import RejectedSegment
 from tests.conformance.vocabulary import DATASET, DISK, FILE, KEY_ROWS, PROTOCOL
@@ -122,7 +122,7 @@ def test_a_key_is_a_value_among_others(key: Key) -> None:
     assert hash(key) == hash(to_wire(key))
     assert key == to_wire(key)
     assert type(to_wire(key)) is tuple
-    for again in (copy.deepcopy(key), pickle.loads(pickle.dumps(key)), key_of(to_wire(key))):
+    for again in (copy.deepcopy(key), pickle.loads(pickle.dumps(key)), typed_key(to_wire(key))):
         assert again == key
         assert type(again) is type(key)
     assert repr(key).startswith(type(key).__name__)

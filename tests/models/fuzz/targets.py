@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.log.segment import FRAME_BYTES_MAX, OPS_MAX, decode_frame, decode_header, encode_header
 from nsync.core.namespace import codec
-from nsync.core.namespace.keys import anchor_of, fact_of, from_key_bytes, from_wire, key_bytes, key_of, scope_of
+from nsync.core.namespace.keys import anchor_of, fact_of, from_key_bytes, from_wire, key_bytes, scope_of, typed_key
 from nsync.core.namespace.ops import STATEMENTS_KIND, checked_op, count_ops, decode_ops, is_sheet
 from nsync.errors import RejectedSegment
 from tests.conformance.vocabulary import encoded
@@ -60,8 +60,8 @@ def check_op(raw: bytes) -> None:
     ((said,),) = found
     assert not said or encoded(said) == raw
     for one, at in zip(said, op[1:]) if op[0] == STATEMENTS_KIND else ():
-        assert one.key == from_wire(at[0]) == key_of(at[0]) == from_key_bytes(key_bytes(at[0]))
-        assert type(one.key) is type(key_of(at[0]))
+        assert one.key == from_wire(at[0]) == typed_key(at[0]) == from_key_bytes(key_bytes(at[0]))
+        assert type(one.key) is type(typed_key(at[0]))
         assert scope_of(one.key) == scope_of(at[0]) == scope_of(fact_of(one.key))
         assert anchor_of(at[0]) == anchor_of(one.key) == anchor_of(anchor_of(one.key))
 

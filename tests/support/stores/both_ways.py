@@ -11,7 +11,7 @@ from sqlalchemy import Engine, select
 
 from nsync.core.charter.charter import Charter
 from nsync.core.log.segment import Segment
-from nsync.core.namespace.keys import fact_of, key_of
+from nsync.core.namespace.keys import fact_of, typed_key
 from nsync.store import feed, schema
 from nsync.store.sql import query_cache
 from nsync.store.sql.transactions import writing
@@ -38,7 +38,7 @@ def facts_in_feed(engine: Engine, charter: Charter) -> list[tuple[str, set[Any]]
             facts = set(record.facts(catalogue))
             for sheet in record.sheets(catalogue):
                 keys = (key for index in range(len(sheet.names)) for key in sheet.statements(index))
-                facts.update(fact_of(key_of(key)) for key in keys)
+                facts.update(fact_of(typed_key(key)) for key in keys)
             records.append((record.name, facts))
     return records
 

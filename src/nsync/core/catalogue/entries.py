@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Optional, Union
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.fields import DidType, Identity, OpenDataState
-from nsync.core.namespace.keys import Fact, Wire, key_of
+from nsync.core.namespace.keys import Fact, Wire, typed_key
 from nsync.core.namespace.storage import StorageProtocol
 from nsync.crdt import Slot
 from nsync.crdt.clock import Stamp
@@ -177,12 +177,12 @@ def stated_entries(stated: Mapping[Wire, Any], origin: str) -> dict[Fact, Entry]
         if key[0] == fields.ATTRIBUTE:
             meta[key[1]] = value
         elif key[0] == fields.REPLICA:
-            entries[key_of(key)] = ReplicaEntry(value)  # type: ignore[index]
+            entries[typed_key(key)] = ReplicaEntry(value)  # type: ignore[index]
         elif key[0] != fields.DID:
-            entries[key_of(key)] = AttachmentEntry() if key[0] == fields.ATTACHMENT else ConstituentEntry()  # type: ignore[index]
+            entries[typed_key(key)] = AttachmentEntry() if key[0] == fields.ATTACHMENT else ConstituentEntry()  # type: ignore[index]
     (did,) = (key for key in stated if key[0] == fields.DID)
     identity = Identity._make(stated[did])
-    entries[key_of(did)] = DidEntry(identity, origin, None, None, None, meta=tuple(sorted(meta.items())))  # type: ignore[index]
+    entries[typed_key(did)] = DidEntry(identity, origin, None, None, None, meta=tuple(sorted(meta.items())))  # type: ignore[index]
     return entries
 
 

@@ -12,6 +12,7 @@ the values that a key can have.
 
 from __future__ import annotations
 
+from importlib import import_module
 from operator import itemgetter
 from typing import Any, Optional, Union
 
@@ -63,7 +64,7 @@ class _Key(Wire):
         return f"{type(self).__name__}{self.names}"
 
     def __reduce__(self) -> Any:
-        return key_of, (tuple(self),)
+        return typed_key, (tuple(self),)
 
 
 class Scope(_Key):
@@ -195,7 +196,7 @@ class Attribute(_Key):
 
     @property
     def fact(self) -> Fact:
-        return key_of(self[2:])  # type: ignore[return-value]  # an attribute of an attribute is no key
+        return typed_key(self[2:])  # type: ignore[return-value]  # an attribute of an attribute is no key
 
     def __str__(self) -> str:
         return f"{self.field} of {self.fact}"
@@ -286,12 +287,18 @@ def to_wire(key: Key) -> Wire:
 def from_wire(wire: Any) -> Key:
     """Returns the key that `to_wire` made `wire` from. Raises RejectedSegment."""
     check_key(wire)
-    return key_of(wire)
+    return typed_key(wire)
 
 
-def key_of(wire: Wire) -> Key:
+def typed_key(wire: Wire) -> Key:
     """Returns the key of a wire form that is already checked."""
     return _new(_KINDS[wire[0]], wire)
+
+
+def key_of(wire: Wire) -> object:
+    """Reads a key that a program has pickled with a release up to 0.9.0. Such pickles name this
+    function, and their DIDs must equal those that the library returns now."""
+    return import_module("nsync.core.namespace.names").public_key(typed_key(wire))  # `names` imports this module
 
 
 def key_bytes(key: Wire) -> bytes:

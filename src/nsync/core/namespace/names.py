@@ -171,7 +171,7 @@ _TO_CORE: dict[type, Callable[[Any], keys.Key]] = {
     Attachment: lambda key: keys.Attachment(core_key(key.parent), core_key(key.child)),
     Constituent: lambda key: keys.Constituent(core_key(key.archive), core_key(key.child)),
     Rse: lambda key: keys.Rse(key.instance, key.rse),
-    Replica: lambda key: keys.key_of((fields.REPLICA, *core_key(key.did).names, key.rse.instance, key.rse.rse)),
+    Replica: lambda key: keys.typed_key((fields.REPLICA, *core_key(key.did).names, key.rse.instance, key.rse.rse)),
     Attribute: lambda key: keys.Attribute(core_key(key.fact), key.field),
 }
 

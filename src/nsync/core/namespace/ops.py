@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, Optional, Union
 
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.fields import check_text, require
-from nsync.core.namespace.keys import NAME_CHARS_MAX, SCOPE_CHARS_MAX, Key, Wire, check_key, key_of, to_wire
+from nsync.core.namespace.keys import NAME_CHARS_MAX, SCOPE_CHARS_MAX, Key, Wire, check_key, to_wire, typed_key
 from nsync.core.namespace.sheets import SHEET_BYTES_MAX, SHEET_KIND, check_sheet, read_sheet
 from nsync.crdt.clock import STAMP_MAX
 from nsync.errors import RejectedSegment
@@ -158,9 +158,9 @@ def decode_op(raw: bytes) -> tuple[OpContent, ...]:
 def _content(op: Wire) -> tuple[OpContent, ...]:
     if op[0] == STATEMENTS_KIND:
         return tuple(
-            Retract(key_of(statement[0]))
+            Retract(typed_key(statement[0]))
             if len(statement) == 1
-            else Assert(key_of(statement[0]), fields.typed(statement[0], statement[1]))
+            else Assert(typed_key(statement[0]), fields.typed(statement[0], statement[1]))
             for statement in op[1:]
         )
     if op[0] == GRANT_KIND:
@@ -172,8 +172,8 @@ def checked_op(raw: bytes) -> Wire:
     """Returns the op in `raw` as plain tuples, fully checked: its kind, then `(key, value)` or
     `(key,)` for each statement.
 
-    This is for callers that need no objects. `key_of` makes a key of a wire key, and `key_bytes`,
-    `anchor_of` and `scope_of` accept a wire key. Raises RejectedSegment.
+    This is for callers that need no objects. `typed_key` makes a key of a wire key, and
+    `key_bytes`, `anchor_of` and `scope_of` accept a wire key. Raises RejectedSegment.
     """
     most = SHEET_BYTES_MAX if is_sheet(raw) else OP_BYTES_MAX
     if len(raw) > most:

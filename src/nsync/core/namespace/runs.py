@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import codec, fields
-from nsync.core.namespace.keys import Did, Rse, Wire, key_of
+from nsync.core.namespace.keys import Did, Rse, Wire, typed_key
 from nsync.core.namespace.ops import STATEMENTS_KIND, STATEMENTS_MAX
 
 STATEMENTS_MIN = 8
@@ -49,7 +49,7 @@ class RunTopic(NamedTuple):
 
     def facts(self, names: Sequence[str]) -> list[Any]:
         """Returns the fact that changes for each file: the file itself, or its replica."""
-        return list(map(key_of, self.keys(names))) if self.rse else [Did(self.scope, name) for name in names]
+        return list(map(typed_key, self.keys(names))) if self.rse else [Did(self.scope, name) for name in names]
 
     def by_name(self, stated: Mapping[Wire, Any]) -> dict[str, Any]:
         """Returns the values of an op about this topic by the names of the files."""
@@ -60,7 +60,7 @@ class RunTopic(NamedTuple):
 def topic_of(key: Wire) -> Optional[RunTopic]:
     """Returns the topic of a run that can have a statement about `key`; None if none can."""
     if key[0] == fields.REPLICA:
-        return RunTopic(key[1], rse=key_of((fields.RSE, *key[3:])))  # type: ignore[arg-type]
+        return RunTopic(key[1], rse=typed_key((fields.RSE, *key[3:])))  # type: ignore[arg-type]
     if key[0] != fields.ATTRIBUTE or key[2] != fields.DID:
         return None
     topic = RunTopic(key[3], column=key[1])

@@ -37,8 +37,8 @@ from nsync.core.namespace.keys import (
     Rse,
     Scope,
     did_of,
-    key_of,
     scope_of,
+    typed_key,
 )
 from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.scope_names import swapped
@@ -333,7 +333,7 @@ class AuditPart:
         them and that have no row here."""
         dids = self.catalogue.names.next_packed(str(unit.scope), _name_in(after), room)
         paths = {key: path for _, key, path in self.catalogue.packed.in_runs(self.catalogue.names.packed(dids))}
-        self._put_missing(fact for key, path in paths.items() if path and isinstance(fact := key_of(key), Replica))
+        self._put_missing(fact for key, path in paths.items() if path and isinstance(fact := typed_key(key), Replica))
         return _Passed(len(dids), [dids[-1].name] if len(dids) == room else None)
 
     def _absent(self, unit: Unit, after: Cursor, room: int) -> _Passed:

@@ -38,7 +38,7 @@ from sqlalchemy import Connection
 
 from nsync.core.catalogue.entries import DidEntry, Entry
 from nsync.core.namespace import codec
-from nsync.core.namespace.keys import Attachment, Did, Fact, did_of, key_of
+from nsync.core.namespace.keys import Attachment, Did, Fact, did_of, typed_key
 from nsync.core.namespace.sheets import Sheet, SheetParent
 from nsync.rucio_access.tables import opendata
 from nsync.rucio_access.tables.parents import parents_of
@@ -126,4 +126,4 @@ def _items_in(compressed: bytes) -> Any:
 
 
 def _facts_in(compressed: bytes) -> list[Any]:
-    return [key_of(wire) for wire in _items_in(compressed)]
+    return [typed_key(wire) for wire in _items_in(compressed)]

@@ -32,7 +32,7 @@ from sqlalchemy import Connection
 from nsync.core.catalogue.readings import SlotReader, open_data_key
 from nsync.core.charter.verbs import WRITING_VERBS
 from nsync.core.namespace import codec, fields
-from nsync.core.namespace.keys import Did, Fact, did_of, ends_of, fact_of, key_bytes, key_of
+from nsync.core.namespace.keys import Did, Fact, did_of, ends_of, fact_of, key_bytes, typed_key
 from nsync.crdt import Slot, maximal
 from nsync.crdt.clock import Stamp
 from nsync.rucio_access.database import RucioTransaction
@@ -231,7 +231,7 @@ def removal_notes(connection: Connection) -> dict[Did, RemovalNote]:
     notes = {}
     for names, example, since in json.loads(named_values.read(connection, _STORED) or b"[]"):
         stamps = {author: Stamp(*stamp) for author, stamp in since.items()}
-        notes[Did(*names)] = RemovalNote(Did(*names), fact_of(key_of(codec.load(bytes.fromhex(example)))), stamps)
+        notes[Did(*names)] = RemovalNote(Did(*names), fact_of(typed_key(codec.load(bytes.fromhex(example)))), stamps)
     return notes
 
 

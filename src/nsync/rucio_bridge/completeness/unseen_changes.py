@@ -29,7 +29,7 @@ from sqlalchemy import select, text
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields, holds
-from nsync.core.namespace.keys import Did, Replica, fact_of, key_of
+from nsync.core.namespace.keys import Did, Replica, fact_of, typed_key
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.lookup import external, internal
@@ -124,5 +124,5 @@ def _statements(tx: RucioTransaction, positions: Iterable[LogPosition]) -> Itera
 
 
 def _replicas(keys: Iterable[Any]) -> set[Replica]:
-    facts = (fact_of(key_of(key)) for key in keys)
+    facts = (fact_of(typed_key(key)) for key in keys)
     return {fact for fact in facts if isinstance(fact, Replica)}

@@ -35,7 +35,7 @@ from collections.abc import Collection
 from typing import Any, Optional
 
 from nsync.core.namespace import codec
-from nsync.core.namespace.keys import Did, Fact, key_of
+from nsync.core.namespace.keys import Did, Fact, typed_key
 from nsync.rucio_access import failures
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.failures import RowsInUse, UnpublishedChanges
@@ -219,7 +219,7 @@ class Materialise:
         if not withholds_any and not withdrawn.has_any(connection):
             return found
         for keys in self.catalogue.changes.keys_in_parts():
-            facts: list[Any] = [key_of(codec.load(key)) for key in keys]
+            facts: list[Any] = [typed_key(codec.load(key)) for key in keys]
             if withholds_any:
                 found.update(row.fact for row in withheld.of(connection, facts))
             withdrawn_dids = withdrawn.among(connection, [fact for fact in facts if isinstance(fact, Did)])

@@ -35,7 +35,7 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Replica, Wire, anchor_of, did_of, key_of
+from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Replica, Wire, anchor_of, did_of, typed_key
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import FILES_MAX, Location, Sheet, SheetParent, encode_sheet, hashed_paths, make_sheet
@@ -428,7 +428,7 @@ def _samples(sheet: Sheet) -> dict[Wire, Statement]:
     fields are left out, since the home of a file may state them all."""
     samples: dict[Wire, Statement] = {}
     for wire, value in sheet.statements(0).items():
-        key = key_of(wire)
+        key = typed_key(wire)
         if isinstance(key, Attribute):
             continue
         if isinstance(key, Did):

@@ -34,7 +34,7 @@ from nsync.core.namespace.keys import (
     Rse,
     did_of,
     fact_of,
-    key_of,
+    typed_key,
 )
 from nsync.core.namespace.ops import Assert, Grant, OpContent, Retract, Statement, decode_op, is_sheet, stored_op
 from nsync.core.namespace.sheets import SIZE, Sheet, hashed_paths, read_sheet
@@ -296,7 +296,7 @@ def kinds_in(ops: Iterable[bytes]) -> Counter[str]:
         if is_sheet(raw):  # its files all have the same kinds
             sheet = read_sheet(stored_op(raw))
             for key in sheet.statements(0):
-                counts[type(key_of(key)).__name__.lower()] += len(sheet.names)
+                counts[type(typed_key(key)).__name__.lower()] += len(sheet.names)
         else:
             counts.update([_kind(part) for part in decode_op(raw)] or ["acknowledgement"])
     return counts

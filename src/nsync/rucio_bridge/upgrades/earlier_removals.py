@@ -30,7 +30,7 @@ from more_itertools import chunked
 from sqlalchemy import select
 
 from nsync.core.log.branches import LogPosition
-from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, did_of, key_of
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, did_of, typed_key
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.completeness import grantee_removals
 from nsync.store import schema
@@ -69,5 +69,5 @@ def _retracted_by_grantees(tx: RucioTransaction) -> Iterator[Fact]:
     query = select(decider.branch, decider.seq).where(decider.home == tx.me.organisation)
     for rows in tx.connection.execute(query).partitions(PART_FACTS):
         for _, op in tx.catalogue.statements.ops(LogPosition(*row) for row in rows):
-            facts = (key_of(key) for key, value in op.values.items() if value is RETRACT)
+            facts = (typed_key(key) for key, value in op.values.items() if value is RETRACT)
             yield from (fact for fact in facts if isinstance(fact, (Did, Attachment, Constituent)))

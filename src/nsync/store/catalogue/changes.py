@@ -25,7 +25,7 @@ from sqlalchemy import Connection, text
 from nsync.core.catalogue.entries import Entry, entry_from_wire
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import codec, fields
-from nsync.core.namespace.keys import Did, Fact, key_of
+from nsync.core.namespace.keys import Did, Fact, typed_key
 from nsync.core.namespace.runs import RunTopic
 from nsync.errors import ConfigError
 from nsync.store.catalogue import sizes
@@ -297,12 +297,12 @@ class Changes:
 
 
 def _facts_of(rows: Iterable[_Listed]) -> dict[bytes, Any]:
-    return {key: key_of(codec.load(whole or key)) for key, whole, _ in rows}
+    return {key: typed_key(codec.load(whole or key)) for key, whole, _ in rows}
 
 
 def _is_older_form(key: bytes, was: bytes, now: bytes) -> bool:
     """Tells whether `was` is the entry `now` as an earlier release stored it, with fewer fields."""
     try:
-        return codec.pack(entry_from_wire(key_of(codec.load(key)), codec.load(was))) == now  # type: ignore[arg-type]
+        return codec.pack(entry_from_wire(typed_key(codec.load(key)), codec.load(was))) == now  # type: ignore[arg-type]
     except (ValueError, TypeError):  # it was damaged
         return False

@@ -7,7 +7,7 @@ from typing import Optional
 
 from nsync.core.catalogue.entries import DidEntry, Entry, entry_from_wire
 from nsync.core.namespace import codec
-from nsync.core.namespace.keys import Did, Fact, key_of
+from nsync.core.namespace.keys import Did, Fact, typed_key
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.entries import ChangedFact
 
@@ -69,7 +69,7 @@ class NetChanges:
 
 def _fact(listing: ChangedFact) -> Fact:
     _, key, whole, _ = listing
-    return key_of(codec.load(whole or key))  # type: ignore[return-value]
+    return typed_key(codec.load(whole or key))  # type: ignore[return-value]
 
 
 def _entry_before(did: Did, listings: Sequence[ChangedFact], now: Optional[Entry]) -> bytes:

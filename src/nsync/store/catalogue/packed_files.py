@@ -20,7 +20,7 @@ from typing import Any, Optional
 
 from nsync.core.catalogue.entries import Entry, stated_entries
 from nsync.core.log.branches import LogPosition
-from nsync.core.namespace.keys import Did, Fact, Wire, anchor_of, fact_of, key_of
+from nsync.core.namespace.keys import Did, Fact, Wire, anchor_of, fact_of, typed_key
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import Location, Sheet, hashed_paths, make_sheet
 from nsync.store import schema
@@ -106,7 +106,7 @@ class PackedFiles:
 
     def facts_of(self, files: SheetFiles) -> set[Fact]:
         """Returns all facts that a sheet states about these files."""
-        return {fact_of(key_of(key)) for op in self.ops_of(files) for key in op.values}
+        return {fact_of(typed_key(key)) for op in self.ops_of(files) for key in op.values}
 
     def read_sheet(self, files: SheetFiles) -> tuple[Sheet, str]:
         """Returns the sheet of these files, and the instance that published it."""

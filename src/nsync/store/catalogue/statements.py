@@ -23,7 +23,7 @@ from nsync.core.charter.charter import Instance
 from nsync.core.charter.permissions import EFFECTIVE, Ruling, Rulings
 from nsync.core.log.branches import OPEN, LogPosition
 from nsync.core.namespace import fields, large_values
-from nsync.core.namespace.keys import Did, Key, anchor_of, did_of, fact_of, key_of
+from nsync.core.namespace.keys import Did, Key, anchor_of, did_of, fact_of, typed_key
 from nsync.crdt import Dot, Slot, earliest_per_instance, latest_per_instance
 from nsync.store import schema
 from nsync.store.catalogue.did_names import DidNames
@@ -148,7 +148,7 @@ class Statements:
         for position, op in self.ops(ends, backwards=True):
             branch, seq = position
             counts, dot, segment = branches.counts(position), branches.dot(position), branches.segment_at(position)
-            for key in map(key_of, filter(is_wanted, op.values)):
+            for key in map(typed_key, filter(is_wanted, op.values)):
                 seqs = least_seqs.setdefault(key, {})
                 is_newest_on_branch = branch not in seqs
                 seqs[branch] = seq
@@ -248,7 +248,7 @@ class Statements:
         ends = self._ends_of_keys(keys)
         newest: dict[Key, Slot] = {}
         for position, op in self.ops(position for position in ends if position.branch in branches):
-            for key in map(key_of, keys.intersection(op.values)):
+            for key in map(typed_key, keys.intersection(op.values)):
                 slot = self.slot_of(key, position, op)
                 newest[key] = max(slot, newest.get(key, slot), key=lambda slot: slot.order)
         return newest
@@ -298,7 +298,7 @@ class Statements:
     def links_at(self, positions: Iterable[LogPosition]) -> Iterator[Any]:
         """Yields the attachments, constituents and replicas in the ops at `positions`."""
         for _, op in self.ops(positions):
-            yield from (key_of(key) for key in op.values if key[0] in _EDGES)
+            yield from (typed_key(key) for key in op.values if key[0] in _EDGES)
 
     def last_links_to(self, dids: Collection[Did]) -> dict[Did, list[LogPosition]]:
         """Returns for each of `dids` with links the last op of each branch that states one."""
@@ -340,7 +340,7 @@ class Statements:
         for op in self._ops_at(index_keys):
             for key, value in op.values.items():
                 if value is not RETRACT and claimed_name(key, value) in names:
-                    claim_keys.add(key_of(key))
+                    claim_keys.add(typed_key(key))
         # The index lists every claim ever made. Only the slots say which ones are in effect.
         dids = set()
         for key, slots in self.slots(claim_keys).items():

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Optional
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.catalogue.state import DidStatements
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, did_of, fact_of, key_of
+from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, did_of, fact_of, typed_key
 from nsync.core.namespace.ops import Assert
 from nsync.crdt import Slot
 from nsync.store import schema
@@ -170,7 +170,7 @@ def _read(catalogue: Catalogue, did: Did, slots: Sequence[Slot]) -> Optional[Sta
 
 def _dids_in(wire_keys: Iterable[Any]) -> set[Did]:
     named = (wire for wire in wire_keys if wire[0] == fields.ATTRIBUTE and wire[1] == fields.WITHDRAWN)
-    return {fact for wire in named if isinstance(fact := fact_of(key_of(wire)), Did)}
+    return {fact for wire in named if isinstance(fact := fact_of(typed_key(wire)), Did)}
 
 
 def _common_key(catalogue: Catalogue) -> IndexKey:

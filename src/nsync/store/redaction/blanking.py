@@ -16,7 +16,7 @@ from nsync.core.charter.redactions import Redaction
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import Segment, body_hash, decode_header, header_hash
 from nsync.core.namespace import blanks, codec, fields, large_values
-from nsync.core.namespace.keys import Attribute, Did, key_of
+from nsync.core.namespace.keys import Attribute, Did, typed_key
 from nsync.errors import DamagedSegment, some_of
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
@@ -158,7 +158,7 @@ class _RemovedValues:
 def _replace(catalogue: Catalogue, branch: int, segment: Segment, removed: Collection[StatementAt]) -> None:
     """Stores the blanked ops, and derives again what the `removed` values have had an effect on."""
     connection, statements = catalogue.connection, catalogue.statements
-    slots = statements.slots({key_of(at.key) for at in removed})
+    slots = statements.slots({typed_key(at.key) for at in removed})
     in_slots = {(key, slot.dot.branch, slot.dot.seq) for key, its_slots in slots.items() for slot in its_slots}
     in_use = [at for at in removed if (at.key, *at.position) in in_slots]
     # The entry of a packed file follows from the ops. Only a stored one can be seen to change.

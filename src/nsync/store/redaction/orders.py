@@ -13,7 +13,7 @@ from nsync.core.charter.redactions import WHOLE_OP, Order, Redaction
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import body_hash, decode_header
 from nsync.core.namespace import blanks, fields
-from nsync.core.namespace.keys import Did, key_of
+from nsync.core.namespace.keys import Did, typed_key
 from nsync.errors import ConfigError
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
@@ -149,7 +149,7 @@ def check(catalogue: Catalogue, order: Order) -> list[OldValue]:
     values = values_in(catalogue, [order])
     if wrong := sorted(named.difference(value.at for value in values), key=lambda at: at.position):
         raise _refusal(
-            f"by the logs here, its statement about {key_of(wrong[0].key)} is no old value of {order.home}. If the"
+            f"by the logs here, its statement about {typed_key(wrong[0].key)} is no old value of {order.home}. If the"
             " correction has not arrived yet, let the node catch up, and try again"
         )
     return values

@@ -15,7 +15,7 @@ from operator import itemgetter
 from typing import Any, Optional, TypeVar
 
 from nsync.core.namespace import codec
-from nsync.core.namespace.keys import Fact, anchor_of, key_bytes, key_of
+from nsync.core.namespace.keys import Fact, anchor_of, key_bytes, typed_key
 from nsync.errors import ConfigError
 
 FEW_FACTS = 256
@@ -81,7 +81,7 @@ class FactSet:
         query = "SELECT * FROM facts ORDER BY anchor, fact"
         ordered = sorted(self._few) if self._database is None else self._database.execute(query)
         for _, rows in groupby(ordered, itemgetter(0)):
-            part += [key_of(codec.load(fact)) for _, fact in rows]
+            part += [typed_key(codec.load(fact)) for _, fact in rows]
             if len(part) >= PART_FACTS:
                 yield part
                 part = []

@@ -30,7 +30,7 @@ from nsync.core.charter.verbs import needs_acknowledgement
 from nsync.core.log.branches import LogPosition
 from nsync.core.log.segment import Header
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact, Key, ends_of, fact_of, key_of
+from nsync.core.namespace.keys import Did, Fact, Key, ends_of, fact_of, typed_key
 from nsync.core.namespace.ops import STATEMENTS_KIND, count_ops, stored_op
 from nsync.core.namespace.runs import common_topic
 from nsync.core.namespace.sheets import SHEET_KIND, Sheet, read_sheet
@@ -161,12 +161,12 @@ class _Group:
         packed = self._sheets_to_pack(ops, instance)
         single_ops = [op for op in ops if op.sheet is None or op.sheet.first not in packed]
         packed_ops = [op for op in ops if op.sheet is not None and op.sheet.first in packed]
-        in_sheets = {fact_of(key_of(key)) for op in packed_ops for key in op.decoded.values}
+        in_sheets = {fact_of(typed_key(key)) for op in packed_ops for key in op.decoded.values}
 
         advance(catalogue.branches, branch, header)  # the rules know only what is applied
         statements, void_count = [], 0
         for position, op, _ in ops:
-            for key in map(key_of, op.values):
+            for key in map(typed_key, op.values):
                 slot = catalogue.statements.slot_of(key, position, op)
                 ruling = catalogue.rulings.ruling(key, slot)
                 statements.append((key, slot, ruling.effective))
@@ -203,7 +203,7 @@ class _Group:
         for _, op in self._catalogue.statements.ops(positions):
             _require_plain(op)
             for wire, value in op.values.items():
-                if needs_acknowledgement(key := key_of(wire), value is RETRACT, value):
+                if needs_acknowledgement(key := typed_key(wire), value is RETRACT, value):
                     raise NotInMemory("it acknowledges a statement that has waited")
                 keys.add(key)
         return keys
@@ -228,7 +228,7 @@ class _Group:
         statements: list[tuple[Key, Any]] = []
         try:
             for position, op, _ in _decoded(branch, header.first, header.stamp, raw_ops):
-                statements += zip(map(key_of, op.values), op.values.values())
+                statements += zip(map(typed_key, op.values), op.values.values())
                 if len(statements) >= AHEAD_STATEMENTS_MAX:
                     self._read_until[branch] = position.seq
                     break

@@ -26,7 +26,7 @@ from nsync.core.charter.charter import organisation_of
 from nsync.core.charter.permissions import EFFECTIVE, VOID, WAITING
 from nsync.core.log.branches import LogPosition
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import key_of
+from nsync.core.namespace.keys import typed_key
 from nsync.core.namespace.runs import RunTopic
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.changes import ChangedRun
@@ -124,7 +124,7 @@ class RunCheck:
         one_of_each_kind = {(value is None, *map(name.startswith, prefixes)): name for name, value in op.values.items()}
         decoded = statements.reader.op(op.position)
         validities = {
-            self._catalogue.rulings.ruling(key_of(key), statements.slot_of(key, op.position, decoded)).validity
+            self._catalogue.rulings.ruling(typed_key(key), statements.slot_of(key, op.position, decoded)).validity
             for key in op.topic.keys(list(one_of_each_kind.values()))
         }
         return validities.pop() if len(validities) == 1 else None

@@ -18,7 +18,7 @@ import zstandard
 from rucio.db.sqla.constants import ReplicaState
 
 from nsync.core.namespace import codec, fields, runs
-from nsync.core.namespace.keys import Attribute, Did, Rse, did_of, fact_of, key_of
+from nsync.core.namespace.keys import Attribute, Did, Rse, did_of, fact_of, typed_key
 from nsync.core.namespace.ops import Assert, Statement, checked_op
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import hashed_paths
@@ -108,7 +108,7 @@ class RunFinder:
                 continue
             ops.append(op)
             if topic.rse is not None and (name := next(filter(values.get, names), None)) is not None:
-                self.samples[topic] = Assert(key_of(*topic.keys([name])), values[name])
+                self.samples[topic] = Assert(typed_key(*topic.keys([name])), values[name])
         self._ops.append(zstandard.compress(codec.pack(ops), 1))
         return refused
 
@@ -239,7 +239,7 @@ class RunFinder:
         sample_of = dict(zip(kind_of.values(), kind_of))
         sample_names = list(sample_of.values())
         forbidden_kinds = set()
-        for name, key in zip(sample_names, map(key_of, topic.keys(sample_names))):
+        for name, key in zip(sample_names, map(typed_key, topic.keys(sample_names))):
             if not rulings.may_say(me, key, paths[name] is None, paths[name]):
                 forbidden_kinds.add(kind_of[name])
         if not forbidden_kinds:
