@@ -88,7 +88,7 @@ def test_the_typed_dicts_have_the_keys_and_types_of_the_rest_api() -> None:
     described = {
         results.Summary: [summary],
         results.Record: [summary, record],
-        results.File: [file],
+        results.ListedFile: [file],
         results.Source: [file["properties"]["replicas"]["items"]],
         results.Counts: [schemas["counts"]],
     }

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
 import sys
 from collections.abc import Iterator
 from enum import Enum
@@ -35,7 +36,13 @@ def reference() -> str:
             value = getattr(module, name)
             if not inspect.ismodule(value):
                 blocks += [f"### `{name}`", *_describe(module.__name__, name, value, tables)]
-    return "\n\n".join(blocks)
+    return _without_core_keys("\n\n".join(blocks))
+
+
+def _without_core_keys(text: str) -> str:
+    """Names each key as programs know it. The source tells it from the core's by a module."""
+    text = re.sub(r"\b(?:keys|names|public)\.(Did|Key|Rse)\b", r"\1", text)
+    return re.sub(r"Union\[(\w+), \1\]", r"\1", text)
 
 
 def _describe(module: str, name: str, value: object, tables: Tables) -> Iterator[str]:

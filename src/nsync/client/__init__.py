@@ -21,7 +21,7 @@ from nsync.client.citing import cite
 from nsync.client.download import Download, FileResult, FilesMissing, download_files
 from nsync.client.download.results import FileState
 from nsync.client.reader import DataIncomplete, DataNotFound, Reader, WrongRequest
-from nsync.client.reader.results import Child, Counts, File, Named, Record, Source, Summary, Totals
+from nsync.client.reader.results import Child, Counts, ListedFile, Named, Record, Source, Summary, Totals
 from nsync.client.reader.shapes import Json
 from nsync.records.authors import Creator
 from nsync.records.bibtex import as_bibtex
@@ -56,13 +56,13 @@ __all__ = [
     "DataIncomplete",
     "DataNotFound",
     "Download",
-    "File",
     "FileResult",
     "FileState",
     "FilesMissing",
     "Found",
     "Funder",
     "Json",
+    "ListedFile",
     "Named",
     "NsyncClient",
     "OnPublish",

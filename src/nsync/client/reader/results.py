@@ -50,7 +50,7 @@ class _RecordExtras(Summary, total=False):
     related: list[Json]
     inner_parts: list[Json]
     inner_scopes: list[str]
-    file: File
+    file: ListedFile
 
 
 class Record(_RecordExtras):
@@ -83,7 +83,7 @@ class _FileExtras(Named, total=False):
     home: Optional[str]
 
 
-class File(_FileExtras):
+class ListedFile(_FileExtras):
     """Describes a file. `other_paths` and `home` may be absent."""
 
     path: str
