@@ -12,6 +12,7 @@ from sqlalchemy import event, text
 
 import nsync
 from nsync import Namespace, SigningKey, attach, dataset, detach, file, set_metadata
+from nsync.core.namespace.names import core_key
 from nsync.library import content, duties, inventories, reading
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.transaction import Transaction
@@ -239,4 +240,4 @@ def test_a_backlog_writes_the_catalogue_for_many_changesets_at_once():
 def assert_inventories_are_true(namespace):
     for did, entry in namespace.dids(opendata="PUBLIC"):
         with namespace._database.reading() as tx:
-            assert entry.inventory == inventories.sum_of(tx.catalogue, did, entry)
+            assert entry.inventory == inventories.sum_of(tx.catalogue, core_key(did), entry)
