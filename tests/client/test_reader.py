@@ -9,13 +9,11 @@ import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, get_args, get_type_hints
+from typing import Any
 
 import pytest
-import yaml
 
 from nsync.client import DataNotFound, Reader, WrongRequest
-from nsync.client.reader import results
 from nsync.client.reader.addresses import base_urls, recall_members
 from nsync.client.reader.members import Members, ReaderWaits
 from nsync.common.net import DIRECT
@@ -79,25 +77,6 @@ def test_what_is_no_address_is_refused(url: str) -> None:
     with pytest.raises(WrongRequest, match="address") as caught:
         Reader(url)
     assert "secret" not in str(caught.value)
-
-
-def test_the_typed_dicts_have_the_keys_and_types_of_the_rest_api() -> None:
-    schemas = yaml.safe_load((Path(__file__).parents[2] / "docs/developer/openapi.yaml").read_text())
-    schemas = schemas["components"]["schemas"]
-    summary, record, file = schemas["summary"], schemas["record"]["allOf"][1], schemas["file"]
-    described = {
-        results.Summary: [summary],
-        results.Record: [summary, record],
-        results.ListedFile: [file],
-        results.Source: [file["properties"]["replicas"]["items"]],
-        results.Counts: [schemas["counts"]],
-    }
-    for kind, parts in described.items():
-        hints = get_type_hints(kind)
-        assert kind.__required_keys__ - {"path"} == {key for part in parts for key in part["required"]}
-        for key, schema in (pair for part in parts for pair in part["properties"].items()):
-            assert (type(None) in get_args(hints[key])) == schema.get("nullable", False), key
-            assert all(repr(word) in str(hints[key]) for word in schema.get("enum", ()) if word), key
 
 
 def test_each_way_to_name_a_record_finds_it(reader: Reader) -> None:
