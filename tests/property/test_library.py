@@ -13,6 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 import nsync
 from nsync import Namespace, NoEffect, NoEffectWarning, SigningKey
+from nsync.core.namespace.names import core_key
 from nsync.library import duties, inventories
 from tests.property.plain_namespace import PlainNamespace
 from tests.support.plugins.repetitions import times
@@ -104,7 +105,7 @@ def check_inventories(namespace):
     duties.describe_own_data(namespace._database)
     for did, entry in namespace.dids(f"{namespace.instance}.o", "PUBLIC", did_type="collection"):
         with namespace._database.reading() as tx:
-            assert entry.inventory == inventories.sum_of(tx.catalogue, did, entry)
+            assert entry.inventory == inventories.sum_of(tx.catalogue, core_key(did), entry)
 
 
 class Histories(RuleBasedStateMachine):
