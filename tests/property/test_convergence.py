@@ -1,7 +1,7 @@
 """Tests strong eventual consistency: copies that have merged the same changes are equal.
 
 The first part plays histories of three to five `Namespace`s, which gossip over a faulty network.
-The second part has the laws of merging for `ORSet` and `LWWMap`. docs/developer/convergence.md
+The second part has the laws of merging for `ORSet` and `LWWMap`. docs/reference/convergence.md
 states the guarantee, and tests/models/planted/divergence_faults.py shows that these tests can fail.
 """
 
