@@ -4,7 +4,8 @@ Usually it tries a sample. With the variable NSYNC_LONG it tries the full number
 cases in each run. With NSYNC_RANDOM, Hypothesis draws the full number of new examples.
 
 `times` gives a size within a test, which then runs in both tiers. `sampled` and `seeds` give the
-parameters of a test, each of which runs in one tier.
+parameters of a test, each of which runs in one tier. The marker `sample` does that by the ids of
+the cases, for a test with several parameters.
 """
 
 from __future__ import annotations
@@ -12,9 +13,10 @@ from __future__ import annotations
 import ast
 import os
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Collection, Generator
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 import pytest
 from hypothesis import is_hypothesis_test, settings
@@ -98,6 +100,21 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         for name, text in report.user_properties:
             if name == "played":
                 terminalreporter.line(text)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_pycollect_makeitem() -> Generator[None, Any, Any]:
+    """Puts a case into the long tier, unless the marker `sample` names the end of its id."""
+    made = yield
+    cases = [case for case in made if isinstance(case, pytest.Function)] if isinstance(made, list) else []
+    if cases and (sample := cases[0].get_closest_marker("sample")):
+        for name in sample.args:
+            if not any(case.callspec.id.endswith(name) for case in cases):
+                raise ValueError(f"{cases[0].originalname} has no case {name!r} for its sample")
+        for case in cases:
+            if not case.callspec.id.endswith(sample.args):
+                case.add_marker(pytest.mark.long)
+    return made
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

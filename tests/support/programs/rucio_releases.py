@@ -26,7 +26,7 @@ def installed(release: str, with_dependencies: bool = False) -> Path:
     this release allows, which takes a minute more."""
     wanted = [f"rucio[postgresql]=={release}"] if with_dependencies else ["--no-deps", f"rucio=={release}"]
     name = f"{release}-{'whole' if with_dependencies else 'alone'}"
-    return _once(name, lambda part: _pip("install", "--no-compile", "--target", str(part), *wanted))
+    return made_once(name, lambda part: _pip("install", "--no-compile", "--target", str(part), *wanted))
 
 
 def newest() -> str:
@@ -44,10 +44,11 @@ def own_python(release: str) -> Path:
         venvs.run(sys.executable, "-m", "venv", "--without-pip", part)
         _pip("--python", str(part), "install", "--no-compile", f"rucio[postgresql]=={release}", "gunicorn")
 
-    return _once(f"{release}-venv", make) / "bin" / "python"
+    return made_once(f"{release}-venv", make) / "bin" / "python"
 
 
-def _once(name: str, make: Callable[[Path], object]) -> Path:
+def made_once(name: str, make: Callable[[Path], object]) -> Path:
+    """Returns a folder that all processes of the tests share. The first one calls `make`."""
     FOLDER.mkdir(exist_ok=True)
     with (FOLDER / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
