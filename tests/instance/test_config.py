@@ -180,7 +180,7 @@ def test_all_lists_take_commas_and_lines(options: Options, between: str) -> None
     ("option", "values"),
     [
         ("shared_scopes", ("cms open", "cms;cms.open", '"cms"', "[cms]", "cms.*", "cms.open # not this, cms")),
-        ("private_metadata", ("a b", "a;b", "'a'", "“a”", "a # ours", "authors[].email", "a\u200b")),
+        ("private_metadata", ("a b", "a;b", "a|b", "'a'", "“a”", "a # ours", "authors[].email", "a\u200b")),
         ("scope_map", ("atlas", "atlas:", ":far", "atlas:a:b", "atlas:far away")),
         ("mirrors", ("atlas;belle2", '"all"', "atlas # not all")),
         ("fts", ("fts.example.org", "https://", "https://a https://b", "https://a;https://b")),

@@ -46,6 +46,10 @@ def datacite(right, available=None):
         ({"access": [{"status": "dandi:EmbargoedAccess", "embargoedUntil": "2029-01-01"}]}, ["access.embargoedUntil"]),
         ({"paper": {"Press-Embargo": {"lifted": "2026-06-15T13:00Z"}}}, ["paper.Press-Embargo.lifted"]),
         ({"embargo_lift": "04.03.2027", "embargo_year": 2026}, ["embargo_lift", "embargo_year"]),
+        ({"dc.date.embargoEnd": "info:eu-repo/date/embargoEnd/2027-03-01"}, ["dc.date.embargoEnd"]),
+        ({"under_embargo": "yes", "info": {"embargo": True}}, ["under_embargo", "info.embargo"]),
+        ({"embargo_note": "Do not release before March 2027"}, ["embargo_note"]),
+        ({"embargo_ends": 1803859200, "embargo_lift": 20270301}, ["embargo_ends", "embargo_lift"]),
     ],
 )
 def test_each_key_that_closes_the_data_is_named(document, keys):
@@ -68,6 +72,8 @@ def test_each_key_that_closes_the_data_is_named(document, keys):
         {"access": [7], "dates": 7, "rights": [None, {"title": {}}], "metadata": "text"},
         {"is_embargoed": False, "embargo_days": 3650, "embargo_reason": "ticket 4711", "embargo_start": "2026-01-01"},
         {"old": {"embargo": {"active": False, "until": "2099-01-01"}}, "_nsync": {"paths": {"embargo": "2099"}}},
+        {"embargo_ends": 1600000000, "embargo_lift": 20260101, "embargo_lifted": True, "under_embargo": "no"},
+        {"dc.date.embargoEnd": "info:eu-repo/date/embargoEnd/2026-06-01", "embargo_note": "ended in March 2025"},
         None,
         [],
     ],

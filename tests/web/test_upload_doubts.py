@@ -23,12 +23,13 @@ from nsync.client.upload.checks import Doubted
 from nsync.core.namespace.keys import Did
 from nsync.records.doubts import Kind
 from nsync.records.file_lists import UNKNOWN_LENGTH
+from nsync.rucio_bridge.completeness.causes import advice_under_embargo
 from tests.support.bridge.backups import suspected
 from tests.support.bridge.taking_back import publish, withdraw
 from tests.support.databases.instances import everything
 from tests.support.web.guest_server import guest_token
 from tests.support.web.storage_site import SCOPE, SESSION
-from tests.support.web.uploaded_records import PRIVATE, RSE, planted, run
+from tests.support.web.uploaded_records import CLOSED_RSE, PRIVATE, RSE, planted, run
 from tests.support.web.uploaded_records import site as site
 
 pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
@@ -276,3 +277,33 @@ def test_zarr_stores_and_a_checkout_meet_no_refusal(site, tmp_path):
     subprocess.run(["git", "init", "--quiet", code], check=True)
     for state in ("--record", "--publish"):
         assert files_of("--skip", state, f"{PRIVATE}:code", code) == 3
+
+
+def test_an_embargo_covers_the_bytes_by_whichever_collection_they_are_reached(site, tmp_path):
+    atlas, client, folder = site.atlas, Client(), planted(tmp_path / "data", {"a": "boxed"})
+    inner, sample, file = (f"{PRIVATE}:{name}" for name in ("boxed", "sample", "boxed--a"))
+    assert run(f"--rse={CLOSED_RSE}", "--record", inner, folder).exit_code == 0
+    for name, did_type, child, document in (
+        ("box", DIDType.CONTAINER, "boxed", EMBARGOED),
+        ("sample", DIDType.DATASET, "boxed--a", {"title": "A sample"}),
+    ):
+        atlas.add_did(PRIVATE, name, did_type)
+        atlas.attach(PRIVATE, name, [(PRIVATE, child)])
+        atlas.add_open_data(PRIVATE, name)
+        client.update_opendata_did(scope=PRIVATE, name=name, meta=document)
+    for command in (("--record", inner, folder), ("--publish", inner), ("--publish", sample)):
+        said = str(refused(site, *command))
+        assert (f"the draft {PRIVATE}:box," in said, "rucio rule add" in said) == (True, False), command
+    with atlas.bridge.database.reading() as tx:
+        assert "do not copy it" in advice_under_embargo(tx, Did(PRIVATE, "boxed--a"), Did(PRIVATE, "sample")).fix
+
+    client.update_opendata_did(scope=PRIVATE, name="box", meta={"title": "Open"})
+    assert run("--record", inner, folder).exit_code == 0
+    client.set_metadata(PRIVATE, "boxed--a", "embargo_until", "2099-01-01")
+    assert f"{file} states an embargo" in str(refused(site, "--publish", sample))
+    client.delete_metadata(PRIVATE, "boxed--a", "embargo_until")
+    assert run("--yes", "--publish", inner).exit_code == 0
+
+    atlas.work()
+    client.update_opendata_did(scope=PRIVATE, name="box", meta=EMBARGOED)
+    assert run("--yes", "--publish", sample).exit_code == 0, "its file is public already"

@@ -45,7 +45,7 @@ class ListForm(NamedTuple):
 
 LISTS = {
     "private_metadata": ListForm(
-        re.compile(r"""[^\s"'“”‘’;#\[\]]+""").fullmatch,
+        re.compile(r"""[^\s"'“”‘’;#|\[\]]+""").fullmatch,
         "a key or a pattern, as review_*; a ? stands for a blank or any other character in a key. Of a path such as"
         " 'authors[].email', write the top-level key: 'authors'",
     ),

@@ -27,11 +27,15 @@ _INSTANT = re.compile(
     r"([T ](?P<hours>[0-9]{2})(:?(?P<minutes>[0-9]{2})(:?(?P<seconds>[0-9]{2}([.,][0-9]+)?))?)?"
     r" ?(Z|UTC|GMT|(?P<sign>[+-])(?P<zone_hours>[0-9]{2})(:?(?P<zone_minutes>[0-9]{2}))?)?)?"
 )
-_OTHER_DATE = re.compile(r"[0-9]{4}([./][0-9]{1,2}){2}|([0-9]{1,2}[-./ ]+\w+|[A-Za-z]+ [0-9]{1,2})[-./, ]+[0-9]{4}")
-"""Matches dates such as 2027/03/04, 04.03.2027 and March 4, 2027. Only their year is certain."""
+_MONTH = "(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*"
+_OTHER_DATE = re.compile(
+    rf"\b([0-9]{{4}}([./][0-9]{{1,2}}){{2}}|([0-9]{{1,2}}[-./ ]+\w+|{_MONTH}( [0-9]{{1,2}})?)[-./, ]+[0-9]{{4}})\b"
+)
+"""Matches dates such as 2027/03/04, 04.03.2027 and March 2027. Only their year is certain."""
+_FLAG = re.compile("(is|has|in|under)?embargo(ed)?(active)?")
 _YEAR = re.compile("[0-9]{4}")
 _OF_TIME = re.compile("year|until|end|date|lift|release")
-"""Matches the keys in which a number of four digits is a year."""
+"""Matches the keys in which a number is a time."""
 
 # The codes are those of COAR's vocabulary of access rights.
 _EMBARGOED = re.compile(r"(?<![a-z])embargo|/c_f1cf", re.IGNORECASE)
@@ -107,8 +111,8 @@ def _embargo_ends(key: str, name: str, value: Any) -> Iterator[Restriction]:
 
 
 def _other_embargoes(document: Any, now: datetime) -> Iterator[Restriction]:
-    """Yields `is_embargoed` if it is true, and each date that has not come in or below a key with
-    "embargo" in its name, at any depth."""
+    """Yields each true flag such as `is_embargoed`, and each date that has not come in or below a
+    key with "embargo" in its name, at any depth."""
     pending = deque([("", document)])
     while pending:
         path, value = pending.popleft()
@@ -125,10 +129,24 @@ def _other_embargoes(document: Any, now: datetime) -> Iterator[Restriction]:
 def _states_embargo(name: str, value: str, now: datetime) -> bool:
     if name == "isembargoed":
         return value.lower() not in _NO_EMBARGO
+    if _FLAG.fullmatch(name) and value.lower() in ("true", "yes", "1"):
+        return True
+    if re.fullmatch("[0-9]+", value):
+        return bool(_OF_TIME.search(name)) and _is_later_number(value, now)
     if _DATE.fullmatch(value):
-        is_number = _YEAR.fullmatch(value) and not _OF_TIME.search(name)
-        return not is_number and not _has_passed(value, now)
-    return bool(_OTHER_DATE.fullmatch(value)) and not _has_passed(_YEAR.findall(value)[-1], now)
+        return not _has_passed(value, now)
+    if instant := _INSTANT.search(value):  # as in info:eu-repo/date/embargoEnd/2027-03-01
+        return not _has_passed(instant[0], now)
+    return any(not _has_passed(_YEAR.findall(date[0])[-1], now) for date in _OTHER_DATE.finditer(value))
+
+
+def _is_later_number(digits: str, now: datetime) -> bool:
+    """Tells whether a year, a day as 20270301, or the seconds or ms since 1970 have yet to pass."""
+    if len(digits) == len("2027"):
+        return not _has_passed(digits, now)
+    if len(digits) == len("20270301"):
+        return digits > now.strftime("%Y%m%d")
+    return len(digits) in (10, 13) and int(digits[:10]) > now.timestamp()
 
 
 def _available(key: str, dates: Any) -> Iterator[Restriction]:

@@ -27,6 +27,7 @@ from typing import NamedTuple, Optional
 
 from more_itertools import map_reduce
 
+from nsync.common.clocks import wall_ms
 from nsync.common.wording import printable
 from nsync.core.catalogue.entries import Conflict, ReplicaEntry, RseEntry
 from nsync.core.catalogue.readings import shown
@@ -35,6 +36,8 @@ from nsync.core.namespace.blanks import is_json
 from nsync.core.namespace.keys import Did, Fact, Replica, Rse
 from nsync.core.namespace.storage import DOWN
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables import embargoes
+from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.opendata import has_too_large_record_id
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.completeness import losses
@@ -107,6 +110,16 @@ def advice_for_unreadable(tx: RucioTransaction, did: Did, root: Did) -> Advice:
         else:  # one offer that should work outweighs all others
             return Advice(FIX_UNREADABLE_HERE, tx.me.name)
     return Advice(fix, who)
+
+
+def advice_under_embargo(tx: RucioTransaction, did: Did, root: Did) -> Advice:
+    """Returns the advice for an own file of `root` that nobody may copy yet; otherwise nothing."""
+    if not embargoes.covering(tx.session, [names_of(did)], wall_ms()):
+        return Advice()
+    return Advice(
+        f"do not copy it, since it or a draft that holds it states an embargo or restricted access; take these data out"
+        f" of {root} until they are open"
+    )
 
 
 def _foreign_offers(tx: RucioTransaction, did: Did) -> list[tuple[Rse, RseEntry]]:

@@ -19,9 +19,10 @@ from sqlalchemy.orm import Session
 from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
 from nsync.records.doubts import Doubt, Kind, Lifetime, Publication, causes, distinct, doubts, has_checksums_of, refusal
-from nsync.rucio_access.tables import lifetimes
+from nsync.rucio_access.tables import embargoes, lifetimes
 from nsync.web.guests.rights import DidName
 from nsync.web.uploads import shared_storage
+from nsync.web.uploads.federation import public_among
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.record_content import RecordContent
 from nsync.web.uploads.request import Upload, UploadedFiles, is_guest, to_store
@@ -55,7 +56,31 @@ def of_files(session: Session, upload: Upload, missing: Missing) -> list[Doubt]:
         stated = [doubt._replace(cause=f"{doubt.cause}, with: {correction}") for doubt in stated]
         stated += judged(Publication(metadata=content.metadata()))
         found += stated if is_shared else at_shared_rse(upload, stated)
+    if is_shared or is_rse_shared:
+        gained = _dids([*missing.to_attach, *missing.to_store])
+        stated = embargoes_over(session, [dataset, *(DidName(*did.names) for did in gained)], judged_apart=[dataset])
+        found += stated if is_shared else at_shared_rse(upload, stated)
     return found
+
+
+def embargoes_over(session: Session, dids: Collection[DidName], judged_apart: Collection[DidName]) -> list[Doubt]:
+    """Returns a doubt for each embargo that covers some of `dids` that are not public yet, unless
+    one of `judged_apart` states it."""
+    now_ms = wall_ms()
+    if not embargoes.covering(session, dids, now_ms).keys() - judged_apart:  # as nearly always
+        return []
+    found = []
+    for holder, (key, _) in sorted(
+        embargoes.covering(session, set(dids) - public_among(session, dids), now_ms).items()
+    ):
+        did = DidName(*holder)
+        if did not in judged_apart:
+            what = did if did in dids else f"the draft {did}, which holds some of these data,"
+            remedy = "wait until they are open, and correct it if they are"
+            found.append(
+                Doubt(Kind.RESTRICTED, str(did), f"{what} states an embargo or restricted access ({key}); {remedy}")
+            )
+    return [_UNTOLD] if found and is_guest() else found
 
 
 def _lifetimes_of_files(session: Session, upload: Upload, missing: Missing) -> list[Lifetime]:

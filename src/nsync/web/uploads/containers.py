@@ -23,7 +23,7 @@ from nsync.rucio_access.tables.visibility import Audience, Visibility
 from nsync.store.sql.bound_rows import rows_of, same
 from nsync.web.guests.rights import DidName
 from nsync.web.uploads import review
-from nsync.web.uploads.federation import as_node, common, local
+from nsync.web.uploads.federation import common, public_among
 
 PARTS_MAX = 1000
 """Limits the parts of a container, each of which is judged like a record."""
@@ -54,7 +54,7 @@ def content_of(session: Session, container: DidName) -> ContainerContent:
         if suspended := sorted(str(did) for did, row in children.items() if row.state not in (None, "D", "P")):
             raise UnsupportedOperation(f"it holds the SUSPENDED {some_of(suspended)}; detach that, or leave it out")
         stateless = {did for did, row in children.items() if row.state is None} - content.all
-        parts = stateless - _public_among(session, stateless)
+        parts = stateless - public_among(session, stateless)
         content.all.update(children)
         content.drafts.update(did for did, row in children.items() if row.state == "D")
         content.parts.update(parts)
@@ -75,8 +75,3 @@ def amount_of(session: Session, container: DidName) -> tuple[int, int]:
     columns = f"(SELECT count(*) {_IN_DATASET}) AS files, (SELECT sum(x.bytes) {_IN_DATASET}) AS bytes"
     rows = list(look_up(session, columns, "dids c", _KEY, datasets))
     return sum(row.files for row in rows), sum(int(row.bytes or 0) for row in rows)
-
-
-def _public_among(session: Session, dids: set[DidName]) -> set[DidName]:
-    with as_node(session) as tx:
-        return set() if tx is None else set(map(local, tx.visibility(Audience.GUEST).public_among(map(common, dids))))

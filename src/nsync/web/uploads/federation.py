@@ -6,7 +6,7 @@ here, and no other instance would ever follow (R5.2).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import NamedTuple, Optional
 
@@ -20,6 +20,7 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import own_instance, scope_names
 from nsync.rucio_access.tables.scope_names import stored_swaps
+from nsync.rucio_access.tables.visibility import Audience
 from nsync.store import restores
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.catalogue import Catalogue
@@ -67,6 +68,12 @@ def common(did: DidName) -> Did:
 def local(did: Did) -> DidName:
     """Does the opposite."""
     return DidName(scope_names.swapped(did.scope), did.name)
+
+
+def public_among(session: Session, dids: Iterable[DidName]) -> set[DidName]:
+    """Returns those of `dids` that are PUBLIC, or inherit that state."""
+    with as_node(session) as tx:
+        return set() if tx is None else set(map(local, tx.visibility(Audience.GUEST).public_among(map(common, dids))))
 
 
 def refuse_restored(session: Session) -> None:

@@ -78,6 +78,10 @@ class Draft(NamedTuple):
         """Returns all files that become public through it."""
         return {did: file for files in self.content.values() for did, file in files.items()}
 
+    @property
+    def file_names(self) -> list[DidName]:
+        return [DidName(*file.split(":", 1)) for file in self.files]
+
 
 @dataclass
 class Verdict:
@@ -103,6 +107,7 @@ def publish(session: Session, drafts: Sequence[Draft], verdicts: Mapping[DidName
     Raises UnsupportedOperation for what concerns all of them."""
     refuse_restored(session)
     released = [draft.did for draft in drafts]
+    collections = {did for draft in drafts for did in draft.content}
     # Before the first state is set, since that would hide a suspension from the collections below.
     for did, doubt in _suspensions(session, drafts):
         verdicts[did].doubts.append(doubt)
@@ -111,6 +116,7 @@ def publish(session: Session, drafts: Sequence[Draft], verdicts: Mapping[DidName
         with verdict.noting_error():
             _refuse_unfit(session, draft, released)
             verdict.doubts += _doubts(session, draft)
+            verdict.doubts += checks.embargoes_over(session, [*draft.content, *draft.file_names], collections)
             verdict.warnings += _make_public(session, draft)
         yield draft.did
 
@@ -220,7 +226,7 @@ def _withheld(tx: RucioTransaction, drafts: Sequence[Draft]) -> Iterator[tuple[D
         why = "ask the operator of this Rucio" if is_guest() else misread_options.describe(misread)
         raise UnsupportedOperation(f"the node would withhold what becomes PUBLIC now: {why}")
     collections = {common(did): draft for draft in drafts for did in draft.content}
-    files = {common(DidName(*file.split(":", 1))): draft for draft in drafts for file in draft.files}
+    files = {common(file): draft for draft in drafts for file in draft.file_names}
     stored_max = limit_of_node(tx.connection)
     files_max = config.publish_max() if stored_max is None else stored_max
     expected = forecast(tx, collections, files, files_max)
