@@ -8,7 +8,7 @@ import os
 import pickle
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from itertools import count
 from unittest.mock import patch
@@ -16,7 +16,7 @@ from unittest.mock import patch
 import msgpack
 import pytest
 
-from nsync.crdt import Delta, LWWMap, MissingChanges, ORSet
+from nsync.crdt import Delta, LWWMap, MissingChanges, ORSet, containers
 from nsync.crdt.clock import STAMP_MAX
 from nsync.errors import ProtocolError
 from tests.support.deltas import CONTENT, FORMAT_1, sealed, variants
@@ -130,6 +130,18 @@ def test_a_forked_process_is_another_author_that_has_seen_all_earlier_writes():
     os.waitpid(child, 0)
     assert files == {"child", "parent"}
     assert len(files.version) == 2
+
+
+def test_no_thread_writes_during_a_fork():
+    files = ORSet()
+    with ThreadPoolExecutor(1) as pool:
+        containers._before_fork()
+        try:
+            writing = pool.submit(files.add, "late")
+            assert not wait([writing], timeout=0.05).done
+        finally:
+            containers._after_fork()
+    assert files == {"late"}
 
 
 def test_threads_lose_no_change():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import json
 import pickle
+import time
 
 import pytest
 from sqlalchemy import create_engine
@@ -155,3 +156,20 @@ def test_a_conflict_gives_the_values_that_won_and_lost(atlas, cms):
     assert len(set(conflicts)) == len(found)
     (explained,) = pickle.loads(pickle.dumps(atlas.explain(ZIP))).conflicts
     assert (explained.loser_value.size, "loser_value=Identity(" in repr(explained)) == (2, True)
+
+
+def test_the_branches_of_one_log_are_told_apart_although_their_long_values_begin_alike(atlas, cms):
+    atlas.publish(dataset(D))
+    for title in "ABC":
+        with nsync.Namespace.open("sqlite://", CHARTER, KEYS["atlas"]) as clone:
+            clone.pull(atlas)
+            time.sleep(0.002)  # so that the stamps differ
+            clone.publish(opendata(D, meta={"abstract": "x" * 200, "title": title}))
+            cms.pull(clone)
+    values = [(conflict.winner_value["title"], conflict.loser_value["title"]) for _, conflict in cms.conflicts()]
+    assert sorted(values) == [("C", "A"), ("C", "B")]
+
+
+def test_a_scope_has_no_colon():
+    with pytest.raises(ValueError, match="colon"):
+        file({"scope": "atlas:x", "name": "y"}, 1)

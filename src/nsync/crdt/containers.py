@@ -24,19 +24,28 @@ C = TypeVar("C", bound="Mergeable[Any]")
 _PRESENT = stored_value(None)
 
 _copies: WeakValueDictionary[int, Mergeable[Any]] = WeakValueDictionary()
+_forking = threading.local()
 
 
-def _commit_all() -> None:
-    """Runs before a fork. Otherwise both processes would make the pending writes their own, and a
-    removal by one would not undo the addition by the other."""
+def _before_fork() -> None:
+    """Ends the pending changes. Otherwise both processes would make them their own, and a removal
+    by one would not undo the addition by the other. The locks stay held, so that the child gets no
+    copy in the middle of another thread's write."""
+    _forking.locks = []
     for reference in _copies.valuerefs():
         if (copy := reference()) is not None:
-            with copy._lock:
-                copy._state.commit()
+            copy._lock.acquire()
+            _forking.locks.append(copy._lock)
+            copy._state.commit()
+
+
+def _after_fork() -> None:
+    while _forking.locks:
+        _forking.locks.pop().release()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_commit_all)
+    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)
 
 
 class Mergeable(Generic[K]):

@@ -53,7 +53,10 @@ def dids(given: Iterable[Name]) -> set[keys.Did]:
 
 def scope_name(given: Any) -> str:
     """Returns the name of a scope, also of the InternalScope that Rucio's daemons have."""
-    return text(getattr(given, "external", given), "scope")
+    scope = text(getattr(given, "external", given), "scope")
+    if ":" in scope:  # its DIDs would equal those of another scope
+        raise ValueError(f"scope={scope!r} has a colon")
+    return scope
 
 
 def text(given: Any, argument: str) -> str:

@@ -1,7 +1,7 @@
 """Gives programs conflicts and explanations, with the values that won and lost.
 
 A stored conflict has only texts. Its values are read again from the statements about its DID: the
-loser is the statement that the rules describe by the same text.
+loser is the statement that the rules describe by the same text and stamp.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Optional
 
 from nsync.core.catalogue import entries, explain, large_fields, opendata
-from nsync.core.catalogue.entries import DidEntry, plain_field
+from nsync.core.catalogue.entries import DidEntry, plain_field, time_of
 from nsync.core.catalogue.readings import Side, SlotReader, side_of
 from nsync.core.catalogue.state import DidStatements
 from nsync.core.namespace import fields, keys
@@ -25,8 +25,8 @@ class Conflict(entries.Conflict):
     for people. Programs read `field`, `winner_value` and `loser_value`, which are no items of the
     tuple, so that it can be hashed.
 
-    These three are None if no other value was stated, as for an attachment that is overruled, or
-    for a large value that is not whole.
+    These three are None if no other value was stated, as for an attachment that is overruled, for a
+    large value that is not whole, or if two branches stated like values with the same stamp.
     """
 
     field: Optional[str] = None
@@ -74,10 +74,15 @@ def with_values(
     for dids in catalogue.batches(list(by_did), PAGE_DIDS):
         shown = catalogue.entries(dids)
         for did, about in catalogue.about(dids).items():
-            sides = {reader.text_of(side): (key, side.slot.value) for key, side in _sides(reader, did, about)}
+            sides = defaultdict(list)
+            for key, side in _sides(reader, did, about):
+                sides[reader.text_of(side), time_of(side.slot.stamp)].append((key, side.slot.value))
             for conflict in by_did[did]:
-                if conflict.loser in sides and isinstance(entry := shown.get(did), DidEntry):
-                    conflict.field, conflict.winner_value, conflict.loser_value = _values(entry, *sides[conflict.loser])
+                fitting = sides[conflict.loser, conflict.stamps.rpartition("loser ")[2]]
+                # A long value is cut in its text, so the branches of one log can look alike.
+                is_certain = fitting and all(side == fitting[0] for side in fitting)
+                if is_certain and isinstance(entry := shown.get(did), DidEntry):
+                    conflict.field, conflict.winner_value, conflict.loser_value = _values(entry, *fitting[0])
     return found
 
 
