@@ -31,7 +31,8 @@ class _CompiledSql(LRUCache[Any, Any]):
 
 def _for_all_engines(key: tuple[Any, ...]) -> tuple[Any, ...]:
     dialect, *rest = key
-    return type(dialect), dialect.server_version_info, getattr(dialect, "_json_serializer", None), *rest
+    kind = (type(dialect), type(dialect.identifier_preparer), getattr(dialect, "_json_serializer", None))
+    return *kind, dialect.server_version_info, *rest
 
 
 def _share_compiled_sql() -> None:
