@@ -55,6 +55,8 @@ def cite(wanted: tuple[str, ...], form: str, url: Optional[str], json_: bool) ->
             warn(draft_sentence(citation.did))
         if citation.is_suspended:
             warn(suspended_sentence(citation.did, citation.tombstone, citation.related))
+        if citation.superseded_by:
+            warn(f"{citation.did} has a newer version: {citation.superseded_by}")
         if citation.missing:
             warn(f"{citation.did} has no {', '.join(citation.missing)}; only its curator can add that")
     if json_:

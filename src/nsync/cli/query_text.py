@@ -21,6 +21,7 @@ from nsync.client.reader import did_of, why_unreadable
 from nsync.common.wording import printable, size
 from nsync.core.namespace.fields import NUMBER_MAX, SUSPENDED
 from nsync.records.facets import FACETS
+from nsync.records.relations import newest_version
 from nsync.records.true_names import paths_of
 
 _Line = dict[str, Any]
@@ -134,6 +135,7 @@ def _summary(line: _Line, is_terminal: bool) -> _Cells:
         "has parts" if line.get("has_parts") else _length_cell(line.get("length")),
         _completeness_cell(line),
         line.get("state"),
+        _version_cell(line),
         line.get("home") and f"home {line['home']}",
         line.get("doi") and f"doi:{line['doi']}",
         "" if record_id is None else f"record {record_id}",
@@ -149,8 +151,7 @@ def print_close(hits: Iterable[_Line]) -> None:
     """Prints close hits on stderr, where no program takes them for an answer."""
     for hit in hits:
         marks = [SUSPENDED] if hit["state"] == SUSPENDED else []
-        if completeness := _completeness_cell(hit):
-            marks.append(completeness)
+        marks += filter(None, (_completeness_cell(hit), _version_cell(hit)))
         click.echo(printable("  ".join(["", did_of(hit), *marks, _guess_cell(hit), hit["title"] or ""])), err=True)
 
 
@@ -159,6 +160,11 @@ def _completeness_cell(line: _Line) -> str:
     if line.get("is_incomplete", False) is None and line.get("state") != SUSPENDED:
         return "unchecked"
     return "incomplete" if line.get("is_incomplete") else ""
+
+
+def _version_cell(line: _Line) -> str:
+    newest = newest_version(line)
+    return newest and f"superseded by {newest}"
 
 
 def _guess_cell(line: _Line) -> str:

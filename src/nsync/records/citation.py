@@ -14,7 +14,7 @@ from nsync.records import doi, forms, markup
 from nsync.records.authors import Creator, creators_of
 from nsync.records.description import RecordKeys, describe, tombstone_reason
 from nsync.records.funding import Funder, funders_of
-from nsync.records.relations import leading_on, parts_of, related_identifiers, successors_in
+from nsync.records.relations import leading_on, newest_version, parts_of, related_identifiers, successors_in
 
 TEXT_AUTHORS_MAX = 10
 """Limits the authors in a line of text. A longer list becomes its first author and "et al."."""
@@ -94,6 +94,8 @@ class Citation:
     values."""
     is_draft: bool = False
     """Whether the record is a DRAFT."""
+    superseded_by: str = ""
+    """The DID of the newest version, if that is another record."""
 
     @classmethod
     def of(cls, record: Mapping[str, Any]) -> Citation:
@@ -133,6 +135,7 @@ class Citation:
             funders=funders_of(keys),
             related_details=tuple(related.values()),
             is_draft=bool(record.get("is_draft")),
+            superseded_by=newest_version(record),
         )
 
     @property

@@ -53,7 +53,8 @@ def keys(text: str) -> list[str]:
     Rucio stores any text as a DOI. And a DOI may end with a full stop, as the sentence around it.
     """
     bare = parse(text) or text.strip()
-    return list(dict.fromkeys(map(key, (bare, bare.rstrip(_AFTER + "/")))))
+    ends = _AFTER + ("/)" if bare.count(")") > bare.count("(") else "/")
+    return list(dict.fromkeys(map(key, (bare, bare.rstrip(ends)))))
 
 
 def url(doi: str) -> str:

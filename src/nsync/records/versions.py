@@ -1,65 +1,92 @@
-"""Writes the relations by which the versions of a record lead to each other (R9.11).
+"""Reads and writes what the document of a new version says of its predecessor (R9.11).
 
-nsync's entries name the other version by its DID, so they need no DOI. A curator's file does not
-have them, so they stay when it replaces the document.
+One fact is stored, under ADDED: the DID of the predecessor. The link back and the DOIs are derived
+when they are read.
+
+Release 0.9.0 wrote a relation into both documents instead. A curator's file does not have these
+*copied links*, so they stay when it replaces the document.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Optional
 
 from nsync.records import forms
-from nsync.records.relations import KEYS, NEWER, OLDER, Relation, relations_in
+from nsync.records.file_lists import ADDED, object_in, objects_in
+from nsync.records.relations import KEYS, NEWER, OLDER, relations_in
 from nsync.records.true_names import TrueNames, is_named_after, mark_in, mark_of
 
+SUPERSEDES, BUILDS_ON = "predecessor", "builds_on"
+"""The keys for the predecessor. The second is used if the publisher may not publish that record,
+which then gets no link back."""
+NO_PREDECESSOR = "none"
+"""Stands in the place of a DID, to remove the link."""
 
-def versions_in(document: Any) -> list[Relation]:
-    """Returns the older and newer versions that a document names by their DIDs."""
-    return [relation for relation in relations_in(document) if relation.did and relation.kind in (OLDER, NEWER)]
+
+def link_in(document: Any) -> dict[str, str]:
+    """Returns the one of these keys that a document has, with its DID."""
+    added = object_in(document, ADDED)
+    return {key: added[key] for key in (SUPERSEDES, BUILDS_ON) if isinstance(added.get(key), str)}
+
+
+def with_link(document: Mapping[str, Any], link: Mapping[str, str]) -> dict[str, Any]:
+    """Returns the document with `link` in the place of its own."""
+    if link == link_in(document):
+        return dict(document)
+    added = {key: value for key, value in object_in(document, ADDED).items() if key not in (SUPERSEDES, BUILDS_ON)}
+    return {**document, ADDED: {**added, **link}}
+
+
+def predecessor_of(document: Any) -> Optional[str]:
+    """Returns the DID that an upload has named as the predecessor."""
+    return next(iter([*link_in(document).values(), *(link["did"] for link in copied_links(document, OLDER))]), None)
 
 
 def predecessors_in(document: Any) -> list[str]:
-    """Returns the DIDs of the older ones."""
-    return [version.did for version in versions_in(document) if version.kind == OLDER]
+    """Returns the DIDs of all older versions, also those that a curator has written."""
+    stated = [relation.did for relation in relations_in(document) if relation.did and relation.kind == OLDER]
+    return list(dict.fromkeys([*link_in(document).values(), *stated]))
 
 
-def with_version(document: Mapping[str, Any], kind: str, did: str, doi: Optional[str]) -> dict[str, Any]:
-    """Returns the document with a relation to another version, unless it has that."""
-    if any((version.kind, version.did) == (kind, did) for version in versions_in(document)):
-        return dict(document)
-    # Released servers find a record only by its DOI, and otherwise show the title.
-    entry = {"type": kind, "did": did, **({"doi": doi} if doi else {"title": did})}
-    plain = forms.in_plain_keys(document)
-    for key in KEYS:  # Zenodo has an object under the first
+def copied_links(document: Any, *kinds: str) -> list[Mapping[str, Any]]:
+    """Returns the copied links of these kinds."""
+    return [entry for key in KEYS for entry in objects_in(document, key) if _is_copied(entry, kinds)]
+
+
+def _is_copied(entry: Any, kinds: Iterable[str]) -> bool:
+    if not isinstance(entry, Mapping) or entry.get("type") not in kinds or not isinstance(entry.get("did"), str):
+        return False
+    return len(entry) == 3 and ("doi" in entry or entry.get("title") == entry["did"])
+
+
+def with_copied_links(document: Mapping[str, Any], links: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
+    """Returns the document with those of the links that it lacks."""
+    stated = {(relation.kind, relation.did) for relation in relations_in(document)}
+    lacking, plain = (
+        [link for link in links if (link["type"], link["did"]) not in stated],
+        forms.in_plain_keys(document),
+    )
+    for key in KEYS if lacking else ():  # Zenodo has an object under the first
         if isinstance(entries := plain.get(key) or [], list):
-            return {**document, key: [*entries, entry]}
+            return {**document, key: [*entries, *lacking]}
     return dict(document)
 
 
-def with_versions_of(stored: Any, document: Mapping[str, Any]) -> dict[str, Any]:
-    """Returns a document that replaces `stored`, with the versions that this names."""
-    kept = dict(document)
-    for version in versions_in(stored):
-        kept = with_version(kept, version.kind, version.did, version.doi)
-    return kept
-
-
-def without_predecessors(document: Mapping[str, Any], but: Optional[str] = None) -> dict[str, Any]:
-    """Returns the document without its older versions, except the one with the DID `but`."""
-    others = set(predecessors_in(document)) - {but}
-    kept = dict(document)
+def changing_copied_links(document: Mapping[str, Any], change: Callable[[Any], Any]) -> dict[str, Any]:
+    """Returns the document with `change` of each copied link. None takes the link out."""
+    changed = dict(document)
     for key in KEYS:
         if isinstance(entries := document.get(key), list) and entries:
-            kept[key] = [entry for entry in entries if others.isdisjoint(predecessors_in({key: [entry]}))]
-            if not kept[key]:
-                del kept[key]
-    return kept
-
-
-def with_predecessor(document: Mapping[str, Any], did: str, doi: Optional[str]) -> dict[str, Any]:
-    """Returns the document with `did` in the place of any other predecessor."""
-    return with_version(without_predecessors(document, but=did), OLDER, did, doi)
+            changed[key] = []
+            for entry in entries:
+                if not _is_copied(entry, (OLDER, NEWER)):
+                    changed[key].append(entry)
+                elif (link := change(entry)) is not None:
+                    changed[key].append(link)
+            if not changed[key]:
+                del changed[key]
+    return changed
 
 
 def shared_files(record: str, document: Any, files: Iterable[str]) -> list[str]:

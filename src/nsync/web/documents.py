@@ -1,14 +1,13 @@
-"""Keeps the true names of a record's files, and its other versions, when a user replaces its
-document with Rucio's client. If she publishes a new version so, it gets the checks of one, and its
-predecessor leads on to it (R9.11).
+"""Keeps the true names of a record's files, and its predecessor, when a user replaces its document
+with Rucio's client. If she publishes a new version so, it gets the checks of one (R9.11).
 
-They exist only in the document, so nobody could write them again. A new document that has the key
-ADDED itself is stored as it is: so a curator corrects them, and nsync's uploads state them.
+The names exist only in the document, so nobody could write them again. A new document that has the
+key ADDED itself brings its own: so a curator corrects them, and nsync's uploads state them. Only an
+upload changes the predecessor, so the copy of another record's document brings none.
 """
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import Any
 
@@ -18,8 +17,9 @@ from rucio.db.sqla.constants import OpenDataDIDState
 from sqlalchemy import select
 
 from nsync.records.file_lists import ADDED
+from nsync.records.relations import NEWER, OLDER
 from nsync.records.true_names import TrueNames
-from nsync.records.versions import predecessors_in, with_versions_of
+from nsync.records.versions import copied_links, link_in, predecessors_in, with_copied_links, with_link
 from nsync.rucio_access.host.engine import searching_schema
 from nsync.rucio_access.host.opendata_tables import OpenData, OpenDataDocument
 from nsync.rucio_access.tables.metadata import supports_json
@@ -27,17 +27,18 @@ from nsync.web import rucio_calls
 from nsync.web.guests.rights import DidName
 from nsync.web.uploads import versions
 
-LOG = logging.getLogger(__name__)
-
 
 def guard() -> None:
     """Puts the steps around Rucio's functions."""
-    rucio_calls.wrap(opendata, "update_opendata_did", _leading_on, everywhere=False, optional=["state"])
+    rucio_calls.wrap(opendata, "update_opendata_did", _as_version, everywhere=False, optional=["state"])
     rucio_calls.wrap(opendata, "update_opendata_meta", _with_true_names)
 
 
-def _leading_on(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
+def _as_version(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
     session, did = arguments["session"], {"scope": arguments["scope"], "name": arguments["name"]}
+    if isinstance(given := arguments.get("meta"), dict) and ADDED in given and supports_json(session):
+        stored = session.scalar(select(OpenDataDocument.meta).filter_by(**did).with_for_update())
+        arguments = {**arguments, "meta": with_link(given, link_in(stored))}
     if arguments.get("state") is not OpenDataDIDState.PUBLIC or not supports_json(session):
         return update(**arguments)
     was_draft = session.scalar(select(OpenData.state).filter_by(**did)) is OpenDataDIDState.DRAFT
@@ -50,8 +51,6 @@ def _leading_on(update: Callable[..., Any], arguments: dict[str, Any]) -> Any:
         files = (f"{file['scope'].external}:{file['name']}" for file in list_files(**did, session=session))
         if was_draft and (why := versions.why_not_public(session, record, document, files)) is not None:
             raise rucio_calls.refusal(f"{record} is not published: {why}")
-        for warning in versions.lead_on(session, record):
-            LOG.warning("%s: %s", record, warning)  # Rucio's client would not show it
     return result
 
 
@@ -61,7 +60,7 @@ def _with_true_names(update: Callable[..., Any], arguments: dict[str, Any]) -> A
         return update(**arguments)
     did = {"scope": arguments["scope"], "name": arguments["name"]}
     document = session.scalar(select(OpenDataDocument.meta).filter_by(**did).with_for_update())
-    stored, given = TrueNames(document), with_versions_of(document, given)
+    stored, given = TrueNames(document), with_copied_links(given, copied_links(document, OLDER, NEWER))
     if stored.folder is None and not stored.stored:
         return update(**{**arguments, "meta": given})
     added = stored.kept_in(given, [file["name"] for file in list_files(**did, session=session)])

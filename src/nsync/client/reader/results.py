@@ -31,6 +31,7 @@ class _SummaryExtras(Child, total=False):
     lacks: list[str]
     is_incomplete: Optional[bool]
     has_parts: Optional[bool]
+    superseded_by: dict[str, Optional[str]]
     excerpt: str
 
 

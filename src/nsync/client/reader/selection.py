@@ -28,7 +28,7 @@ from nsync.common.wording import counted, printable
 from nsync.errors import some_of
 from nsync.records.citation import draft_sentence
 from nsync.records.file_lists import object_in, shortfall
-from nsync.records.relations import NEWER, parts_of, related_of
+from nsync.records.relations import NEWER, newest_version, parts_of, related_of
 
 if TYPE_CHECKING:
     from nsync.client.reader.reader import Reader
@@ -117,8 +117,11 @@ class Selection:
                 self.named_for.setdefault(did_of(record), did_of(first))
                 parts = self._examine(record)
                 warn_of_draft(record)
-                if newer := [other for other in related_of(record) if other["relation"] == NEWER]:
-                    log.warning(printable(f"{did_of(record)} has a newer version: {_labels(newer)}"))
+                newer = [
+                    other for other in related_of(record) if other["relation"] == NEWER and "retracted" not in other
+                ]
+                if newest := newest_version(record) or (newer and _labels(newer)):
+                    log.warning(printable(f"{did_of(record)} has a newer version: {newest}"))
                 if self._with_parts:
                     found = list(self._found(record, parts))
                     waiting.extend(found)

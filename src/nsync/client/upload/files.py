@@ -66,6 +66,10 @@ class FileToUpload(NamedTuple):
     fetched_by: Optional[str] = None
     """If it is only a pointer: the command that fetches its data."""
 
+    def did_in(self, scope: str) -> str:
+        """Returns its DID in an upload to this scope. A shared file keeps its own."""
+        return f"{scope if self.shared is None else self.shared[0]}:{self.name}"
+
     def checksums(self) -> dict[str, Any]:
         """Returns the checksums that Rucio keeps. Reads the whole file, once."""
         if self.known_checksums is not None:

@@ -170,7 +170,7 @@ class RecordFiles:
         scope, _, name = did.partition(":")
         if not is_own_file(stored.did(stored.dataset), did, path):
             self.shared.append(path)
-        if did not in stored.dids:
+        if did not in stored.dids or (did in stored.older and stored.older[did]["why_not"] is None):
             assert predecessor is not None
             self.named.append(own._replace(name=name, shared=(scope, predecessor)))
 

@@ -9,7 +9,7 @@ from typing import Any, Callable
 from nsync.client.upload.checks import INCLUDE, Doubted, UploadChecks
 from nsync.client.upload.choice import FileChoice
 from nsync.client.upload.files import UploadRefused
-from nsync.client.upload.record import UploadedRecord, log_warnings
+from nsync.client.upload.record import UploadedRecord, log_warnings, predecessor_in
 from nsync.client.upload.withdrawn_bytes import WithdrawnBytes
 from nsync.common.wording import counted, printable
 from nsync.records.doubts import LISTED_MAX, Doubt, causes
@@ -87,5 +87,6 @@ def _record(answer: Mapping[str, Any]) -> UploadedRecord:
         warnings,
         metadata=answer["metadata"],
         unchanged=unchanged,
+        predecessor=predecessor_in(answer),
         collections=tuple(answer.get("collections", ())),
     )

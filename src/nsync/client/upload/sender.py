@@ -113,7 +113,7 @@ class Sender:
                 raise
             except Exception as error:  # Rucio's protocols raise errors of any class
                 unsent[0].check_unchanged()  # then the storage is not the cause
-                failed = f"{self._scope}:{unsent[0].name} was not stored at {self._rse}"
+                failed = f"{unsent[0].did_in(self._scope)} was not stored at {self._rse}"
                 causes.append(f"{failed} by {protocol['scheme']}://{protocol['hostname']}: {_cause(error)}")
         raise NotStored(f"{causes[-1]}. Nothing was registered; run the upload again to continue it")
 
@@ -125,7 +125,8 @@ class Sender:
         of_rucio = rsemanager.create_protocol(settings, operation, scheme, self._domain, logger=LOG.log)
 
         def pfn_of(file: FileToUpload) -> str:
-            (pfn,) = of_rucio.lfns2pfns({"scope": self._scope, "name": file.name}).values()
+            scope, _, name = file.did_in(self._scope).partition(":")
+            (pfn,) = of_rucio.lfns2pfns({"scope": scope, "name": name}).values()
             return str(pfn)
 
         def by_rucio(connected: Any) -> None:
@@ -157,11 +158,21 @@ class Sender:
         left_over = unregistered(unproven) if unproven else ()
         for file in list(unsent):
             delete = partial(self._delete, protocol["scheme"], file)
-            if file in left_over:
+            is_damaged = file.shared is not None and file in unproven and self._differs(writer, file, pfns[file.name])
+            if file in left_over or is_damaged:
                 delete("")
-            if file in left_over or file not in existing:
+            if file in left_over or is_damaged or file not in existing:
                 self._store(writer, file, pfns[file.name], _temporary_ending(file, pfn_of), delete)
             unsent.remove(file)
+
+    def _differs(self, writer: Writer, file: FileToUpload, pfn: str) -> bool:
+        """Tells whether the storage describes other bytes. Raises an error if it does not answer."""
+        if not self._asks_afterwards:
+            return False
+        facts = writer.stat(pfn, file.bytes)
+        if self._settings["verify_checksum"] is False:
+            facts = facts._replace(checksums={})
+        return _difference(file, facts) is not None
 
     def _store(
         self, writer: Writer, file: FileToUpload, pfn: str, temporary: str, delete: Callable[[str], None]

@@ -78,7 +78,12 @@ def run(
     missing = target.server.reserve([_described(target, file) for file in files], step("reserving"))
     failpoint("upload-reserved")
     on_sent = step("sending")
-    unsent = {index for index, file in enumerate(files) if not file.shared and f"{target.scope}:{file.name}" in missing}
+    # Rucio's row of a shared file is no proof that the storage still has it.
+    unsent = {
+        index
+        for index, file in enumerate(files)
+        if file.did_in(target.scope) in missing or (file.shared and target.server.stores_shared)
+    }
 
     def count_stored(count: int) -> None:
         report(count)
@@ -170,4 +175,4 @@ def _described(target: UploadTarget, file: FileToUpload) -> dict[str, Any]:
 
 def _unregistered(target: UploadTarget, files: Sequence[FileToUpload]) -> list[FileToUpload]:
     missing = target.server.find_missing([_described(target, file) for file in files])
-    return [file for file in files if f"{target.scope}:{file.name}" in missing]
+    return [file for file in files if file.did_in(target.scope) in missing]

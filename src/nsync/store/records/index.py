@@ -13,7 +13,7 @@ from nsync.core.namespace.keys import Attachment, Did, Fact
 from nsync.records.facets import FACETS
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
-from nsync.store.records import full_text
+from nsync.store.records import full_text, versions
 from nsync.store.records.rows import as_published, id_of, row_of
 from nsync.store.schema.records import RANKS, WORDS
 from nsync.store.sql import long_keys, named_values
@@ -82,11 +82,10 @@ def is_behind(connection: Connection) -> bool:
 
 
 def must_be_filled(connection: Connection) -> bool:
-    """Tells whether the index lacks records, or has rows of a release with fewer facets. Those can
-    be searched until then. It reads all rows, so ask it only at a start."""
-    return (
-        is_behind(connection) or connection.execute(select(_ROW.id).where(_LACKS_FACETS).limit(1)).first() is not None
-    )
+    """Tells whether the index lacks records, or has rows of a release with fewer facets or words.
+    Those can be searched until then. It reads all rows, so ask it only at a start."""
+    is_old = _LACKS_FACETS | versions.lacks_words(connection)
+    return is_behind(connection) or connection.execute(select(_ROW.id).where(is_old).limit(1)).first() is not None
 
 
 def lacks_facets(connection: Connection) -> bool:
@@ -202,8 +201,7 @@ def _add(catalogue: Catalogue, records: Mapping[Did, DidEntry]) -> None:
             for did, about in catalogue.about(some).items()
         }
         rows = [
-            row_of(did, published[did], _children(catalogue, did, records), shared_s[did], is_postgresql)
-            for did in some
+            row_of(catalogue, did, published[did], _children(catalogue, did, records), shared_s[did]) for did in some
         ]
         _ADD.run(connection, [[row[column.name] for column in _ROW] for row in rows])
         if not is_postgresql:

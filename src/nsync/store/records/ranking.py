@@ -4,6 +4,8 @@
     then    those that need the keywords or the name too
     last    those that need the abstract, the authors, the software or the content too
 
+A record comes after all these if a newer version of it has the words too.
+
 Within each rank a shorter title comes first, since the words make up more of it. A score for each
 match would cost more with every record. This order has an index, so the database can stop at the
 end of a page. And it is the same at each member, so another one can give the next page.
@@ -12,17 +14,22 @@ end of a page. And it is the same at each member, so another one can give the ne
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Any, NamedTuple, Optional
 
 from sqlalchemy import ColumnElement, Connection, Row, Select, and_, literal, true, tuple_
 
+from nsync.core.namespace.keys import Did
 from nsync.records.search_text import SearchText, Spelling
 from nsync.store import schema
 from nsync.store.records.full_text import facet_word, has
+from nsync.store.records.rows import id_of
 from nsync.store.schema.records import RANKS
 
 _ROW = schema.record.c
 _CURSOR = re.compile(r"([0-2])\.([0-9]{1,12})\.([^:]*):(.*)", re.DOTALL)
+_LAST = 10**11
+"""Stands in a cursor above each length of a title, and each time."""
 
 
 class Cursor(NamedTuple):
@@ -77,6 +84,38 @@ def newest(
         return rows, None
     last = rows[limit - 1]
     return rows[:limit], Cursor(0, last.published_s, last.scope, last.name)
+
+
+def with_superseded_last(
+    connection: Connection,
+    query: Select[Any],
+    text: SearchText,
+    superseded: Mapping[Did, int],
+    after: Cursor,
+    limit: int,
+) -> tuple[list[Row[Any]], Optional[Cursor]]:
+    """Returns what `page` does, or without words what `newest` does. `superseded` has the number of
+    newer versions of some records. These come last, and the oldest at the very end."""
+    is_superseded = _ROW.id.in_(list(map(id_of, superseded)))
+    rows: list[Row[Any]] = []
+    if after.title_chars < _LAST:
+        current = query.where(~is_superseded) if superseded else query
+        rows, following = (
+            page(connection, current, text, after, limit) if text.choices else newest(connection, current, after, limit)
+        )
+        if following is not None or not superseded:
+            return rows, following
+        after = Cursor(len(RANKS) - 1 if text.choices else 0, _LAST)
+    last = {
+        Cursor(after.rank, _LAST + superseded[Did(row.scope, row.name)], row.scope, row.name): row
+        for row in connection.execute(query.where(is_superseded, has_text(connection, text)))
+    }
+    for place in sorted(place for place in last if place > after):
+        if len(rows) == limit:
+            return rows, after
+        rows.append(last[place])
+        after = place
+    return rows, None
 
 
 def _in_rank(connection: Connection, query: Select[Any], text: SearchText, rank: int, after: Cursor) -> Select[Any]:

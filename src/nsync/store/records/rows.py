@@ -22,7 +22,8 @@ from nsync.records import doi, excerpts, facets, markup
 from nsync.records.authors import creators_of
 from nsync.records.citation import CITED_KEYS
 from nsync.records.description import RecordKeys, describe
-from nsync.records.file_lists import stated_name
+from nsync.records.file_lists import ADDED, stated_name
+from nsync.records.versions import SUPERSEDES, link_in
 from nsync.records.words import IndexedWords
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records import full_text
@@ -32,6 +33,11 @@ TITLE_CHARS_MAX = 1000
 PATH_BYTES_MAX = 48
 """Up to which length the index has the path to a value as it is. It has the digest of a longer one,
 since a document can have 400 000 values below one long key."""
+
+LINK_PATHS = (f"{ADDED}.{SUPERSEDES}", "did")
+"""Where `document_keys` has the predecessor, and the DIDs of relations."""
+LINKED = full_text.facet_word("version", "linked")
+"""The word of each record that has one of these."""
 
 _DATE = re.compile(r"(?<![0-9])([12][0-9]{3})(?:-(0[1-9]|1[0-2])(?:-([0-3][0-9]))?)?(?![0-9])")
 
@@ -73,24 +79,46 @@ def is_of_publisher(catalogue: Catalogue, did: Did, slot: Slot) -> bool:
     return catalogue.rulings.ruling(Attribute(did, fields.OPENDATA_META), slot).effective
 
 
+def successor_word(did: str) -> str:
+    """Returns the word of the records that supersede a DID."""
+    return full_text.facet_word("supersedes", did)
+
+
+def _version_words(catalogue: Catalogue, did: Did, document: Any, keys: Mapping[str, list[Any]]) -> list[str]:
+    """Returns the words by which `versions` finds a record. It supersedes only one of its own home,
+    whose document its publisher could have written too (R9.11)."""
+    words = [LINKED] if any(path in keys for path in LINK_PATHS) else []
+    named = link_in(document).get(SUPERSEDES, "")
+    if ":" not in named or keys[LINK_PATHS[0]] != [named]:
+        return words
+    older, key = Did(*named.split(":", 1)), Attribute(did, fields.OPENDATA_META)
+    stated = [slot for slot in catalogue.values([key]).get(key, ()) if is_of_publisher(catalogue, did, slot)]
+    has_same_home = catalogue.charter.home(older.scope) == catalogue.charter.home(did.scope)
+    if has_same_home and all(is_of_publisher(catalogue, older, slot) for slot in stated):
+        words.append(successor_word(named))
+    return words
+
+
 def id_of(did: Did) -> int:
     """Returns the number under which SQLite stores the words of a record."""
     return int.from_bytes(blake2b(str(did).encode(), digest_size=8).digest(), "big", signed=True)
 
 
-def row_of(did: Did, entry: DidEntry, children: Iterable[str], shared_s: int, is_postgresql: bool) -> dict[str, Any]:
+def row_of(catalogue: Catalogue, did: Did, entry: DidEntry, children: Iterable[str], shared_s: int) -> dict[str, Any]:
     """Returns the value of each column. `children` are the names in a container. JSON is text, and
     words are in the form of `full_text.stored`. `shared_s` is when the DID was first shared."""
     document, metadata = document_of(entry), metadata_of(entry)
     description, keys = describe(document, metadata), RecordKeys(document, metadata)
     title = description.title.replace("\0", "")[:TITLE_CHARS_MAX]
-    its_facets = facets.facets_of(keys)
+    its_facets, values_by_path = facets.facets_of(keys), document_keys(document)
+    is_postgresql = catalogue.connection.dialect.name == "postgresql"
 
     words = IndexedWords()  # each rank has the words of the one before it too
     facet_values = list(chain(*its_facets.values()))
     words.add_texts((title or did.name, description.subtitle, *facet_values))
     of_facets = (full_text.facet_word(facet, value) for facet, values in its_facets.items() for value in values)
-    title_words = full_text.stored([*words.so_far(), *of_facets], is_postgresql)
+    of_versions = _version_words(catalogue, did, document, values_by_path)
+    title_words = full_text.stored([*words.so_far(), *of_facets, *of_versions], is_postgresql)
 
     words.add_texts(keyword for keyword in description.keywords if keyword not in facet_values)
     words.add_texts((did.scope, did.name))
@@ -112,7 +140,7 @@ def row_of(did: Did, entry: DidEntry, children: Iterable[str], shared_s: int, is
         "doi_key": entry.doi and doi.keys(entry.doi)[0],
         "record_id": entry.record,
         "metadata": written(metadata),
-        "document_keys": written(document_keys(document)),
+        "document_keys": written(values_by_path),
         "title_words": title_words,
         "key_words": key_words,
         "all_words": full_text.stored(words.so_far(), is_postgresql),

@@ -1,4 +1,4 @@
-"""Marks the hits of a search whose records are incomplete, or have data in parts.
+"""Marks the hits of a search whose records are incomplete, have data in parts, or are superseded.
 
 To count a record as its page does takes a dozen queries. So the results that the node has stored
 decide, with a few queries for all hits. Only a record that they leave in doubt is counted, such as
@@ -24,6 +24,7 @@ from nsync.store.records.documents import may_name_parts, published_documents
 from nsync.web.public.hidden_parts import hides_parts
 from nsync.web.public.holdings import Extent, extent
 from nsync.web.public.records import count_missing_parts, describe_related, inner_parts
+from nsync.web.public.versions import mark_superseded
 from nsync.web.public.view import PublicView
 
 LOG = logging.getLogger(__name__)
@@ -60,6 +61,7 @@ def mark_incomplete(view: PublicView, hits: Sequence[dict[str, Any]]) -> None:
         if did in lacking and not hit["is_incomplete"]:
             hit["is_incomplete"] = lacking[did]
     mark_parts(view, hits)
+    mark_superseded(view, hits)
 
 
 def mark_parts(view: PublicView, lines: Sequence[dict[str, Any]]) -> None:

@@ -6,6 +6,8 @@ are read. Whether a file is shown costs more, and is asked only for about a page
 
 from __future__ import annotations
 
+import fnmatch
+import re
 from collections.abc import Iterator
 from operator import attrgetter
 from typing import Any
@@ -26,9 +28,12 @@ at 9 to 17 CPU microseconds for each."""
 
 
 def page(view: PublicView, located: Located, text: str, cursor: Cursor, limit: int) -> dict[str, Any]:
-    """Returns the next files that have `text` in their names, in any letter case."""
+    """Returns the next files that have `text` in their names, in any letter case. With a star, which
+    stands for any text, it can also be the whole name, with or without its folders."""
     wanted = _compared(text)
-    matching = [link for link, name in _names(view, located) if wanted in _compared(name)]
+    pattern = re.compile(fnmatch.translate(re.sub(r"[\[?]", r"[\g<0>]", f"*/{wanted}")))
+    names = ((link, _compared(name)) for link, name in _names(view, located))
+    matching = [link for link, name in names if wanted in name or ("*" in wanted and pattern.match(f"/{name}"))]
     following = [link for link in matching if cursor.precedes(link.child)]
     following.sort(key=attrgetter("child"), reverse=cursor.is_backward)
     files: dict[Did, None] = {}

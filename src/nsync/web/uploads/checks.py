@@ -24,7 +24,7 @@ from nsync.web.guests.rights import DidName
 from nsync.web.uploads import shared_storage
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.record_content import RecordContent
-from nsync.web.uploads.request import Upload, UploadedFiles, is_guest, to_store
+from nsync.web.uploads.request import Upload, UploadedFiles, is_guest, not_shared
 
 _UNTOLD = Doubt(
     Kind.RESTRICTED, "", "the stored description states an embargo or restricted access; its curator can correct it"
@@ -37,7 +37,7 @@ def of_files(session: Session, upload: Upload, missing: Missing) -> list[Doubt]:
     """Returns the doubts about the files that a dataset gains, after their rows were written."""
     dataset = DidName(upload.scope, upload.dataset)
     content = RecordContent(session, dataset)
-    found = withdrawn_copies(content, {file["name"]: file for file in to_store(missing.to_attach) if "md5" in file})
+    found = withdrawn_copies(content, {file["name"]: file for file in not_shared(missing.to_attach) if "md5" in file})
     is_shared = bool(missing.to_attach) and content.is_shared()
     is_rse_shared = bool(missing.to_store) and shared_storage.is_shared(session, upload.rse)
     if is_shared or (missing.to_attach and upload.record == "public"):

@@ -10,9 +10,11 @@ from rucio.common.exception import DataIdentifierAlreadyExists, UnsupportedOpera
 from rucio.db.sqla.constants import OBSOLETE, DIDAvailability, DIDType, ReplicaState
 from sqlalchemy.orm import Session
 
+from nsync.rucio_access.tables.lifetimes import is_lasting_sql
 from nsync.rucio_access.tables.lookup import Names, look_up
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.rucio_bridge.completeness import how_to_make_available
+from nsync.store.sql.bound_rows import has_row, same
 from nsync.web.uploads import rse_errors
 from nsync.web.uploads.request import PREDECESSOR, Upload, UploadedFiles
 
@@ -33,7 +35,8 @@ class Missing(NamedTuple):
     to_attach: UploadedFiles
     """The files that are not in the dataset."""
     to_protect: UploadedFiles
-    """The files whose replica at the RSE has lost its rules, so that the reaper may take it."""
+    """The files whose replica at the RSE has lost its rules, so that the reaper may take it. Also
+    those that are shared with a predecessor, and have no rule of their own there."""
 
     @property
     def is_nothing(self) -> bool:
@@ -50,8 +53,7 @@ def find(session: Session, upload: Upload) -> Missing:
     rse_id = rse_errors.id_of(session, upload.rse)
     files: dict[Names, Mapping[str, Any]] = {(file["scope"], file["name"]): file for file in upload.files}
     existing = {(row.scope, row.name): row for row in look_up(session, _OF_DIDS, "dids", _KEY, list(files))}
-    shared = {name for name, file in files.items() if PREDECESSOR in file}  # these stay where they are
-    replicas = _replicas(session, rse_id, existing.keys() - shared)
+    replicas = _replicas(session, rse_id, existing.keys())
     attached = _attached(session, upload, existing)
 
     for name, row in existing.items():
@@ -66,9 +68,21 @@ def find(session: Session, upload: Upload) -> Missing:
     def files_not_in(names: Collection[Names]) -> UploadedFiles:
         return [file for name, file in files.items() if name not in names]
 
-    unprotected = [files[name] for name, replica in replicas.items() if replica.tombstone and not replica.lock_cnt]
-    to_store = files_not_in(shared.union(replicas))
-    return Missing(rse_id, files_not_in(existing), to_store, files_not_in(attached), unprotected)
+    unprotected = {name for name, replica in replicas.items() if replica.tombstone and not replica.lock_cnt}
+    shared = {name for name in replicas if PREDECESSOR in files[name]}
+    unprotected |= shared - _with_own_rule(session, upload, rse_id, shared)
+    to_protect = [files[name] for name in sorted(unprotected)]
+    return Missing(rse_id, files_not_in(existing), files_not_in(replicas), files_not_in(attached), to_protect)
+
+
+def _with_own_rule(session: Session, upload: Upload, rse_id: str, files: Collection[Names]) -> set[Names]:
+    """Returns the files that a rule for the file itself keeps at the RSE. One that ends counts only
+    if Rucio would refuse the rule of this upload as its duplicate."""
+    is_fit = f"({is_lasting_sql('q')} OR (q.account = :account AND q.rse_expression = :rse))"
+    is_own = has_row("rules", "q", f"q.id = k.rule_id AND {same('q', 'scope', 'name', of='k')} AND {is_fit}")
+    columns, values = f"k.scope, k.name, k.rse_id, {is_own} AS is_own", {"account": upload.issuer, "rse": upload.rse}
+    locks = look_up(session, columns, "locks k", ("k.scope", "k.name"), list(files), False, **values)
+    return {(lock.scope, lock.name) for lock in locks if lock.is_own and UUID(str(lock.rse_id)) == UUID(rse_id)}
 
 
 def _replicas(session: Session, rse_id: str, files: Collection[Names]) -> dict[Names, Any]:

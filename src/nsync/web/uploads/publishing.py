@@ -179,16 +179,15 @@ def _make_public(session: Session, draft: Draft) -> list[str]:
     asked = {**did._asdict(), **dict.fromkeys(("meta", "doi", "record_id")), "state": "PUBLIC"}
     UploadRegistration(session, draft.upload).need("update_opendata_did", asked)
     publish_with_rule(session, InternalScope(did.scope), did.name)
-    return [*versions.lead_on(session, did), *versions.in_containers(session, did)]
+    return versions.in_containers(session, did)
 
 
 def _unreadable(session: Session, drafts: Sequence[Draft], is_closed: bool) -> Iterator[tuple[DidName, Doubt]]:
     """Yields a doubt for each draft with files that readers could not fetch."""
     for draft in drafts:
-        files = set(draft.files)
         if draft.coming is not None and shared_storage.is_shared(session, draft.upload.rse):
-            files = set(shared_files(str(draft.did), draft.readable, files))  # the upload stores all others there
-        if unreadable := shared_storage.unreadable(session, files):
+            continue  # the upload stores all its files there
+        if unreadable := shared_storage.unreadable(session, draft.files):
             later = "when the other causes have ended, this command says how to copy them"
             advice = later if is_closed else shared_storage.how_to_copy(session, draft.did)
             yield draft.did, shared_storage.doubt(unreadable, advice)

@@ -12,6 +12,7 @@ from nsync.core.namespace import fields
 from nsync.errors import RejectedSegment
 from nsync.records.doubts import OF_FOLDERS
 from nsync.records.file_lists import UNKNOWN_LENGTH
+from nsync.records.versions import NO_PREDECESSOR
 from nsync.web.guests.rights import DidName
 from nsync.web.uploads import request
 
@@ -41,6 +42,8 @@ class WantedRecord(NamedTuple):
     lists_doubts: bool = False
     """Whether a trial returns the doubts, and does not raise them."""
     draft_doubts: Sequence[str] = ()
+    removes_link: bool = False
+    """Whether the record is to have no predecessor."""
     predecessor: Optional[DidName] = None
     """The older version. If it is None, a draft that gets its files has none, and any other record
     keeps its own."""
@@ -73,8 +76,10 @@ def wanted(is_trial: bool) -> WantedRecord:
     if not isinstance(draft_doubts, list):
         raise InvalidObject("draft_doubts should be a list of kinds of doubts")
     predecessor, folder = body.get("predecessor"), body.get("folder")
+    if removes_link := predecessor == NO_PREDECESSOR:
+        predecessor = None
     if predecessor is not None and not request.is_did(predecessor):
-        raise InvalidObject("predecessor should be a DID, written SCOPE:NAME")
+        raise InvalidObject(f"predecessor should be a DID, written SCOPE:NAME, or {NO_PREDECESSOR}")
     if folder is not None and not isinstance(folder, str):
         raise InvalidObject("folder should be the base folder of the true names")
     if not isinstance(reviewed := body.get("reviewed", {}), dict):
@@ -94,6 +99,7 @@ def wanted(is_trial: bool) -> WantedRecord:
         bytes=size,
         lists_doubts=body.get("lists_doubts") is True,
         draft_doubts=[kind.value for kind in OF_FOLDERS if kind in draft_doubts],
+        removes_link=removes_link,
         predecessor=None if predecessor is None else DidName(*predecessor.split(":", 1)),
         folder=folder,
         reviewed=reviewed,

@@ -28,6 +28,8 @@ BYTES_MAX = 2**63 - 1
 NAMED = {"scope": str, "name": str, "bytes": int}
 """What is known of a file before it is read."""
 DESCRIBED = {**NAMED, "adler32": str, "md5": str}
+STORES_SHARED = "stores_shared"
+"""The field by which server and client each say that they treat a shared file like any other."""
 PREDECESSOR = "predecessor"
 """The field of a file that is shared with this older version of the record, so only attached."""
 _CHECKSUMS = re.compile(r"[0-9a-f]{8} [0-9a-f]{32}")
@@ -91,7 +93,7 @@ def files(fields: Mapping[str, type]) -> UploadedFiles:
         is_whole = types == fields or (types == {**fields, PREDECESSOR: str} and is_did(file[PREDECESSOR]))
         if not is_whole or not 0 <= file["bytes"] <= BYTES_MAX or not _has_fit_checksums(file):
             raise InvalidObject(f"each file should have {', '.join(fields)}")
-    check_names(to_store(given), "FILE")
+    check_names(not_shared(given), "FILE")
     if not all(is_did(f"{file['scope']}:{file['name']}") for file in given if PREDECESSOR in file):
         raise InvalidObject("each shared file should have the scope and name of its DID")
     if len({file.get(PREDECESSOR) for file in given} - {None}) > 1:
@@ -101,7 +103,7 @@ def files(fields: Mapping[str, type]) -> UploadedFiles:
     return given
 
 
-def to_store(files: UploadedFiles) -> UploadedFiles:
+def not_shared(files: UploadedFiles) -> UploadedFiles:
     """Returns the files that are not shared with a predecessor."""
     return [file for file in files if PREDECESSOR not in file]
 

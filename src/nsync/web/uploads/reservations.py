@@ -19,7 +19,7 @@ from nsync.rucio_access.tables.lookup import look_up
 from nsync.store import schema
 from nsync.store.sql.queries import chunks
 from nsync.web.uploads.missing import Missing
-from nsync.web.uploads.request import Upload, UploadedFiles, to_store
+from nsync.web.uploads.request import Upload, UploadedFiles
 
 RESERVED_S = 24 * 3600
 """How long a name stays reserved. A client that needs longer reserves it again."""
@@ -52,9 +52,8 @@ def begin(session: Session, upload: Upload, missing: Missing) -> int:
     left_uploads.hand_over(session, [row for row in before if row.rse_id != missing.rse_id])
     refuse_taken(session, upload, missing)
     _delete(session, before)  # not what another user has reserved since: then the insert fails
-    if files := to_store(upload.files):
-        rows = [(*(file[key] for key in _OF_FILES), missing.rse_id, upload.owner, until_ms) for file in files]
-        session.execute(insert(schema.upload), [dict(zip(_COLUMNS, row)) for row in rows])
+    rows = [(*(file[key] for key in _OF_FILES), missing.rse_id, upload.owner, until_ms) for file in upload.files]
+    session.execute(insert(schema.upload), [dict(zip(_COLUMNS, row)) for row in rows])
     return until_ms
 
 
@@ -62,7 +61,7 @@ def end(session: Session, owner: str, rse_id: str, files: UploadedFiles) -> None
     """Ends the reservations. Raises InvalidObject unless the user has them, for this content."""
     rows = list(_reserved(session, files))
     mine = {(row.scope, row.name, row.adler32, row.md5) for row in rows if (row.owner, row.rse_id) == (owner, rse_id)}
-    for file in to_store(files):
+    for file in files:
         if tuple(file[key] for key in _OF_FILES) not in mine:
             raise InvalidObject(f"{file['scope']}:{file['name']} is not reserved for you; upload it again")
     _delete(session, rows)
@@ -90,7 +89,7 @@ def part(session: Session, owner: str, id_: str) -> UploadedFiles:
 
 
 def _reserved(session: Session, files: UploadedFiles) -> Iterator[Any]:
-    names = [(file["scope"], file["name"]) for file in to_store(files)]
+    names = [(file["scope"], file["name"]) for file in files]
     return look_up(session, ", ".join(_COLUMNS), schema.upload.name, ("scope", "name"), names)
 
 

@@ -1,5 +1,5 @@
 """Decides which files a new version of a record shares with its predecessor, and whether it may
-become PUBLIC with them. Then it lets the predecessor lead on to it (R9.11)."""
+become PUBLIC with them. It never changes the predecessor (R9.11)."""
 
 from __future__ import annotations
 
@@ -11,29 +11,23 @@ from typing import Any, Optional
 import flask
 from rucio.common.exception import AccessDenied, DataIdentifierNotFound, UnsupportedOperation
 from rucio.common.types import InternalAccount, InternalScope
-from rucio.core.opendata import update_opendata_meta
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from rucio.gateway.permission import has_permission
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
-from nsync.core.namespace import fields, large_values
-from nsync.core.namespace.canonical_json import written
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.errors import some_of
 from nsync.records.file_lists import ADDED
-from nsync.records.relations import NEWER
 from nsync.records.true_names import TrueNames
-from nsync.records.versions import predecessors_in, shared_files, with_version
+from nsync.records.versions import BUILDS_ON, SUPERSEDES, link_in, predecessors_in, shared_files
 from nsync.rucio_access.host import open_states
-from nsync.rucio_access.host.opendata_tables import OPEN, OpenData, OpenDataDocument, OpenDataDoi
-from nsync.rucio_access.host.vouching import IMPORTED, SOURCE
-from nsync.rucio_access.tables.lifetimes import has_lasting_copy_sql
+from nsync.rucio_access.host.opendata_tables import OPEN, OpenData
 from nsync.rucio_access.tables.lookup import look_up
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.rucio_bridge.status import public_containers
-from nsync.store import schema, withdrawn
+from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.sql.bound_rows import has_row, same
 from nsync.store.sql.queries import chunks
@@ -46,16 +40,20 @@ from nsync.web.uploads.record_content import RecordContent
 
 _DID, _LINK = models.DataIdentifier, models.DataIdentifierAssociation
 PREDECESSORS_MAX = 10
-"""Limits the documents that one publication edits. An upload names one predecessor."""
+"""Limits the records that one publication judges. An upload names one predecessor."""
 _FILES_MAX = request.FILES_MAX * request.PARTS_MAX
 
 _OF_FILE = same("x", "scope", "name", of="d")
-_HAS_REPLICA = has_row("replicas", "x", f"{_OF_FILE} AND x.state = 'A'")
+_IS_AT_RSE = has_row("rses", "r", "r.id = x.rse_id AND r.rse = :rse")
+_IS_OBSOLETE = "x.tombstone < '1970-01-02' AND x.lock_cnt = 0"
 _OBSTACLES = {
     "it is suspended": has_row(OPEN.name, "x", f"{_OF_FILE} AND {open_states.is_suspended_sql('x.state')}"),
-    "it is not available": f"d.availability = 'L' OR NOT {_HAS_REPLICA}",
+    "it is lost": "d.availability = 'L'",
     "it has a lifetime": "d.expired_at IS NOT NULL",
-    "no rule without a lifetime keeps it here": f"NOT {has_lasting_copy_sql('d', 'q.expires_at IS NULL', 'FALSE')}",
+    # Rucio's daemons own the path of such a replica, so no upload can write there.
+    "its replica at this RSE is not available": has_row(
+        "replicas", "x", f"{_OF_FILE} AND {_IS_AT_RSE} AND (x.state <> 'A' OR {_IS_OBSOLETE})"
+    ),
 }
 """The reasons not to share the file `d`, with their conditions. The first that holds is told."""
 _WHY_NOT = f"""CASE {" ".join(f"WHEN {sql} THEN '{why}'" for why, sql in _OBSTACLES.items())} END"""
@@ -91,11 +89,18 @@ class Predecessor:
         if self._value(_DID.did_type) != DIDType.DATASET:
             raise UnsupportedOperation(f"the predecessor {self.did} is no dataset; name the dataset that has the files")
 
-    def doi(self) -> Optional[str]:
-        doi: Optional[str] = self._value(OpenDataDoi.doi)
-        return doi
+    def link(self) -> dict[str, str]:
+        """Returns what the document of the successor stores, if this user publishes it."""
+        return {SUPERSEDES if self.can_be_superseded else BUILDS_ON: self.shared_name}
 
-    def described(self) -> dict[str, Any]:
+    @cached_property
+    def can_be_superseded(self) -> bool:
+        """Tells whether the user may publish it, and it has the home of the successor."""
+        catalogue, common = self._content.catalogue, self._content.common
+        homes = [catalogue and catalogue.charter.home(common(did).scope) for did in (self.did, self._successor)]
+        return homes[0] == homes[1] and self._is_seen and self._may_publish
+
+    def described(self, rse: str) -> dict[str, Any]:
         """Returns what the client needs to compare its folder with this record."""
         document = self._content.document() or {}
         if self._guest is not None:
@@ -103,7 +108,7 @@ class Predecessor:
             document = {key: value for key, value in document.items() if key not in hidden}
         files, described = self._content.files(document, _FILES_MAX), {}
         for dids in chunks(files):
-            for did, why_not in self._judged([DidName(*did.split(":", 1)) for did in dids]).items():
+            for did, why_not in self._judged([DidName(*did.split(":", 1)) for did in dids], rse).items():
                 described[str(did)] = {**files[str(did)], "why_not": why_not}
         knows_withdrawn = self._guest is None or self._may_publish
         return {
@@ -156,7 +161,7 @@ class Predecessor:
             f" store the rest again: nsync upload --rse RSE {arguments} FOLDER"
         )
 
-    def _judged(self, dids: Collection[DidName]) -> dict[DidName, Optional[str]]:
+    def _judged(self, dids: Collection[DidName], rse: str = "") -> dict[DidName, Optional[str]]:
         """Returns those of `dids` that the user sees in this record, each with the reason why it
         cannot be shared; None if it can."""
         catalogue, common = self._content.catalogue, self._content.common
@@ -164,7 +169,7 @@ class Predecessor:
             dids = self._guest.seen(dids, by_grants=False)
         link = "x.scope = :record_scope AND x.name = :record AND x.child_scope = d.scope AND x.child_name = d.name"
         columns = f"d.scope, d.name, d.md5, {has_row('contents', 'x', link)} AS is_in, {_WHY_NOT} AS why_not"
-        values: dict[str, Any] = {"record_scope": self.did.scope, "record": self.did.name}
+        values: dict[str, Any] = {"record_scope": self.did.scope, "record": self.did.name, "rse": rse}
         judged: dict[DidName, Optional[str]] = {}
         for row in look_up(self._session, columns, "dids d", ("d.scope", "d.name"), dids, **values):
             if row.is_in:
@@ -183,31 +188,11 @@ class Predecessor:
         for name, did in shared.items():
             if catalogue.charter.home(name.scope) != home:  # the new version could not keep it public (R5.9)
                 judged[did] = "it belongs to another member"
-            elif self._guest is not None and not self._guest.may("publish", did):
-                judged[did] = "your instance has no grant to publish it"
+            elif self._guest is not None and not all(self._guest.may(verb, did) for verb in ("publish", "upload")):
+                judged[did] = "your instance has no grant to upload and publish it"
         for name in {*withdrawn.among(catalogue.connection, shared), *withdrawals.covering(catalogue, shared)}:
             judged[shared[name]] = "it is withdrawn"
         return judged
-
-    def lead_on(self, doi: Optional[str]) -> Optional[str]:
-        """Adds the successor, which has this DOI, to the document. Returns why it did not."""
-        if not self._is_seen or not self._may_publish:
-            return "you may not edit it; its curator can add the relation IsPreviousVersionOf"
-        if self._content.withdrawal() is not None:
-            return "it is withdrawn"
-        if self._is_imported():
-            return "it is imported; add the relation IsPreviousVersionOf at its source"
-        # The lock keeps a correction that somebody writes meanwhile.
-        stored = self._session.scalar(select(OpenDataDocument.meta).filter_by(**self.key).with_for_update())
-        document = with_version(stored or {}, NEWER, str(self._content.common(self._successor)), doi)
-        if (problem := large_values.value_problem(fields.OPENDATA_META, written(document))) is not None:
-            return f"its document could not be shared then: {problem}"
-        if document == stored:
-            return None
-        if not self._is_allowed(meta=document):
-            return "the policy of this Rucio forbids that change"
-        update_opendata_meta(**self.key, meta=document, session=self._session)
-        return None
 
     @cached_property
     def _state(self) -> Optional[OpenDataDIDState]:
@@ -231,31 +216,9 @@ class Predecessor:
             require_grants(self._session, [(self.did, "publish")])
         except AccessDenied:
             return False
-        return self._is_allowed(state="PUBLIC")
-
-    def _is_allowed(self, **changes: Any) -> bool:
-        """Asks the site's policy, as Rucio's own path does."""
-        asked = {**self.did._asdict(), **dict.fromkeys(("state", "meta", "doi", "record_id")), **changes}
-        issuer = flask.request.environ["issuer"]
+        asked = {**self.did._asdict(), **dict.fromkeys(("meta", "doi", "record_id")), "state": "PUBLIC"}
+        issuer = flask.request.environ["issuer"]  # the site's policy is asked, as on Rucio's own path
         return bool(has_permission(issuer, "update_opendata_did", asked, session=self._session).allowed)
-
-    def _is_imported(self) -> bool:
-        """Of an import at another instance, only the RSEs of the files tell."""
-        replica, attribute = models.RSEFileAssociation, models.RSEAttrAssociation
-        name = self._content.common(self.did)
-        queries = [
-            select(table.c.name).where(table.c.scope == name.scope, table.c.name == name.name)
-            for table in (schema.imported, schema.imported_part)
-        ]
-        at_imported_rse = (
-            select(_LINK.name)
-            .filter_by(**self.key)
-            .join(replica, (replica.scope == _LINK.child_scope) & (replica.name == _LINK.child_name))
-            .join(attribute, (attribute.rse_id == replica.rse_id) & attribute.key.in_((SOURCE, IMPORTED)))
-        )
-        if not predecessors_in(self._content.document()):  # an uploaded version can share the files of an import
-            queries.append(at_imported_rse)
-        return any(self._session.scalar(query.limit(1)) is not None for query in queries)
 
     def _value(self, column: Any) -> Any:
         return self._session.scalar(select(column).filter_by(**self.key))
@@ -266,7 +229,7 @@ def why_not_public(
 ) -> Optional[str]:
     """Says why a draft cannot become PUBLIC as a new version, and what to do; None if it can.
 
-    Its document shows the DID and the DOI of its predecessor, and readers get the files that it has
+    Its document has the DID of its predecessor, and readers get the files that it has
     from there. Both may have been taken back since its upload. `released` has the records that
     become PUBLIC in the same transaction.
     """
@@ -275,6 +238,10 @@ def why_not_public(
     for older in _predecessors(session, record, predecessors_in(document)):
         if (why := older.why_secret(older.did in released)) is not None:
             return why
+        if link_in(document).get(SUPERSEDES) == older.shared_name and not older.can_be_superseded:
+            return (
+                f"you may not supersede {older.did}; to publish it all the same, run: nsync upload --publish {record}"
+            )
         reasons.append(older.why_not_shared(shared))
     return reasons[0] if reasons and all(reasons) else None  # the files are those of one of them
 
@@ -291,14 +258,10 @@ def _predecessors(session: Session, record: DidName, common_names: list[str]) ->
             yield Predecessor(session, did, record)
 
 
-def lead_on(session: Session, record: DidName) -> list[str]:
-    """Lets the predecessors of a PUBLIC record name it. Warns of each that does not."""
-    warnings = []
-    doi = session.scalar(select(OpenDataDoi.doi).filter_by(scope=InternalScope(record.scope), name=record.name))
-    for older in _stated_predecessors(session, record):
-        if (why_not := older.lead_on(doi)) is not None:
-            warnings.append(f"{older.did} does not lead its readers on to this version, since {why_not}")
-    return warnings
+def link_of_publisher(session: Session, record: DidName, document: Any) -> dict[str, str]:
+    """Returns the link of a draft as it is when this user publishes it."""
+    named = _predecessors(session, record, list(link_in(document).values()))
+    return next((older.link() for older in named), {})
 
 
 def in_containers(session: Session, record: DidName) -> list[str]:

@@ -41,6 +41,8 @@ SCHEMES = {
 }
 """What each program can fetch."""
 
+_CURL_SAVES_LIST = "curl -fgsSL --retry 8 -o"
+"""Asks again while the server has too many requests."""
 _CURL_OPTIONS = (
     *("globoff", "location", 'proto = "=http,https"', "create-dirs", "fail", "fail-early", "remove-on-error"),
     "no-clobber",  # Windows and macOS take names that differ only in letter case for the same
@@ -78,10 +80,10 @@ _SAVES_FILE = (
 """Gives a file its name only once it is verified. An existing file stays, and must be equal."""
 
 
-def _verified_by_python(saves: str) -> Program:
+def _verified_by_python(saves: str, saves_list: str) -> Program:
     """Returns a program that compares no checksum itself. `saves` is its command up to the path."""
     return Program(
-        f"python3 -V && {saves}",  # without Python, it ends before the first file
+        f"python3 -V && {saves_list}",  # without Python, it ends before the first file
         f'{saves} "$part" "$0" && python3 -Ic "{_VERIFY}" "${{3#*:}}" "$1: wrong checksum" < "$part"',
         ("md5", "adler32"),
         "and verifies their checksums with python3",
@@ -89,10 +91,10 @@ def _verified_by_python(saves: str) -> Program:
 
 
 PROGRAMS = {
-    "curl": _verified_by_python('curl -fgsSL --proto "=http,https" -o'),
-    "wget": _verified_by_python("wget -nv -O"),
+    "curl": _verified_by_python('curl -fgsSL --proto "=http,https" -o', _CURL_SAVES_LIST),
+    "wget": _verified_by_python("wget -nv -O", "wget -nv --retry-on-http-error=429 -O"),
     "xrdcp": Program(
-        "curl -fsS -o",
+        _CURL_SAVES_LIST,
         'xrdcp --force ${3:+--cksum "$3"} "$0" "$part"',
         ("adler32", "md5"),
         "which verifies their checksums",
@@ -142,7 +144,7 @@ def commands(server: str, record: Mapping[str, Any], some_files: Collection[Mapp
 
 def _on_windows(server: str, record: Mapping[str, Any], **args: str) -> str:
     saved, url = f"{folder_of(record)}/.curl-list", url_of(server, record, list=WINDOWS, **args)
-    return f'curl -fsS -o {saved} "{url}" && curl -K {saved}'
+    return f'{_CURL_SAVES_LIST} {saved} "{url}" && curl -K {saved}'
 
 
 def written(view: PublicView, server: str, record: Mapping[str, Any], program: str, after: str) -> str:

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Optional
 
 from rucio.common.exception import InvalidObject
 
+from nsync.records.true_names import paths_of
 from nsync.web.public import files, named_files
 from nsync.web.public.addresses import page_link
 from nsync.web.public.pages import file_list
@@ -24,6 +25,8 @@ from nsync.web.public.view import PublicView
 
 FILES_PER_PAGE = 50
 """Limits the files of a page. Who wants all of them takes their list."""
+_END = "\U0010ffff:"
+"""Comes after each DID."""
 
 
 class FileTable(NamedTuple):
@@ -35,7 +38,7 @@ class FileTable(NamedTuple):
     first: Optional[int]
     """The position of the first row; None if the address does not tell."""
     links: dict[str, str]
-    """The other pages, by their relation: "first", "prev" or "next"."""
+    """The other pages, by their relation: "first", "prev", "next" or "last"."""
 
 
 def can_be_searched(record: Mapping[str, Any]) -> bool:
@@ -57,7 +60,7 @@ def table_of(view: PublicView, record: Mapping[str, Any], args: Mapping[str, str
             " open one of its datasets, or use 'nsync files --filter-name'"
         )
     rows = [_row(record, file) for file in page["files"]]
-    has_earlier, has_later = (page["next"], True) if before else (after, page["next"])
+    has_earlier, has_later = (page["next"], before != _END) if before else (after, page["next"])
     first = _position(args, len(rows)) if has_earlier else 1
 
     def link(**paging: Any) -> str:
@@ -68,6 +71,7 @@ def table_of(view: PublicView, record: Mapping[str, Any], args: Mapping[str, str
         links["prev"] = link(before=_did(rows[0]), at=first)
     if rows and has_later:
         links["next"] = link(after=_did(rows[-1]), at=first and first + len(rows) - 1)
+        links["last"] = link(before=_END, at=None if text else record["length"] + 1)
     return FileTable(rows, text, first, links)
 
 
@@ -83,5 +87,5 @@ def _did(row: Mapping[str, Any]) -> str:
 
 
 def _row(record: Mapping[str, Any], file: Mapping[str, Any]) -> dict[str, Any]:
-    label = file["path"] if file["scope"] == record["scope"] else f"{file['scope']}:{file['path']}"
-    return {**file, "label": label, "url": file_list.link_for_browsers(file), "checksum": file_list.checksum_of(file)}
+    labels = [path if file["scope"] == record["scope"] else f"{file['scope']}:{path}" for path in paths_of(file)]
+    return {**file, "labels": labels, "url": file_list.link_for_browsers(file), "checksum": file_list.checksum_of(file)}

@@ -25,6 +25,7 @@ from nsync.web.public.pages.facts import facts_of
 from nsync.web.public.pages.head import has_parts, head_of
 from nsync.web.public.pages.rendering import render
 from nsync.web.public.pages.texts import texts_of
+from nsync.web.public.versions import mark_superseded
 from nsync.web.public.view import PublicView, RecordGone
 
 _PROBLEMS = {
@@ -140,6 +141,7 @@ def _content(view: PublicView, record: Mapping[str, Any], after: str) -> dict[st
         return {"content": [], "next": None}
     page = files.content(view, record["scope"], record["name"], after, file_table.FILES_PER_PAGE)
     mark_parts(view, page["content"])
+    mark_superseded(view, page["content"])
     return page
 
 

@@ -19,13 +19,21 @@ from nsync.web.public.addresses import page_link
 
 _STYLE = files("nsync.web.public.pages").joinpath("style.css").read_text(encoding="utf-8")
 """The style. It is in each page, so that a page costs a reader one request."""
-_STYLE_HASH = base64.b64encode(hashlib.sha256(_STYLE.encode()).digest()).decode()
+_SCRIPT = 'addEventListener("pageshow", (event) => event.persisted && location.reload())'
+"""Loads a page again that Back has taken from memory. Some browsers keep it despite `no-store`."""
+
+
+def _hash_of(text: str) -> str:
+    return f"'sha256-{base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()}'"
+
+
 HEADERS = {
-    "Content-Security-Policy": f"default-src 'none'; style-src 'sha256-{_STYLE_HASH}'; img-src data:;"
-    " form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    "Content-Security-Policy": f"default-src 'none'; style-src {_hash_of(_STYLE)}; script-src {_hash_of(_SCRIPT)};"
+    " img-src data:; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
     "Referrer-Policy": "no-referrer",
+    "Cache-Control": "no-store",  # Back shows a stored copy of any age, also of a retracted record
 }
-"""Forbids scripts, and all that would be loaded. The page has the origin of Rucio's server."""
+"""Forbids other scripts, and all that would be loaded. The page has the origin of Rucio's server."""
 
 
 def search_link(**args: Any) -> str:
@@ -51,7 +59,7 @@ _TEMPLATES = jinja2.Environment(
     auto_reload=False,
 )
 _TEMPLATES.filters.update(size=wording.size, number=grouped, counted=_counted, doi_url=doi.url, pieces=formulas.split)
-_TEMPLATES.globals.update(reasons=REASONS)
+_TEMPLATES.globals.update(reasons=REASONS, script=Markup(_SCRIPT))  # noqa: S704 - a constant
 _TEMPLATES.globals.update(search_link=search_link, page_link=page_link, style=Markup(_STYLE))  # noqa: S704 - our file
 
 
