@@ -15,7 +15,7 @@ info:
     body. Data that are outdated at this member get 503.
     After a 503, ask another member: every member accepts the `next` cursor of any other. A search
     with `text` or `filters` that takes too long gets 408. Responses have an `ETag`, and may be cached
-    for 60 seconds.
+    for 60 seconds. Web pages may not be stored.
 security:
   - token: []
 paths:
@@ -455,6 +455,7 @@ paths:
           description: >-
             The same as for a record. With the `length` 100000, also the base `folder` of the true names, and the
             `predecessor` with the `withdrawn` content and its `files`. Each of these has `why_not`, which is null if it can be shared.
+            `stores_shared` says that these must be at the RSE too.
           content: {application/json: {schema: {type: object}}}
         default: {$ref: '#/components/responses/error'}
     put:
@@ -607,6 +608,10 @@ components:
         lacks: {type: array, items: {type: string}, description: 'Only for a hit that is not exact. The words that it lacks, or none if it spells them differently.'}
         is_incomplete: {type: boolean, nullable: true, description: 'Only for a hit. Whether its record is incomplete, or lacks one of its parts; null if that is not known yet.'}
         has_parts: {type: boolean, nullable: true, description: 'Only for a hit. Whether some of its data lie in other records; null if that is not known yet. Unless it is false, `length` and `bytes` are null.'}
+        superseded_by:
+          type: object
+          description: The newest PUBLIC version; only for a record that has one.
+          properties: {scope: {type: string}, name: {type: string}, doi: {type: string, nullable: true}}
         excerpt: {type: string, description: 'The start of the description, as plain text.'}
     counts:
       type: object
@@ -684,7 +689,7 @@ components:
             incomplete: {type: string, nullable: true, description: A message if the record has files that this member cannot list.}
             related:
               type: array
-              description: The records that its document names. `scope`, `name` and `url` are null unless one is public here.
+              description: The records that its document names, and its other versions. `scope`, `name` and `url` are null unless one is public here.
               items: &related
                 type: object
                 properties:
@@ -697,6 +702,7 @@ components:
                   recid: {type: string, nullable: true}
                   doi: {type: string, nullable: true}
                   did: {type: string, nullable: true, description: 'SCOPE:NAME, if the document states it.'}
+                  is_derived: {type: boolean, description: Only for a version that the document does not name.}
                   retracted: {type: object, description: Only if the record has a tombstone here; its `scope` and `name`.}
             inner_parts:
               type: array
@@ -743,7 +749,7 @@ components:
         digest: {type: string, description: 'The first 16 digits of the SHA-256 of the DIDs that the dataset must have at the PUT, sorted and joined by spaces.'}
         detach: {type: array, items: {type: string}, description: The DIDs that leave a draft.}
         keeps_files: {type: boolean, description: 'Keeps the stored true names, and ignores `paths`.'}
-        predecessor: {type: string, description: 'The older version, as SCOPE:NAME. Without it, a draft that gets its files has none, and any other record keeps its own.'}
+        predecessor: {type: string, description: 'The older version, as SCOPE:NAME, or `none` to remove the link. Without it, a draft that gets its files has none, and any other record keeps its own.'}
         folder: {type: string, description: 'The base folder of the true names, if it is not the name of the dataset.'}
         reviewed: {type: object, additionalProperties: {type: string}, description: 'Some or all of the `digests` of the first POST. If the stored record has others, the request is refused, except for a PUT that would change nothing.'}
         reviewed_files: {type: array, items: {type: string}, description: 'The DIDs that the digest of the `content` covers, if the upload has added files since.'}
@@ -760,6 +766,7 @@ components:
         sizes: {type: array, maxItems: 10000, items: {type: integer, minimum: 0}, description: For `/nsync/uploads/check`; the sizes of the files to upload.}
         bytes_before: {type: integer, minimum: 0, description: For `/nsync/uploads/check`; the sum of `bytes` of the earlier parts.}
         record: {type: string, enum: [draft, public], description: What the dataset becomes if the files are those of a record.}
+        stores_shared: {type: boolean, description: 'The client sends shared files that are `missing`. Without it, these are refused.'}
         is_part: {type: boolean, description: For the POST; its answer then has the id `part`.}
         parts: {type: array, minItems: 1, maxItems: 100, items: {type: string}, description: For the PUT; in place of `files`.}
         rse: {type: string}
@@ -778,7 +785,7 @@ components:
               bytes: {type: integer, minimum: 0}
               adler32: {type: string, pattern: '^[0-9a-f]{8}$'}
               md5: {type: string, pattern: '^[0-9a-f]{32}$'}
-              predecessor: {type: string, description: 'The record, as SCOPE:NAME, with which the file is shared. It is then only attached.'}
+              predecessor: {type: string, description: 'The record, as SCOPE:NAME, with which the file is shared.'}
   headers:
     instances:
       schema: {type: string}

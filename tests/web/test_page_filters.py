@@ -58,6 +58,7 @@ def test_a_facet_below_a_chosen_one_narrows_and_one_beside_it_adds(pair, monkeyp
     for kind, below in (("Dataset", "Collision"), ("Dataset", "Simulated"), ("Software", "Tool")):
         atlas.publish_dataset(RUN.scope, below, files=1)
         document = {"title": below, "type": {"primary": kind, "secondary": [below]}}
+        document["date_created"] = ["2016", "2018"] if below == "Tool" else ["2016"]
         set_open_data(atlas, Did(RUN.scope, below), meta=document)
     atlas.work()
     monkeypatch.setattr(records, "COUNTED_MAX", 2)  # the counts of the two searches then differ
@@ -72,3 +73,4 @@ def test_a_facet_below_a_chosen_one_narrows_and_one_beside_it_adds(pair, monkeyp
         assert titles_after("Dataset", "Simulated") == ["Simulated"]
         assert titles_after("Simulated", "Collision") == ["Collision", "Simulated"]
         assert titles_after("Dataset", "Tool") == ["Collision", "Simulated", "Tool"]
+        assert titles_after("2016", "2018") == ["Collision", "Simulated", "Tool"]  # no year lies below another

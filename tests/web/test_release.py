@@ -181,7 +181,7 @@ def test_another_wildcard_is_explained(site, did):
     assert "the only wildcard is *" in refusal(site, did)
 
 
-def test_both_versions_lead_to_each_other_in_the_transaction_of_the_release(site, cms, tmp_path, monkeypatch):
+def test_a_release_stores_the_predecessor_in_the_new_version_alone(site, cms, tmp_path, monkeypatch):
     old, new, write = f"{PRIVATE}:led.v1", f"{PRIVATE}:led.v2", publishing.publish_with_rule
     NsyncClient().upload_record(RSE, PRIVATE, "led.v1", [planted(tmp_path, {"a": "led"})], DOCUMENT, publish=True)
     NsyncClient().upload_record(RSE, PRIVATE, "led.v2", [planted(tmp_path, {"b": "b"})], DOCUMENT, predecessor=old)
@@ -199,13 +199,12 @@ def test_both_versions_lead_to_each_other_in_the_transaction_of_the_release(site
     before = everything(site.atlas)
     with monkeypatch.context() as patch, pytest.raises(CUT):
         NsyncClient().publish([new, last], interrupt)
-    assert everything(site.atlas) == before, "so the old document has not changed either"
+    assert everything(site.atlas) == before
     assert run("--yes", new, last).exit_code == 0
-    assert first_changeset(site, cms, "led.") == ["led.v1", "led.v2", "led.z"]
+    assert first_changeset(site, cms, "led.") == ["led.v2", "led.z"], "the old record does not change"
     for at in (site.atlas, cms):
-        rows = at.query("SELECT meta -> 'relations' FROM dids_opendata_meta WHERE name LIKE 'led.v%' ORDER BY name")
-        related = [[(entry["type"], entry["did"]) for entry in relations] for (relations,) in rows]
-        assert related == [[("IsPreviousVersionOf", new)], [("IsNewVersionOf", old)]]
+        sql = "SELECT meta -> '_nsync' ->> 'predecessor' FROM dids_opendata_meta WHERE name LIKE 'led.v%' ORDER BY name"
+        assert at.query(sql) == [(None,), (old,)]
 
 
 CHANGES: dict[str, Callable[[Site, str], object]] = {

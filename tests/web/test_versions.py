@@ -41,15 +41,15 @@ from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.request import Upload
 from nsync.web.uploads.rows import UploadRows
 from tests.support import released
-from tests.support.bridge.curating import settle_and_compare
+from tests.support.bridge.curating import set_open_data, settle_and_compare
 from tests.support.bridge.taking_back import publish as publish_collection
 from tests.support.bridge.taking_back import taking, withdraw
 from tests.support.databases.instances import settle
 from tests.support.databases.rucio_postgres import PostgresInstance
-from tests.support.plugins.repetitions import sampled
+from tests.support.plugins.repetitions import sampled, times
 from tests.support.web.guest_server import application, ask, guest_token
 from tests.support.web.storage_site import SCOPE, SESSION
-from tests.support.web.uploaded_records import PRIVATE, RSE, planted, run, site
+from tests.support.web.uploaded_records import CLOSED_RSE, PRIVATE, RSE, planted, run, site
 
 __all__ = ["site"]  # a fixture
 pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
@@ -99,7 +99,34 @@ class Versions:
         return rows[0][0]
 
     def related(self, number):
-        return [(entry["type"], entry["did"]) for entry in self.document(number).get("relations", ())]
+        """Returns the links that a reader gets."""
+        self.atlas.work()
+        record = application().test_client().get("/nsync/public/record", query_string=self[number]._asdict()).json
+        return [(other["relation"], other["did"]) for other in record["related"]]
+
+    def predecessor(self, number):
+        return self.document(number)["_nsync"].get("predecessor")
+
+    def on_disk(self, number, path, rse=RSE):
+        return self.site.dav.directory / rse / self.scope / self.file(number, path).name
+
+    def made(self, number, files, publish=True, is_stored=True):
+        """Writes the rows and bytes of a first version as its upload does, without the requests."""
+        atlas, did, rows = self.atlas, self[number], []
+        for path, text in files.items():
+            rows.append(described(self, number, path.replace("/", "--"), text))
+            if is_stored:
+                planted(self.on_disk(number, "").parent, {rows[-1]["name"]: self.name + text})
+        atlas.add_did(*did)
+        with atlas.session() as session:
+            upload = UploadRows(session, Upload(RSE, *did, False, rows, "root", "root"))
+            upload.store(Missing(get_rse_id(RSE, session=session), rows, rows, rows, []), is_trial=False)
+            upload.attach(rows)
+        atlas.add_open_data(*did)
+        set_open_data(atlas, Did(*did), meta={"_nsync": {"folder": f"{did.name}/"}})
+        if publish:
+            atlas.set_open(*did, False)
+            atlas.set_open_data(*did, state=OpenDataDIDState.PUBLIC)
 
     def state(self, number):
         return Client().get_opendata_did(scope=self.scope, name=self[number].name)["state"]
@@ -114,7 +141,8 @@ def versions(site, tmp_path):
 def test_a_version_stores_only_what_has_changed_and_both_lead_to_each_other(versions):
     first = {"same": "1", "raw/changed": "2", "old name": "3", "removed": "4"}
     second = {"same": "1", "raw/changed": "5", "raw/new name": "3", "added": "6", "copy": "1"}
-    versions.upload(1, first, document={"title": "First"}, doi=f"10.5072/{versions.name}")
+    versions.made(1, first)
+    before = versions.document(1)
     shown = run("--predecessor", versions[1], "--publish", "--dry-run", versions[2], versions.planted(second)).stderr
     assert re.sub("  [0-9]+ B", "", shown).splitlines()[1:8] == [
         "  added  added",
@@ -125,15 +153,18 @@ def test_a_version_stores_only_what_has_changed_and_both_lead_to_each_other(vers
         "  removed  removed",
         f"It shares 2 files with its predecessor {versions[1]}.",
     ]
-    for _ in range(2):
-        done = run("--predecessor", versions[1], "--publish", "--yes", "--json", versions[2], versions.planted(second))
-        assert (json.loads(done.stdout)["files"], json.loads(done.stdout)["unchanged"]) == (5, 2), done.exception
+    done = run("--predecessor", versions[1], "--publish", "--yes", "--json", versions[2], versions.planted(second))
+    assert (json.loads(done.stdout)["files"], json.loads(done.stdout)["unchanged"]) == (5, 2), done.exception
     assert versions.stored(2) == {"raw/changed", "added", "copy"}
-    assert (versions.read(1), versions.read(2)) == (first, second)
+    assert (versions.read(2), versions.document(1)) == (second, before)
     assert (versions.related(1), versions.related(2)) == ([(NEWER, str(versions[2]))], [(OLDER, str(versions[1]))])
-    with Reader() as reader:
-        (newer,), (older,) = (reader.record(str(versions[number]))["related"] for number in (1, 2))
-    assert (newer["name"], older["name"], older["title"]) == (versions[2].name, versions[1].name, "First")
+
+    versions.made(3, {"other": "7"})
+    Client().update_opendata_did(**versions[3]._asdict(), meta=versions.document(2))  # as a template
+    Client().update_opendata_did(**versions[2]._asdict(), meta={"_nsync": {"folder": f"{versions[1].name}/"}})
+    assert (versions.predecessor(2), versions.predecessor(3)) == (str(versions[1]), None)
+    assert run("--predecessor", "none", "--publish", "--yes", versions[2]).exit_code == 0
+    assert versions.related(1) == []
 
 
 @pytest.mark.long
@@ -141,7 +172,7 @@ def test_a_version_stores_only_what_has_changed_and_both_lead_to_each_other(vers
 def test_a_third_version_shares_with_both_and_a_large_one_lists_no_names(versions, monkeypatch, listed_max):
     monkeypatch.setattr(record_files, "LISTED_FILES_MAX", listed_max)
     third = {"a": "1", "b/b": "4", "c": "5"}
-    versions.upload(1, {"a": "1", "b/b": "2", "c": "3"})
+    versions.made(1, {"a": "1", "b/b": "2", "c": "3"})
     versions.upload(2, {"a": "1", "b/b": "4", "c": "3"}, after=1)
     versions.upload(3, {**third, "c": "typo"}, after=2, publish=False)
     assert versions.upload(3, third, after=2, replace=True).replaced == ("c",)
@@ -154,10 +185,8 @@ def test_a_third_version_shares_with_both_and_a_large_one_lists_no_names(version
 UNFIT = {
     "no-md5": ("UPDATE dids SET md5 = NULL WHERE name = :name", "has no MD5"),
     "bad": ("UPDATE replicas SET state = 'B' WHERE name = :name", "not available"),
-    "lost": ("UPDATE dids SET availability = 'L' WHERE name = :name", "not available"),
+    "lost": ("UPDATE dids SET availability = 'L' WHERE name = :name", "is lost"),
     "ending": ("UPDATE dids SET expired_at = '2999-01-01' WHERE name = :name", "has a lifetime"),
-    "ending-rule": ("UPDATE rules SET expires_at = '2999-01-01' WHERE name = :name", "no rule without a lifetime"),
-    "no-rule": ("DELETE FROM locks WHERE name = :name", "no rule without a lifetime"),
 }
 
 
@@ -173,22 +202,37 @@ def reserve(versions, file, token=SESSION, number=2):
     return answer.status_code, json.loads(answer.text).get("ExceptionMessage", "")
 
 
-def test_a_file_that_may_not_last_is_stored_again_and_the_server_attaches_none(versions):
-    files, atlas = {path: path for path in (*UNFIT, "suspended", "fit")}, versions.atlas
-    versions.upload(1, files)
+def test_an_upload_supplies_what_a_shared_file_lacks_and_stores_an_unfit_one_again(versions):
+    shared, atlas = ("damaged", "elsewhere", "fit", "gone", "of-dataset"), versions.atlas
+    files = {path: path for path in (*UNFIT, "suspended", *shared)}
+    versions.made(1, files)
+    versions.on_disk(1, "damaged").write_text("other bytes")
+    for path in ("gone", "elsewhere"):
+        versions.on_disk(1, path).unlink()
+    written_ns, elsewhere = versions.on_disk(1, "fit").stat().st_mtime_ns, versions.file(1, "elsewhere").name
+    for table in ("locks", "replicas"):
+        to_other = "SET rse_id = (SELECT id FROM rses WHERE rse = :rse) WHERE name = :name"
+        atlas.edit(f"UPDATE {table} {to_other}", rse=CLOSED_RSE, name=elsewhere)
+    atlas.edit("UPDATE rules SET rse_expression = :rse WHERE name = :name", rse=CLOSED_RSE, name=elsewhere)
+    moved = {"dataset": versions[1].name, "name": versions.file(1, "of-dataset").name}
+    atlas.edit("UPDATE rules SET name = :dataset, did_type = 'D' WHERE name = :name", **moved)
     for path, (statement, _) in UNFIT.items():
         atlas.edit(statement, name=versions.file(1, path).name)
     atlas.add_open_data(*versions.file(1, "suspended"))
     for state in (OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED):
         atlas.set_open_data(*versions.file(1, "suspended"), state=state)
     reasons = {"suspended": "is suspended", **{path: why for path, (_, why) in UNFIT.items()}}
-    for path, why in reasons.items():
-        assert why in reserve(versions, described(versions, 1, path, path))[1]
+    assert "is suspended" in reserve(versions, described(versions, 1, "suspended", "suspended"))[1]
+    assert "would not send" in reserve(versions, described(versions, 1, "elsewhere", "elsewhere"))[1]
     assert "other content" in reserve(versions, {**described(versions, 1, "fit", "fit"), "md5": "0" * 32})[1]
     assert "not in that record" in reserve(versions, {**described(versions, 1, "fit", "fit"), "name": "cited--a"})[1]
 
     record = versions.upload(2, files, after=1)
-    assert (record.unchanged, versions.stored(2)) == (("fit",), reasons.keys())
+    assert (record.unchanged, versions.stored(2)) == (shared, reasons.keys())
+    assert (versions.read(2), versions.on_disk(1, "fit").stat().st_mtime_ns) == (files, written_ns)
+    for path in shared:
+        rules = "SELECT locks_ok_cnt FROM rules WHERE name = :name AND rse_expression = :rse"
+        assert atlas.query(rules, name=versions.file(1, path).name, rse=RSE) == [(1,)]
     for path, why in reasons.items():
         assert any(why in warning and path in warning for warning in record.warnings)
 
@@ -197,13 +241,13 @@ def test_a_file_that_may_not_last_is_stored_again_and_the_server_attaches_none(v
 @pytest.mark.parametrize("step", ["register", "write_record"])
 def test_an_interrupted_upload_continues_and_is_judged_again(versions, monkeypatch, step):
     files = {"a": "1", "b": "2", "c": "4"}
-    versions.upload(1, {**files, "c": "3"})
+    versions.made(1, {**files, "c": "3"})
     with monkeypatch.context() as patch:
         patch.setattr(UploadRequests, step, lambda *arguments: 1 / 0)
         with pytest.raises(ZeroDivisionError):
             versions.upload(2, files, after=1)
     assert versions.related(1) == []
-    versions.atlas.edit(UNFIT["ending-rule"][0], name=versions.file(1, "b").name)
+    versions.atlas.edit(UNFIT["ending"][0], name=versions.file(1, "b").name)
     versions.upload(2, files, after=1, replace=True)
     assert (versions.read(2), versions.stored(2)) == (files, {"b", "c"})
 
@@ -213,24 +257,26 @@ def test_a_rule_that_ends_while_the_files_are_sent_stops_the_registration(versio
     register = UploadRequests.register
 
     def late(self):
-        versions.atlas.edit(UNFIT["ending-rule"][0], name=versions.file(1, "a").name)
+        versions.atlas.edit(
+            "UPDATE rules SET expires_at = '2999-01-01' WHERE name = :name", name=versions.file(1, "a").name
+        )
         register(self)
 
-    versions.upload(1, {"a": "1"})
+    versions.made(1, {"a": "1"})
     monkeypatch.setattr(UploadRequests, "register", late)
-    with pytest.raises(UnsupportedOperation, match="no rule without a lifetime"):
+    with pytest.raises(UnsupportedOperation, match="2999-01-01"):
         versions.upload(2, {"a": "1", "b": "2"}, after=1)
     assert versions[2].name not in versions.atlas.names(SCOPE)
 
 
-@pytest.mark.parametrize("door", sampled(["rucio"], ["rucio", "folder", "no folder"]))
+@pytest.mark.long
+@pytest.mark.parametrize("door", ["rucio", "folder", "no folder"])
 def test_each_door_links_a_draft_when_it_becomes_public_and_a_correction_keeps_the_links(versions, door):
     files, rucio = {"a": "1", "b": "3"}, Client()
-    versions.upload(1, {"a": "1", "b": "2"}, document={"title": "First"})
-    versions.atlas.work()
-    rucio.update_opendata_did(**versions[1]._asdict(), state="SUSPENDED")
+    versions.made(1, {"a": "1", "b": "2"})
     versions.upload(2, files, after=1, publish=False)
     assert versions.related(1) == []
+    rucio.update_opendata_did(**versions[1]._asdict(), state="SUSPENDED")
     if door == "rucio":
         rucio.close(*versions[2])
         rucio.update_opendata_did(**versions[2]._asdict(), state="PUBLIC", meta={"title": "Second"})
@@ -240,29 +286,12 @@ def test_each_door_links_a_draft_when_it_becomes_public_and_a_correction_keeps_t
         versions.upload(2, folder, after, document={"title": "Second"})
         versions.upload(1, None, publish=False, document={"title": "First", "tombstone": "Wrong"})
     assert (versions.state(1), versions.read(2), versions.stored(2)) == ("SUSPENDED", files, {"b"})
-    assert (versions.related(1), versions.related(2)) == ([(NEWER, str(versions[2]))], [(OLDER, str(versions[1]))])
+    assert versions.related(2) == [(OLDER, str(versions[1]))]
     gone = application().test_client().get("/nsync/public/record", query_string=versions[1]._asdict())
     assert (gone.status_code, versions[2].name in gone.text) == (410, True)
     page = application().test_client().get("/nsync/public/page", query_string=versions[2]._asdict()).text
     assert re.search(f'name={versions[1].name}">.*</a> <small>.retracted', page)
     assert "not found here" not in page
-
-
-@pytest.mark.long
-def test_only_a_version_with_a_tombstone_is_linked_while_it_is_suspended(versions):
-    def told(number):
-        versions.atlas.work()
-        return application().test_client().get("/nsync/public/record", query_string=versions[number]._asdict()).json
-
-    for number in (1, 2, 3):
-        versions.upload(number, {"a": "1"}, after=number - 1 or None)
-    for number in (1, 2):
-        Client().update_opendata_did(**versions[number]._asdict(), state="SUSPENDED")
-    Client().update_opendata_did(**versions[1]._asdict(), meta={"tombstone": "Wrong"})
-    assert ("retracted" in told(3)["related"][0], told(1)["tombstone"]["newer"]) == (False, [])
-    Client().update_opendata_did(**versions[2]._asdict(), meta={"tombstone": "Wrong too"})
-    assert told(3)["related"][0]["retracted"] == versions[2]._asdict()
-    assert told(1)["tombstone"]["newer"] == [{**versions[2]._asdict(), "doi": None}]
 
 
 def refusals(versions, number):
@@ -299,7 +328,7 @@ class Heard(Dialogue):
 def test_a_draft_does_not_bring_back_the_files_of_a_withdrawn_predecessor(site, tmp_path, deletes):
     versions, files, heard = Versions(site, tmp_path, PRIVATE), {"a": "1", "b": "3"}, Heard()
     atlas, shared = versions.atlas, Did(*versions.file(1, "a"))
-    versions.upload(1, {"a": "1", "b": "2"})
+    versions.made(1, {"a": "1", "b": "2"})
     versions.upload(2, files, after=1, publish=False)
     atlas.work()
     if deletes:
@@ -316,14 +345,14 @@ def test_a_draft_does_not_bring_back_the_files_of_a_withdrawn_predecessor(site, 
     causes = refusals(versions, 2)
     assert all(f"has withdrawn {versions[1]} (reason: oops)" in cause for cause in causes), causes
     assert "no longer its predecessor" in follow(causes[0], versions.planted(files), "--include=/a").stderr
-    assert (versions.read(2), versions.stored(2), versions.related(2)) == (files, {"a", "b"}, [])
+    assert (versions.read(2), versions.stored(2)) == (files, {"a", "b"})
     assert (shared in atlas.catalogue(), versions.document(2)["_nsync"]) == (False, {"folder": f"{versions[2].name}/"})
 
 
 def test_a_container_does_not_bring_them_back_either(site, tmp_path):
     versions, rucio = Versions(site, tmp_path, PRIVATE), Client()
     atlas, top = versions.atlas, Did(*versions[3])
-    versions.upload(1, {"a": "1"})
+    versions.made(1, {"a": "1"})
     versions.upload(2, {"a": "1", "b": "2"}, after=1, publish=False)
     atlas.work()
     taking(atlas, Did(*versions[1])).withdraw("oops", with_content=True)
@@ -340,14 +369,14 @@ def test_a_container_does_not_bring_them_back_either(site, tmp_path):
 @pytest.mark.parametrize("why", ["it is suspended", "it is not in that record"])
 def test_the_shared_files_are_judged_again_at_the_publication(versions, why):
     files = {"a": "1", "long" * 60: "2"}
-    versions.upload(1, {"a": "1"})
+    versions.made(1, {"a": "1"})
     if why == "it is suspended":
         versions.upload(2, files, after=1, publish=False)
         versions.atlas.add_open_data(*versions.file(1, "a"))
         for state in (OpenDataDIDState.PUBLIC, OpenDataDIDState.SUSPENDED):
             versions.atlas.set_open_data(*versions.file(1, "a"), state=state)
     else:
-        versions.upload(5, {"a": "1"}, publish=False)
+        versions.made(5, {"a": "1"}, publish=False)
         versions.upload(2, files, after=5, publish=False)
         assert why in versions.upload(2, None, after=1, publish=False).warnings[0]
     causes = refusals(versions, 2)
@@ -357,41 +386,36 @@ def test_the_shared_files_are_judged_again_at_the_publication(versions, why):
 
 
 def test_a_draft_is_a_predecessor_only_in_the_same_release_whose_summary_names_it(versions):
-    versions.upload(9, {"a": "1"}, publish=False)
+    versions.made(9, {"a": "1"}, publish=False)
     versions.upload(2, {"a": "1", "b": "2"}, after=9, publish=False)
     both = [str(versions[9]), str(versions[2])]
     assert all(f"'nsync publish {' '.join(both)}'" in cause for cause in refusals(versions, 2))
+    with pytest.raises(UnsupportedOperation, match=f"Add --predecessor {versions[9]}"):
+        versions.upload(2, {"a": "1", "b": "2"})
+    with pytest.raises(UnsupportedOperation, match="shares files"):
+        versions.upload(2, None, after="none")
     with pytest.raises(UnsupportedOperation, match="has never been PUBLIC"):
         NsyncClient().upload_record(RSE, SCOPE, "cited", None, publish=True, predecessor=both[0])
     done = CliRunner().invoke(publish, ["--yes", *both])
     assert f"shares 1 file with its predecessor {versions[9]}" in done.stderr, done.exception
-    assert (versions.state(2), versions.related(9)) == ("PUBLIC", [(NEWER, both[1])])
+    assert (versions.state(2), versions.predecessor(2)) == ("PUBLIC", both[0])
 
 
 @pytest.mark.long
 def test_a_draft_takes_another_predecessor_or_none_without_replace(versions):
     files = {"a": "1", "b": "2"}
-    versions.upload(1, {"a": "1"})
-    versions.upload(5, {"b": "2"})
-    versions.upload(6, {"c": "3"})
+    versions.made(1, {"a": "1"})
+    versions.made(5, {"b": "2"})
+    versions.made(6, {"c": "3"})
     for after, shared in ((1, 1), (5, 1), (6, 0), (1, 1), (None, 0)):
         named = ("--record",) if after is None else ("--predecessor", versions[after])
         done = run(*named, versions[2], versions.planted(files))
         assert (done.exit_code, "to replace" in done.stderr) == (0, False), done.exception
-        assert versions.related(2) == ([] if after is None else [(OLDER, str(versions[after]))])
+        assert versions.predecessor(2) == (after and str(versions[after]))
         said = re.findall("shares (.) files? with its predecessor ([^;]*)", done.stdout)
         assert said == ([] if after is None else [(str(shared), str(versions[after]))])
     versions.upload(2, None)
     assert versions.read(2) == files
-
-
-def test_no_publication_drops_the_predecessor_of_a_draft(versions):
-    files = {"a": "1", "b": "2"}
-    versions.upload(1, {"a": "1"})
-    versions.upload(2, files, after=1, publish=False)
-    with pytest.raises(UnsupportedOperation, match=f"Add --predecessor {versions[1]}"):
-        versions.upload(2, files)
-    assert versions.related(2) == [(OLDER, str(versions[1]))]
 
 
 def status_of(atlas, did):
@@ -402,7 +426,7 @@ def status_of(atlas, did):
 @pytest.mark.long
 def test_a_suspended_version_names_its_readable_files_and_only_naming_them_takes_them_back(versions):
     atlas, shared = versions.atlas, versions.file(1, "a")
-    versions.upload(1, {"a": "1", "b": "2"})
+    versions.made(1, {"a": "1", "b": "2"})
     versions.upload(2, {"a": "1", "b": "3"}, after=1)
     atlas.set_open_data(*versions[1], state=OpenDataDIDState.SUSPENDED)
     assert versions.read(2) == {"a": "1", "b": "3"}
@@ -436,7 +460,7 @@ def test_a_suspended_version_names_its_readable_files_and_only_naming_them_takes
 
 @pytest.mark.long
 def test_a_file_that_leaves_a_shared_draft_is_not_advised_for_withdrawal_from_the_predecessor(versions):
-    versions.upload(1, {"a": "1", "b": "2"})
+    versions.made(1, {"a": "1", "b": "2"})
     versions.upload(2, {"a": "1", "b": "2", "c": "3"}, after=1, publish=False)
     record = versions.upload(2, {"a": "1"}, after=1, publish=False, replace=True)
     (advice,) = (warning for warning in record.warnings if "nsync did withdraw" in warning)
@@ -445,16 +469,16 @@ def test_a_file_that_leaves_a_shared_draft_is_not_advised_for_withdrawal_from_th
 
 @pytest.mark.long
 def test_a_version_in_another_scope_of_the_home_shares_too(versions):
-    versions.upload(1, {"a": "1", "b": "2"})
+    versions.made(1, {"a": "1", "b": "2"})
     older, versions.scope = str(versions[1]), PRIVATE
     versions.upload(2, {"a": "1", "b": "3"}, after=older)
     assert (versions.read(2), versions.stored(2)) == ({"a": "1", "b": "3"}, {"b"})
 
 
 @pytest.mark.long
-def test_without_the_right_nobody_edits_a_record_or_builds_on_one_that_is_not_public(versions, monkeypatch):
-    versions.upload(1, {"a": "1"})
-    versions.upload(5, {"a": "private"}, publish=False)
+def test_without_the_right_nobody_supersedes_a_record_or_builds_on_one_that_is_not_public(versions, monkeypatch):
+    versions.made(1, {"a": "1"})
+    versions.made(5, {"a": "private"}, publish=False)
     policy = permission.permission_modules["def"]
     allows = policy.has_permission
 
@@ -470,19 +494,7 @@ def test_without_the_right_nobody_edits_a_record_or_builds_on_one_that_is_not_pu
     assert reserve(versions, private)[0] == 404
     record = versions.upload(2, {"a": "1"}, after=1)
     assert (record.unchanged, versions.related(1)) == (("a",), [])
-    assert any("you may not edit it" in warning for warning in record.warnings)
-
-
-@pytest.mark.long
-def test_an_imported_record_is_not_edited(versions):
-    versions.upload(1, {"a": "1"})
-    versions.atlas.edit(
-        "INSERT INTO nsync_imported (source, scope, name, type) VALUES ('portal', :scope, :name, 'D')",
-        **versions[1]._asdict(),
-    )
-    record = versions.upload(2, {"a": "1"}, after=1)
-    assert (versions.related(1), versions.related(2)) == ([], [(OLDER, str(versions[1]))])
-    assert any("it is imported" in warning for warning in record.warnings)
+    assert any("does not lead its readers on" in warning for warning in record.warnings)
 
 
 @pytest.mark.long
@@ -508,7 +520,7 @@ def test_the_record_of_another_member_is_named_but_its_files_are_stored_again(
     record = versions.upload(2, {"a": "1"}, after="cms:theirs")
     assert (versions.stored(2), versions.related(2)) == ({"a"}, [(OLDER, "cms:theirs")])
     assert not atlas.query("SELECT 1 FROM dids_opendata_meta WHERE name = 'theirs'")
-    for why in ("belongs to another member", "you may not edit it"):
+    for why in ("belongs to another member", "does not lead its readers on"):
         assert any(why in warning for warning in record.warnings)
 
 
@@ -518,16 +530,16 @@ def as_guest(versions, predecessor):
     return answer.status_code, answer.text.replace(predecessor, "")
 
 
-def test_a_guest_learns_of_no_private_file_and_edits_only_what_her_instance_has_made(versions, site):
+def test_a_guest_learns_of_no_private_file_and_supersedes_only_what_her_instance_has_made(versions, site):
     atlas, account = versions.atlas, InternalAccount("guest-cms")
     assert as_guest(versions, str(versions[1]))[0] == 403  # the first visit makes the account
     with atlas.session() as session:
         add_account_attribute(account, "nsync_publish", "True", session=session)
         set_local_account_limit(account, get_rse_id(RSE, session=session), 1000, session=session)
     private = Versions(site, versions.folder / "private", PRIVATE)
-    private.upload(1, {"secret": "1"}, publish=False)
-    versions.upload(1, {"a": "1"})
-    versions.upload(5, {"a": "draft"}, publish=False)
+    private.made(1, {"secret": "1"}, publish=False)
+    versions.made(1, {"a": "1"})
+    versions.made(5, {"a": "draft"}, publish=False)
     atlas.work()
     atlas.set_open(*versions[1], True)
     atlas.attach(*versions[1], [private.file(1, "secret")])  # the node has not published it yet
@@ -546,24 +558,10 @@ def test_a_guest_learns_of_no_private_file_and_edits_only_what_her_instance_has_
         causes.add(str(refusal.value).replace(str(did), ""))
     assert len(causes) == 1
     assert versions.upload(2, {"a": "1", "b": "2"}, after=1).unchanged == ("a",)
-    assert versions.upload(3, {"a": "1", "b": "2", "c": "3"}, after=2).unchanged == ("a", "b")
-    assert (versions.related(1), versions.related(2)[1:]) == ([], [(NEWER, str(versions[3]))])
-
-
-def registered(versions, contents):
-    """Writes the rows of a first version as its upload does, without the requests."""
-    atlas, did, files = versions.atlas, versions[1], []
-    for path, text in contents.items():
-        files.append(described(versions, 1, path.replace("/", "--"), text))
-    atlas.add_did(*did)
-    with atlas.session() as session:
-        rows = UploadRows(session, Upload(RSE, *did, False, files, "root", "root"))
-        rows.store(Missing(get_rse_id(RSE, session=session), files, files, files, []), is_trial=False)
-        rows.attach(files)
-    atlas.set_open(*did, False)
-    atlas.add_open_data(*did)
-    Client().update_opendata_did(**did._asdict(), meta={"_nsync": {"folder": f"{did.name}/"}})
-    atlas.set_open_data(*did, state=OpenDataDIDState.PUBLIC)
+    assert (versions.predecessor(2), versions.document(2)["_nsync"]["builds_on"]) == (None, str(versions[1]))
+    if times(0, 1):
+        assert versions.upload(3, {"a": "1", "b": "2", "c": "3"}, after=2).unchanged == ("a", "b")
+        assert versions.predecessor(3) == str(versions[2])
 
 
 RELEASED_CLIENT = """
@@ -585,7 +583,7 @@ def test_the_released_client_gets_all_true_names_of_70000_files(versions, monkey
     monkeypatch.setattr(Sender, "send", lambda *arguments: None)  # only names and checksums matter
     first = {f"Run2012B/DoubleMuParked/AOD/22Jan2013-v1/{n // 1000}/events-{n}.root": f"{n}" for n in range(70_000)}
     second = {path: text if int(text) % 70 else f"corrected {text}" for path, text in first.items()}
-    registered(versions, first)
+    versions.made(1, first, is_stored=False)
     assert len(versions.upload(2, second, after=1).unchanged) == 69_000
     assert versions.document(2)["_nsync"] == {"folder": f"{versions[1].name}/"}  # so any number may change
     settle_and_compare([versions.atlas])  # readers get no answer for so many files before that

@@ -299,6 +299,7 @@ TEXT = Form("text", str)
 NAME = Form("name", str)
 """A name of something that exists. The command looks it up, with `names`."""
 DID = Form("did", _did)
+DID_OR_NONE = Form("did", lambda text: text if text == "none" else _did(text))
 DID_OR_DOI = Form("did", _did_or_doi)
 DATA_OR_NAME = Form("name", _data_or_name)
 """A DID or DOI as it was pasted, or a name of another kind, such as a scope."""

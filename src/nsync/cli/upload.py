@@ -116,8 +116,9 @@ class _DryRun(Exception):
 @click.option("--doi", type=param_types.TEXT, metavar="DOI", help="The record's DOI. Implies --record.")
 @click.option(
     "--predecessor",
-    type=param_types.DID,
-    help="The older version of the record. Unchanged files are shared with it, not stored again. Implies --record.",
+    type=param_types.DID_OR_NONE,
+    help="The older version of the record, or 'none' to remove that link. Unchanged files are shared with it, not"
+    " stored again. Implies --record.",
 )
 @click.option("--publish", is_flag=True, help="Close the record and make it PUBLIC, for ever. Implies --record.")
 @click.option("--replace", is_flag=True, help="Replace and remove files of a draft without asking.")

@@ -16,8 +16,9 @@ from nsync.testbed.site import PASSWORD
 from tests.support.advice.bed import cures
 from tests.support.advice.federation_cases import mirror
 from tests.support.bridge import foreign_links
+from tests.support.bridge.curating import set_open_data
 from tests.support.bridge.held_files import content
-from tests.support.bridge.taking_back import change
+from tests.support.bridge.taking_back import change, publish
 from tests.support.databases import foreign_keys
 from tests.support.databases.instances import EXPRESSION, settle
 from tests.support.scenarios import daemons
@@ -397,3 +398,13 @@ def lifetimes_of_a_record(bed):
     bed.atlas.edit("UPDATE dids SET expired_at = '2020-01-01' WHERE name = :name", name=data.name)
     bed.advice(bed.atlas, "blocked-undertaker", "2020-01-01").paste("rucio did metadata")
     foreign_keys.set_action(bed.atlas.engine, foreign_keys.CASCADE)
+
+
+@cures("borrowed-rule", is_slow=True)
+def version_of_an_earlier_release(bed):
+    atlas, old = bed.atlas, bed.published()
+    atlas.storage.protect(old.name, scope=old.scope)
+    new = Did(old.scope, f"{old.name}-v2")
+    publish(atlas, new, [Did(old.scope, file) for file in old.files])
+    set_open_data(atlas, new, meta={"relations": [{"type": "IsNewVersionOf", "did": old.did, "title": old.did}]})
+    bed.advice(atlas, "borrowed-rule", str(new)).paste("rucio rule add")

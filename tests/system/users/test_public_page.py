@@ -187,13 +187,13 @@ def test_hostile_texts_stay_text_and_fit_a_phone(page: Page) -> None:
     page.locator(".results a").click()
     expect(page.get_by_role("heading", level=1)).to_have_text(HOSTILE)
     assert page.title().startswith(HOSTILE)
-    assert page.locator("img, b, script:not([type$=json])").count() == 0
+    assert page.locator("img, b, script:not([type$=json], #back)").count() == 0
     assert page.evaluate("[...new Set([...document.links].map(link => link.protocol))].sort()") == ["http:", "https:"]
     expect(page.locator(".all-authors")).to_be_hidden()
     page.evaluate("document.querySelectorAll('details').forEach(one => one.open = true)")
     assert page.locator(".all-authors li").count() == 300
     assert page.evaluate("document.documentElement.scrollWidth") == 375
-    assert json.loads(page.locator("script").text_content() or "")["name"] == HOSTILE
+    assert json.loads(page.locator("script[type$=json]").text_content() or "")["name"] == HOSTILE
     command = page.locator("#client pre").first.inner_text()
     said = subprocess.run(["sh", "-c", f"printf '%s\\n' {command}"], capture_output=True, text=True, check=True)
     *words, what = said.stdout.splitlines()
@@ -220,7 +220,7 @@ def test_facets_narrow_a_search_and_stay_text(page, width):
     expect(page.locator("#hits")).to_have_text("1 record")
     expect(page.locator(".values")).to_have_text(HOSTILE)
     expect(page.locator("#facets li:has([aria-current])")).to_have_text([f"{HOSTILE} 1"])
-    assert page.locator("img, script").count() == 0
+    assert page.locator("img, script:not(#back)").count() == 0
     assert page.evaluate("document.documentElement.scrollWidth") == width
     page.get_by_role("searchbox").fill("the series")
     page.get_by_role("button", name="Search").click()
@@ -286,7 +286,7 @@ def documents():
 @pytest.mark.parametrize("document", list(documents()))
 def test_machines_are_told_what_people_see(client, monkeypatch, document):
     shown = shown_with(client, monkeypatch, document)
-    (script,) = shown.select("script")
+    (script,) = shown.select("script:not(#back)")
     described, cited = json.loads(script.text), shown.select_one("#cite blockquote").text
     facts = {term.text: term.find_next("dd").text.strip() for term in shown.select("aside dt")}
     assert not shown.select("img")
@@ -486,11 +486,11 @@ def test_any_document_and_any_input_give_a_page(client: FlaskClient, document: o
         patch.setattr(records, "record", lambda *_: record(document, name=PLAIN))
         answer = client.get(path_of(PLAIN))
     assert answer.status_code == 200
-    assert answer.text.count("<script") == 1
+    assert answer.text.count("<script") == 2  # the description for machines, and the reload after Back
     answer = client.get("/nsync/public/", query_string={key: text.encode(errors="replace")})
     assert answer.status_code in (200, 400)
     assert answer.mimetype == "text/html"
-    assert "<script" not in answer.text
+    assert "<script" not in answer.text.replace('<script id="back">', "", 1)
 
 
 def test_a_reader_gets_to_one_file_by_a_filter_and_by_pages_both_ways(browser, home, monkeypatch):
@@ -508,21 +508,29 @@ def test_a_reader_gets_to_one_file_by_a_filter_and_by_pages_both_ways(browser, h
         click("Previous page", "5 to 8 of 54", ["z00", "z01", "z02", "z03"])
         click("Previous page", "1 to 4 of 54", list(ODD_FILES)[:4])
         expect(page.get_by_role("link", name="Previous page")).to_have_count(0)
+        click("Last page", "51 to 54 of 54", ["z46", "z47", "z48", "z49"])
+        expect(page.get_by_role("link", name="Next page")).to_have_count(0)
 
         page.get_by_label("Part of a file's name").fill("Z3")
         page.get_by_role("button", name="Filter").click()
         expect(page.locator("#position")).to_contain_text("1 to 4 of those that match")
+        expect(page.locator("#fetch")).to_contain_text("The filter does not apply")
         click("Next page", "5 to 8 of those that match. Show all", ["z34", "z35", "z36", "z37"])
         click("Previous page", "1 to 4 of those that match. Show all", ["z30", "z31", "z32", "z33"])
 
 
 @pytest.mark.parametrize(
-    ("name", "text", "names"), [(ODD_NAME, "%", ["a#?%.root"]), (ODD_NAME, "_", []), ("all", "s_2", ["muons_2.root"])]
+    ("name", "text", "names"),
+    [
+        *((ODD_NAME, "%", ["a#?%.root"]), (ODD_NAME, "_", []), ("all", "s_2", ["muons_2.root"])),
+        *(("all", "*2.ROOT", ["muons_2.root"]), ("all", "*2.roo", []), ("all", "*[2].roo?", [])),
+    ],
 )
-def test_a_filter_takes_its_text_as_it_is(client, name, text, names):
+def test_a_filter_takes_its_text_as_it_is_except_for_a_star(client, name, text, names):
     shown = BeautifulSoup(client.get(path_of(name, file=text)).text, "html.parser")
     assert [link.text for link in shown.select("#files td a")] == names
     assert ("No file has this in its name" in shown.text) == (not names)
+    assert shown.find("a", string="Show all")
 
 
 def test_a_collection_that_is_too_large_has_no_filter(client, monkeypatch):
@@ -534,7 +542,8 @@ def test_a_collection_that_is_too_large_has_no_filter(client, monkeypatch):
 def test_the_did_of_a_file_leads_to_its_page(client):
     shown = BeautifulSoup(client.get(f"/nsync/public/?text={SCOPE}:muons_1.root").text, "html.parser")
     assert f"/nsync/public/{shown.select_one('.note a')['href']}" == path_of("muons_1.root")
-    assert "within a record" not in client.get(f"/nsync/public/?text={SCOPE}:private").text
+    unknown = client.get(f"/nsync/public/?text={SCOPE}:private").text
+    assert ("No public record has the DID" in unknown, 'class="results"' in unknown) == (True, False)
 
 
 LINK = ["url", "description"], ["title", "recid"]

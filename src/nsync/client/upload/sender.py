@@ -166,7 +166,7 @@ class Sender:
             unsent.remove(file)
 
     def _differs(self, writer: Writer, file: FileToUpload, pfn: str) -> bool:
-        """Tells whether the storage describes other bytes. Raises an error if it does not answer."""
+        """Tells whether the storage describes other bytes. Raises an error without an answer."""
         if not self._asks_afterwards:
             return False
         facts = writer.stat(pfn, file.bytes)

@@ -40,9 +40,9 @@ _RSES = text(f"""
 def without_own_rule(subject: Subject) -> Iterator[Fault]:
     """Names each such PUBLIC version of this home, with the command that adds a rule."""
     connection, charter, me = subject.connection, subject.settings.charter, subject.settings.me
-    # An upload that stores the predecessor under its own key has added the rules too.
-    may_be_one = versions.is_linked(connection) & versions.predecessor(connection).is_(None)
-    rows = connection.execute(select(_ROW.scope, _ROW.name).where(may_be_one, _ROW.state == fields.PUBLIC))
+    # Only a version with a copied link is of a release whose uploads added no rules.
+    may_be_one = versions.names_dids(connection) & (_ROW.state == fields.PUBLIC)
+    rows = connection.execute(select(_ROW.scope, _ROW.name).where(may_be_one))
     own = sorted(Did(*row) for row in rows if charter.is_home(me, row.scope))
     catalogue = RucioTransaction(Session(bind=connection), charter, me).catalogue
     for did, document in published_documents(catalogue, own[: versions.LINKS_MAX]):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from functools import partial
 from typing import Optional
 
 from sqlalchemy import Connection, delete, func, or_, select, text
@@ -201,7 +202,15 @@ def _add(catalogue: Catalogue, records: Mapping[Did, DidEntry]) -> None:
             for did, about in catalogue.about(some).items()
         }
         rows = [
-            row_of(catalogue, did, published[did], _children(catalogue, did, records), shared_s[did]) for did in some
+            row_of(
+                did,
+                published[did],
+                _children(catalogue, did, records),
+                shared_s[did],
+                is_postgresql,
+                partial(versions.may_supersede, catalogue, did),
+            )
+            for did in some
         ]
         _ADD.run(connection, [[row[column.name] for column in _ROW] for row in rows])
         if not is_postgresql:

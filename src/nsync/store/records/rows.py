@@ -7,7 +7,7 @@ import calendar
 import json
 import re
 from base64 import b64encode
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from hashlib import blake2b
 from itertools import chain
 from typing import Any, NamedTuple
@@ -84,17 +84,12 @@ def successor_word(did: str) -> str:
     return full_text.facet_word("supersedes", did)
 
 
-def _version_words(catalogue: Catalogue, did: Did, document: Any, keys: Mapping[str, list[Any]]) -> list[str]:
-    """Returns the words by which `versions` finds a record. It supersedes only one of its own home,
-    whose document its publisher could have written too (R9.11)."""
+def _version_words(document: Any, keys: Mapping[str, list[Any]], may_supersede: Callable[[Did], bool]) -> list[str]:
+    """Returns the words by which `versions` finds a record."""
     words = [LINKED] if any(path in keys for path in LINK_PATHS) else []
     named = link_in(document).get(SUPERSEDES, "")
-    if ":" not in named or keys[LINK_PATHS[0]] != [named]:
-        return words
-    older, key = Did(*named.split(":", 1)), Attribute(did, fields.OPENDATA_META)
-    stated = [slot for slot in catalogue.values([key]).get(key, ()) if is_of_publisher(catalogue, did, slot)]
-    has_same_home = catalogue.charter.home(older.scope) == catalogue.charter.home(did.scope)
-    if has_same_home and all(is_of_publisher(catalogue, older, slot) for slot in stated):
+    # Queries read the DID at that path, which a key with a dot in it can have too.
+    if ":" in named and keys[LINK_PATHS[0]] == [named] and may_supersede(Did(*named.split(":", 1))):
         words.append(successor_word(named))
     return words
 
@@ -104,20 +99,26 @@ def id_of(did: Did) -> int:
     return int.from_bytes(blake2b(str(did).encode(), digest_size=8).digest(), "big", signed=True)
 
 
-def row_of(catalogue: Catalogue, did: Did, entry: DidEntry, children: Iterable[str], shared_s: int) -> dict[str, Any]:
+def row_of(
+    did: Did,
+    entry: DidEntry,
+    children: Iterable[str],
+    shared_s: int,
+    is_postgresql: bool,
+    may_supersede: Callable[[Did], bool] = lambda older: False,
+) -> dict[str, Any]:
     """Returns the value of each column. `children` are the names in a container. JSON is text, and
     words are in the form of `full_text.stored`. `shared_s` is when the DID was first shared."""
     document, metadata = document_of(entry), metadata_of(entry)
     description, keys = describe(document, metadata), RecordKeys(document, metadata)
     title = description.title.replace("\0", "")[:TITLE_CHARS_MAX]
     its_facets, values_by_path = facets.facets_of(keys), document_keys(document)
-    is_postgresql = catalogue.connection.dialect.name == "postgresql"
 
     words = IndexedWords()  # each rank has the words of the one before it too
     facet_values = list(chain(*its_facets.values()))
     words.add_texts((title or did.name, description.subtitle, *facet_values))
     of_facets = (full_text.facet_word(facet, value) for facet, values in its_facets.items() for value in values)
-    of_versions = _version_words(catalogue, did, document, values_by_path)
+    of_versions = _version_words(document, values_by_path, may_supersede)
     title_words = full_text.stored([*words.so_far(), *of_facets, *of_versions], is_postgresql)
 
     words.add_texts(keyword for keyword in description.keywords if keyword not in facet_values)

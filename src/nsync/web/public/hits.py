@@ -21,10 +21,10 @@ from nsync.errors import ConfigError
 from nsync.records.relations import PART, relations_in
 from nsync.store import comparisons
 from nsync.store.records.documents import may_name_parts, published_documents
+from nsync.store.records.versions import Successions
 from nsync.web.public.hidden_parts import hides_parts
 from nsync.web.public.holdings import Extent, extent
 from nsync.web.public.records import count_missing_parts, describe_related, inner_parts
-from nsync.web.public.versions import mark_superseded
 from nsync.web.public.view import PublicView
 
 LOG = logging.getLogger(__name__)
@@ -82,6 +82,14 @@ def mark_parts(view: PublicView, lines: Sequence[dict[str, Any]]) -> None:
         line["has_parts"] = found.get(did) if did in in_doubt else False
         if line["has_parts"] is not False:
             line.update(length=None, bytes=None)
+
+
+def mark_superseded(view: PublicView, lines: Sequence[dict[str, Any]]) -> None:
+    """Gives each line about a superseded record the key `superseded_by`."""
+    dids = [Did(view.rename(line["scope"]), line["name"]) for line in lines]
+    successions = Successions(view.catalogue, dids, view.public_among)
+    for did, line in zip(dids, lines):
+        line.update(successions.mark(did, view.rename))
 
 
 def _lacks_named_parts(view: PublicView, dids: Collection[Did]) -> dict[Did, Optional[bool]]:

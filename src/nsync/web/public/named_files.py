@@ -28,8 +28,8 @@ at 9 to 17 CPU microseconds for each."""
 
 
 def page(view: PublicView, located: Located, text: str, cursor: Cursor, limit: int) -> dict[str, Any]:
-    """Returns the next files that have `text` in their names, in any letter case. With a star, which
-    stands for any text, it can also be the whole name, with or without its folders."""
+    """Returns the next files that have `text` in their names, in any letter case. A text with a
+    star is also a pattern for the whole name, with or without its folders."""
     wanted = _compared(text)
     pattern = re.compile(fnmatch.translate(re.sub(r"[\[?]", r"[\g<0>]", f"*/{wanted}")))
     names = ((link, _compared(name)) for link, name in _names(view, located))

@@ -28,7 +28,7 @@ from nsync.rucio_access.tables.visibility import Audience, Visibility, is_parked
 from nsync.store import schema
 from nsync.store.inheritance import Inheritance
 from nsync.store.parked_codes import ReasonCode
-from nsync.store.records import rows
+from nsync.store.records import rows, versions
 from nsync.store.sql.queries import chunks
 from nsync.store.transaction import Transaction
 from nsync.web.guests.rights import DidName
@@ -57,6 +57,17 @@ class OpenData:
     def marks(self, dids: Iterable[DidName]) -> dict[DidName, dict[str, Any]]:
         """Returns the keys of those of `dids` that are records, lie in SUSPENDED ones, or are
         withdrawn."""
+        marks = self._states(dids)
+        catalogue = Transaction(self._session.connection(), self._charter).catalogue
+        records = [Did(*did) for did, mark in marks.items() if "home" in mark]
+        successions = versions.Successions(catalogue, records, self._public_among)
+        return {did: {**mark, **successions.mark(Did(*did))} for did, mark in marks.items()}
+
+    def _public_among(self, dids: set[Did]) -> set[Did]:
+        states = self._states(DidName(did.scope, did.name) for did in dids)
+        return {Did(*did) for did, mark in states.items() if mark["state"] == fields.PUBLIC}
+
+    def _states(self, dids: Iterable[DidName]) -> dict[DidName, dict[str, Any]]:
         marks: dict[DidName, dict[str, Any]] = {}
         has_suspended = self._session.scalar(select(exists().where(OPEN.c.state == OpenDataDIDState.SUSPENDED)))
         has_suspended = has_suspended or bool(unknown_states(self._session.connection()))
@@ -78,7 +89,7 @@ class OpenData:
         entry = self._entry(did)
         if entry is None or entry.opendata is None:
             return {}
-        return rows.document_of(entry)
+        return versions.as_shown(self._session.connection(), rows.document_of(entry), self._public_among)
 
     def json_metadata(self, did: DidName) -> dict[str, Any]:
         """Returns the JSON keys of a DID. Where Rucio keeps none, these are the shared ones."""

@@ -31,7 +31,7 @@ class Head(NamedTuple):
 
 def head_of(record: Mapping[str, Any], citation: Citation, url: str, rows: Sequence[Mapping[str, Any]]) -> Head:
     """Describes the record whose canonical page is `url`. `rows` are the files on this page."""
-    downloads = [{"name": row["label"], "bytes": row["bytes"], "url": row["url"]} for row in rows if row["url"]]
+    downloads = [{"name": row["labels"][0], "bytes": row["bytes"], "url": row["url"]} for row in rows if row["url"]]
     # A program takes the listed files for the whole record, so it gets all of them or none.
     if record["incomplete"] or len(downloads) != record["length"] or has_parts(record):
         downloads = []

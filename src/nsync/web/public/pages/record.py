@@ -19,13 +19,12 @@ from nsync.records.relations import HEADINGS
 from nsync.records.tombstones import citation_in
 from nsync.store import comparisons
 from nsync.web.public import access, addresses, files, records
-from nsync.web.public.hits import mark_parts
+from nsync.web.public.hits import mark_parts, mark_superseded
 from nsync.web.public.pages import file_list, file_table, snippets
 from nsync.web.public.pages.facts import facts_of
 from nsync.web.public.pages.head import has_parts, head_of
 from nsync.web.public.pages.rendering import render
 from nsync.web.public.pages.texts import texts_of
-from nsync.web.public.versions import mark_superseded
 from nsync.web.public.view import PublicView, RecordGone
 
 _PROBLEMS = {

@@ -33,7 +33,7 @@ HEADERS = {
     "Referrer-Policy": "no-referrer",
     "Cache-Control": "no-store",  # Back shows a stored copy of any age, also of a retracted record
 }
-"""Forbids other scripts, and all that would be loaded. The page has the origin of Rucio's server."""
+"""Forbids other scripts, and loading anything. The page has the origin of Rucio's server."""
 
 
 def search_link(**args: Any) -> str:
