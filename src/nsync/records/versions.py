@@ -54,7 +54,7 @@ def copied_links(document: Any, *kinds: str) -> list[Mapping[str, Any]]:
     return [entry for key in KEYS for entry in objects_in(document, key) if _is_copied(entry, kinds)]
 
 
-def _is_copied(entry: Any, kinds: Iterable[str]) -> bool:
+def _is_copied(entry: Any, kinds: tuple[str, ...]) -> bool:
     if not isinstance(entry, Mapping) or entry.get("type") not in kinds or not isinstance(entry.get("did"), str):
         return False
     return len(entry) == 3 and ("doi" in entry or entry.get("title") == entry["did"])
