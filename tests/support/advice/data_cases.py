@@ -407,4 +407,5 @@ def version_of_an_earlier_release(bed):
     new = Did(old.scope, f"{old.name}-v2")
     publish(atlas, new, [Did(old.scope, file) for file in old.files])
     set_open_data(atlas, new, meta={"relations": [{"type": "IsNewVersionOf", "did": old.did, "title": old.did}]})
+    bed.public.append(old._replace(name=new.name))
     bed.advice(atlas, "borrowed-rule", str(new)).paste("rucio rule add")
