@@ -128,6 +128,14 @@ class Versions:
             atlas.set_open(*did, False)
             atlas.set_open_data(*did, state=OpenDataDIDState.PUBLIC)
 
+    def drafted(self, number, after, text):
+        """Writes a draft that shares the file "a" of its predecessor, and has `text` in "b"."""
+        self.made(number, {"b": text}, publish=False)
+        self.atlas.attach(*self[number], [self.file(after, "a")])
+        paths = {self.file(number, "b").name: "b"}
+        added = {"folder": f"{self[after].name}/", "paths": paths, "predecessor": str(self[after])}
+        set_open_data(self.atlas, Did(*self[number]), meta={"_nsync": added})
+
     def state(self, number):
         return Client().get_opendata_did(scope=self.scope, name=self[number].name)["state"]
 
@@ -329,7 +337,7 @@ def test_a_draft_does_not_bring_back_the_files_of_a_withdrawn_predecessor(site, 
     versions, files, heard = Versions(site, tmp_path, PRIVATE), {"a": "1", "b": "3"}, Heard()
     atlas, shared = versions.atlas, Did(*versions.file(1, "a"))
     versions.made(1, {"a": "1", "b": "2"})
-    versions.upload(2, files, after=1, publish=False)
+    versions.drafted(2, after=1, text="3")
     atlas.work()
     if deletes:
         atlas.set_open_data(*versions[1], state=OpenDataDIDState.SUSPENDED)
@@ -344,16 +352,19 @@ def test_a_draft_does_not_bring_back_the_files_of_a_withdrawn_predecessor(site, 
 
     causes = refusals(versions, 2)
     assert all(f"has withdrawn {versions[1]} (reason: oops)" in cause for cause in causes), causes
-    assert "no longer its predecessor" in follow(causes[0], versions.planted(files), "--include=/a").stderr
-    assert (versions.read(2), versions.stored(2)) == (files, {"a", "b"})
-    assert (shared in atlas.catalogue(), versions.document(2)["_nsync"]) == (False, {"folder": f"{versions[2].name}/"})
+    assert shared not in atlas.catalogue()
+    if times(0, 1):
+        assert "no longer its predecessor" in follow(causes[0], versions.planted(files), "--include=/a").stderr
+        assert (versions.read(2), versions.stored(2)) == (files, {"a", "b"})
+        assert shared not in atlas.catalogue()
+        assert versions.document(2)["_nsync"] == {"folder": f"{versions[2].name}/"}
 
 
 def test_a_container_does_not_bring_them_back_either(site, tmp_path):
     versions, rucio = Versions(site, tmp_path, PRIVATE), Client()
     atlas, top = versions.atlas, Did(*versions[3])
     versions.made(1, {"a": "1"})
-    versions.upload(2, {"a": "1", "b": "2"}, after=1, publish=False)
+    versions.drafted(2, after=1, text="2")
     atlas.work()
     taking(atlas, Did(*versions[1])).withdraw("oops", with_content=True)
     rucio.close(*versions[2])
@@ -387,7 +398,7 @@ def test_the_shared_files_are_judged_again_at_the_publication(versions, why):
 
 def test_a_draft_is_a_predecessor_only_in_the_same_release_whose_summary_names_it(versions):
     versions.made(9, {"a": "1"}, publish=False)
-    versions.upload(2, {"a": "1", "b": "2"}, after=9, publish=False)
+    versions.drafted(2, after=9, text="2")
     both = [str(versions[9]), str(versions[2])]
     assert all(f"'nsync publish {' '.join(both)}'" in cause for cause in refusals(versions, 2))
     with pytest.raises(UnsupportedOperation, match=f"Add --predecessor {versions[9]}"):
