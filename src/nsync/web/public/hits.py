@@ -1,4 +1,4 @@
-"""Marks the hits of a search whose records are incomplete, or have data in parts.
+"""Marks the hits of a search whose records are incomplete, have data in parts, or are superseded.
 
 To count a record as its page does takes a dozen queries. So the results that the node has stored
 decide, with a few queries for all hits. Only a record that they leave in doubt is counted, such as
@@ -21,6 +21,7 @@ from nsync.errors import ConfigError
 from nsync.records.relations import PART, relations_in
 from nsync.store import comparisons
 from nsync.store.records.documents import may_name_parts, published_documents
+from nsync.store.records.versions import Successions
 from nsync.web.public.hidden_parts import hides_parts
 from nsync.web.public.holdings import Extent, extent
 from nsync.web.public.records import count_missing_parts, describe_related, inner_parts
@@ -60,6 +61,7 @@ def mark_incomplete(view: PublicView, hits: Sequence[dict[str, Any]]) -> None:
         if did in lacking and not hit["is_incomplete"]:
             hit["is_incomplete"] = lacking[did]
     mark_parts(view, hits)
+    mark_superseded(view, hits)
 
 
 def mark_parts(view: PublicView, lines: Sequence[dict[str, Any]]) -> None:
@@ -80,6 +82,14 @@ def mark_parts(view: PublicView, lines: Sequence[dict[str, Any]]) -> None:
         line["has_parts"] = found.get(did) if did in in_doubt else False
         if line["has_parts"] is not False:
             line.update(length=None, bytes=None)
+
+
+def mark_superseded(view: PublicView, lines: Sequence[dict[str, Any]]) -> None:
+    """Gives each line about a superseded record the key `superseded_by`."""
+    dids = [Did(view.rename(line["scope"]), line["name"]) for line in lines]
+    successions = Successions(view.catalogue, dids, view.public_among)
+    for did, line in zip(dids, lines):
+        line.update(successions.mark(did, view.rename))
 
 
 def _lacks_named_parts(view: PublicView, dids: Collection[Did]) -> dict[Did, Optional[bool]]:

@@ -19,7 +19,7 @@ from nsync.records.relations import HEADINGS
 from nsync.records.tombstones import citation_in
 from nsync.store import comparisons
 from nsync.web.public import access, addresses, files, records
-from nsync.web.public.hits import mark_parts
+from nsync.web.public.hits import mark_parts, mark_superseded
 from nsync.web.public.pages import file_list, file_table, snippets
 from nsync.web.public.pages.facts import facts_of
 from nsync.web.public.pages.head import has_parts, head_of
@@ -140,6 +140,7 @@ def _content(view: PublicView, record: Mapping[str, Any], after: str) -> dict[st
         return {"content": [], "next": None}
     page = files.content(view, record["scope"], record["name"], after, file_table.FILES_PER_PAGE)
     mark_parts(view, page["content"])
+    mark_superseded(view, page["content"])
     return page
 
 
