@@ -366,6 +366,7 @@ def test_what_replaces_or_takes_back_a_record_names_its_public_containers(site, 
     notes, dialogue = [], Dialogue()
     dialogue.note = notes.append
     taking_back.taking(atlas, old, dialogue=dialogue).withdraw("", with_content=False)
+    assert f"add --to-did {whole} {new}" in line
     assert line in notes
     assert private not in swap + line
 

@@ -11,6 +11,7 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import Audience
+from nsync.store.records.versions import Successions
 
 
 def holding(tx: RucioTransaction, did: Did) -> list[Did]:
@@ -35,11 +36,17 @@ def how_to_mend(tx: RucioTransaction, container: Did, old: Did, new: Optional[Di
 
 
 def of_taken_back(tx: RucioTransaction, did: Did) -> dict[Did, str]:
-    """Returns a sentence for each container that lacks a suspended or withdrawn DID."""
+    """Returns a sentence for each container that lacks a suspended or withdrawn DID. Its newest
+    version takes its place."""
+    if not (containers := holding(tx, did)):
+        return {}
+    newer = Successions(tx.catalogue, [did], tx.visibility(Audience.GUEST).public_among).newer(did)
+    newest = newer[-1].did if newer else None
+    has_newest = [] if newest is None else holding(tx, newest)
     return {
         container: f"the PUBLIC container {container} holds {did}, and is incomplete for readers without it; to mend"
-        f" that, {how_to_mend(tx, container, did)}"
-        for container in holding(tx, did)
+        f" that, {how_to_mend(tx, container, did, None if container in has_newest else newest)}"
+        for container in containers
     }
 
 
