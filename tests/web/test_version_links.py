@@ -11,13 +11,14 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace.keys import Did
 from nsync.core.namespace.ops import Grant, encode_grant
+from nsync.instance.dialogue import Dialogue
 from nsync.records.citation import Citation
 from nsync.store.records import index
 from nsync.web.guests.rights import DidName
 from nsync.web.query.open_data import OpenData
 from tests.support import cli
 from tests.support.bridge.curating import set_open_data
-from tests.support.bridge.taking_back import publish, withdraw
+from tests.support.bridge.taking_back import publish, taking, withdraw
 from tests.support.databases.instances import settle
 from tests.support.plugins import left_out
 from tests.support.web.guest_server import listening, serving
@@ -86,7 +87,10 @@ def test_the_links_follow_each_correction_retraction_and_withdrawal(pair):
         assert [newer["name"] for newer in told(server, "v1").json["tombstone"]["newer"]] == ["v2", "v3"]
         assert links(server, "v3") == ("", [(OLDER, "10.5072/corrected")])
 
-        withdraw(atlas, Did(SCOPE, "v2"))
+        notes, dialogue = [], Dialogue()
+        dialogue.note = notes.append
+        taking(atlas, Did(SCOPE, "v2"), dialogue=dialogue).withdraw("", with_content=False)
+        assert any(note.endswith("nsync upload --publish --predecessor atlas:v1 atlas:v3") for note in notes)
         assert told(server, "v1").json["tombstone"]["newer"] == []
         assert "v2" not in told(server, "v3").text
 

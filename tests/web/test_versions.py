@@ -171,6 +171,7 @@ def test_a_version_stores_only_what_has_changed_and_both_lead_to_each_other(vers
     Client().update_opendata_did(**versions[3]._asdict(), meta=versions.document(2))  # as a template
     Client().update_opendata_did(**versions[2]._asdict(), meta={"_nsync": {"folder": f"{versions[1].name}/"}})
     assert (versions.predecessor(2), versions.predecessor(3)) == (str(versions[1]), None)
+    assert "is a later version" in str(run("--predecessor", versions[2], "--publish", "--yes", versions[1]).exception)
     assert run("--predecessor", "none", "--publish", "--yes", versions[2]).exit_code == 0
     assert versions.related(1) == []
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from itertools import product
 from shlex import join, quote
 
 from sqlalchemy import column, select, table
@@ -13,6 +14,7 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Constituent, Did
 from nsync.errors import some_of
+from nsync.records.relations import NEWER, OLDER
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.lookup import internal
@@ -23,6 +25,8 @@ from nsync.rucio_bridge.withdrawal.deletion_plan import TWIN
 from nsync.store import schema, withdrawn
 from nsync.store.inheritance import children_by_parent, reached_from
 from nsync.store.peers import running_nodes
+from nsync.store.records.documents import published_documents
+from nsync.store.records.versions import Successions
 from nsync.store.sql import time_budget
 from nsync.store.sql.queries import chunks
 
@@ -60,6 +64,21 @@ def in_containers(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
         for container, sentence in public_containers.of_taken_back(tx, did).items():
             if container not in dids:
                 yield sentence
+
+
+def between_versions(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
+    """Names the versions that only a DID links to each other. Call it before the withdrawal."""
+    outlines = tx.catalogue.outlines(dids)
+    records = sorted(did for did, entry in outlines.items() if isinstance(entry, DidEntry) and entry.opendata)
+    successions, going = Successions(tx.catalogue, records, public_among=set), set(map(str, dids))
+    for did, document in published_documents(tx.catalogue, records):
+        links = [link for link in successions.links(did, document) if link.did not in going]
+        for older, newer in product(links, links):
+            if (older.kind, newer.kind) == (OLDER, NEWER):
+                yield (
+                    f"without {did}, readers of {older.did} are not led to {newer.did}; to link them, run: nsync upload"
+                    f" --publish --predecessor {quote(older.did)} {quote(newer.did)}"
+                )
 
 
 def may_return(tx: RucioTransaction, spared: Mapping[Did, str]) -> Iterator[str]:

@@ -21,7 +21,7 @@ from nsync.core.namespace.keys import Attachment, Did
 from nsync.errors import some_of
 from nsync.records.file_lists import ADDED
 from nsync.records.true_names import TrueNames
-from nsync.records.versions import BUILDS_ON, SUPERSEDES, link_in, predecessors_in, shared_files
+from nsync.records.versions import BUILDS_ON, SUPERSEDES, link_in, predecessor_of, predecessors_in, shared_files
 from nsync.rucio_access.host import open_states
 from nsync.rucio_access.host.opendata_tables import OPEN, OpenData
 from nsync.rucio_access.tables.lookup import look_up
@@ -29,6 +29,7 @@ from nsync.rucio_access.tables.metadata import checksum
 from nsync.rucio_bridge.status import public_containers
 from nsync.store import withdrawn
 from nsync.store.catalogue import withdrawals
+from nsync.store.records.versions import STEPS_MAX
 from nsync.store.sql.bound_rows import has_row, same
 from nsync.store.sql.queries import chunks
 from nsync.web.granted_scopes import Writer
@@ -139,12 +140,24 @@ class Predecessor:
                 f"its predecessor is {self.did}, and {withdrawal.cause}. Take out of the folder"
                 f" what must not be public, and {drop}"
             )
+        if self._is_seen and self._follows_successor():
+            return f"{self.did} is a later version of {self._successor}; give --predecessor the older of the two"
         if is_released_too or (self._is_seen and self._state not in (None, OpenDataDIDState.DRAFT)):
             return None
         return (
             f"its predecessor {self.did} has never been PUBLIC. To publish both, run"
             f" 'nsync publish {join([str(self.did), str(self._successor)])}'. If it is the wrong one, {drop}"
         )
+
+    def _follows_successor(self) -> bool:
+        """Tells whether the link would close a circle, in which no version is the newest."""
+        did, seen = self.did, set()
+        while did not in seen and len(seen) < STEPS_MAX:
+            seen.add(did)
+            older = predecessor_of(RecordContent(self._session, did).document())
+            if older is not None and request.is_did(older):
+                did = self._content.local(Did(*older.split(":", 1)))
+        return self._successor in seen
 
     def why_not_shared(self, files: Collection[str]) -> Optional[str]:
         """Says why the new version can no longer share some of these DIDs, and what to do; None if
