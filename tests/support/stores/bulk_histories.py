@@ -79,8 +79,8 @@ def shown(namespace):
     """Returns all that a namespace shows, in any release."""
     found = {}
     for did, (entry, parents, replicas) in namespace.details(list(namespace)).items():
-        places = sorted((replica.rse, replica.path, replica.state) for replica in replicas)
-        found[str(did)] = repr((entry.identity, sorted(entry.stated().items()), sorted(parents), places))
+        places = sorted((str(replica.rse), replica.path, replica.state) for replica in replicas)
+        found[str(did)] = repr((entry.identity, sorted(entry.stated().items()), sorted(map(str, parents)), places))
     return [found, sorted(f"{fact}: {conflict.rule}" for fact, conflict in namespace.conflicts())]
 
 
