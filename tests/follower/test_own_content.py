@@ -82,6 +82,7 @@ def test_the_next_round_hides_what_the_site_does_not_publish(site, change):
         ({"endpoints_remove": "dirac, opendata_public"}, False),
     ],
 )
+@pytest.mark.sample("api0-True", "api2-True", "api4-False")
 def test_an_open_route_lists_nothing_of_the_site_even_between_two_rounds(site, monkeypatch, api, is_open):
     share_run(site)
     assert site.follow(tree(RUN), public("a")) == {}
@@ -101,6 +102,7 @@ def test_an_open_route_lists_nothing_of_the_site_even_between_two_rounds(site, m
 
 @pytest.mark.parametrize("state", [None, "PUBLIC"])
 @pytest.mark.parametrize("through", ["dataset", "container", "file"])
+@pytest.mark.sample("dataset-None", "container-None", "file-None", "dataset-PUBLIC")
 def test_no_round_shows_a_new_link_before_it_is_checked(site, through, state):
     share_run(site, state)
     between = "atlas.open:between"

@@ -100,6 +100,7 @@ def test_a_draft_is_published_once_its_secret_is_out_whatever_rules_end(site: Im
 
 @pytest.mark.parametrize("is_checked", [True, False], ids=["by the import", "by a curator of the source"])
 @pytest.mark.parametrize("was_shared", [True, False])
+@pytest.mark.sample("True-by the import", "False-by a curator of the source")
 def test_withdrawn_bytes_are_not_published_under_a_new_name(site: ImportSite, is_checked: bool, was_shared: bool):
     def record(name: str, *files: str, state: Optional[str] = fields.PUBLIC):
         leaked = (site.file(file, adler32="0000dead", md5="ab" * 16 if file == "again" else None) for file in files)

@@ -44,6 +44,7 @@ def verbs_of(*worlds):
 
 @EACH_ENCODING
 @pytest.mark.parametrize("world", REPLAYS)
+@pytest.mark.sample("singly", "dataset-bulk", "container-bulk", "grantee-bulk", "limit-bulk", "parts-bulk")
 def test_the_known_histories_end_as_the_model_says(world, is_bulk, request):
     with search_in(world, request, is_bulk) as search:
         require_none(map(search.replay, REPLAYS[world].values()))

@@ -221,6 +221,7 @@ PASSING = [state for state in ReplicaState if state.name not in fields.STATES]
 @pytest.mark.parametrize(
     "state", [*PASSING, ReplicaState.BAD, ReplicaState.TEMPORARY_UNAVAILABLE], ids=lambda state: str(state.name)
 )
+@pytest.mark.sample("COPYING", "TEMPORARY_UNAVAILABLE")
 def test_a_replica_that_was_never_available_is_not_shared(atlas: PostgresInstance, state: ReplicaState) -> None:
     table: Table = models.RSEFileAssociation.__table__  # type: ignore[assignment]
     replica = Replica(Did("atlas", "f1"), Rse("atlas", "DISK"))

@@ -76,6 +76,7 @@ def erase_the_parent(atlas, cms):
 
 
 @pytest.mark.parametrize("obstruct", [take_a_name, take_the_doi, erase_the_parent])
+@pytest.mark.sample("take_a_name")
 def test_rounds_and_small_changes_check_only_the_cause(either_pair, reads, obstruct):
     atlas, cms = pair = either_pair
     mend = obstruct(atlas, cms)

@@ -127,6 +127,9 @@ def test_a_private_name_takes_nothing_from_others(pair):
     "drains", [(0, 0), (0, 1), (1, 0), (1, 1)], ids=["all at once", "cut after reopening", "cut before", "each alone"]
 )
 @pytest.mark.parametrize("scope", ["atlas", "atlas.private"])
+@pytest.mark.sample(
+    "atlas-all at once", "atlas.private-cut after reopening", "atlas-cut before", "atlas.private-each alone"
+)
 def test_what_is_attached_to_reopened_open_data_waits_for_the_close(sqlite_pair, scope, drains):
     pair = atlas, cms = sqlite_pair
     did, late = (
@@ -161,6 +164,7 @@ def test_what_is_attached_to_reopened_open_data_waits_for_the_close(sqlite_pair,
 
 @pytest.mark.parametrize("is_seen", [False, True], ids=["at once", "after it was withheld"])
 @pytest.mark.parametrize("into", ["top", "d", "open"])
+@pytest.mark.sample("top-at once", "d-after it was withheld", "open-at once", "open-after it was withheld")
 def test_what_was_attached_and_detached_again_never_leaves(sqlite_pair, into, is_seen):
     pair = atlas, cms = sqlite_pair
     atlas.publish_dataset("atlas.private", "d")

@@ -171,6 +171,15 @@ def judge(atlas, cms, split_rule, values, columns):
 
 
 @pytest.mark.parametrize(("split_rule", "values", "columns", "effect"), CASES)
+@pytest.mark.sample(
+    "columns0-None",
+    "columns1-Effect.NO_RULE",
+    "columns2-Effect.STUCK",
+    "LOCKED",
+    "columns8-None",
+    "columns11-Effect.STUCK",
+    "columns14-Effect.FALLBACK",
+)
 def test_an_rse_is_parked_only_if_rucio_would_make_other_rules(
     federation, unlucky, split_rule, values, columns, effect
 ):

@@ -50,6 +50,7 @@ def test_unsent_records_reach_no_log_until_the_undo(pair, scope, count):
 
 @pytest.mark.parametrize("scope", [SHARED, PRIVATE])
 @pytest.mark.parametrize("together", [True, False])
+@pytest.mark.sample("True-atlas", "False-atlas.private")
 def test_a_file_that_was_named_does_not_return_with_its_record(pair, scope, together):
     atlas, cms = pair
     dataset, (secret, harmless) = record(atlas, scope, "a")

@@ -238,6 +238,7 @@ def test_an_undo_waits_for_a_mistyped_option(sqlite_pair):
 
 @pytest.mark.parametrize("links_max", [1000, 1], ids=["whole", "in parts"])
 @pytest.mark.parametrize("state", ["PUBLIC", "SUSPENDED"])
+@pytest.mark.sample("PUBLIC-whole", "SUSPENDED-in parts")
 def test_a_sidecar_shares_an_inherited_record_again_in_its_last_state(sqlite_pair, sidecar, state, links_max):
     pair = atlas, cms = world(sqlite_pair, "f1; f2; d > f1 f2, PUBLIC"), sqlite_pair[1]
     atlas.edit("UPDATE dids_opendata SET state = :state", state=state[0])
