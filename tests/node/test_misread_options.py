@@ -10,10 +10,10 @@ from rucio.common import config as rucio_config
 
 from nsync.core.namespace.keys import Did
 from nsync.instance import config, misread, server_limits
+from nsync.rucio_bridge.storage import settings
 from tests.support.bridge.curating import set_meta, signed
 from tests.support.nodes import Federation, nsync
 from tests.support.waiting import wait_until
-from nsync.rucio_bridge.storage import settings
 
 FTS = "https://127.0.0.1:1"
 SPELLING = "private_metdata is not an option: write private_metadata"

@@ -69,7 +69,7 @@ def in_containers(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
 def between_versions(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
     """Names the versions that only a DID links to each other. Call it before the withdrawal."""
     outlines = tx.catalogue.outlines(dids)
-    records = sorted(did for did, entry in outlines.items() if isinstance(entry, DidEntry) and entry.opendata)
+    records = sorted(did for did in dids if isinstance(entry := outlines.get(did), DidEntry) and entry.opendata)
     successions, going = Successions(tx.catalogue, records, public_among=set), set(map(str, dids))
     for did, document in published_documents(tx.catalogue, records):
         links = [link for link in successions.links(did, document) if link.did not in going]

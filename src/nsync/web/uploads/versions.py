@@ -151,7 +151,7 @@ class Predecessor:
 
     def _follows_successor(self) -> bool:
         """Tells whether the link would close a circle, in which no version is the newest."""
-        did, seen = self.did, set()
+        did, seen = self.did, set[DidName]()
         while did not in seen and len(seen) < STEPS_MAX:
             seen.add(did)
             older = predecessor_of(RecordContent(self._session, did).document())
