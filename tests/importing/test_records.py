@@ -571,3 +571,12 @@ def test_an_import_that_lacks_pages_ends_with_4(sites):
     report = imported(sites[0], answer, "--dry-run", "--json", code=4)
     assert (report["created"], len(report["undone"])) == (1, 1)
     assert "57 records" in report["undone"][0]
+
+
+def test_an_index_file_without_a_size_is_measured(sites, tmp_path):
+    atlas, _ = sites
+    index = json.dumps([file("measured/a.root")])
+    (tmp_path / "list.json").write_text(index)
+    stated = record(5801, {"uri": f"{EOS}measured/list.json", "type": "index.json"})
+    imported(atlas, stated, "--indexes", tmp_path)
+    assert [size for size, _, _ in replicas(atlas, Did("atlas.open", "record-5801"))] == [7, len(index)]
