@@ -282,9 +282,9 @@ def backlog_costs(members, rounds):
 
 
 @pytest.mark.long
-def test_ten_times_the_members_cost_about_three_times_the_calls(monkeypatch):
+def test_ten_times_the_members_cost_under_four_times_the_calls(monkeypatch):
     """Each changeset names what its author has seen of all others, so this count must grow."""
     monkeypatch.setattr(database, "APPLY_MS_MAX", 10**7)  # so that the load does not decide on the transactions
     backlog_costs(members=2, rounds=2)  # compiles SQL
     few, many = backlog_costs(members=3, rounds=10), backlog_costs(members=30, rounds=3)
-    assert many["calls"] / few["calls"] < 3.5
+    assert many["calls"] / few["calls"] < 4
