@@ -72,7 +72,9 @@ def _fields(document: Any) -> Iterator[tuple[str, str, Any]]:
     """Yields the path, the name in plain letters and the value of each key that may matter."""
     for prefix, envelope in _envelopes(document):
         for key, value in envelope.items():
-            yield f"{prefix}{key}", _plain(key), value
+            # Any other value of such a key, as "closed", need not be about access.
+            is_embargoed = _plain(key) in ("status", "state") and str(value).strip().lower() == "embargoed"
+            yield f"{prefix}{key}", "access" if is_embargoed else _plain(key), value
         for key, value in as_object(envelope.get("access")).items():  # InvenioRDM
             name = "access" if key in ("status", "record", "files") else _plain(key)
             yield f"{prefix}access.{key}", name, value
