@@ -23,7 +23,6 @@ from nsync.client.upload.checks import Doubted
 from nsync.core.namespace.keys import Did
 from nsync.records.doubts import Kind
 from nsync.records.file_lists import UNKNOWN_LENGTH
-from nsync.rucio_bridge.completeness.causes import advice_under_embargo
 from tests.support.bridge.backups import suspected
 from tests.support.bridge.taking_back import publish, withdraw
 from tests.support.databases.instances import everything
@@ -294,8 +293,6 @@ def test_an_embargo_covers_the_bytes_by_whichever_collection_they_are_reached(si
     for command in (("--record", inner, folder), ("--publish", inner), ("--publish", sample)):
         said = str(refused(site, *command))
         assert (f"the draft {PRIVATE}:box," in said, "rucio rule add" in said) == (True, False), command
-    with atlas.bridge.database.reading() as tx:
-        assert "do not copy it" in advice_under_embargo(tx, Did(PRIVATE, "boxed--a"), Did(PRIVATE, "sample")).fix
 
     client.update_opendata_did(scope=PRIVATE, name="box", meta={"title": "Open"})
     assert run("--record", inner, folder).exit_code == 0

@@ -26,7 +26,9 @@ def covering(session: Session, dids: Collection[Names], now_ms: int) -> dict[Nam
     access, each with its first such key."""
     if not supports_json(session):
         return {}
-    states = look_up(session, "c.scope, c.name, CAST(c.state AS text)", f"{OPEN.name} c", _KEY, _above(session, dids))
+    states = look_up(
+        session, "c.scope, c.name, CAST(c.state AS text)", f"{OPEN.name} c", _KEY, with_holders(session, dids)
+    )
     drafts = [(scope, name) for scope, name, state in states if state == "D"]
     described = [*_json_of(session, DOCUMENTS.name, drafts), *_json_of(session, "did_meta", [*drafts, *dids])]
     found: dict[Names, Restriction] = {}
@@ -36,7 +38,7 @@ def covering(session: Session, dids: Collection[Names], now_ms: int) -> dict[Nam
     return found
 
 
-def _above(session: Session, dids: Collection[Names]) -> list[Names]:
+def with_holders(session: Session, dids: Collection[Names]) -> list[Names]:
     """Returns `dids`, and the collections that hold them at any depth."""
     reached, level = set(dids), set(dids)
     while level:

@@ -114,7 +114,9 @@ def advice_for_unreadable(tx: RucioTransaction, did: Did, root: Did) -> Advice:
 
 def advice_under_embargo(tx: RucioTransaction, did: Did, root: Did) -> Advice:
     """Returns the advice for an own file of `root` that nobody may copy yet; otherwise nothing."""
-    if not embargoes.covering(tx.session, [names_of(did)], wall_ms()):
+    stating = embargoes.covering(tx.session, [names_of(did)], wall_ms())
+    # A draft outside `root`, such as its next version, does not close what `root` has published.
+    if names_of(root) not in embargoes.with_holders(tx.session, list(stating)):
         return Advice()
     return Advice(
         f"do not copy it, since it or a draft that holds it states an embargo or restricted access; take these data out"

@@ -69,17 +69,13 @@ def embargoes_over(session: Session, dids: Collection[DidName], judged_apart: Co
     now_ms = wall_ms()
     if not embargoes.covering(session, dids, now_ms).keys() - judged_apart:  # as nearly always
         return []
-    found = []
-    for holder, (key, _) in sorted(
-        embargoes.covering(session, set(dids) - public_among(session, dids), now_ms).items()
-    ):
-        did = DidName(*holder)
+    not_public, found = set(dids) - public_among(session, dids), []
+    for names, stated in sorted(embargoes.covering(session, not_public, now_ms).items()):
+        did = DidName(*names)
         if did not in judged_apart:
-            what = did if did in dids else f"the draft {did}, which holds some of these data,"
-            remedy = "wait until they are open, and correct it if they are"
-            found.append(
-                Doubt(Kind.RESTRICTED, str(did), f"{what} states an embargo or restricted access ({key}); {remedy}")
-            )
+            what = did if did in not_public else f"the draft {did}, which holds some of these data,"
+            cause = f"{what} states an embargo or restricted access ({stated.key})"
+            found.append(Doubt(Kind.RESTRICTED, str(did), f"{cause}; wait until they are open, or correct it"))
     return [_UNTOLD] if found and is_guest() else found
 
 
