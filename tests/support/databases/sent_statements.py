@@ -1,4 +1,4 @@
-"""Counts the SQL statements of a piece of work, which does not depend on the speed of the machine."""
+"""Counts the SQL statements of a piece of work, whatever the speed of the machine."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def statements_of(work: Callable[[], object]) -> Counter[str]:
 
 
 def require_asking_for_sets(work: Callable[[int], object], each_max: float, few: int = 2, many: int = 6) -> None:
-    """Fails if each further record costs more than `each_max` statements, and names the repeated ones.
+    """Fails if each further record costs more than `each_max` statements, and names these.
 
     `work(count)` runs a command for so many records. It is called with 1, which fills the caches,
     then with `few` and with `many`.
