@@ -75,6 +75,6 @@ def test_the_tables_are_not_dropped_while_only_they_know_a_pattern(template_data
         for way in ("--yes", "--dry-run"):
             refused = nsync(atlas, "bridge", "remove", "--tables", way)
             assert (refused.returncode, refused.stdout) == (1, "")
-            assert "these keys are private: campaign" in " ".join(refused.stderr.split())
+            assert "these fields are private: campaign" in " ".join(refused.stderr.split())
         atlas.options["private_metadata"] = "campaign"
         assert nsync(atlas, "bridge", "remove", "--tables", "--yes").returncode == 0

@@ -70,3 +70,37 @@ def test_only_one_module_marks_sums_comparisons_and_counts() -> None:
         # A check or a hold state changes no entry, and the store is below the bridge.
         "store/update/deriver.py",
     }
+
+
+_ABOUT_SECRETS = {
+    "docs/operator/footprint.md",
+    "docs/reference/api.md",
+    "docs/reference/client.md",
+    "docs/reference/membership.md",
+    "docs/reference/options.md",
+    "docs/started/glossary.md",
+    "docs/started/programmer.md",
+    "docs/user/uploading.md",
+    "src/nsync/cli/charter.py",
+    "src/nsync/instance/config.py",
+    "src/nsync/instance/option_table.py",
+    "src/nsync/records/doubts.py",
+    "src/nsync/records/secret_files.py",
+    "src/nsync/signing.py",
+    "src/nsync/store/token_key.py",
+    "src/nsync/federation",
+    "docs/developer",
+}
+
+
+def test_a_private_key_is_always_a_secret() -> None:
+    """An operator must never read "publish a private key". What `private_metadata` names is a
+    private field. If a further file does speak of a cryptographic key, list it above."""
+    found = []
+    for path in [*(ROOT / "src").rglob("*.py"), *(ROOT / "docs").rglob("*.md")]:
+        name = path.relative_to(ROOT)
+        is_about_secrets = any(str(part) in _ABOUT_SECRETS for part in (name, *name.parents))
+        for line in path.read_text(encoding="utf-8").lower().splitlines():
+            if "private key" in line and (not is_about_secrets or re.search("metadata|draft|publish", line)):
+                found.append(f"{name}: {line.strip()}")
+    assert found == []

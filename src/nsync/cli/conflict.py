@@ -28,7 +28,7 @@ LISTED_MAX = 3
 DETAILS_MAX = 50
 """Limits the facts that 'show' prints one by one. --json prints all."""
 _MERGE_HEADINGS = {
-    "values": "values that leave this Rucio, unless their keys are private",
+    "values": "values that leave this Rucio, except those of private fields",
     "content": "content that leaves with its metadata, as soon as the DID is public",
     "parents": "shared collections in which it appears",
     "rses": "RSEs whose replicas of these are published",

@@ -102,8 +102,8 @@ class Citation:
         """Returns the citation of a record, as `Reader.record` gives it.
 
         The DOI is that of the open-data entry. One in the document does not count, because the
-        federation decides who bears a DOI (R6.6). The private keys of a draft do not count either,
-        because its citation is registered in public.
+        federation decides who bears a DOI (R6.6). The private fields of a draft do not count
+        either, because its citation is registered in public.
         """
         record = _without_private_keys(record)
         keys = RecordKeys(record.get("document"), record.get("metadata"))

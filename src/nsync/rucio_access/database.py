@@ -236,7 +236,7 @@ class RucioTransaction(Transaction):
 
     def may_lack_shared_values(self, scope: str) -> bool:
         """Tells whether other instances may have stated values in a scope that its rows lack, since
-        their keys are private here."""
+        these fields are private here."""
         home = self.charter.home(scope)
         if home is None or not self.private_in(scope).patterns:
             return False

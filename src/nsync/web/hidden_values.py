@@ -1,4 +1,4 @@
-"""Tells which metadata guests and readers do not get: private keys (R7.2), doubtful values
+"""Tells which metadata guests and readers do not get: private fields (R7.2), doubtful values
 (R7.28), and those that an order of redaction bars (R5.10).
 
 It judges the values of the answer itself, so the node need not have seen them yet.

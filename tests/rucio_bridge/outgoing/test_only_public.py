@@ -1,4 +1,4 @@
-"""Tests that drafts, private keys and late attachments do not leave (R6.5, R7.2)."""
+"""Tests that drafts, private fields and late attachments do not leave (R6.5, R7.2)."""
 
 from __future__ import annotations
 

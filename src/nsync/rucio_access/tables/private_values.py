@@ -86,12 +86,12 @@ class PrivateKeys(NamedTuple):
         return values
 
     def in_document(self, text: Optional[str]) -> dict[str, Any]:
-        """Returns the private keys of a document, with their values."""
+        """Returns the private fields of a document, with their values."""
         document = parsed_document(text) if self.patterns else None
         return {key: value for key, value in (document or {}).items() if self.has(key)}
 
     def public_document(self, text: Optional[str]) -> Optional[str]:
-        """Returns a document without its private keys. One that cannot be read is returned as it
+        """Returns a document without its private fields. One that cannot be read is returned as it
         is, and is withheld later."""
         document = parsed_document(text) if self.patterns and text is not None else None
         if document is None:
@@ -100,7 +100,7 @@ class PrivateKeys(NamedTuple):
 
     def public_values(self, row: DidEntry) -> dict[str, Optional[str]]:
         """Returns the fields of `row` that have something private, each with what may leave: None,
-        or a document without its private keys."""
+        or a document without its private fields."""
         public: dict[str, Optional[str]] = dict.fromkeys(self.values_in(row))
         if fields.OPENDATA_META in public:
             public[fields.OPENDATA_META] = self.public_document(row.opendata_meta)
@@ -124,7 +124,7 @@ class PrivateKeys(NamedTuple):
 
     def _with_keys_of(self, text: Optional[str], source: Optional[str]) -> Optional[str]:
         if parsed_document(source) is None:
-            return source  # nobody can tell whether it has private keys
+            return source  # nobody can tell whether it has private fields
         private = self.in_document(source)
         if not private and not self.in_document(text):
             return text

@@ -118,7 +118,7 @@ def end_pattern(tx: RucioTransaction, pattern: str, seen: Leaving = _NOTHING) ->
     """Lets the node publish the values of `pattern`. Raises RowsInUse.
 
     It ends the doubts about the key of that name, and about the keys that the operator has `seen`.
-    A `*` does not release keys that appear later, and a private key within a value stays a doubt
+    A `*` does not release keys that appear later, and a private field within a value stays a doubt
     unless he has seen its pattern.
     """
     notes, released = tx.doubts.notes, {pattern, *(key.key for key in seen.keys), *seen.within}

@@ -120,7 +120,7 @@ class SharingOptions:
     def apply_private_keys(self, tx: RucioTransaction) -> None:
         """Stores which options are misread, and which metadata keys are private.
 
-        The operator of atlas adds `owner` to the private keys. No row changes, so an audit is
+        The operator of atlas adds `owner` to the private fields. No row changes, so an audit is
         requested, which takes the shared values back. In the same way, an audit publishes what is
         not private any more, or has waited for the correction of a misread option.
         """

@@ -2,7 +2,7 @@
 
 Nobody else can take back what they have stated, so `private_metadata` treats their values as own.
 An instance counts only once its whole log is applied and no other log lags. Before that, a document
-without its private keys could replace a newer one that has yet to arrive.
+without its private fields could replace a newer one that has yet to arrive.
 
 Words:
 

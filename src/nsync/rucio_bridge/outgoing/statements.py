@@ -190,7 +190,7 @@ class StatementMaker:
 
     def _public_values(self, did: Fact, row: DidEntry, entry: Optional[DidEntry]) -> dict[str, Any]:
         """Returns the fields of a DID that contain something private, each with the value that may
-        leave: None, or a document without its private keys.
+        leave: None, or a document without its private fields.
 
         The fields of the `entry` count too. The row of an own DID does not get the private values
         that others state (R7.5), so such a value may be only in the entry.
@@ -202,7 +202,7 @@ class StatementMaker:
         for field in private.values_in(entry):
             public.setdefault(field, row.opendata_meta if field == fields.OPENDATA_META else None)
         if entry.opendata_meta is None and public.get(fields.OPENDATA_META) == "{}":
-            public[fields.OPENDATA_META] = None  # the document was removed, and its private keys have stayed
+            public[fields.OPENDATA_META] = None  # the document was removed, and its private fields have stayed
         return public
 
     def _values_of_others(self, replacements: Mapping[Fact, Mapping[str, Any]], shown: Entries) -> dict[Attribute, Any]:
@@ -222,7 +222,7 @@ class StatementMaker:
             own_values = [slot.value for slot in own_slots if slot and not slot.retract]
             if public_value is None:  # the whole field is private
                 is_of_others = not own_values
-            elif any(map(self.tx.private.in_document, own_values)):  # an own document has private keys
+            elif any(map(self.tx.private.in_document, own_values)):  # an own document has private fields
                 is_of_others = False
             else:
                 is_of_others = self._is_document_of_others(did_of(key.fact), public_value, shown_value)
@@ -232,7 +232,7 @@ class StatementMaker:
 
     def _is_document_of_others(self, did: Did, public: str, shown_document: str) -> bool:
         """Tells whether the shown document may stay: it differs from the `public` one of the row
-        only in private keys, and this instance is not known to have brought these in.
+        only in private fields, and this instance is not known to have brought these in.
 
         atlas has shared a document with a key that is private now. cms, a grantee, has edited the
         title since, and so has repeated that key. The key still comes from atlas, which takes it

@@ -94,7 +94,7 @@ class ChangedFields:
         these values came from a log, even if their statements have become void."""
         self.to_read_again: set[Fact] = set()
         """The DIDs whose rows the next drain must read, since it may have to take something back:
-        those that stay SUSPENDED, and those whose shared documents have private keys."""
+        those that stay SUSPENDED, and those whose shared documents have private fields."""
 
     def targets(self, part: ChangedEntries, rows: Mapping[Fact, Entry]) -> dict[Fact, Optional[Entry]]:
         """Returns the facts whose rows must be written, each with its target. It remembers the
@@ -171,8 +171,8 @@ class ChangedFields:
         return with_private
 
     def _added_here(self, did: Did, row: DidEntry) -> dict[str, Any]:
-        """Returns the private keys that users have added to the document of a foreign DID. A value
-        that came from a log is not among them, so that its home can remove it."""
+        """Returns the private fields that users have added to the document of a foreign DID. A
+        value that came from a log is not among them, so that its home can remove it."""
         private = self._tx.private.in_document(row.opendata_meta)
         if not private:
             return {}
@@ -185,7 +185,7 @@ class ChangedFields:
         }
 
     def _note_private(self, part: ChangedEntries, shared: RowTargets, with_private: RowTargets) -> None:
-        """Logs that other instances have set private keys, which the rows do not get. A document
+        """Logs that other instances have set private fields, which the rows do not get. A document
         may repeat a value of this instance in such a key, so the next drain judges it."""
         has_private_keys = with_private is not shared
         if not has_private_keys or self.is_captured or self._tx.is_applying_own_log:
@@ -201,7 +201,7 @@ class ChangedFields:
                 not_written.append(str(did))
         if not_written:
             LOG.warning(
-                "values that others have stated for %s are not written here, since their keys are private",
+                "values that others have stated for %s are not written here, since these fields are private",
                 some_of(not_written),
             )
 
@@ -421,7 +421,7 @@ def without_outdated(
 
 def _hashes(entry: Optional[Entry], names: Collection[str], private: PrivateKeys) -> dict[str, bytes]:
     """Returns a hash of the value of each field in `names`. It must be the same for an entry and
-    its row, so the private keys of a document do not count."""
+    its row, so the private fields of a document do not count."""
     stated = entry.stated() if isinstance(entry, DidEntry) else {}
     hashes = {}
     for field in names:

@@ -22,6 +22,6 @@ def compare_again(tx: RucioTransaction) -> None:
 
 
 def look_for_slips(tx: RucioTransaction) -> None:
-    """Lets an audit look for slips among the stored patterns of private keys (R7.28)."""
+    """Lets an audit look for slips among the stored patterns of private fields (R7.28)."""
     if tx.private.patterns:
         audit.request(tx.connection, "[nsync] private_metadata is checked for slips")

@@ -33,7 +33,7 @@ FIELDS_NAMED_MAX = 20
 
 def with_values(tx: RucioTransaction, dids: Collection[Did], values: set[bytes]) -> list[Attribute]:
     """Returns the fields of `dids` whose rows have a barred value, or one with these fingerprints.
-    A document also counts without its private keys."""
+    A document also counts without its private fields."""
     found = set()
     for rows in _rows(tx, dids):
         for of_row in (DidEntry.stated, tx.private.public_values):

@@ -1,7 +1,7 @@
 """Shows a draft to those who may review it (R9.2).
 
     an own user    each draft, as Rucio's `/opendata` does, with its whole document
-    a guest        a draft that `Rights.may_review` admits, without private keys
+    a guest        a draft that `Rights.may_review` admits, without private fields
 
 For all others it is a DID without open data, and nobody has its DOI. Its values are in no log and
 in no index, so they come from Rucio's rows. No route for readers uses this module. Scopes have the

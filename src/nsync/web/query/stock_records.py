@@ -1,7 +1,7 @@
 """Shows open data to users of other instances, in place of Rucio's own paths below `/opendata`
 (`rucio opendata did list` and `show`).
 
-Rucio would also show all drafts, withdrawn DIDs, private keys, and replicas at private RSEs.
+Rucio would also show all drafts, withdrawn DIDs, private fields, and replicas at private RSEs.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ from nsync.web.uploads.request import Upload, UploadedFiles, is_guest, not_share
 _UNTOLD = Doubt(
     Kind.RESTRICTED, "", "the stored description states an embargo or restricted access; its curator can correct it"
 )
-"""Stands for what a guest may not read: the document of a draft, or a private key (R7.2)."""
+"""Stands for what a guest may not read: the document of a draft, or a private field (R7.2)."""
 _NO_COPY = "take it out, or if anybody may have it, ask a user of this Rucio to upload it with --include"
 
 

@@ -165,7 +165,7 @@ class RunFinder:
         self, shown: PackedColumns, part: CapturedFiles, changed: dict[RunTopic, dict[str, Any]]
     ) -> set[str]:
         """Adds the JSON keys that differ to `changed`. Returns the files that fit no run: they have
-        a private key, too many keys or changes, or a long or barred value."""
+        a private field, too many keys or changes, or a long or barred value."""
         shown_keys, unfit = shown.json_keys(), set[str]()
         new_values = []
         for name, document in zip(shown.names, part.columns[JSON]):
