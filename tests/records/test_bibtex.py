@@ -18,7 +18,7 @@ from tests.support.web.described_records import DOI, TEXTS, record
 
 KERNEL = {
     **{"textbraceleft": "{", "textbraceright": "}", "textasciicircum": "^", "textasciigrave": "`"},
-    **{"textbar": "|", "textless": "<", "textgreater": ">"},
+    **{"textbar": "|", "textless": "<", "textgreater": ">", "prime": "′"},
 }
 """Holds commands of LaTeX's kernel that the decoder lacks, or reads as another character."""
 
@@ -40,6 +40,7 @@ def decoded(latex: str) -> str:
 @example("Émile Çağrı Ångström Łódź Đặng Nguyễn t̄ ą ß π → μ± 東京")
 @example("Research and Development, Sun AND Moon")
 @example("others")
+@example(" ".join(formulas.SYMBOLS.values()))
 def test_any_text_comes_back(text: str) -> None:
     citation = Citation.of(record({"title": text}))
     assume(citation.title and not any(term for _, term in formulas.split(citation.title)))

@@ -20,6 +20,7 @@ from typing import Any
 
 import pytest
 from hypothesis import is_hypothesis_test, settings
+from hypothesis.internal.conjecture import providers
 
 RANDOM = "NSYNC_RANDOM" in os.environ
 LONG = RANDOM or "NSYNC_LONG" in os.environ
@@ -86,6 +87,10 @@ settings.register_profile(
     report_multiple_bugs=False,
 )
 settings.load_profile("nsync")
+if not RANDOM:
+    # Hypothesis also draws the constants of all imported modules. The examples would then change
+    # with any change of the source, and with the tests that the process has run before.
+    providers._get_local_constants = providers.Constants
 
 
 def pytest_report_header() -> str:

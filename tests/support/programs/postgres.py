@@ -82,7 +82,8 @@ class Server:
 def serve(durable: bool = False, settings: Optional[Mapping[str, str]] = None) -> Iterator[Server]:
     """Runs a new server until the end of the block. With `durable`, committed data also survive a
     crash of the machine. Raises NoServer."""
-    wanted = {"max_connections": "40", **({} if durable else NOT_DURABLE), **(settings or {})}
+    # Two nodes, their commands and the test can need over 40 connections on a busy machine.
+    wanted = {"max_connections": "100", **({} if durable else NOT_DURABLE), **(settings or {})}
     plan = postgresql.make_plan(make_directory(in_memory=not durable), wanted, is_temporary=True)
     with running(plan) as server:
         yield server
