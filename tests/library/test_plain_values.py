@@ -14,6 +14,8 @@ import nsync
 from nsync import Attachment, Attribute, Did, Identity, Rse, attach, dataset, file, opendata, set_metadata
 from nsync.client import Reader
 from nsync.core.namespace import keys, names
+from nsync.store.catalogue.rules_version import RULES_VERSION
+from nsync.store.sql import named_values
 from tests.support.stores.two_programs import CHARTER, KEYS, C, D, E, F, quietly, release
 from tests.support.stores.two_programs import atlas as atlas
 from tests.support.stores.two_programs import cms as cms
@@ -168,6 +170,28 @@ def test_the_branches_of_one_log_are_told_apart_although_their_long_values_begin
             cms.pull(clone)
     values = [(conflict.winner_value["title"], conflict.loser_value["title"]) for _, conflict in cms.conflicts()]
     assert sorted(values) == [("C", "A"), ("C", "B")]
+
+
+def test_the_conflicts_of_the_last_release_get_their_values_and_the_texts_of_today(atlas, cms, tmp_path):
+    url = f"sqlite:///{tmp_path}/old.db"
+    atlas.publish(dataset(D), dataset(E))
+    with nsync.Namespace.open("sqlite://", CHARTER, KEYS["atlas"]) as clone:
+        clone.pull(atlas)
+        clone.publish(set_metadata(E, {"a": 1}), opendata(D, doi="10.5072/e"), file(F, 1))
+        atlas.publish(set_metadata(E, {"a": 2}), file(F, 2))
+        atlas.publish(dataset(ZIP), opendata(ZIP, doi="10.5072/e"))
+        cms.pull(atlas)
+        cms.pull(clone)
+    with nsync.Namespace.open(url, CHARTER, KEYS["cms"]) as old:
+        old.pull(cms)
+    engine = create_engine(url)
+    with engine.begin() as connection:
+        connection.exec_driver_sql("UPDATE nsync_conflict SET loser = 'old', resolve = 'old', loser_id = ''")
+        named_values.write(connection, RULES_VERSION, b"7")
+    engine.dispose()
+    with nsync.Namespace.open(url, CHARTER, KEYS["cms"]) as upgraded:
+        assert list(upgraded.conflicts()) == list(cms.conflicts())
+        assert sorted(conflict.field for _, conflict in upgraded.conflicts()) == ["a", "doi", "identity"]
 
 
 def test_a_scope_has_no_colon():

@@ -8,11 +8,13 @@ from sqlalchemy.orm import Session
 from nsync.core.namespace.keys import Did
 from nsync.preservation.mirrors.tables import NO_QUOTA, REFUSED, WAS_NOT_PUBLIC
 from nsync.rucio_bridge.capture import audit
-from nsync.rucio_bridge.status import parked
+from nsync.rucio_bridge.status import parked, waiting_states
 from nsync.rucio_bridge.status.parked import Batch
 from nsync.rucio_bridge.status.withdrawal_parts import PartKind
 from nsync.store import migrations, schema
+from nsync.store.catalogue import conflict_rows
 from nsync.store.parked_codes import POLICIES, BatchKind, Reason, ReasonCode, code_from_peer
+from nsync.store.sql.long_keys import key_column
 from tests.support.stores.database import run_printed_upgrade
 
 DID = Did("cms", "d1")
@@ -126,6 +128,29 @@ def test_the_conflicts_of_a_release_get_their_instances(engine, upgrade):
     rows = [{"id": number, "winner": sides[0], "loser": sides[1], **other} for number, sides in enumerate(expected)]
     columns = ["winner", "loser", "winner_instance", "loser_instance"]
     assert upgraded(engine, upgrade, "nsync_conflict", rows, columns) == expected
+
+
+@both_ways
+def test_the_conflicts_of_a_release_get_the_codes_of_their_rules(engine, upgrade):
+    other = {"key": b"k", "winner": "", "resolve": "", "stamps": ""}
+    rows = [{"id": number, "rule": rule, "loser": rule, **other} for number, rule in enumerate(conflict_rows.CODES)]
+    assert upgraded(engine, upgrade, "nsync_conflict", rows, ["loser", "rule"]) == conflict_rows.CODES.items()
+
+
+@both_ways
+def test_the_states_of_a_release_stay_postponed_or_held_whatever_their_reasons_say_now(engine, upgrade, monkeypatch):
+    monkeypatch.setattr(waiting_states, "REASON", "other words")
+    held = Did("cms", "held")
+    reasons = {DID: "it becomes PUBLIC when this node has caught up with its peers", held: "the route lists atlas:f"}
+    rows = [
+        {"id": number, "key": key_column(did), "field": "opendata", "reason": reason}
+        for number, (did, reason) in enumerate(reasons.items())
+    ]
+    upgraded(engine, upgrade, "nsync_unwritten", rows, ["id"])
+    with engine.begin() as connection:
+        assert (waiting_states.count(connection), waiting_states.held(connection)) == (1, {held: reasons[held]})
+        assert waiting_states.end_wait(connection, "cms", 10) == [DID]
+        assert (waiting_states.count(connection), list(waiting_states.held(connection))) == (0, [held])
 
 
 @both_ways

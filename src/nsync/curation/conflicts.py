@@ -34,6 +34,7 @@ from nsync.rucio_bridge.status import parked
 from nsync.rucio_bridge.status.parked import ParkedFact
 from nsync.store import schema
 from nsync.store.catalogue.changes import PART_FACTS
+from nsync.store.catalogue.conflict_rows import conflict_in
 from nsync.store.logs import progress
 from nsync.store.parked_codes import BatchKind, ReasonCode
 from nsync.store.sql.long_keys import key_in
@@ -113,7 +114,7 @@ def first_of_each_rule(tx: Transaction, me: str, most: int) -> Iterator[tuple[li
     counts = select(_CONFLICT.rule, func.count()).group_by(_CONFLICT.rule).order_by(_CONFLICT.rule)
     for rule, count in tx.connection.execute(counts).all():
         rows = tx.connection.execute(query.where(_CONFLICT.rule == rule))
-        found = [(key_in(row), Conflict(*(getattr(row, name) for name in Conflict._fields))) for row in rows]
+        found = [(key_in(row), conflict_in(row)) for row in rows]
         yield _with_who(tx, found), count - len(found)
 
 

@@ -1,7 +1,7 @@
 """Gives programs conflicts and explanations, with the values that won and lost.
 
 A stored conflict has only texts. Its values are read again from the statements about its DID: the
-loser is the statement that the rules describe by the same text and stamp.
+loser is the statement that has its `loser_id`.
 """
 
 from __future__ import annotations
@@ -10,12 +10,13 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, Optional
 
-from nsync.core.catalogue import entries, explain, large_fields, opendata
-from nsync.core.catalogue.entries import DidEntry, plain_field, time_of
-from nsync.core.catalogue.readings import Side, SlotReader, side_of
+from nsync.core.catalogue import entries, explain, large_fields
+from nsync.core.catalogue.entries import DidEntry, plain_field
+from nsync.core.catalogue.readings import SlotReader, id_of, side_of
 from nsync.core.catalogue.state import DidStatements
-from nsync.core.namespace import fields, keys
+from nsync.core.namespace import keys
 from nsync.core.namespace.names import Key, public_key
+from nsync.crdt import Slot
 from nsync.library.reading import PAGE_DIDS
 from nsync.store.catalogue.catalogue import Catalogue
 
@@ -26,7 +27,7 @@ class Conflict(entries.Conflict):
     tuple, so that it can be hashed.
 
     These three are None if no other value was stated, as for an attachment that is overruled, for a
-    large value that is not whole, or if two branches stated like values with the same stamp.
+    large value that is not whole, or if two branches stated other values with the same stamp.
     """
 
     field: Optional[str] = None
@@ -75,30 +76,25 @@ def with_values(
         shown = catalogue.entries(dids)
         for did, about in catalogue.about(dids).items():
             sides = defaultdict(list)
-            for key, side in _sides(reader, did, about):
-                sides[reader.text_of(side), time_of(side.slot.stamp)].append((key, side.slot.value))
+            for key, slot in _statements(reader, did, about):
+                sides[reader.name(slot.dot.author), id_of(side_of(key, slot))].append((key, slot.value))
             for conflict in by_did[did]:
-                fitting = sides[conflict.loser, conflict.stamps.rpartition("loser ")[2]]
-                # A long value is cut in its text, so the branches of one log can look alike.
+                fitting = sides[conflict.loser_instance, conflict.loser_id]
+                # The branches of one log can have statements with the same stamp.
                 is_certain = fitting and all(side == fitting[0] for side in fitting)
                 if is_certain and isinstance(entry := shown.get(did), DidEntry):
                     conflict.field, conflict.winner_value, conflict.loser_value = _values(entry, *fitting[0])
     return found
 
 
-def _sides(reader: SlotReader, did: keys.Did, about: DidStatements) -> Iterator[tuple[keys.Key, Side]]:
-    """Yields the statements about a DID and its fields, in each form that conflicts have."""
+def _statements(reader: SlotReader, did: keys.Did, about: DidStatements) -> Iterator[tuple[keys.Key, Slot]]:
+    """Yields the statements about a DID and its fields that can be overruled."""
     with_large_values, _ = large_fields.merged(reader, did, about)
     for key, slots in {**about.slots, **with_large_values}.items():
         if key == did:
-            yield from ((did, side_of(did, claim)) for claim in (*about.claims, *slots) if not claim.retract)
+            yield from ((did, claim) for claim in (*about.claims, *slots) if not claim.retract)
         elif isinstance(key, keys.Attribute) and key.fact == did:
-            for slot in reader.standing(key, slots):
-                yield key, side_of(key, slot)
-                if key.field in opendata.UNIQUE_FIELDS:
-                    yield key, opendata.claim_side(did, slot)
-                elif key.field == fields.CLOSED and not slot.value:
-                    yield key, opendata.reopen_side(slot)
+            yield from ((key, slot) for slot in reader.standing(key, slots))
 
 
 def _values(entry: DidEntry, key: keys.Key, lost: Any) -> tuple[str, Any, Any]:

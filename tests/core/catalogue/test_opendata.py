@@ -143,7 +143,7 @@ def test_of_public_and_suspended_at_once_suspended_wins_and_it_is_told() -> None
             suspender.say(publish("d1", fields.SUSPENDED))
             shared.acknowledge()
             assert shared.entry("d1").opendata == fields.SUSPENDED
-            assert shared.conflict(did("d1")) == (
+            assert shared.conflict(did("d1"))[:7] == (
                 STATE_RULE,
                 f"{suspender_name}: opendata SUSPENDED",
                 f"{publisher_name}: opendata PUBLIC",

@@ -447,7 +447,7 @@ def test_a_doi_that_others_bear_is_a_conflict_and_not_taken(atlas: Instance) -> 
     atlas.work()
     deliver(atlas, from_cms(a_dataset(), doi).frame)
     assert atlas.query("SELECT scope, name FROM dids_opendata_doi") == [("atlas", "d1")]
-    assert atlas.query("SELECT count(*) FROM nsync_conflict WHERE rule LIKE 'a DOI%'") == [(1,)]
+    assert atlas.query("SELECT count(*) FROM nsync_conflict WHERE rule = 'doi'") == [(1,)]
 
 
 @pytest.mark.parametrize("what", ["dataset", "RSE"])

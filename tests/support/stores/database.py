@@ -176,6 +176,8 @@ def set_back_to_0012(engine: Engine) -> None:
         for table, column, _, _ in added:
             connection.exec_driver_sql(f"ALTER TABLE {table} DROP COLUMN {column}")
         connection.exec_driver_sql("ALTER TABLE nsync_unwritten DROP COLUMN old_value")
+        connection.exec_driver_sql("ALTER TABLE nsync_unwritten DROP COLUMN is_postponed")
+        connection.exec_driver_sql("ALTER TABLE nsync_conflict DROP COLUMN loser_id")
         connection.exec_driver_sql("ALTER TABLE nsync_withheld DROP COLUMN digest")
         connection.exec_driver_sql("DROP TABLE nsync_outdated")
         connection.exec_driver_sql("DROP TABLE nsync_redacted")

@@ -46,7 +46,7 @@ from nsync.core.namespace.keys import (
 )
 from nsync.core.namespace.storage import shown_storage
 
-VERSION = 7
+VERSION = 8
 """The version of the rules. A catalogue that was derived by other rules must be derived
 again."""
 
@@ -60,10 +60,11 @@ UNREAD_FIELDS = {
     4: (fields.WITHDRAWN, *_CANCELLED_BY_HOME, fields.MIXED),
     5: (*_CANCELLED_BY_HOME, fields.MIXED),
     6: (fields.MIXED,),
+    7: (),
 }
 """The earlier versions of the rules that differ from this one only by fields that they did
-not read, or read otherwise, with the beginnings of these fields. Only facts with such fields must
-be derived again."""
+not read, or read otherwise, with the beginnings of these fields. Only facts with such fields, or
+with conflicts, must be derived again."""
 
 CHANGED_KEYS_MAX = 1 << 14
 """How many keys are derived together. A revocation may touch everything that a grantee ever

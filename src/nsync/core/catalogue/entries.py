@@ -205,6 +205,8 @@ class Conflict(NamedTuple):
     """The instance that made the statement in effect; empty if that is not a single statement."""
     loser_instance: str = ""
     """The instance that made the overruled statement; empty if that is not a single statement."""
+    loser_id: str = ""
+    """Tells the overruled statement from the others of that instance. Its form may change."""
 
 
 def stamps_of(winner: Optional[Slot], loser: Slot) -> str:

@@ -86,18 +86,8 @@ def closed(reader: SlotReader, did: Did, slots: Sequence[Slot], state: Optional[
         resolve = "the instance that reopened it closes it again: open data cannot be reopened"
     else:
         return False, []
-    conflicts = [reader.conflict(rule, winner, reopen_side(slot), resolve) for slot in reopens]
+    conflicts = [reader.conflict(rule, winner, Side(slot, "reopened", fields.CLOSED), resolve) for slot in reopens]
     return True, sorted(conflicts)
-
-
-def reopen_side(slot: Slot) -> Side:
-    """Returns a reopening as a conflict shows it."""
-    return Side(slot, "reopened")
-
-
-def claim_side(did: Did, slot: Slot) -> Side:
-    """Returns the claim of a DID to a DOI or a record id as a conflict shows it."""
-    return Side(slot, f"{slot.value} is {did}")
 
 
 def winning_claim(reader: SlotReader, field: str, claims: Sequence[NameClaim]) -> NameClaim:
@@ -114,6 +104,6 @@ def _order(reader: SlotReader, field: str, slot: Slot) -> tuple[Any, ...]:
 
 
 def name_conflict(reader: SlotReader, field: str, winner: NameClaim, loser: NameClaim) -> Conflict:
-    one, other = (claim_side(claim.did, claim.slot) for claim in (winner, loser))
+    one, other = (Side(claim.slot, f"{claim.slot.value} is {claim.did}", field) for claim in (winner, loser))
     resolve = f"give {loser.did} a {'DOI' if field == fields.DOI else 'record id'} of its own"
     return reader.conflict(UNIQUE_RULES[field], one, other, resolve)

@@ -55,6 +55,8 @@ class Side(NamedTuple):
 
     slot: Slot
     text: str
+    field: str = ""
+    """What the statement gives a value to; empty if it gives none."""
 
 
 class SlotReader:
@@ -141,21 +143,17 @@ class SlotReader:
 
     # ---- what a rule took away
 
-    def text_of(self, side: Side) -> str:
-        """Returns the text by which a conflict names a statement."""
-        return f"{self.name(side.slot.dot.author)}: {side.text}"
-
     def conflict(self, rule: str, winner: Union[Side, str], loser: Side, resolve: str) -> Conflict:
         """Returns the conflict in which `loser` is overruled. The winner is only a text if it is
         not a single statement."""
         loser_instance = self.name(loser.slot.dot.author)
-        loser_text = self.text_of(loser)
         if isinstance(winner, str):
-            return Conflict(rule, winner, loser_text, resolve, stamps_of(None, loser.slot), "", loser_instance)
-        winner_instance = self.name(winner.slot.dot.author)
-        winner_text = self.text_of(winner)
-        stamps = stamps_of(winner.slot, loser.slot)
-        return Conflict(rule, winner_text, loser_text, resolve, stamps, winner_instance, loser_instance)
+            winner_instance, winner_text, stamps = "", winner, stamps_of(None, loser.slot)
+        else:
+            winner_instance = self.name(winner.slot.dot.author)
+            winner_text, stamps = f"{winner_instance}: {winner.text}", stamps_of(winner.slot, loser.slot)
+        loser_text = f"{loser_instance}: {loser.text}"
+        return Conflict(rule, winner_text, loser_text, resolve, stamps, winner_instance, loser_instance, id_of(loser))
 
     def value_conflicts(
         self, rule: str, key: Key, winner: Slot, maximal_slots: Sequence[Slot], resolve: str
@@ -178,8 +176,14 @@ class SlotReader:
 
 def side_of(key: Key, slot: Slot) -> Side:
     """Returns an Assert about `key` as a conflict shows it: by its value."""
-    field = f"{key.field} " if isinstance(key, Attribute) else ""
-    return Side(slot, f"{field}{shown(slot.value)}")
+    if isinstance(key, Attribute):
+        return Side(slot, f"{key.field} {shown(slot.value)}", key.field)
+    return Side(slot, shown(slot.value), "identity")
+
+
+def id_of(side: Side) -> str:
+    """Returns what tells a statement from the others of its instance about the same fact."""
+    return f"{side.field} {side.slot.stamp.ms} {side.slot.stamp.logical}"
 
 
 def shown(value: Any) -> str:

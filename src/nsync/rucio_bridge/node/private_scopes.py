@@ -7,6 +7,9 @@ Such batches may wait for years. So a round of retries asks once for each such s
 its batches alone for as long as the answer is their stored reason. A change at their home needs no
 round: it tries the batch when it is applied (`incoming.joining`).
 
+Nothing is read out of the stored reason. If the advice has changed, or a release words it
+otherwise, the batch is tried once, which stores the new text.
+
 Words:
 
     parked  received, but not written, because it does not fit this Rucio

@@ -50,6 +50,7 @@ from nsync.rucio_bridge.outgoing.differences import definition, differences, sta
 from nsync.rucio_bridge.outgoing.sharing import Sharing, Unshared, is_public, links_among, named_dids
 from nsync.rucio_bridge.status import changed_fields, parked, waiting_states
 from nsync.store import schema, withheld
+from nsync.store.catalogue.conflict_rows import CODES
 from nsync.store.redaction.stated_values import StatedValues
 from nsync.store.sql import query_cache
 from nsync.store.sql.long_keys import key_in
@@ -63,7 +64,7 @@ def disputed_dids(tx: RucioTransaction) -> set[Did]:
     if query_cache.is_known_empty(tx.connection, schema.conflict):
         return set()
     conflict = schema.conflict.c
-    rows = tx.session.execute(select(conflict.key, conflict.whole).where(conflict.rule == identity.RULE))
+    rows = tx.session.execute(select(conflict.key, conflict.whole).where(conflict.rule == CODES[identity.RULE]))
     return {key for key in map(key_in, rows) if isinstance(key, Did)}
 
 

@@ -10,7 +10,7 @@ unless it comes back in the own log. Then it waits as SUSPENDED, since its rows 
 withdrawal follows (R4.5).
 
 A state that is *held* for Rucio's public route (`incoming.route_guard`) is noted in the same way,
-with a reason of its own.
+but without the flag `is_postponed`.
 
 Words:
 
@@ -42,9 +42,7 @@ REASON = "it becomes PUBLIC when this node has caught up with its peers"
 
 _OF_OPEN_DATA = (fields.OPENDATA, fields.DOI, fields.RECORD, fields.OPENDATA_META)
 _ROW = schema.unwritten.c
-_WAITS = (_ROW.field == fields.OPENDATA) & _ROW.reason.is_not(None)
-"""The condition for a postponed state. No other row of this field has a reason."""
-_FOR_LOGS, _IS_HELD = _WAITS & (_ROW.reason == REASON), _WAITS & (_ROW.reason != REASON)
+_IS_HELD = (_ROW.field == fields.OPENDATA) & _ROW.reason.is_not(None) & ~_ROW.is_postponed
 
 
 def postpone(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[Fact, Entry]) -> None:
@@ -65,8 +63,9 @@ def postpone(tx: RucioTransaction, targets: dict[Fact, DidEntry], rows: Mapping[
         waiting_fields = _OF_OPEN_DATA if meanwhile.opendata is None else (fields.OPENDATA,)
         targets[did] = targets[did].with_values({field: getattr(meanwhile, field) for field in waiting_fields})
         for field in waiting_fields:
-            unwritten.append((*key_columns(did), field, REASON if field == fields.OPENDATA else None))
-    bulk_insert(tx.connection, schema.unwritten.name, ("key", "whole", "field", "reason"), unwritten)
+            is_state = field == fields.OPENDATA
+            unwritten.append((*key_columns(did), field, REASON if is_state else None, is_state))
+    bulk_insert(tx.connection, schema.unwritten.name, ("key", "whole", "field", "reason", "is_postponed"), unwritten)
     tx.backlog = tx.backlog._replace(waiting_scopes=tx.backlog.waiting_scopes | lagging_scopes)
     backlog.save(tx.connection, tx.backlog)
 
@@ -116,15 +115,16 @@ def end_wait(connection: Connection, scope: str, most: int) -> list[Did]:
     """Ends the wait of some DIDs of a scope, and returns them. Their fields stay noted until the
     caller has written or parked their rows."""
     prefix = bytes([0x93, fields.DID]) + codec.pack(scope)  # a key is msgpack's array (kind, scope, name)
-    query = select(_ROW.id, _ROW.key, _ROW.whole).where(_FOR_LOGS, _ROW.key > prefix, _ROW.key < prefix + b"\xff")
-    rows = connection.execute(query.limit(most)).all()
-    connection.execute(update(schema.unwritten).where(_ROW.id.in_([row.id for row in rows])).values(reason=None))
+    query = select(_ROW.id, _ROW.key, _ROW.whole).where(_ROW.key > prefix, _ROW.key < prefix + b"\xff")
+    rows = connection.execute(query.where(_ROW.is_postponed).limit(most)).all()
+    ended = update(schema.unwritten).where(_ROW.id.in_([row.id for row in rows]))
+    connection.execute(ended.values(reason=None, is_postponed=False))
     return [Did(*key_in(row)[1:]) for row in rows]
 
 
 def count(connection: Connection) -> int:
     """Returns how many states wait for logs."""
-    return connection.execute(select(func.count()).select_from(schema.unwritten).where(_FOR_LOGS)).scalar_one()
+    return connection.execute(select(func.count()).where(_ROW.is_postponed)).scalar_one()
 
 
 # ---- states that are held for Rucio's public route

@@ -14,6 +14,7 @@ from nsync.core.log.heads import Head
 from nsync.core.namespace.keys import Key
 from nsync.crdt.clock import Stamp
 from nsync.store import schema
+from nsync.store.catalogue.conflict_rows import conflict_in
 from nsync.store.logs.branches import Branches, BranchRow
 from nsync.store.parked_codes import BatchKind
 from nsync.store.peers.peer_record import PeerRecord
@@ -194,4 +195,4 @@ def conflicts(connection: Connection, count_max: Optional[int] = None) -> list[t
     """Returns the conflicts that the rules of the catalogue report, each with its key."""
     query = select(schema.conflict).order_by(schema.conflict.c.key, schema.conflict.c.loser)
     rows = connection.execute(query.limit(count_max))
-    return [(key_in(row), Conflict(*(getattr(row, name) for name in Conflict._fields))) for row in rows]
+    return [(key_in(row), conflict_in(row)) for row in rows]

@@ -156,12 +156,13 @@ unwritten = Table(
     Column("field", Text, nullable=False),
     Column("reason", Text),
     Column("old_value", LargeBinary),
+    Column("is_postponed", Boolean, nullable=False, server_default=false()),
     Index("nsync_unwritten_key", "key"),
 )
 """The fields of DIDs whose shared value has changed, and is not in their rows yet. Without a
 `reason`, the field waits because its DID is parked (rucio_bridge.status.changed_fields), or with
 its PUBLIC state (rucio_bridge.status.waiting_states). `old_value` is a hash of the value that is to
-be replaced, if that is known."""
+be replaced, if that is known. `is_postponed` marks a PUBLIC state that waits for logs."""
 
 outdated = Table(
     "nsync_outdated",

@@ -64,9 +64,10 @@ conflict = Table(
     Column("stamps", Text, nullable=False),
     Column("winner_instance", Text, nullable=False, server_default=EMPTY),
     Column("loser_instance", Text, nullable=False, server_default=EMPTY),
+    Column("loser_id", Text, nullable=False, server_default=EMPTY),
     Index("nsync_conflict_key", "key"),
 )
-"""The statements that a rule of the catalogue has overruled."""
+"""The statements that a rule of the catalogue has overruled (store.catalogue.conflict_rows)."""
 
 feed = Table(
     "nsync_feed",
