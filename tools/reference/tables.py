@@ -55,8 +55,11 @@ def code_table(notes: bool) -> str:
             sys.exit(f"give the check {code} an `advice=` in src/nsync/monitoring/checks/table.py")
         if check.is_note == notes:
             mark = " †" if check.cost == Cost.SLOW else ""
-            rows.append((f"`{code}`{mark}", check.doctor or code, _linked_from_reference(check.advice)))
-    return table(["code", "name", "meaning" if notes else "meaning and fix"], rows)
+            mark += " **!**" if check.is_outage else ""
+            rows.append(
+                (f"`{code}`{mark}", check.doctor or code, check.acts.value, _linked_from_reference(check.advice))
+            )
+    return table(["code", "name", "who acts", "meaning" if notes else "meaning and fix"], rows)
 
 
 def readiness_table() -> str:

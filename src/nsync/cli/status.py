@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import TYPE_CHECKING
 
 import click
@@ -9,6 +10,7 @@ from rich.console import Console
 from rich.table import Table
 
 from nsync.cli import library, texts
+from nsync.cli.main import user_text
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import add_row, as_json
 from nsync.common.clocks import wall_ms
@@ -19,9 +21,18 @@ if TYPE_CHECKING:
 from nsync.common.wording import counted
 
 
-@click.command(epilog=examples("nsync status", "nsync status --json"))
+class NagiosState(IntEnum):
+    """The exit codes of a plugin for Nagios and Icinga."""
+
+    OK = 0
+    WARNING = 1
+    CRITICAL = 2
+
+
+@click.command(epilog=examples("nsync status", "nsync status --nagios", "nsync status --json"))
+@click.option("--nagios", is_flag=True, help="Print one line, and exit as a plugin for Nagios or Icinga.")
 @json_option()
-def status(json_: bool) -> None:
+def status(nagios: bool, json_: bool) -> None:
     """Show whether the node runs, whether the peers answer, whether the data are complete, and what
     needs attention.
 
@@ -31,14 +42,32 @@ def status(json_: bool) -> None:
     node.
 
     Exit codes: 0 no problems, 1 failed, 3 something must still be fetched, applied or published, 4
-    something needs attention.
+    something needs attention. With --nagios: 0 no problems, 1 problems, 2 readers or publishing
+    are down, or the state cannot be read.
     """
+    if nagios and json_:
+        raise click.UsageError("give either --nagios or --json")
+    if nagios:
+        state, text = _for_nagios()
+        # Nagios takes all after a bar for measurements.
+        click.echo(f"NSYNC {state.name}: {' '.join(text.split())}".replace(" · ", "; ").replace("|", "/"))
+        raise SystemExit(state.value)
     checked = library.status.report()
     if json_:
         as_json(checked.as_json())
     else:
         _print(checked)
     raise SystemExit(checked.report.summary.exit_code)
+
+
+def _for_nagios() -> tuple[NagiosState, str]:
+    try:
+        checked = library.status.report()
+    except Exception as error:  # otherwise even a dead database would end with 1, which is only a warning
+        return NagiosState.CRITICAL, user_text(error) or "the checks have failed; 'nsync status' shows why"
+    if checked.has_outage:
+        return NagiosState.CRITICAL, checked.headline
+    return NagiosState.WARNING if checked.report.summary.problems else NagiosState.OK, checked.headline
 
 
 def _print(checked: CheckedInstance) -> None:

@@ -104,7 +104,7 @@ def _count_faults(here: InstanceSummary) -> str:
     faults = []
     if here.tally.faulty:
         faults.append(f"{here.tally.faulty} {INCOMPLETE}")
-    if parked := sum(problem.things for problem in here.problems if problem.code == "parked"):
+    if parked := sum(problem.things for problem in (*here.problems, *here.notes) if problem.code == "parked"):
         faults.append("1 fact parked" if parked == 1 else f"{parked} facts parked")
     return ", ".join(faults)
 

@@ -15,6 +15,7 @@ from nsync.instance.checks import Subject
 from nsync.instance.config import PublicSettings
 from nsync.instance.state import Problem, StatusReport
 from nsync.monitoring.checks.outputs import checked_report
+from nsync.monitoring.checks.table import CHECKS
 from nsync.monitoring.headline import sentence
 from nsync.rucio_access.host.engine import get_engine
 from nsync.store.logs.progress import LogStatus
@@ -31,6 +32,11 @@ class CheckedInstance(NamedTuple):
     def headline(self) -> str:
         """Returns the one sentence that summarises the state."""
         return sentence(self.report.summary)
+
+    @property
+    def has_outage(self) -> bool:
+        """Tells whether readers or publishing are down."""
+        return any(CHECKS[problem.code].is_outage for problem in self.report.summary.problems)
 
     def as_json(self) -> dict[str, object]:
         """Returns what `nsync status --json` prints."""

@@ -20,7 +20,7 @@ from nsync.importing.remote.checks import sources
 from nsync.instance.checks import Needs, Subject
 from nsync.instance.state import Problem, StatusReport
 from nsync.monitoring.checks import locks, outages
-from nsync.monitoring.checks.table import CHECKS, Cost, HealthCheck, run_checks
+from nsync.monitoring.checks.table import CHECKS, EITHER, Cost, HealthCheck, run_checks
 from nsync.preservation.copies import checks
 from nsync.preservation.copies import tables as copies
 from nsync.rucio_access.host import release
@@ -58,8 +58,9 @@ def readiness(subject: Subject) -> Reasons:
 def checked_report(subject: Subject) -> StatusReport:
     """Returns the report of `nsync status`, with its problems and notes."""
     by_check = _for_installed_rucio(run_checks(subject, Cost.QUICK))
-    problems = tuple(problem for check, results in by_check.items() if not check.is_note for problem in results)
-    notes = tuple(problem for check, results in by_check.items() if check.is_note for problem in results)
+    found = list(chain.from_iterable(by_check.values()))
+    problems = tuple(problem for problem in found if not problem.is_note)
+    notes = tuple(problem for problem in found if problem.is_note)
     summary = subject.summary._replace(
         problems=problems, notes=notes, uncounted=checks.uncounted(subject), unchecked=outages.unchecked(subject)
     )
@@ -81,11 +82,11 @@ def _set_check_gauges(subject: Subject) -> None:
     """Sets how many things each check has found. A check that cannot run has no value."""
     problem_counts, note_counts = {}, {}
     for check, problems in run_checks(subject, Cost.QUICK).items():
-        count = sum(problem.things for problem in problems)
-        if check.is_note:
-            note_counts[check.code] = count
-        else:
-            problem_counts[check.code] = count
+        notes = sum(problem.things for problem in problems if problem.is_note)
+        if notes or check.is_note or check.acts is EITHER:
+            note_counts[check.code] = notes
+        if not check.is_note:
+            problem_counts[check.code] = sum(problem.things for problem in problems if not problem.is_note)
     metrics.FOUND.problems, metrics.FOUND.notes = problem_counts, note_counts
 
 
@@ -150,10 +151,10 @@ def _with_adapted_commands(problem: Problem) -> Problem:
 def _findings(name: str, by_check: dict[HealthCheck, list[Problem]]) -> list[Finding]:
     """Returns the findings under one name of `doctor`: one that joins the problems, and one for
     each problem with a code in `_LISTED`. Without problems, one finding says that all is well."""
-    failed = [check for check, problems in by_check.items() if problems]
-    is_note = all(check.is_note for check in failed or by_check)
+    found = list(chain.from_iterable(by_check.values()))
+    is_note = all(problem.is_note for problem in found) if found else all(check.is_note for check in by_check)
     parts, single_findings = [], []
-    for problem in chain.from_iterable(by_check.values()):
+    for problem in found:
         if problem.code in _LISTED:
             text = f"{_LISTED[problem.code]}: {problem.text}"
             single_findings.append(Finding(name, text, is_note, [(problem.code, text)]))
