@@ -33,22 +33,31 @@ groups:
           summary: The node {{ $labels.instance }} runs, and cannot do all its work.
           description: "'nsync doctor' has the reason, and what to do."
 
+      - alert: NsyncOutage
+        expr: nsync_problems{code=~"clone|not-captured|closed-key|restored|server-down|storage-down"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Readers or publishing are down at {{ $labels.instance }}: {{ $labels.code }}."
+          description: "'nsync status' says what to do."
+
+      # The node itself waits for 15 minutes before it calls a silent peer a problem.
       - alert: NsyncPeerSilent
-        expr: nsync_peer_failures > 0
-        for: 15m
+        expr: nsync_problems{code="peer-silent"} > 0
+        for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has not reached {{ $labels.peer }} for 15 minutes."
+          summary: "{{ $labels.instance }} has not reached a peer for 15 minutes."
           description: >-
-            Nothing is lost, and what is missing follows later. 'nsync peer list' has the reason. If it is at the other side,
-            notify its operator.
+            Nothing is lost, but suspended data can stay public meanwhile. 'nsync status' has the peer and the reason. If it
+            is at the other side, notify its operator.
 
       - alert: NsyncDataParked
-        expr: nsync_parked_facts > 0
+        expr: nsync_problems{code="parked"} > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} facts of other instances do not fit into the Rucio of {{ $labels.instance }}."
+          summary: "{{ $value }} entries of other instances do not fit into the Rucio of {{ $labels.instance }}."
           description: >-
             'nsync conflict list' has the reasons. Remove the causes, or accept a part with 'nsync conflict accept'.
 
@@ -84,6 +93,7 @@ groups:
       - alert: NsyncProblem
         expr: >-
           nsync_problems{code!~"outdated-tables|stalled|rolled-back|unknown-schema|clock|peer-silent|parked",
+          code!~"clone|not-captured|closed-key|restored|server-down|storage-down",
           code!~"incomplete|withheld|outside-prefixes|too-many|few-copies"} > 0
         for: 15m
         labels: {severity: warning}

@@ -146,7 +146,7 @@ def test_the_metrics_count_what_status_lists(atlas: Site) -> None:
 
 def test_a_note_says_when_one_more_silent_member_would_end_the_majority(atlas: Site) -> None:
     def note(*silent, with_spare=()):
-        PeerTable(atlas.engine).save(PeerRecord(name, failures=1, since_ms=wall_ms()) for name in silent)
+        PeerTable(atlas.engine).save(PeerRecord(name, failures=1, since_ms=wall_ms() - 3_600_000) for name in silent)
         members = tuple(
             replace(member, roots=member.roots | {bytes(32)}) if member.name in with_spare else member
             for member in atlas.bridge.charter.organisations

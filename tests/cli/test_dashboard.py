@@ -27,12 +27,10 @@ import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
-from nsync.cli.dashboard import answers
 from nsync.common import metrics
 from nsync.common.clocks import wall_ms
 from nsync.instance.checks import Subject
 from nsync.monitoring.checks import outputs
-from nsync.monitoring.overview import Case
 from nsync.store.peers import running_nodes
 from nsync.store.peers.peer_record import PeerRecord
 from nsync.store.peers.peer_table import PeerTable
@@ -367,17 +365,6 @@ def test_public_datasets_are_one_number_everywhere(template_database: Path, tmp_
         with atlas.engine.connect() as connection:
             outputs.set_gauges(Subject(connection, wall_ms(), held_copies.settings_of(atlas)))
         assert metrics.FOUND.datasets == {("atlas", "1"): 2, ("atlas", "empty"): 1}
-
-
-def test_what_several_problems_have_in_common_is_said_once() -> None:
-    parts = [("a. b is kept", "Ask. Then act"), ("c is kept", "Wait"), ("d is kept", "Ask. Then act")]
-    cases = [Case("", [("", f"{finding}. {advice}")], finding=finding, advice=advice) for finding, advice in parts]
-    cases += [Case(name, [("reason", "it differs"), ("to do", "repair it")]) for name in ("s:x", "s:y")]
-    assert [text for case in answers.without_repetition(cases) for _, text in case.lines] == [
-        *("a. b is kept", "d is kept", "Each of these 2: Ask. Then act"),
-        "c is kept. Wait",
-        *("it differs", "it differs", "Each of these 2: repair it"),
-    ]
 
 
 @pytest.mark.long

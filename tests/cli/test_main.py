@@ -217,6 +217,9 @@ def test_a_database_that_cannot_be_used_is_told_in_one_line(url: str, text: str,
         assert failed.returncode == 1, failed.stderr
         assert len(failed.stderr.splitlines()) == 1, failed.stderr
         assert text in failed.stderr, failed.stderr
+    plugin = run("status", "--nagios", config=config)
+    (line,) = plugin.stdout.splitlines()
+    assert (plugin.returncode, line.startswith("NSYNC CRITICAL: "), text in line) == (2, True, True), line
 
 
 @pytest.mark.long

@@ -91,7 +91,7 @@ def test_diff_finds_drift_repairs_it_when_it_is_told_to_and_says_so_by_its_exit_
     assert repaired["repaired"] == {"written": ["atlas:d1"], "left": [], "more": False}
     assert [one["owner"] for one in repaired["differences"]] == ["cms"]
     assert nsync(cms, "bridge", "audit").returncode == 0
-    waiting = nsync(cms, "status")
+    waiting = nsync(cms, "status", "--verbose")
     assert waiting.returncode == 4
     assert "waiting audit: asked for by an operator" in waiting.stdout
     cms.now_ms += 10**7

@@ -139,7 +139,7 @@ def test_only_who_signs_adds_the_documents_beside_the_key_to_a_restored_database
         cms.edit("UPDATE nsync_kept SET value = :value WHERE name = :name", name=name, value=value)
     before = everything(cms.path)
     assert nsync(cms, "status").returncode == 4
-    assert "ok      configuration" in nsync(cms, "doctor").stdout, "the node will find its key in the copy"
+    assert "ok      configuration" in nsync(cms, "doctor", "--verbose").stdout, "the node finds the copy's key"
     assert everything(cms.path) == before
     assert nsync(cms, "invite").returncode == 0
     assert cms.query("SELECT value FROM nsync_kept WHERE name = 'documents'") == [(newer,)]

@@ -22,7 +22,7 @@ def test_it_says_what_waits_here_and_why_a_peer_seems_to_lack_its_own_changes(te
         wait_until_idle(cms)
         wait_until(lambda: nsync(atlas, "serve", "--run-once") and "first" in atlas.names("cms"), node.said)
         node.stop()
-        before = nsync(atlas, "status").stdout
+        before = nsync(atlas, "status", "--verbose").stdout
         assert "catching up:" not in before
         assert "published itself" not in before
 
@@ -30,6 +30,6 @@ def test_it_says_what_waits_here_and_why_a_peer_seems_to_lack_its_own_changes(te
         nsync(cms, "serve", "--run-once")
         atlas.fetch(cms)
         atlas.add_did("atlas", "own")
-        said = nsync(atlas, "status").stdout
+        said = nsync(atlas, "status", "--verbose").stdout
     assert "; 1 local change not published yet" in said.partition("\ncatching up: ")[2].splitlines()[0]
     assert "a peer also appears to be behind by the changes that it has published itself" in said

@@ -33,7 +33,8 @@ def checked(here: InstanceSummary) -> InstanceSummary:
     subject = Subject(None, 0)  # type: ignore[arg-type]
     subject.summary = here
     found = [*here.problems, *(one for code in OF_THE_EXCHANGE for one in CHECKS[code].run(subject))]
-    return here._replace(problems=tuple(sorted(found, key=lambda one: list(CHECKS).index(one.code))))
+    found.sort(key=lambda one: list(CHECKS).index(one.code))
+    return here._replace(problems=tuple(one for one in found if not one.is_note))
 
 
 def problem(code: str, count: int = 1) -> Problem:
@@ -87,22 +88,34 @@ def running(
         (running(ATLAS, NEVER_ASKED), 3, "running · 1 of 2 peers answers · 41 public datasets, still catching up"),
         # peers
         (
-            running(ATLAS, SILENT),
+            running(ATLAS, SILENT._replace(has_all=False)),
+            0,
+            "running · 1 of 2 peers answers, cms has been silent for 39 s · 41 public datasets, all complete here"
+            " · nothing to do",
+        ),
+        (
+            running(ATLAS, SILENT._replace(failing_s=8000)),  # it has all, and atlas would pass its changes on
+            0,
+            "running · 1 of 2 peers answers, cms has been silent for 2 h · 41 public datasets, all complete here"
+            " · nothing to do",
+        ),
+        (
+            running(ATLAS, SILENT._replace(failing_s=8000, has_all=False)),  # it may lack a suspension
             4,
-            "running · 1 of 2 peers answers, cms has been silent for 39 s · 41 public datasets, all complete here",
+            "running · 1 of 2 peers answers, cms has been silent for 2 h · 41 public datasets, all complete here",
         ),
         (
             running(ATLAS, FAILS),
             4,
             "running · 2 of 2 peers answer, cms has been failing for 5 min · 41 public datasets, all complete here",
         ),
-        (running(SILENT), 4, "cut off from cms for 39 s; complete as of then"),
+        (running(SILENT), 3, "cut off from cms for 39 s; complete as of then"),
         (
             running(SILENT, SILENT._replace(name="ska", failing_s=8000)),
             4,
             "cut off from cms and ska for 2 h; complete as of then",
         ),
-        (running(SILENT, waiting=5), 4, "cut off from cms for 39 s; still catching up as of then"),
+        (running(SILENT, waiting=5), 3, "cut off from cms for 39 s; still catching up as of then"),
         (
             running(SILENT, others=(problem("conflict", 2), problem("rolled-back"))),
             4,
@@ -170,7 +183,7 @@ def running(
             running(*TWO, others=(problem("parked", 3), problem("branched-log"), problem("branched-log"))),
             4,
             "running · 2 of 2 peers answer · 41 public datasets, not all complete"
-            " · to do: 2 logs have branched, 3 facts are parked",
+            " · to do: 2 logs have branched, 3 shared entries are blocked",
         ),
     ],
 )

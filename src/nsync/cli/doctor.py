@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Callable
 
 import click
@@ -11,6 +12,7 @@ from nsync.cli import library
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
 from nsync.common import exit_codes
+from nsync.common.wording import counted
 
 if TYPE_CHECKING:
     from nsync.monitoring.doctor import CheckResult
@@ -18,14 +20,15 @@ if TYPE_CHECKING:
 
 @click.command(epilog=examples("nsync doctor", "nsync doctor --segments"))
 @click.option("--segments", is_flag=True, help="Read every stored segment, and verify its author's signature.")
+@click.option("--verbose", is_flag=True, help="Also list the checks that have found nothing.")
 @json_option()
-def doctor(segments: bool, json_: bool) -> None:
+def doctor(segments: bool, verbose: bool, json_: bool) -> None:
     """Check the installation, and show how to fix each problem.
 
     The command runs all checks of 'nsync status', and also checks Rucio's release, the
     configuration, the key files, the triggers, the address and TLS of the node, and whether others
-    can read your public files. Each problem ends with its code, which 'nsync status' and the manual
-    use too.
+    can read your public files. The first line counts the problems and notes. Each of them ends with
+    its code, which 'nsync status' and the manual use too, and its fix follows below it.
 
     With --segments it also verifies the signatures of the stored logs, and records damaged
     segments. This takes a minute for 5 million ops, and the node can stay running.
@@ -36,19 +39,29 @@ def doctor(segments: bool, json_: bool) -> None:
     if json_:
         as_json([result.as_json() for result in results])
     else:
-        for result in results:
-            _print(result)
+        _print(results, verbose)
     if any(result.needs_attention for result in results):
         raise SystemExit(exit_codes.ATTENTION)
 
 
-def _print(result: CheckResult) -> None:
-    if result.problem is None:
-        release = f": release {result.release}" if result.release else ""
-        click.echo(f"{'ok':8}{result.check}{release}")
-    mark = "note" if result.is_note else "PROBLEM"
-    for code, text in result.parts:
-        click.echo(f"{mark:8}{result.check}: {text} [{code}]")
+def _print(results: Sequence[CheckResult], verbose: bool) -> None:
+    found = [(result.check, cause) for result in results for cause in result.causes]
+    problems = [(check, cause) for check, cause in found if not cause.is_note]
+    notes = [(check, cause) for check, cause in found if cause.is_note]
+    answer = counted(len(problems), "problem") if problems else "no problems"
+    click.echo(f"{answer}, {counted(len(notes), 'note')}" if notes else answer)
+    for check, cause in (*problems, *notes):
+        click.echo()
+        for finding in cause.findings:
+            click.echo(f"{'note' if cause.is_note else 'PROBLEM':8}{check}: {finding} [{cause.code}]")
+        for line in cause.fix_lines(shown_by="nsync doctor"):
+            click.echo(f"{'':8}{line}")
+    if verbose:
+        click.echo()
+        for result in results:
+            if result.problem is None:
+                release = f": release {result.release}" if result.release else ""
+                click.echo(f"{'ok':8}{result.check}{release}")
 
 
 def _progress() -> Callable[[int, int], None]:

@@ -30,16 +30,16 @@ class NagiosState(IntEnum):
 
 
 @click.command(epilog=examples("nsync status", "nsync status --nagios", "nsync status --json"))
+@click.option("--verbose", is_flag=True, help="Also show audits, import sources, and how far each log has got.")
 @click.option("--nagios", is_flag=True, help="Print one line, and exit as a plugin for Nagios or Icinga.")
 @json_option()
-def status(nagios: bool, json_: bool) -> None:
+def status(verbose: bool, nagios: bool, json_: bool) -> None:
     """Show whether the node runs, whether the peers answer, whether the data are complete, and what
     needs attention.
 
-    One sentence summarises the state. It is followed by each problem with the command that fixes
-    it, by notes, and by the logs that are not complete here or at a peer. Notes do not change the
-    exit code, but read them: some name a risk. The state of a peer is what it last reported to the
-    node.
+    One sentence summarises the state. Each problem follows with its fix. A problem is something
+    that you can repair, and should. Everything else is a note, and does not change the exit code.
+    The state of a peer is what it last reported to the node.
 
     Exit codes: 0 no problems, 1 failed, 3 something must still be fetched, applied or published, 4
     something needs attention. With --nagios: 0 no problems, 1 problems, 2 readers or publishing
@@ -56,7 +56,7 @@ def status(nagios: bool, json_: bool) -> None:
     if json_:
         as_json(checked.as_json())
     else:
-        _print(checked)
+        _print(checked, verbose)
     raise SystemExit(checked.report.summary.exit_code)
 
 
@@ -70,23 +70,31 @@ def _for_nagios() -> tuple[NagiosState, str]:
     return NagiosState.WARNING if checked.report.summary.problems else NagiosState.OK, checked.headline
 
 
-def _print(checked: CheckedInstance) -> None:
+def _print(checked: CheckedInstance, verbose: bool) -> None:
     report = checked.report
     click.echo(checked.headline)
-    for problem in report.summary.problems:
-        if problem.code != "node-down":  # the headline has all of it
-            click.echo(f"\n{problem.code}: {problem.text}\n  {problem.command}".rstrip())
     if report.progress.behind or report.catching_up.waiting_records:
         own = f"; {counted(report.counts.outbox, 'local change')} not published yet" if report.counts.outbox else ""
-        click.echo(f"\ncatching up: {report.progress}{report.catching_up}{own}")
-    for note in report.summary.notes:
-        click.echo(f"\nnote, {note.code}: {note.text}\n  {note.command}".rstrip())
-    for audit in dict.fromkeys(report.audits):
+        click.echo(f"catching up: {report.progress}{report.catching_up}{own}")
+    for cause in checked.causes:
+        if cause.code == "node-down":  # the headline has all of it
+            continue
+        click.echo()
+        for finding in cause.findings:
+            click.echo(f"{'note, ' if cause.is_note else ''}{cause.code}: {finding}")
+        for line in cause.fix_lines(shown_by="nsync status"):
+            click.echo(f"  {line}")
+    if verbose:
+        _print_details(checked)
+
+
+def _print_details(checked: CheckedInstance) -> None:
+    for audit in dict.fromkeys(checked.report.audits):
         click.echo(f"\nwaiting audit: {audit}")
     for source in checked.sources:
         click.echo(f"\nsource {source.name}: {source.said(wall_ms())}")
-    _print_logs(report)
-    _print_peers(report)
+    _print_logs(checked.report)
+    _print_peers(checked.report)
 
 
 def _print_logs(report: StatusReport) -> None:

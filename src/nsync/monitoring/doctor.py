@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Optional
 
 from nsync.common.clocks import wall_ms
+from nsync.monitoring.causes import Cause
 from nsync.rucio_access.host import release
 
 if TYPE_CHECKING:
@@ -24,8 +25,8 @@ class CheckResult(NamedTuple):
     """The cause, and the command that fixes it; None if all is well."""
     is_note: bool = False
     """Tells whether it is only a note, which does not change the exit code."""
-    parts: Sequence[tuple[str, str]] = ()
-    """The code and the text of each cause in `problem`. The codes are those of `nsync status`."""
+    causes: Sequence[Cause] = ()
+    """What `problem` is made of. The codes are those of `nsync status`."""
     release: Optional[str] = None
     """The release of Rucio. Only the check `rucio` has it."""
 
@@ -36,7 +37,7 @@ class CheckResult(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         """Returns the result as `nsync doctor --json` prints it."""
-        codes = list(dict.fromkeys(code for code, _ in self.parts))
+        codes = list(dict.fromkeys(cause.code for cause in self.causes))
         result = {"check": self.check, "problem": self.problem, "is_note": self.is_note, "codes": codes}
         return {**result, "release": self.release} if self.check == "rucio" else result
 
@@ -52,10 +53,10 @@ def report(read_segments: Optional[OnProgress] = None) -> list[CheckResult]:
         from nsync.monitoring.checks.outputs import diagnose
         from nsync.rucio_access.host.engine import any_engine
 
-        findings = diagnose(any_engine(), wall_ms(), read_segments)
+        results = diagnose(any_engine(), wall_ms(), read_segments)
     except (ImportError, AttributeError) as error:  # Rucio's modules are of two releases, and do not fit together
         if (mixed := release.mixed()) is None:
             raise
         text = f"{mixed}. Until then nothing else can be checked: {error}"
-        return [CheckResult("rucio packages", text, parts=[("mixed-releases", text)])]
-    return [CheckResult(*finding, release.installed() if finding.check == "rucio" else None) for finding in findings]
+        return [CheckResult("rucio packages", text, causes=[Cause("mixed-releases", [text])])]
+    return [result._replace(release=release.installed()) if result.check == "rucio" else result for result in results]

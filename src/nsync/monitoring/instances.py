@@ -105,7 +105,7 @@ def _count_faults(here: InstanceSummary) -> str:
     if here.tally.faulty:
         faults.append(f"{here.tally.faulty} {INCOMPLETE}")
     if parked := sum(problem.things for problem in (*here.problems, *here.notes) if problem.code == "parked"):
-        faults.append("1 fact parked" if parked == 1 else f"{parked} facts parked")
+        faults.append("1 entry blocked" if parked == 1 else f"{parked} entries blocked")
     return ", ".join(faults)
 
 
@@ -137,5 +137,5 @@ def _peer_data(here: InstanceSummary, peer: PeerSummary) -> Cell:
         return _complete(here) if state == COMPLETE else Cell(state, WAITS)
     counted = [f"{peer.compared.incomplete} incomplete"] if peer.compared and peer.compared.incomplete else []
     if peer.parked is not None:
-        counted.append("data parked")
+        counted.append("data blocked")
     return Cell(", ".join(counted), BAD)

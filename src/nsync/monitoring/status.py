@@ -14,6 +14,7 @@ from nsync.instance import config
 from nsync.instance.checks import Subject
 from nsync.instance.config import PublicSettings
 from nsync.instance.state import Problem, StatusReport
+from nsync.monitoring.causes import Cause, grouped
 from nsync.monitoring.checks.outputs import checked_report
 from nsync.monitoring.checks.table import CHECKS
 from nsync.monitoring.headline import sentence
@@ -32,6 +33,11 @@ class CheckedInstance(NamedTuple):
     def headline(self) -> str:
         """Returns the one sentence that summarises the state."""
         return sentence(self.report.summary)
+
+    @property
+    def causes(self) -> list[Cause]:
+        """Returns the problems and then the notes, with each fix once."""
+        return grouped((*self.report.summary.problems, *self.report.summary.notes))
 
     @property
     def has_outage(self) -> bool:

@@ -8,12 +8,11 @@ from nsync.core.charter.amendments import leaving
 from nsync.core.charter.charter import Place
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.namespace.keys import Did
-from nsync.monitoring import overview
 from nsync.rucio_bridge.completeness import ADVICE, CurrentVerdicts
 from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from nsync.store import comparisons
-from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare, status, verdict
+from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare, verdict
 from tests.support.bridge.foreign_links import WRITE, collection, container, files, grant, make_public, read
 from tests.support.bridge.importing import ImportSite
 from tests.support.bridge.restoring import adopt
@@ -42,15 +41,6 @@ def listed(pair):
     return pair
 
 
-def on_dashboard(at, pair):
-    """Returns for each incomplete collection who must act, and where it is incomplete."""
-    summary = status(at, pair)
-    with at.bridge.database.reading() as tx:
-        groups = overview.group_problems(tx, summary).groups
-    cases = [(kind, case) for kind, its_cases in groups.items() for case in its_cases]
-    return {name: (*kind.who, sorted(places)) for kind, case in cases for name, places in case.incomplete.items()}
-
-
 @pytest.mark.postgres
 def test_a_short_record_in_a_foreign_container_is_left_to_its_own_home(listed):
     atlas, cms = listed
@@ -58,8 +48,7 @@ def test_a_short_record_in_a_foreign_container_is_left_to_its_own_home(listed):
     settle_and_compare(listed)
     for at in listed:
         assert verdict(at, FAVOURITES).fix.startswith("atlas imports the record again")
-        both = ("atlas", ["atlas", "cms"])
-        assert on_dashboard(at, listed) == {str(RECORD): both, str(FAVOURITES): both}
+        assert [verdict(at, did).who for did in (RECORD, FAVOURITES)] == ["atlas", "atlas"]
     assert f"{RECORD} in it, whose home is atlas, has 2 of 9" in read(cms, "record", FAVOURITES)["incomplete"]
 
 
@@ -156,8 +145,7 @@ def test_an_imported_record_is_left_to_the_member_that_has_imported_it(pair):
     make_public(site.peer, container(site.peer, FAVOURITES, [RECORD]))
     settle_and_compare(pair)
     for at in pair:
-        both = ("atlas", ["atlas", "cms"])
-        assert on_dashboard(at, pair) == {str(RECORD): both, str(FAVOURITES): both}
+        assert [verdict(at, did).who for did in (RECORD, FAVOURITES)] == ["atlas", "atlas"]
 
 
 @pytest.mark.postgres

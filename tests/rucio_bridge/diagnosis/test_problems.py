@@ -1,76 +1,70 @@
-"""Tests that the dashboard lists each cause once, under the instance that must act."""
+"""Tests that a finding is a problem where it can be repaired, and a note elsewhere."""
 
 from __future__ import annotations
 
 import pytest
 from rucio.db.sqla.constants import DIDType
 
+from nsync.common import metrics
 from nsync.core.namespace.keys import Did
-from nsync.monitoring import overview
+from nsync.instance.checks import LiveNode, Subject
+from nsync.monitoring.checks import data, outputs
 from nsync.rucio_bridge.status import parked
 from nsync.store.parked_codes import Reason, ReasonCode
-from tests.support.bridge.curating import PUBLIC, set_meta, settle_and_compare, status
+from tests.support.bridge import held_copies
+from tests.support.bridge.curating import PUBLIC, settle_and_compare, status
 
 pytestmark = [pytest.mark.postgres]
 
 
-def grouped(at, instances):
-    settle_and_compare(instances)
+def found(at, instances, code):
+    """Returns for each finding with this code whether it is a note, who else acts, and its size."""
     summary = status(at, instances)
-    with at.bridge.database.reading() as tx:
-        return overview.group_problems(tx, summary)
+    return [(one.is_note, one.who, one.things) for one in (*summary.problems, *summary.notes) if one.code == code]
 
 
-def cases(found):
-    """Returns who must act, the check, the subject, and where which collection is incomplete."""
-    return [(*kind.who, kind.code, one.subject, one.incomplete) for kind, its in found.groups.items() for one in its]
+def park(at, batch, name, code):
+    did = Did("atlas", name)
+    with at.bridge.database.writing() as tx:
+        parked.park(tx.session, batch, [did], {did: Reason(code, "too long")}, 1)
 
 
-@pytest.mark.parametrize("name", ["charter version 3", "rebuilt catalogue", "atlas is its first word"])
-def test_a_parked_batch_without_an_author_is_left_to_this_instance(cms, name):
-    did = Did("atlas", "d1")
-    with cms.bridge.database.writing() as tx:
-        parked.park(tx.session, parked.Batch(name), [did], {did: Reason(ReasonCode.BAD_VALUE, "too long")}, 1)
-    summary = status(cms, [cms])
+def test_a_parked_batch_without_an_author_is_left_to_this_instance(cms):
+    park(cms, parked.Batch("atlas is its first word"), "d1", ReasonCode.BAD_VALUE)
+    assert found(cms, [cms], "parked") == [(False, "", 1)]
     with cms.bridge.database.reading() as tx:
-        assert cases(overview.group_problems(tx, summary)) == [("cms", "parked", "atlas:d1", {})]
-        assert parked.newest_cause(tx.connection, name.split()[0]) is None, "no peer is told that it must act"
+        assert parked.newest_cause(tx.connection, "atlas") is None, "no peer is told that it must act"
 
 
-@pytest.mark.long
-def test_each_instance_sees_its_own_work_first(pair):
+@pytest.mark.parametrize(
+    ("code", "at_home", "at_peer"),
+    [
+        (ReasonCode.BAD_VALUE, (False, "", 1), (True, "atlas", 1)),
+        (ReasonCode.LOCAL, (True, "cms", 1), (False, "", 1)),
+        (ReasonCode.LOCKED, (False, "", 1), (False, "", 1)),  # suspended data may still be read there
+    ],
+)
+def test_parked_data_are_a_problem_for_whoever_can_free_them(pair, code, at_home, at_peer):
     atlas, cms = pair
-    for name in ("withheld", "edited"):
-        atlas.publish_dataset("atlas", name, files=1)
-    cms.add_scope("atlas.raw")
-    settle_and_compare(pair)
-    set_meta(atlas, Did("atlas", "withheld"), {"campaign": "mc23\n"})
-    cms.edit("DELETE FROM contents WHERE name = 'edited'")
-    settle_and_compare(pair)
-    atlas.add_scope("atlas.raw")
-    atlas.publish_dataset("atlas.raw", "run1")
-
-    assert cases(grouped(cms, pair)) == [
-        ("cms", "parked", "atlas.raw", {"atlas.raw:run1": ["cms"]}),
-        ("cms", "incomplete", "atlas:edited", {"atlas:edited": ["cms"]}),
-        ("atlas", "incomplete", "atlas:withheld", {"atlas:withheld": ["cms", "atlas"]}),
-    ]
-    at_atlas = grouped(atlas, pair)
-    assert cases(at_atlas)[0] == ("atlas", "withheld", "atlas:withheld", {"atlas:withheld": ["atlas", "cms"]})
-    assert {one[:2] for one in cases(at_atlas)[1:]} == {("cms", "parked-at-peer"), ("cms", "incomplete")}
-    assert at_atlas.to_do()["atlas"] == 1
+    park(cms, parked.Batch("atlas 1-2", author="atlas"), "d1", code)
+    assert (found(atlas, pair, "parked-at-peer"), found(cms, pair, "parked")) == ([at_home], [at_peer])
+    with cms.engine.connect() as connection:
+        outputs.set_gauges(Subject(connection, cms.now_ms, held_copies.settings_of(cms), LiveNode("", None)))
+    assert (metrics.FOUND.problems["parked"], metrics.FOUND.notes["parked"]) == ((0, 1) if at_peer[0] else (1, 0))
 
 
-@pytest.mark.long
-def test_what_is_not_read_is_counted(pair, monkeypatch):
-    monkeypatch.setattr(overview, "READ_MAX", 2)
-    for number in range(5):
-        for at in pair:
+def test_conflicts_are_one_problem_at_their_loser_and_what_is_not_read_stays_a_problem(pair, monkeypatch):
+    for at in pair:
+        for number in range(3):
             at.add_did(at.name, f"c{number}", DIDType.CONTAINER)
             at.add_open_data(at.name, f"c{number}")
             at.set_open_data(at.name, f"c{number}", doi=f"10.5072/{number}")
             at.set_open(at.name, f"c{number}", False)
             at.set_open_data(at.name, f"c{number}", PUBLIC)
-    found = grouped(pair[0], pair)
-    assert sum(one[1] == "conflict" for one in cases(found)) == 2
-    assert "3 more conflicts: nsync conflict list" in found.left_out
+    settle_and_compare(pair)
+    ((winner,),) = pair[0].query("SELECT DISTINCT scope FROM dids_opendata_doi")
+    keeps, loses = sorted(pair, key=lambda at: at.name != winner)
+    assert found(loses, pair, "conflict") == [(False, "", 3)]
+    assert found(keeps, pair, "conflict") == [(True, loses.name, 3)]
+    monkeypatch.setattr(data, "CONFLICTS_READ_MAX", 2)
+    assert found(keeps, pair, "conflict") == [(False, "", 1), (True, loses.name, 2)]

@@ -240,7 +240,7 @@ def test_the_author_learns_by_the_code_who_must_act(cms, code, told, who):
     report, sent_code = word.parked_of("atlas")
     peers = [PeerSummary("cms", parked=report, parked_code=sent_code)]
     (fault,) = parked_at_peers(SimpleNamespace(summary=SimpleNamespace(runs=True, peers=peers)))
-    assert fault.text.startswith(f"cms has parked atlas 1-2: {told}.")
+    assert fault.text.startswith(f"cms cannot write atlas 1-2: {told}.")
     assert fault.who == who
 
 

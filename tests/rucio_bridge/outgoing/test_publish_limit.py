@@ -7,7 +7,6 @@ from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import event
 
 from nsync.core.namespace.keys import Did, Scope
-from nsync.monitoring import overview
 from nsync.rucio_bridge.capture import audit
 from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.rucio_bridge.outgoing import publish_limit
@@ -86,8 +85,6 @@ def test_no_op_names_a_large_publication_until_it_is_allowed_and_all_else_goes_o
     summary = status(atlas, pair)
     named = [(problem.code, problem.command) for problem in summary.problems if "secret" in problem.text]
     assert named == [("too-many", "nsync bridge allow atlas.private:secret")]
-    with atlas.bridge.database.reading() as tx:
-        assert "too-many" in {kind.code for kind in overview.group_problems(tx, summary).groups}
     assert "secret" not in repr(status(cms, pair))
     assert not atlas.query("SELECT * FROM nsync_withdrawn")
     assert not diff(atlas).drifts

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from itertools import count
 from typing import NamedTuple
 
-from nsync.monitoring.checks.table import CHECKS, Cost
+from nsync.monitoring.checks.table import CHECKS, YOU, Cost
 from tests.support.advice.members import Member
 from tests.support.advice.printed import Printed, require_whole
 from tests.support.bridge.held_files import content
@@ -147,9 +147,10 @@ class Bed:
         return advice
 
     def _printed(self, at, code):
-        if CHECKS[code].cost == Cost.SLOW or code == "outdated-tables":  # without tables, there is no status
+        # Without tables, there is no status. And it leaves the majority to doctor while all answer.
+        if CHECKS[code].cost == Cost.SLOW or code in ("outdated-tables", "narrow-majority"):
             printed = at.run(["nsync", "doctor"]).stdout
-            return "\n".join(re.findall(rf"^(?:PROBLEM|note) .*?: (.*) \[{code}\]$", printed, re.MULTILINE))
+            return "\n".join(map("".join, re.findall(rf"(?m)^(?:PROBLEM|note) .*?: (.*) \[{code}\]((?:\n .*)*)", printed)))
         status = at.status()
         found = [problem for problem in (*status["problems"], *status["notes"]) if problem["code"] == code]
         return "\n".join(f"{problem['text']}\n  {problem['command']}" for problem in found)
@@ -184,7 +185,7 @@ class Bed:
         """Fails unless the problems have ended, no other has begun, and all data are there."""
         self.wait_for_data()
         for at, code in dict.fromkeys(self.seen):
-            if at in self.members and (CHECKS[code].is_note or CHECKS[code].cost == Cost.SLOW):
+            if at in self.members and (CHECKS[code].acts is not YOU or CHECKS[code].cost == Cost.SLOW):
                 self.wait_for_end(at, code)
         for at in self.members:
             self.wait(lambda at=at: not at.status()["problems"], lambda at=at: self._seen(at, "node-down"))

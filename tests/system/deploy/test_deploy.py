@@ -172,9 +172,10 @@ def test_metrics_exist() -> None:
     assert named(r"\bnsync_[a-z_]+") <= {f"{one.name}{suffix}" for one in families for suffix in suffixes[one.type]}
 
 
-def test_an_alert_has_each_check_of_readiness() -> None:
+def test_an_alert_has_each_check_of_readiness_and_each_outage() -> None:
     codes = [set(one.split("|")) for one in named(r'code[=!]~"(.*?)"')]
     assert {one.code for one in CHECKS.values() if one.cost == Cost.PROBE and not one.is_note} in codes
+    assert {one.code for one in CHECKS.values() if one.is_outage and one.cost == Cost.QUICK} - {"node-down"} in codes
     assert set().union(*codes) <= CHECKS.keys() | {code.value for code in state.Code}
 
 

@@ -252,7 +252,7 @@ def test_a_name_that_is_too_long_for_a_peer_is_named_at_both_sites(new_site):
     subprocess.run([*client_program(ska.server, "psql", ska.database, "postgres"), "-c", "; ".join(sql)], check=True)
     ska.found()
     dune.join(ska)
-    wait_for(lambda: "has 400 characters" in dune.problems().get("parked", ""), ska, dune)
+    wait_for(lambda: "has 400 characters" in str(dune.json("status")["notes"]), ska, dune)
     wait_for(lambda: "has 400 characters" in ska.problems().get("parked-at-peer", ""), ska, dune)
     assert "1 to 1024 characters" in ska.problems()["withheld"]
     ska.publish_dataset(ska.scope, "later")

@@ -36,7 +36,7 @@ def test_data_go_both_ways_and_the_stock_client_downloads_them(sites, tmp_path):
         assert "rolled back" not in site.planned.log("node").read_text()
         assert "prepared statement" not in site.planned.log("apache").read_text()
     # Not from a warm process: aiohttp reads SSL_CERT_FILE when it is imported.
-    doctor = subprocess.run([*NSYNC, "doctor"], env=sites[0].environment(), capture_output=True, text=True)
+    doctor = subprocess.run([*NSYNC, "doctor", "--verbose"], env=sites[0].environment(), capture_output=True, text=True)
     for check in ("users of other instances", "public routes", "readers"):
         assert f"ok      {check}" in doctor.stdout
 

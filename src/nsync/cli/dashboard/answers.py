@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
-from itertools import groupby
 from typing import TYPE_CHECKING, Any, Optional, Union
 
 from nsync.cli import library, texts
@@ -18,22 +16,15 @@ from nsync.store.comparisons import COMPLETE, INCOMPLETE, NOT_COMPARED
 
 if TYPE_CHECKING:
     from nsync.instance.config import PublicSettings
+    from nsync.monitoring.causes import Cause
     from nsync.monitoring.holdings import StoredBytes
-    from nsync.monitoring.overview import Case, Overview, ProblemKind, Problems
+    from nsync.monitoring.overview import Overview
     from nsync.preservation.copies.report import CopyOverview
     from nsync.preservation.copies.tables import CopySum
     from nsync.preservation.mirrors.manage import MirrorReport
 
 MODULES = ("did_report", "did_search", "holdings", "instances", "listings", "overview")
 """Names the modules of `library` that the answers need."""
-
-CASES_MAX = 5
-"""Limits the cases that the page shows of one group."""
-EFFECTS_MAX = 3
-"""Limits the incomplete collections that the page names under one case."""
-
-CaseLine = tuple[str, str]
-"""A label, which may be empty, and a text."""
 
 
 def state(_: Mapping[str, str]) -> dict[str, Any]:
@@ -48,12 +39,10 @@ def state(_: Mapping[str, str]) -> dict[str, Any]:
         **_headline(found),
         "reports": _reports(found),
         "instances": _instances(found, me),
-        "sections": _sections(found.problems, me),
+        "sections": _sections(found.status.causes, me),
         "copies": picture(found.copies, found.status.settings),
-        "left_out": found.problems.left_out,
         "homes": texts.progress_table(homes, names)._asdict(),
         "peers": TextTable(texts.PEER_COLUMNS, peers)._asdict(),
-        "decisions": _decisions(found.problems),
     }
 
 
@@ -197,96 +186,21 @@ def _opendata(state: Optional[str]) -> tuple[str, str]:
 # ---- problems
 
 
-def _sections(problems: Problems, me: str) -> list[dict[str, Any]]:
-    """Returns the groups under the name of who must act."""
-
-    def heading(kind: ProblemKind) -> tuple[str, str]:
-        if me in kind.who:
-            return f"This instance, {me}, must act", "bad"
-        return (f"{' or '.join(kind.who)} must act", "waits") if kind.who else ("Nobody must act", "unknown")
-
-    return [
-        {"heading": text, "tone": tone, "groups": [_group(kind, problems.groups[kind], me) for kind in kinds]}
-        for (text, tone), kinds in groupby(problems.groups, heading)
-    ]
-
-
-def _group(kind: ProblemKind, cases: list[Case], me: str) -> dict[str, Any]:
-    others = [name for name in kind.who if name != me] if me in kind.who else []
-    shown, command = cases[:CASES_MAX], kind.command
-    if not command and len({case.command for case in shown}) == 1:
-        command = shown[0].command
-        shown = [replace(case, command="") for case in shown]
-    return {
-        "title": kind.title,
-        "rule": kind.rule,
-        "others": f"{' or '.join(others)} can resolve this too" if others else "",
-        "cases": [_case(case, me) for case in without_repetition(shown)],
-        "more": max(0, len(cases) - CASES_MAX),
-        "command": command,
-    }
+def _sections(causes: Sequence[Cause], me: str) -> list[dict[str, Any]]:
+    """Returns what `nsync status` lists: the problems by who must act, and then the notes."""
+    by_heading: dict[tuple[str, str], list[dict[str, Any]]] = {}
+    for cause in sorted(causes, key=lambda cause: (cause.is_note, cause.who)):
+        if cause.is_note:
+            heading = "Notes", "unknown"
+        elif cause.who:
+            heading = f"Ask {cause.who} to act", "bad"
+        else:
+            heading = f"This instance, {me}, must act", "bad"
+        by_heading.setdefault(heading, []).append({"title": library.overview.title(cause), **cause._asdict()})
+    return [{"heading": text, "tone": tone, "causes": its} for (text, tone), its in by_heading.items()]
 
 
-def without_repetition(cases: Sequence[Case]) -> list[Case]:
-    """Puts the cases together that have the same advice, and gives it once, after them."""
-    by_advice: dict[str, list[Case]] = {}
-    for case in cases:
-        _, advice = _lines_and_advice(case)
-        by_advice.setdefault(advice, []).append(case)
-    shortened = []
-    for advice, alike in by_advice.items():
-        if not advice or len(alike) == 1:
-            shortened += alike
-            continue
-        for case in alike:
-            own_lines, _ = _lines_and_advice(case)
-            shortened.append(replace(case, lines=own_lines))
-        shortened.append(library.overview.Case("", [("", f"Each of these {len(alike)}: {advice}")]))
-    return shortened
-
-
-def _lines_and_advice(case: Case) -> tuple[Sequence[CaseLine], str]:
-    """Returns the lines of a case without its advice, and that advice; empty if it has none."""
-    if case.advice:
-        return [("", case.finding)], case.advice
-    *before, (label, text) = case.lines
-    if label == "to do":
-        return before, text
-    return case.lines, ""
-
-
-def _case(case: Case, me: str) -> dict[str, Any]:
-    effects = [
-        f"{'it' if name == case.subject else name} is incomplete {_where(instances, me)}"
-        for name, instances in case.incomplete.items()
-    ]
-    named = list(effects[:EFFECTS_MAX])
-    if len(effects) > EFFECTS_MAX:
-        named.append(f"and so are {len(effects) - EFFECTS_MAX} more")
-    lines = list(case.lines)
-    if named:
-        lines.append(("result", "; ".join(named)))
-    if case.alike:
-        lines.append(("also", f"{case.alike} more like it"))
-    return {"subject": case.subject, "is_did": case.is_did, "lines": lines, "command": case.command}
-
-
-def _where(instances: list[str], me: str) -> str:
-    *first, last = ("here" if name == me else f"at {name}" for name in instances)
-    return f"{', '.join(first)} and {last}" if first else last
-
-
-def _decisions(problems: Problems) -> list[tuple[str, str]]:
-    """Returns the first conflicts and parked facts as plain texts, each with a command."""
-    return [
-        ("\n".join([case.subject, *(f"{label}: {text}" for label, text in case.lines)]), kind.command)
-        for kind, cases in problems.groups.items()
-        if kind.code in ("conflict", "parked")
-        for case in cases[:CASES_MAX]
-    ]
-
-
-# ---- Makes the JSON of the dashboard's picture of the public data, by their number of copies.
+# ---- the picture of the public data, by their number of copies
 
 
 KINDS = {

@@ -11,6 +11,7 @@ const NO_ANSWER = {  // by the name of the error of `fetch`
   TimeoutError: "the database does not answer: 'nsync doctor' says more",
 }
 const UNREADABLE = "the database cannot be read: 'nsync doctor' says why"
+const TAB_STATES = {good: 'OK', waits: 'Waiting', bad: 'PROBLEM'}  // by the tone of the headline
 const NOT_KNOWN = ['not known', 'unknown']
 
 const at = id => document.getElementById(id)
@@ -96,34 +97,23 @@ async function ask(path, parameters = {}) {
 function showHeadline(text, tone) {
   const [summary, words] = [at('summary'), said => said.replace(/\d+/g, '')]
   summary.className = tone
+  document.title = `${TAB_STATES[tone]} · nsync${last ? ` at ${last.state.status.instance}` : ''}`
   if (summary.textContent === text) return
   summary.ariaLive = words(summary.textContent) === words(text) ? 'off' : 'polite'
   summary.textContent = text
 }
 
-function problemCase({subject, is_did, lines, command}) {
-  const line = ([label, text]) => label ? [make('dt', label), make('dd', text)] : [make('dd', text, 'whole')]
-  return make('li', [
-    subject && make('p', is_did ? link(subject, {did: subject}) : subject, 'subject'),
-    make('dl', lines.flatMap(line)),
-    command && make('code', command),
-  ])
-}
-
-function problemGroup({title, rule, others, cases, more, command}) {
+function problem({title, code, findings, advice, commands}) {
   return make('article', [
-    make('h3', [title, rule && ', by the merge rule: ', rule && make('q', rule)]),
-    others && make('p', others, 'unknown'),
-    make('ul', cases.map(problemCase)),
-    (more || command) && make('p', [more && `and ${more} more `, command && make('code', command)]),
+    make('h3', [title, ' ', make('small', code, 'unknown')]),
+    make('ul', findings.map(text => make('li', text))),
+    advice && make('p', advice),
+    ...commands.map(command => make('p', make('code', command))),
   ])
 }
 
-function showProblems({sections, left_out}) {
-  show('problems', [
-    ...sections.map(({heading, tone, groups}) => make('section', [make('h2', heading), ...groups.map(problemGroup)], tone)),
-    left_out.length && make('section', [make('h2', 'Not listed above'), ...left_out.map(text => make('p', text))], 'unknown'),
-  ])
+function showProblems(sections) {
+  show('problems', sections.map(({heading, tone, causes}) => make('section', [make('h2', heading), ...causes.map(problem)], tone)))
 }
 
 /** Makes the bar of one home. Its parts are as wide as their shares of the datasets. */
@@ -213,10 +203,10 @@ function showState() {
   at('state').className = old ? 'old' : ''
   if (!last) return
   const {state} = last
-  document.title = at('name').textContent = `nsync at ${state.status.instance}`
+  at('name').textContent = `nsync at ${state.status.instance}`
   for (const id of ['instances', 'homes', 'peers']) show(id, table(ifCurrent(state[id])))
   // Old problems may still exist. But nobody knows whether the old notes are still all that there is.
-  showProblems({...state, sections: state.sections.filter(({tone}) => !old || tone !== 'unknown')})
+  showProblems(state.sections.filter(({tone}) => !old || tone !== 'unknown'))
   showCopies(state.copies)
   if (datasets) showDatasets()
   if (old && view.did) showFound(view.did, [make('p', old.message)])

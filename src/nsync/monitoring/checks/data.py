@@ -11,6 +11,7 @@ from sqlalchemy.orm import Session
 from nsync.common.net import DIRECT
 from nsync.core.namespace.keys import Did
 from nsync.curation import exposed_data
+from nsync.curation.conflicts import OpenConflict, first_of_each_rule
 from nsync.curation.exposed_data import ExposedData
 from nsync.errors import ConfigError, some_of
 from nsync.federation.other_branches import OtherBranch, other_branches
@@ -26,10 +27,13 @@ from nsync.rucio_bridge.upgrades.earlier_faults import Cause, Leak
 from nsync.store import documents, restores
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.damage import list_damage
+from nsync.store.transaction import Transaction
 from nsync.transport.clone_check import CloneCheck
 
 CLONE_CHECK_S_MAX = 3.0
 """How long a report waits for the node at the own URL."""
+CONFLICTS_READ_MAX = 500
+"""Limits the conflicts that are read of each merge rule. The node checks itself every few seconds."""
 
 # ---- the logs
 
@@ -119,9 +123,24 @@ def corrected_logs(subject: Subject) -> Iterator[Fault]:
 
 
 def conflicts(subject: Subject) -> Iterator[Fault]:
-    """Counts the statements that lost against others."""
-    if count := subject.report.counts.conflicts:
-        yield Fault(f"statements that a merge rule overruled: {count}", things=count)
+    """Finds the changes that lost against others, by merge rule and by who can resolve them."""
+    if not subject.report.counts.conflicts:
+        return
+    me, tx = subject.settings.me.name, Transaction(subject.connection, subject.settings.charter)
+    for of_rule, unread in first_of_each_rule(tx, me, CONFLICTS_READ_MAX):
+        by_who: dict[tuple[str, ...], list[OpenConflict]] = {}
+        for conflict in of_rule:
+            by_who.setdefault((me,) if me in conflict.who else conflict.who, []).append(conflict)
+        for who, alike in by_who.items():
+            first, names = alike[0], list(dict.fromkeys(conflict.subject for conflict in alike))
+            finding = f"changes of {some_of(names)} conflict, and this rule has decided: {first.conflict.rule}"
+            advice = f"To do at {' or '.join(who)}, for {first.subject}: {first.conflict.resolve}"
+            if who:
+                yield Fault.advising(finding, advice, things=len(alike), who="" if me in who else who[0])
+            else:  # all who could resolve it have left
+                yield Fault(finding, things=len(alike), is_note=True)
+        if unread:
+            yield Fault(f"{unread} more conflicts were not examined", things=unread, is_rest=True)
 
 
 def unprotected_replicas(subject: Subject) -> Iterator[Fault]:

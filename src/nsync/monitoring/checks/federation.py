@@ -23,6 +23,9 @@ from nsync.store.logs.revoked_keys import not_in_effect
 from nsync.store.peers import peer_table, running_nodes
 from nsync.store.peers.peer_record import OLDEST_SERVED, UNNAMED_RELEASE
 
+SILENT_S = 900
+"""For how long a peer may be silent without being a problem here. A restart or an upgrade takes less."""
+
 # ---- the node
 
 
@@ -75,32 +78,43 @@ def wrong_clock(subject: Subject) -> Iterator[Fault]:
 
 
 def silent_peers(subject: Subject) -> Iterator[Fault]:
-    """Finds the peers that do not answer."""
-    return _failing(subject, "has had no answer", answers=False)
+    """Finds the peers that do not answer. That is their own affair, until a suspension could be
+    missed: here, if no peer passes one on, or at a peer that lacks changes."""
+    is_cut_off = subject.summary.is_cut_off
+    for peer in _peers(subject):
+        if peer.failing_s is None or peer.answers:
+            continue
+        finding = f"{peer.name} has not answered for {age(peer.failing_s)}: {peer.reason}"
+        ping = f"nsync peer ping {peer.name}"
+        if peer.failing_s < SILENT_S or (peer.has_all and not is_cut_off):
+            yield Fault.advising(finding, "The node keeps trying, and nothing is lost", ping, who=peer.name)
+        else:
+            yield Fault.advising(
+                finding,
+                "Until the exchange works again, suspended data can stay public. Check your network, and tell the"
+                " peer's operator",
+                ping,
+            )
 
 
 def failing_peers(subject: Subject) -> Iterator[Fault]:
     """Finds the peers that answer, and with which each exchange fails."""
-    return _failing(subject, "fails", answers=True)
-
-
-def _failing(subject: Subject, what: str, answers: bool) -> Iterator[Fault]:
-    is_isolated = len(_peers(subject)) > 1 and subject.summary.is_cut_off  # then the cause is probably here
     for peer in _peers(subject):
-        if peer.failing_s is not None and peer.answers is answers:
-            text = f"the exchange with {peer.name} {what} for {age(peer.failing_s)}: {peer.reason}"
-            if answers:  # then a ping works too, and shows nothing
-                text += f". If the cause is at {peer.name}, 'nsync status' there says what to do"
-            yield Fault(text, f"nsync peer ping {peer.name}", who="" if answers or is_isolated else peer.name)
+        if peer.failing_s is not None and peer.answers:
+            yield Fault.advising(
+                f"{peer.name} answers, but each exchange has failed for {age(peer.failing_s)}: {peer.reason}",
+                f"If the cause is at {peer.name}, 'nsync status' there says what to do",  # a ping may show nothing
+                f"nsync peer ping {peer.name}",
+            )
 
 
 def unreached(subject: Subject) -> Iterator[Fault]:
     """Finds the peers that this node reaches, and that cannot reach it."""
     for peer in _peers(subject):
         if peer.failing_s is None and peer.unreached:
-            yield Fault(
-                f"{peer.name} cannot reach this node: {peer.unreached} (after a start of this node, that ends within"
-                " two minutes; if it lasts, check firewalls and host names)"
+            yield Fault.advising(
+                f"{peer.name} cannot reach this node: {peer.unreached}",
+                "If the node has just started, this ends within two minutes. Otherwise check your firewall and DNS",
             )
 
 
@@ -311,7 +325,8 @@ def lost_versions(subject: Subject) -> Iterator[Fault]:
 
 
 def narrow_majority(subject: Subject) -> Iterator[Fault]:
-    """Finds that one more silent member would end the majority, or that it has ended."""
+    """Finds that one more silent member would end the majority, or that it has ended. That is so in
+    each new federation of two, so only `doctor` says it while all members answer."""
     known_documents = documents.known(subject.connection)
     if not len(known_documents) or subject.has_left:
         return
@@ -320,7 +335,7 @@ def narrow_majority(subject: Subject) -> Iterator[Fault]:
     votes, needed = len(members) - len(silent), departures.majority(known_documents)
     can_lose_a_vote = votes > needed
     no_vote_can_be_lost = votes == needed and not at_risk
-    if len(members) == 1 or can_lose_a_vote or no_vote_can_be_lost:
+    if len(members) == 1 or can_lose_a_vote or no_vote_can_be_lost or not (silent or subject.is_thorough):
         return
     text = f"a change of the charter needs {needed} of the {len(members)} members"
     if silent:
@@ -339,7 +354,7 @@ def narrow_majority(subject: Subject) -> Iterator[Fault]:
 def _without_spare_key(subject: Subject, members: Iterable[Organisation]) -> tuple[list[str], list[str]]:
     """Returns the members without a spare root key: those whose instances are all silent or closed,
     and the others. A member with a spare root key can vote even while it is silent."""
-    silent_peers = {peer.name for peer in _peers(subject) if peer.failing_s is not None and not peer.answers}
+    silent_peers = {peer.name for peer in _peers(subject) if (peer.failing_s or 0) >= SILENT_S and not peer.answers}
     silent, answering = [], []
     for member in members:
         if len(member.roots) > member.threshold:

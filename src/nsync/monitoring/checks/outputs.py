@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import chain
-from typing import NamedTuple, Optional
+from typing import Optional
 
 from sqlalchemy import Engine
 
@@ -19,8 +19,10 @@ from nsync.common import metrics
 from nsync.importing.remote.checks import sources
 from nsync.instance.checks import Needs, Subject
 from nsync.instance.state import Problem, StatusReport
+from nsync.monitoring import causes
 from nsync.monitoring.checks import locks, outages
 from nsync.monitoring.checks.table import CHECKS, EITHER, Cost, HealthCheck, run_checks
+from nsync.monitoring.doctor import CheckResult
 from nsync.preservation.copies import checks
 from nsync.preservation.copies import tables as copies
 from nsync.rucio_access.host import release
@@ -32,18 +34,7 @@ from nsync.transport.http.health import Reasons
 
 _LISTED = {"damaged-segment": "damaged", "corrected-log": "corrected"}
 """The codes of which `doctor` lists each problem by itself, with the label before it. All other
-problems of one name are one finding."""
-
-
-class Finding(NamedTuple):
-    """What `nsync doctor` has found under one name."""
-
-    check: str
-    problem: Optional[str]
-    """The causes, where they are, and the commands that fix them; None if all is well."""
-    is_note: bool = False
-    parts: Sequence[tuple[str, str]] = ()
-    """The code and the text of each cause."""
+problems of one name are one result."""
 
 
 def readiness(subject: Subject) -> Reasons:
@@ -103,8 +94,8 @@ def _set_comparison_gauges(tally: comparisons.Tally) -> None:
     metrics.FOUND.collections = counts
 
 
-def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgress] = None) -> list[Finding]:
-    """Returns the findings of `nsync doctor`.
+def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgress] = None) -> list[CheckResult]:
+    """Returns the results of `nsync doctor`.
 
     With `read_segments`, all stored segments are verified first. Only this writes: it records
     those that are damaged, so that the node fetches them again.
@@ -117,7 +108,7 @@ def diagnose(engine: Engine, now_ms: int, read_segments: Optional[damage.OnProgr
     by_name: dict[str, dict[HealthCheck, list[Problem]]] = {}
     for check, problems in by_check.items():
         by_name.setdefault(check.doctor or check.code, {})[check] = problems
-    return [finding for name, results in by_name.items() for finding in _findings(name, results)]
+    return [result for name, of_name in by_name.items() for result in _results(name, of_name)]
 
 
 def _run_all_checks(subject: Subject) -> dict[HealthCheck, list[Problem]]:
@@ -148,21 +139,20 @@ def _with_adapted_commands(problem: Problem) -> Problem:
     )
 
 
-def _findings(name: str, by_check: dict[HealthCheck, list[Problem]]) -> list[Finding]:
-    """Returns the findings under one name of `doctor`: one that joins the problems, and one for
-    each problem with a code in `_LISTED`. Without problems, one finding says that all is well."""
-    found = list(chain.from_iterable(by_check.values()))
-    is_note = all(problem.is_note for problem in found) if found else all(check.is_note for check in by_check)
-    parts, single_findings = [], []
-    for problem in found:
+def _results(name: str, by_check: dict[HealthCheck, list[Problem]]) -> list[CheckResult]:
+    """Returns the results under one name of `doctor`: one that joins the problems, and one for each
+    problem with a code in `_LISTED`. Without problems, one result says that all is well."""
+    joined, results = [], []
+    for problem in chain.from_iterable(by_check.values()):
         if problem.code in _LISTED:
-            text = f"{_LISTED[problem.code]}: {problem.text}"
-            single_findings.append(Finding(name, text, is_note, [(problem.code, text)]))
+            listed = problem._replace(text=f"{_LISTED[problem.code]}: {problem.text}")
+            results.append(CheckResult(name, listed.text, listed.is_note, causes.grouped([listed])))
         else:
-            parts.append((problem.code, _with_fix(problem)))
-    if parts:
-        return [Finding(name, "; ".join(text for _, text in parts), is_note, parts), *single_findings]
-    return single_findings or [Finding(name, None, is_note)]
+            joined.append(problem)
+    if joined:
+        is_note = all(problem.is_note for problem in joined)
+        return [CheckResult(name, "; ".join(map(_with_fix, joined)), is_note, causes.grouped(joined)), *results]
+    return results or [CheckResult(name, None, all(check.is_note for check in by_check))]
 
 
 def _with_fix(problem: Problem) -> str:
