@@ -112,7 +112,9 @@ def test_doctor_names_two_releases_and_its_command_fixes_them(tmp_path: Path) ->
 
     def doctor() -> str:
         environment = {**clean(), "RUCIO_CONFIG": str(config)}
-        done = subprocess.run([python, "-m", "nsync", "doctor", "--verbose"], env=environment, capture_output=True, text=True)
+        done = subprocess.run(
+            [python, "-m", "nsync", "doctor", "--verbose"], env=environment, capture_output=True, text=True
+        )
         assert done.returncode == 4, done.stderr
         assert "Traceback" not in done.stderr, done.stderr
         return done.stdout

@@ -37,7 +37,9 @@ def test_doctor_says_the_release_and_names_plugins_that_are_not_shared(tmp_path:
     plugins = "rucio.core.did_meta_plugins.json_meta.JSONDidMeta,site_policy.meta.Catalogue"
     (tmp_path / "site_policy").mkdir()
     (tmp_path / "site_policy" / "meta.py").write_text("class Catalogue: pass\n")
-    lines = nsync(tmp_path, tmp_path, "doctor", "--verbose", more=f"[metadata]\nplugins = {plugins}\n").stdout.splitlines()
+    lines = nsync(
+        tmp_path, tmp_path, "doctor", "--verbose", more=f"[metadata]\nplugins = {plugins}\n"
+    ).stdout.splitlines()
     assert {f"ok      rucio: release {release.installed()}", "ok      rucio packages"} <= set(lines)
     (note,) = (line for line in lines if "metadata plugins" in line)
     assert note.startswith("note ")

@@ -62,8 +62,8 @@ def test_conflicts_are_one_problem_at_their_loser_and_what_is_not_read_stays_a_p
             at.set_open(at.name, f"c{number}", False)
             at.set_open_data(at.name, f"c{number}", PUBLIC)
     settle_and_compare(pair)
-    ((winner,),) = pair[0].query("SELECT DISTINCT scope FROM dids_opendata_doi")
-    keeps, loses = sorted(pair, key=lambda at: at.name != winner)
+    ((loser,),) = pair[0].query("SELECT DISTINCT loser_instance FROM nsync_conflict")
+    keeps, loses = sorted(pair, key=lambda at: at.name == loser)
     assert found(loses, pair, "conflict") == [(False, "", 3)]
     assert found(keeps, pair, "conflict") == [(True, loses.name, 3)]
     monkeypatch.setattr(data, "CONFLICTS_READ_MAX", 2)

@@ -150,7 +150,9 @@ class Bed:
         # Without tables, there is no status. And it leaves the majority to doctor while all answer.
         if CHECKS[code].cost == Cost.SLOW or code in ("outdated-tables", "narrow-majority"):
             printed = at.run(["nsync", "doctor"]).stdout
-            return "\n".join(map("".join, re.findall(rf"(?m)^(?:PROBLEM|note) .*?: (.*) \[{code}\]((?:\n .*)*)", printed)))
+            return "\n".join(
+                map("".join, re.findall(rf"(?m)^(?:PROBLEM|note) .*?: (.*) \[{code}\]((?:\n .*)*)", printed))
+            )
         status = at.status()
         found = [problem for problem in (*status["problems"], *status["notes"]) if problem["code"] == code]
         return "\n".join(f"{problem['text']}\n  {problem['command']}" for problem in found)

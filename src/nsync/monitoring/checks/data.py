@@ -33,7 +33,7 @@ from nsync.transport.clone_check import CloneCheck
 CLONE_CHECK_S_MAX = 3.0
 """How long a report waits for the node at the own URL."""
 CONFLICTS_READ_MAX = 500
-"""Limits the conflicts that are read of each merge rule. The node checks itself every few seconds."""
+"""Limits the conflicts that are read of each merge rule, since the node checks itself often."""
 
 # ---- the logs
 

@@ -24,7 +24,7 @@ from nsync.store.peers import peer_table, running_nodes
 from nsync.store.peers.peer_record import OLDEST_SERVED, UNNAMED_RELEASE
 
 SILENT_S = 900
-"""For how long a peer may be silent without being a problem here. A restart or an upgrade takes less."""
+"""For how long a peer may be silent without being a problem here. An upgrade takes less."""
 
 # ---- the node
 
