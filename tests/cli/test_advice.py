@@ -118,7 +118,7 @@ def test_a_command_starts_again_if_a_manifest_takes_effect_meanwhile(beds):
         bed.wait(lambda: atlas.query("SELECT 1 FROM pg_locks WHERE NOT granted"), command.said)
         documents.put_in_effect(connection, "atlas")
     assert command.ended() == 0, command.said()
-    assert "starting again" in command.said(), command.said()
+    assert "The membership has changed" in command.said(), command.said()
     assert atlas.says("grant", "list", "--json").count("atlas.again") == 1
     atlas.serve()
     beds.give_back(bed)

@@ -45,8 +45,12 @@ def test_what_is_signed_is_shown_whole_however_it_was_saved(encoding: str, tmp_p
     assert file.read_bytes() == unsigned
     done = cli.run("charter", "sign", str(file), "--root", str(root), "--yes")
     assert done.returncode == 0, done.stderr
-    assert f'+    "{public}"' in done.stderr
-    assert '+    "ska."' in done.stderr
+    assert done.stderr.splitlines() == [
+        f"You are founding the federation 'opendata', id {made.hash.hex()}:",
+        "  organisation:  ska",
+        "  scopes:        ska.*  (this prefix can never be removed)",
+        f"  root key:      {public}",
+    ]
     (signed,) = json.loads(file.read_text())["to_sign"]
     found, refused = KnownDocuments().with_documents([plain_document(signed)], verify)
     assert refused == []
@@ -88,6 +92,45 @@ def changed(value: Any) -> Iterator[Any]:
             yield other
 
 
+def test_the_words_hide_no_field_and_name_the_keys_to_compare(tmp_path: Path) -> None:
+    key, other, path = ROOTS["cms"], ROOTS["atlas"], tmp_path / "to-sign.json"
+    key.save(tmp_path / "key")
+    cms, dune = key.public.hex(), other.public.hex()
+    first = new_charter("opendata", [{"name": "cms", "roots": [cms], "threshold": 1, "scopes": ["cms."]}])
+    old = {"name": "cms", "url": "https://old.invalid", "keys": [key_entry(first.hash, "cms", key)]}
+    signed = [document.with_signature(key) for document in (first, new_manifest(first.hash, "cms", 1, [old]))]
+    known, _ = KnownDocuments().with_documents(signed, verify)
+    keys = [{**old["keys"][0], "ends": [], "c": None}, key_entry(first.hash, "cms", other)]
+    entry = {**old, "url": "https://new.invalid\nnode", "tls": ["ab" * 32], "keys": keys, "b": [2]}
+    manifest = new_manifest(first.hash, "cms", 2, [entry]).plain()
+    manifest["manifest"]["a"] = 1
+    vote = charter_with(known, [{"name": "dune", "roots": [dune], "threshold": 1, "scopes": ["dune."]}])
+
+    def said(*options: str) -> str:
+        path.write_text(json.dumps({"known": [one.plain() for one in known], "to_sign": [manifest, vote.plain()]}))
+        return str(cli.run("charter", "sign", path, "--root", tmp_path / "key", "--yes", *options).stderr)
+
+    lines = said().splitlines()
+    assert lines[:13] == [
+        "You list the instances of cms for all members (manifest 2):",
+        "  instance:      cms",
+        '  node at:       "https://new.invalid\\nnode"  (NEW)',
+        f"  node's key:    {cms} revoked, and nothing that it signed is valid  (NEW)",
+        '  further field: "c" = null  (NEW)',
+        f"  node's key:    {dune}  (NEW)",
+        f"  TLS pin:       {'ab' * 32}  (NEW)",
+        '  further field: "b" = [2]  (NEW)',
+        "  node at:       https://old.invalid  (REMOVED)",
+        f"  node's key:    {cms}  (REMOVED)",
+        f"  federation id: {first.hash.hex()}",
+        '  further field: "a" = 1  (NEW)',
+        f"You vote for version 2 of the charter 'opendata', id {vote.hash.hex()}:",
+    ]
+    assert "compare with dune" in lines[-2]
+    assert lines[-1] == f"  root key: {dune}"
+    assert ('"threshold"' in said(), '"threshold"' in said("--verbose")) == (False, True)
+
+
 def test_an_export_that_was_changed_is_refused_or_shown(tmp_path: Path) -> None:
     key, path = ROOTS["cms"], tmp_path / "to-sign.json"
     key.save(tmp_path / "key")
@@ -98,7 +141,7 @@ def test_an_export_that_was_changed_is_refused_or_shown(tmp_path: Path) -> None:
     for export in changed({"known": [one.plain() for one in known], "to_sign": made}):
         path.write_text(json.dumps(export))
         done = cli.run("charter", "sign", path, "--root", tmp_path / "key", "--yes")
-        assert done.stderr.startswith("Error: " if done.returncode else ("version 2", "manifest 1")), export
+        assert done.stderr.startswith("Error: " if done.returncode else ("You vote", "You list")), export
 
     renamed = {"charter": {**first.body, "name": "OpenData"}, "signatures": {}}
     path.write_text(json.dumps({"known": [], "to_sign": [renamed, made[1]]}))

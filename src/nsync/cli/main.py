@@ -233,7 +233,7 @@ def _with_newest_charter(command: Callable[[], object]) -> None:
             command()
             return
         except CharterChanged:
-            click.echo("a new charter or manifest has just taken effect; starting again", err=True)
+            click.echo("The membership has changed. The command reloads it, and continues.", err=True)
     command()
 
 

@@ -93,11 +93,16 @@ def warn(text: Optional[str]) -> None:
 class Terminal(Dialogue):
     """Prints what a procedure says, and asks the operator once. With `yes` it does not ask."""
 
-    def __init__(self, yes: bool = False) -> None:
+    def __init__(self, yes: bool = False, verbose: bool = False) -> None:
         self.yes = self._has_agreed = yes
+        self._verbose = verbose
 
     def note(self, text: str) -> None:
         click.echo(text, err=True)
+
+    def detail(self, text: str) -> None:
+        if self._verbose:
+            self.note(text)
 
     def warn(self, text: str) -> None:
         warn(text)

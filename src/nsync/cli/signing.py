@@ -18,28 +18,31 @@ if TYPE_CHECKING:
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
+shows_json = click.option("-v", "--verbose", is_flag=True, help="Also show the JSON that is signed.")
+
 
 def signs(command: Command) -> Command:
     """Adds the options for signing to a command, which gets `signing`, `terminal` and `json_`."""
 
     @wraps(command)
-    def wrapped(*args: Any, roots: tuple[str, ...], yes: bool, **options: Any) -> None:
+    def wrapped(*args: Any, roots: tuple[str, ...], yes: bool, verbose: bool, **options: Any) -> None:
         signing = Signing(roots, options.pop("export"), options.pop("imported"), options.pop("sign_both", False))
         if signing.export is not None and signing.imported is not None:
             raise click.UsageError(
                 "--export and --import cannot be combined; use --export first, and --import when the file is signed"
             )
         try:
-            command(*args, signing=signing, terminal=Terminal(yes), **options)
+            command(*args, signing=signing, terminal=Terminal(yes, verbose), **options)
         except Exported as how_to_go_on:
             click.echo(str(how_to_go_on))
 
     for option in (
         json_option(),
         yes_option(),
+        shows_json,
         click.option("--import", "imported", type=FILE, help="Read the signatures from an exported and signed FILE."),
         click.option(
-            "--export", type=FILE, help="Write the documents to FILE, to sign them offline with 'nsync charter sign'."
+            "--export", type=FILE, help="Write what is to be signed to FILE, for an offline 'nsync charter sign'."
         ),
         click.option(
             "--root",

@@ -89,9 +89,9 @@ class Admission:
                 raise
             return
         self._dialogue.note(
-            f"{entry['name']} has asked to join. A member approves with 'nsync approve {entry['name']}' or"
-            " Namespace.approve, and should"
-            f" compare your root key through another channel: {', '.join(entry['roots'])}"
+            f"{entry['name']} has asked to join, and waits until more than half of the members have approved.\n"
+            f"Tell them your root key over another channel, such as the telephone: {', '.join(entry['roots'])}\n"
+            f"Then they run 'nsync approve {entry['name']}', or call Namespace.approve."
         )
 
     def wait(self, theirs: KnownDocuments, entry: dict[str, Any]) -> KnownDocuments:

@@ -11,7 +11,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Any, NamedTuple, Optional
 
-from nsync.core.charter import amendments, departures, documents, prefixes, requests, roots, splits
+from nsync.core.charter import amendments, departures, documents, in_words, prefixes, requests, roots, splits
 from nsync.core.charter.charter import author_id
 from nsync.core.charter.documents import CHARTER, Document
 from nsync.core.charter.invitation import Invitation
@@ -115,6 +115,10 @@ def join(invited: Invitation, given: SiteOptions, signing: Signing, dialogue: Di
     made = [*next_charter, *_manifest(describing_me, site)]
     check_competing(theirs, next_charter, site.desired.organisation, signing, dialogue)
     site.preview(theirs, changes_prefixes=bool(next_charter))
+    if member_of(theirs, entry) is None:
+        members = ", ".join(member.name for member in theirs.current_version().present)
+        asking = f"You are asking to join the federation {theirs.charter().name!r} of {members}:"
+        dialogue.note("\n".join([asking, *in_words.organisation(entry)]))
     signed = sign(theirs, made, signing, site.files.root, dialogue)
     _decide_options(site, theirs)
 

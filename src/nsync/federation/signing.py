@@ -7,12 +7,12 @@ signed, `sign_file` signs it there, and the same procedure runs again and import
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Optional
 
 from nsync.common import files
-from nsync.core.charter import amendments, open_orders, requests, splits
+from nsync.core.charter import amendments, in_words, open_orders, requests, splits
 from nsync.core.charter.documents import CHARTER, Document, charter_body, manifest_body, plain_document
 from nsync.core.charter.known_documents import KnownDocuments
 from nsync.core.charter.quorum import roots_of
@@ -198,20 +198,34 @@ def sign_file(path: Path, roots: Iterable[Path], dialogue: Dialogue) -> None:
 def _sign_here(
     known: KnownDocuments, made: Sequence[Document], keys: Sequence[SigningKey], dialogue: Dialogue
 ) -> list[Document]:
-    """Shows documents as a whole, says what they change, and signs them if the operator agrees.
+    """Says in words all that the documents hold or change, and signs them if the operator agrees.
     Every signature of a root key under a charter is made here."""
+    for document in made:  # first, so that the words stand beside the question
+        dialogue.detail(f"{amendments.title(document)}:\n{json.dumps(document.body, indent=1, sort_keys=True)}")
     for document in made:
-        if known.new_order(document) is None:  # else the list of values must stay beside the question
-            dialogue.note(f"{amendments.title(document)}:\n{amendments.changes(document, known)}")
+        if document.kind != CHARTER:
+            before = known.manifest(document.body["organisation"]) if len(known) else None
+            dialogue.note("\n".join(in_words.manifest(before, document)))
         known, _ = known.with_documents([document], verify)
-    for document in made:  # last, so that the description stands beside the question
+        if document.kind == CHARTER and document.body["version"] == 1:
+            dialogue.note("\n".join(in_words.founding(document)))
+    for document in made:  # last, since a vote concerns all members
         if document.kind == CHARTER and document.body["version"] > 1:
-            description = requests.describe(known, document, [key.public for key in keys])
-            dialogue.note(
-                "\n  ".join([f"You vote for {amendments.title(document)}, id {document.hash.hex()}:", *description])
-            )
+            dialogue.note("\n".join(_vote(known, document, [key.public for key in keys])))
     dialogue.confirm("Sign this?")
     return [_signed(document, keys) for document in made]
+
+
+def _vote(known: KnownDocuments, charter: Document, own_roots: Sequence[bytes]) -> Iterator[str]:
+    """Describes a later version of the charter, and lists the root keys that it begins to trust."""
+    yield f"You vote for {amendments.title(charter)}, id {charter.hash.hex()}:"
+    yield from (f"  {line}" for line in requests.describe(known, charter, own_roots))
+    before = charter_body(known.document(bytes.fromhex(charter.body["previous"])))
+    for member in charter_body(charter).organisations:
+        old = before.organisation(member.name)
+        if new_roots := member.roots.difference(own_roots, old.roots if old else ()):
+            yield f"Before you sign, compare with {member.name} over another channel, such as the telephone:"
+            yield from (f"  root key: {root.hex()}" for root in sorted(new_roots))
 
 
 def _signed(document: Document, keys: Iterable[SigningKey]) -> Document:

@@ -18,6 +18,10 @@ class Dialogue:
         """Reports a step, or something that the operator should read before he agrees."""
         LOG.info("%s", text)
 
+    def detail(self, text: str) -> None:
+        """Reports what only an expert asks for, such as the JSON that is signed."""
+        LOG.debug("%s", text)
+
     def warn(self, text: str) -> None:
         """Reports something that is probably a mistake. The procedure goes on."""
         LOG.warning("%s", text)

@@ -204,4 +204,4 @@ def require_charter(connection: Connection, charter: Charter) -> None:
     """Raises CharterChanged if another charter is in effect in the database now. This process would
     write by the rules of the old one."""
     if not documents.is_in_effect(connection, charter):
-        raise CharterChanged("another charter or manifest is in effect in this database now; start again with it")
+        raise CharterChanged("the membership of the federation has just changed; try again")

@@ -1,11 +1,10 @@
-"""Makes the next version of a charter or manifest, and shows what it changes (R5.1)."""
+"""Makes the next version of a charter or manifest (R5.1)."""
 
 from __future__ import annotations
 
-import difflib
 import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, Optional
+from typing import Any
 
 from nsync.core.charter import redactions
 from nsync.core.charter.charter import AuthorId, Place, author_id
@@ -158,24 +157,3 @@ def _is_overtaken(proposal: Document, known: KnownDocuments) -> bool:
         return not changed_in(proposal, known)
     in_effect = known.manifest(proposal.body["organisation"])
     return in_effect is not None and proposal.body["number"] <= in_effect.body["number"]
-
-
-def changes(document: Document, known: KnownDocuments) -> str:
-    """Returns the whole document as text. Lines that are new in it begin with "+", and lines that
-    are gone with "-"."""
-    before: Optional[Document] = None
-    if document.kind != CHARTER:
-        before = known.manifest(document.body["organisation"]) if len(known) else None
-    elif document.body["version"] > 1:
-        before = known.document(bytes.fromhex(document.body["previous"]))
-    lines = difflib.unified_diff(_lines(before), _lines(document), n=1 << 20, lineterm="")
-    return "\n".join(list(lines)[3:])  # without the header of the diff: "---", "+++" and "@@"
-
-
-def _lines(document: Optional[Document]) -> list[str]:
-    if document is None:
-        return []
-    body = dict(document.body)
-    if (order := document.order) is not None:  # its hashes tell a person nothing
-        body[redactions.FIELD] = f"order {order.number} of {order.home}"
-    return json.dumps(body, indent=1, sort_keys=True).splitlines()
