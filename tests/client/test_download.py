@@ -112,6 +112,32 @@ def test_a_damaged_local_file_is_called_so_and_kept(world: MadeUpFederation) -> 
     assert world.atlas.asked("/data/f") == 3
 
 
+def test_a_record_gets_its_true_names_unless_its_folder_has_those_of_its_dids(world: MadeUpFederation) -> None:
+    for name in ("old", "begun", "new"):
+        files = world.publish(f"s:{name}", {f"{name}--a": b"aa", f"{name}--sub--b": b"bb", f"/store/{name}": b"c"})
+        files[f"{name}--a"]["path"], files[f"{name}--sub--b"]["path"] = "a", "sub/b"
+    assert download_files("s:old", limit=2)[1] == Path("old/old--a"), "programs keep their default"
+    Path("begun").mkdir()
+    Path("begun/begun--a~part").write_bytes(b"a")
+
+    done = cli.run("download", "s:old", "s:begun", "s:new", "s:new--a")
+    assert done.returncode == 0, done.stderr
+    assert "s:new--sub--b  DONE  new/sub/b\n" in done.stdout
+    assert "s:old--a  ALREADY_DONE\n" in done.stdout
+    assert sorted(here()) == [
+        *("begun/begun", "begun/begun--a", "begun/begun--sub--b"),
+        *("new/a", "new/new", "new/sub/b"),
+        *("old/old", "old/old--a", "old/old--sub--b"),
+        "s/new--a",
+    ]
+    download("s:old", "s:begun", "s:new", "--verify")
+
+    # An option decides, whatever the folder has. With both kinds of names, the true ones go on.
+    assert download("s:new", "--did-names")["new--a"]["paths"] == ["new/new--a"]
+    assert download("s:new")["new--a"]["paths"] == ["new/a"]
+    assert download("s:old", "--true-names")["old--a"]["paths"] == ["old/a"]
+
+
 def test_each_kind_of_checksum_is_compared(world: MadeUpFederation, trusted: Any) -> None:  # noqa: F811
     files = world.publish("s:d", {"empty": b"", "md5": b"md5", "none": b"none", "bad": b"bad", "long": b"long"})
     files["empty"]["adler32"] = "1"

@@ -204,8 +204,9 @@ def test_a_release_leads_to_its_parts_and_their_files_keep_their_names(portal, t
     assert "add --with-parts" in portal.run(portal.reader, "download", "10", "--dir", tmp_path, code=1)
     portal.run(portal.reader, "download", "10", "--with-parts", "--true-names", "--dir", tmp_path / "all")
     assert on_disk(tmp_path / "all") == on_disk(portal.folder / "parts")
-    portal.run(portal.reader, "download", "11", "--filter-name", "BuildFile.xml", "--dir", tmp_path / "old")
-    assert list(on_disk(tmp_path / "old")) == ["record-11/parts--record-11--BuildFile.xml"]
+    old = tmp_path / "old"
+    portal.run(portal.reader, "download", "11", "--filter-name", "BuildFile.xml", "--did-names", "--dir", old)
+    assert list(on_disk(old)) == ["record-11/parts--record-11--BuildFile.xml"]
 
     mirror = ("mirror", "add", "10", "--rse", lent_rse(portal.cms))
     assert "leaves out 2 parts" in portal.run(portal.operator, *mirror, "--yes", code=1)

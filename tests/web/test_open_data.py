@@ -157,6 +157,7 @@ def test_the_command_counts_and_says_what_it_has_not_searched_for(command, sourc
     "asked",
     [
         f"--text 'MUON 2012' --scope {OPEN}",
+        f"'MUON 2012' --scope {OPEN}",
         f"'{OPEN}:*' --filter energy=8TeV",
         f"https://doi.org/10.5072/{OPEN}.MUONS",
         f"--doi doi:10.5072/{OPEN}.muons",
@@ -216,6 +217,8 @@ def test_what_instances_say_alike_is_printed_once(
         ("MUONS", 0, "no shared DID has the name MUONS; names are case-sensitive"),
         ("6004", 0, "--record-id 6004"),
         ("--text 'muon boson'", 0, "each word must occur"),
+        ("""'"a muon" or "a boson": x' --text y""", 0, """the words '"a muon" or "a boson": x y'"""),
+        (f"'{OPEN}:two words'", 0, "and the name two words"),
         (f"10.5072/{OPEN}.stopped --from URL", 0, "no public record has the DOI"),
         (f"{VARIED}:d5 --show content", 0, "it has no content"),
         ("--type file --from URL", 0, "--show files"),

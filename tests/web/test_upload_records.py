@@ -62,7 +62,7 @@ def test_each_version_of_a_folder_is_a_record_with_true_names(site: Site, tmp_pa
     site.atlas.work()
     for name, contents in versions.items():
         assert state_of(name) == ("PUBLIC", False)
-        done = CliRunner().invoke(download, [f"10.5072/{name}", "--true-names", "--dir", str(tmp_path / "back")])
+        done = CliRunner().invoke(download, [f"10.5072/{name}", "--dir", str(tmp_path / "back")])
         assert contents_of(tmp_path / "back" / name) == contents, (done.output, done.exception)
     DownloadClient().download_dids([{"did": f"{SCOPE}:paper-v1", "base_dir": str(tmp_path / "stock")}], num_threads=1)
     fetched = contents_of(tmp_path / "stock" / "paper-v1")

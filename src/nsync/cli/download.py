@@ -77,7 +77,12 @@ _UNVERIFIED = "cannot be verified"
     show_default=True,
     help="How many files to fetch at a time.",
 )
-@click.option("--true-names", is_flag=True, help="Store files under the paths that their record gives them.")
+@click.option(
+    "--true-names/--did-names",
+    default=None,
+    help="Name files by their paths in their record, or by their DIDs as 'rucio download' does. Default: true names,"
+    " except for a single file, and in a folder that has the files under DID names already.",
+)
 @parts_choice
 @suspended_option()
 @click.option("--dry-run", is_flag=True, help="Only list the files, and where they would come from.")
@@ -94,7 +99,7 @@ def download(
     rse: Optional[str],
     patience_s: Optional[float],
     parallel: int,
-    true_names: bool,
+    true_names: Optional[bool],
     with_parts: Optional[bool],
     allow_suspended: bool,
     dry_run: bool,
@@ -152,8 +157,8 @@ def download(
 class _Report:
     """Prints each result on stdout at once, and the progress and the summary on stderr."""
 
-    def __init__(self, is_json: bool, is_preview: bool, shows_paths: bool) -> None:
-        self._is_json, self._is_preview, self._shows_paths = is_json, is_preview, shows_paths
+    def __init__(self, is_json: bool, is_preview: bool, true_names: Optional[bool]) -> None:
+        self._is_json, self._is_preview, self._true_names = is_json, is_preview, true_names
         self._counts: Counter[str] = Counter()
         self._problems: Counter[str] = Counter()
         self._fetched_bytes = 0
@@ -187,7 +192,8 @@ class _Report:
             print(f"{',' if self._counts else ''}\n{line}", end="", flush=True)
         else:
             details: list[str] = [str(result.bytes), ", ".join(result.rses)] if self._is_preview else [result.state]
-            if self._shows_paths:
+            is_renamed = not result.paths[0].as_posix().endswith(result.did.partition(":")[2])
+            if self._true_names or (self._true_names is None and is_renamed):
                 details += map(str, result.paths)
             cells = [result.did, *details, "SUSPENDED" if result.suspended else "", result.reason]
             print(printable("  ".join(filter(None, cells))), flush=True)  # the progress bar takes over sys.stdout

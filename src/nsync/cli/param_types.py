@@ -113,6 +113,12 @@ def _data_or_name(text: str) -> str:
     return pasted.cleaned(text) if found.kind is WantedKind.RECORD_ID else found.text
 
 
+def _data_or_words(text: str) -> str:
+    """Reads as `_data_or_name` does, but leaves words as they are: their quotes mark phrases."""
+    name = _data_or_name(text)
+    return text.strip() if pasted.are_words(name) else name
+
+
 # ---- addresses
 
 
@@ -303,6 +309,7 @@ DID_OR_NONE = Form("did", lambda text: text if text == "none" else _did(text))
 DID_OR_DOI = Form("did", _did_or_doi)
 DATA_OR_NAME = Form("name", _data_or_name)
 """A DID or DOI as it was pasted, or a name of another kind, such as a scope."""
+DATA_OR_WORDS = Form("name", _data_or_words)
 URL = Form("url", _url)
 DATABASE = Form("url", _database, is_secret=True)
 ADDRESS = Form("address:port", _address)

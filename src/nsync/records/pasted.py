@@ -86,6 +86,11 @@ def is_link(text: str) -> bool:
     return _LINK.match(text) is not None
 
 
+def are_words(text: str) -> bool:
+    """Tells whether a text has several words, and does not begin as a DID does."""
+    return len(text.split()) > 1 and not re.match(r"[^\s:]+:\S", text) and not doi.parse(text)
+
+
 def _named(text: str) -> WantedData:
     scope, colon, name = text.partition(":")
     if not colon:

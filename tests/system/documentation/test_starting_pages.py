@@ -194,7 +194,7 @@ def test_a_reader_finds_downloads_streams_and_cites(bed: Layout, reader: Shell, 
     assert FILES[0] in play(reader, dry_run)
     assert not (tmp_path / "muons").exists()
     play(reader, download)
-    assert files_in(tmp_path / "data/muons") == files_in(bed.directory.parent / "muons")
+    assert files_in(tmp_path / "muons") == files_in(bed.directory.parent / "muons")
     events = run_python(reader, f"{page.block('uproot.open')}\nprint(file['Events'].num_entries)")
     assert events.split() == [str(EVENTS)]
     urls = play(reader, page.inline("nsync files"))

@@ -52,9 +52,10 @@ class Download:
     RSEs to read from. `patience_s` is how long failing storage is tried, in place of
     NSYNC_PATIENCE.
 
-    `true_names` stores files under their paths within their records, and `or_path` chooses more
-    files by these. `with_parts` says whether the parts of records are wanted too. If nothing is
-    said, parts that are left out are a gap, unless a filter or the limit has left them out.
+    `true_names` stores files under their paths within their records; None chooses as the command
+    does. `or_path` chooses more files by these paths. `with_parts` says whether the parts of
+    records are wanted too. If nothing is said, parts that are left out are a gap, unless a filter
+    or the limit has left them out.
     """
 
     def __init__(
@@ -68,7 +69,7 @@ class Download:
         limit: Optional[int] = None,
         rses: Sequence[str] = (),
         patience_s: Optional[float] = None,
-        true_names: bool = False,
+        true_names: Optional[bool] = False,
         with_parts: Optional[bool] = None,
         or_path: Callable[[str], bool] = lambda path: False,
     ) -> None:
@@ -79,7 +80,7 @@ class Download:
         self._reader, self._folder = reader, with_home(Path(directory))
         selection = Selection(reader, with_parts, is_wanted)
         takes = partial(is_chosen, by_name=is_wanted, by_path=or_path)
-        self._plan = DownloadPlan(reader, selection, what, takes, allow_suspended, limit, true_names)
+        self._plan = DownloadPlan(reader, selection, what, takes, allow_suspended, limit, true_names, self._folder)
         self.beyond_limit = len(self._plan.beyond_limit)
         self.length, self.bytes = len(self._plan), self._plan.bytes
         self.incomplete, self.empty = selection.gaps(), self._plan.empty
@@ -236,7 +237,7 @@ def download_files(
     limit: Optional[int] = None,
     rses: Sequence[str] = (),
     patience_s: Optional[float] = None,
-    true_names: bool = False,
+    true_names: Optional[bool] = False,
     with_parts: Optional[bool] = None,
 ) -> list[Path]:
     """Downloads all files of DIDs, patterns, DOIs or record ids, and returns their paths in order.

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from pathlib import Path
 from tempfile import TemporaryFile
 from typing import NamedTuple, Optional
 
-from nsync.client.local_names import WantedFile, local_paths
+from nsync.client.local_names import PART, WantedFile, local_paths
 from nsync.client.reader import DataIncomplete, DataNotFound, Reader, check_suspension, did_of
 from nsync.client.reader.selection import Selection
 from nsync.client.reader.shapes import Json
@@ -48,7 +50,8 @@ class DownloadPlan:
         is_wanted: Callable[[Json], bool],
         allow_suspended: bool,
         limit: Optional[int],
-        true_names: bool,
+        true_names: Optional[bool],
+        folder: Path,
     ) -> None:
         self._limit, self._true_names = limit, true_names
         self.beyond_limit: set[str] = set()
@@ -77,6 +80,8 @@ class DownloadPlan:
                 raise _no_files(some_of(self.empty), selection)
             for remark in selection.remarks():
                 log.warning(remark)
+            if true_names is None:
+                self._keep_did_names(folder)
             self._assign_paths(selection.named_for)
         except BaseException:
             self.close()
@@ -102,9 +107,13 @@ class DownloadPlan:
         has_wanted, is_suspended = False, record["state"] == "SUSPENDED"
         unwanted: list[str] = []
         lacks_names = False
+        # Single files share the folder of their scope, where two files README would clash.
+        true_names = collection is not None if self._true_names is None else self._true_names
         for file in files:
             lacks_names |= file["path"] == file["name"] and is_named_after(file["name"], record["name"])
-            did, names = did_of(file), paths_of(file) if self._true_names else [""]
+            did, names = did_of(file), paths_of(file) if true_names else [""]
+            if self._true_names is None and names == [file["name"]]:  # it has no other name, and lies as Rucio puts it
+                names = [""]
             self._files += [WantedFile(did, collection, name) for name in names]
             if not is_wanted(file):
                 if len(unwanted) < EXAMPLES_MAX:
@@ -123,11 +132,29 @@ class DownloadPlan:
                 self._paths[did] = ()
                 self.bytes += file["bytes"]
                 self._spool.write(f"{json.dumps([file, collection])}\n")
-        if self._true_names and lacks_names:
-            why = "they are in its document, and that of a draft is shown only to its reviewers"
-            log.warning(printable(f"the true names in {did_of(record)} are not known here: {why}"))
+        if true_names and lacks_names:
+            why = "so its files get the names of their DIDs. If it is a draft, only its reviewers see the true names"
+            log.warning(printable(f"the true names in {did_of(record)} are not known here, {why}"))
         if not has_wanted:
             self.empty.append(printable(_why_empty(record, unwanted)))
+
+    def _keep_did_names(self, folder: Path) -> None:
+        """Goes on with the names of DIDs in each collection whose files have only these names on
+        the disk, as after `rucio download`. Otherwise all of them would be fetched again."""
+        if not any(file.true_name for file in self._files):
+            return
+        by_did = [file._replace(true_name="") for file in self._files]
+        with_true_names, with_did_names = set(), set()
+        for file, true_path, did_path in zip(self._files, local_paths(self._files), local_paths(by_did)):
+            if true_path != did_path and _is_begun(folder / true_path):
+                with_true_names.add(file.collection)
+            elif true_path != did_path and _is_begun(folder / did_path):
+                with_did_names.add(file.collection)
+        kept = with_did_names - with_true_names
+        self._files = [other if file.collection in kept else file for file, other in zip(self._files, by_did)]
+        if kept:
+            found = f"{folder} has files of {some_of(sorted(map(str, kept)))} under the names of their DIDs"
+            log.warning(printable(f"{found}, so these names stay. For the true names, download into another folder"))
 
     def _assign_paths(self, named_for: Mapping[str, str]) -> None:
         """Gives the wanted files their paths. These do not depend on which others are wanted. A
@@ -140,6 +167,10 @@ class DownloadPlan:
                     continue
             if file.did in self._paths and path not in self._paths[file.did]:
                 self._paths[file.did] += (path,)
+
+
+def _is_begun(path: Path) -> bool:
+    return os.path.lexists(path) or os.path.lexists(f"{path}{PART}")
 
 
 def _no_files(why_empty: str, selection: Selection) -> NsyncError:
