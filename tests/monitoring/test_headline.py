@@ -171,7 +171,7 @@ def running(
         (
             running(ATLAS, others=(problem("not-captured"),)),
             4,
-            "running · 1 of 1 peer answers · 41 public datasets, not compared · to do: changes here are not captured",
+            "running · 1 of 1 peer answers · 41 public datasets, not compared · to do: changes in this Rucio are not noticed",
         ),
         (
             running(ATLAS, datasets=0, complete=1),
@@ -183,7 +183,7 @@ def running(
             running(*TWO, others=(problem("parked", 3), problem("branched-log"), problem("branched-log"))),
             4,
             "running · 2 of 2 peers answer · 41 public datasets, not all complete"
-            " · to do: 2 logs have branched, 3 shared entries are blocked",
+            " · to do: 2 instances have signed from two databases, 3 shared entries are blocked",
         ),
     ],
 )

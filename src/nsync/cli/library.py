@@ -80,7 +80,10 @@ def _module_paths() -> dict[str, str]:
 
 def load(*names: str) -> None:
     """Imports modules now. Call it before threads use them: two threads that import the same
-    package can get one of its modules half made."""
+    package can get one of its modules half made. Raises ConfigError while the database is down,
+    before any module is begun, so it can be called again."""
+    _serve_no_metrics()
+    _require_database()
     for name in names:
         _imported(name)
 

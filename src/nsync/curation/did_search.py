@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple, Optional
 
-from sqlalchemy import Connection, func, literal_column, select, text, tuple_
+from sqlalchemy import ColumnElement, Connection, case, func, literal_column, or_, select, text, tuple_
 
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace import fields
@@ -19,6 +19,7 @@ from nsync.curation import did_list
 from nsync.curation.did_list import ListedDid, Verdicts
 from nsync.instance.names import with_doi
 from nsync.records import doi
+from nsync.rucio_access.tables import scope_names
 from nsync.store import schema
 from nsync.store.sql.name_patterns import matches
 
@@ -53,7 +54,8 @@ def page(connection: Connection, charter: Charter, part: str, after: SearchCurso
     next datasets and containers. If `part` is the DOI of a record, returns that.
 
     The case of the letters A to Z does not matter, and `*` stands for any text, as in Rucio. All
-    other characters stand for themselves.
+    other characters stand for themselves. A scope is also found by the name that `scope_map` gives
+    it here.
     """
     if not did_list.can_be_stored(f"{part}{after.scope}{after.name}"):
         return SearchPage([], None)
@@ -74,8 +76,11 @@ def _matching(connection: Connection, pattern: str, after: SearchCursor) -> tupl
     names = select(_DID.scope, _DID.name, _DID.type).where(tuple_(_DID.scope, _DID.name) > (after.scope, after.name))
     names = (names if after.in_files else names.where(_IS_COLLECTION)).order_by(_DID.scope, _DID.name)
     compared = names.limit(COMPARED_MAX).subquery()
-    whole = func.lower(compared.c.scope + literal_column("':'") + compared.c.name)
-    query = select(compared.c.scope, compared.c.name).where(matches(whole, pattern))
+    scopes: list[ColumnElement[str]] = [compared.c.scope]
+    if local_names := scope_names.stored_map(connection):
+        scopes.append(case(local_names, value=compared.c.scope, else_=compared.c.scope))
+    wholes = [func.lower(scope + literal_column("':'") + compared.c.name) for scope in scopes]
+    query = select(compared.c.scope, compared.c.name).where(or_(*(matches(whole, pattern) for whole in wholes)))
     query = query.where(compared.c.type == fields.FILE) if after.in_files else query
     rows = connection.execute(query.order_by(compared.c.scope, compared.c.name).limit(PAGE_DIDS + 1)).all()
     dids = [Did(*row) for row in rows[:PAGE_DIDS]]

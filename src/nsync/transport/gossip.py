@@ -203,6 +203,7 @@ class Gossip:
         link = self._links.get(name)
         if link is not None:
             link.meter.called_ms = monotonic_ms()
+            link.meter.unreached = ""  # whatever it has said before, it reaches this node now
             before, link.state = link.state, link.state.called(monotonic_ms())
             if link.state is not before:
                 self.reset(name)

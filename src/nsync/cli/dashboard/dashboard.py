@@ -6,12 +6,14 @@
     GET /did?name=DID   what is known about one DID
 
 It is a process of its own and reads only the database, so it also works while the node is down.
+While the database is down, the page says so.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import threading
 from collections.abc import Mapping
 from functools import partial
 from ipaddress import ip_address
@@ -28,6 +30,7 @@ from nsync.cli.dashboard import answers
 from nsync.cli.main import user_text
 from nsync.cli.options import examples
 from nsync.cli.output import fail
+from nsync.errors import ConfigError
 
 FILES = {"/": "index.html", "/script.js": "script.js", "/style.css": "style.css"}
 
@@ -37,6 +40,10 @@ HEADERS = {
     "Referrer-Policy": "no-referrer",
     "Cache-Control": "no-store",
 }
+
+Reader = Callable[[Mapping[str, str]], dict[str, Any]]
+
+_LOADING = threading.Lock()
 
 
 @click.command(epilog=examples("nsync dashboard", "nsync dashboard --listen 127.0.0.1:9000"))
@@ -58,8 +65,13 @@ def dashboard(listen: tuple[str, int]) -> None:
 
     Exit codes: 0 ended, 1 failed.
     """
-    library.listings.instance_name()  # so that a wrong configuration ends the command
-    library.load(*answers.MODULES)
+    try:
+        library.load(*answers.MODULES)
+        library.listings.instance_name()  # so that a wrong configuration ends the command
+    except ConfigError as error:
+        if not hasattr(error.__cause__, "orig"):  # only an error of the database's driver may pass by itself
+            raise
+        click.echo(f"{error}\nThe page will show the state once the database answers", err=True)
     host, port = listen
     url = f"http://{f'[{host}]' if ':' in host else host}:{port}"
     try:
@@ -86,19 +98,25 @@ async def _send(path: Path, _: web.Request) -> web.FileResponse:
     return web.FileResponse(path)
 
 
-async def _answer(read: Callable[[Mapping[str, str]], dict[str, Any]], request: web.Request) -> web.Response:
-    """Returns as JSON what `read` finds in the database, or why it finds nothing. It runs in a
-    thread."""
+async def _answer(read: Reader, request: web.Request) -> web.Response:
+    """Returns as JSON what `read` finds in the database, or why it finds nothing."""
     try:
-        body, status = await asyncio.to_thread(read, request.query), 200
-    except library.did_report.NoStatements as error:
-        body, status = {"error": str(error)}, 404
+        body, status = await asyncio.to_thread(_read, read, request.query)
     except Exception as error:
         text = user_text(error)
         if text is None:
             raise
         body, status = {"error": text}, 503
     return web.json_response(body, status=status, dumps=partial(json.dumps, default=str))
+
+
+def _read(read: Reader, query: Mapping[str, str]) -> tuple[dict[str, Any], int]:
+    with _LOADING:  # the database may have been down at the start
+        library.load(*answers.MODULES)
+    try:
+        return read(query), 200
+    except library.did_report.NoStatements as error:
+        return {"error": str(error)}, 404
 
 
 # ---- headers

@@ -209,7 +209,7 @@ function showState() {
   showProblems(state.sections.filter(({tone}) => !old || tone !== 'unknown'))
   showCopies(state.copies)
   if (datasets) showDatasets()
-  if (old && view.did) showFound(view.did, [make('p', old.message)])
+  if (old && (view.did || view.part)) showFound(view.did || view.part, [make('p', old.message)])
 }
 
 async function refresh() {
@@ -257,24 +257,38 @@ function showFound(title, children) {
   at('found').hidden = false
 }
 
+function showHits(mine) {
+  const rows = hitsOf(mine)
+  showFound(['DIDs with ', make('q', mine.part)], [
+    rows.length && wideTable({columns: mine.pages[0].columns, rows}),
+    mine.isSearching ? make('p', 'searching …') : mine.next && make('p', button('More', 'more')),
+    !mine.next && !rows.length && make('p', 'No shared DID here has this in its name.'),
+    !rows.length && mine.part.includes(':') && make('p', link('Open the DID with exactly this name', {did: mine.part})),
+  ])
+}
+
+const hitsOf = mine => mine.pages.flatMap(page => page.rows)
+
 /** Reads further results until there are enough. Each answer covers a limited number of names. */
 async function search(mine) {
-  const [title, wanted] = [['DIDs with ', make('q', mine.part)], mine.rows.length + RESULTS_MIN]
-  mine.isSearching = true
+  const wanted = hitsOf(mine).length + RESULTS_MIN
   do {
-    const found = await ask('dids', {...mine.next, part: mine.part})
+    mine.isSearching = true
+    const parameters = {...mine.next, part: mine.part}
+    const found = await ask('dids', parameters).finally(() => mine.isSearching = false)
     if (mine !== view) return
-    mine.rows.push(...found.rows)
+    if (found.rows.length) mine.pages.push({...found, parameters})
     mine.next = found.next
-    mine.isSearching = mine.next && mine.rows.length < wanted
-    showFound(title, [
-      mine.rows.length && wideTable({columns: found.columns, rows: mine.rows}),
-      mine.isSearching ? make('p', 'searching …') : mine.next && make('p', button('More', 'more')),
-      !mine.next && !mine.rows.length && make('p', 'No shared DID here has this in its name.'),
-      !mine.rows.length && mine.part.includes(':') && make('p', link('Open the DID with exactly this name', {did: mine.part})),
-      !mine.isSearching && make('p', `As found at ${clockTime(Date.now())}.`, 'hint'),
-    ])
+    mine.isSearching = mine.next && hitsOf(mine).length < wanted
+    showHits(mine)
   } while (mine.isSearching)
+  mine.isFound = true
+}
+
+/** Renews the states of the hits. A search may read all names, so only the pages with hits are read again. */
+async function renewHits(mine) {
+  for (const page of mine.pages) page.rows = (await ask('dids', page.parameters)).rows
+  if (mine === view) showHits(mine)
 }
 
 async function showDid(mine) {
@@ -287,13 +301,11 @@ async function showDid(mine) {
   ])
 }
 
-/** Shows a view. It goes on following a DID. A search may read all names, so it is repeated only
- * after a failure. */
+/** Shows a view, and keeps it up to date. */
 async function load(mine) {
   const beganMs = performance.now()
   try {
-    await (mine.did ? showDid(mine) : search(mine))
-    if (!mine.did) return
+    await (mine.did ? showDid(mine) : mine.isFound ? renewHits(mine) : search(mine))
   } catch (error) {
     if (mine === view) showFound(mine.did || mine.part, [make('p', error.message)])
   }
@@ -302,7 +314,7 @@ async function load(mine) {
 
 async function openView() {
   const {did, part} = Object.fromEntries(new URLSearchParams(location.hash.slice(1)))
-  view = {did, part, rows: []}
+  view = {did, part, pages: []}
   if (!did && !part) return at('found').hidden = true
   await load(view)
   scrollTo(0, 0)
@@ -318,7 +330,7 @@ at('search').addEventListener('submit', event => {
 
 document.addEventListener('click', ({target}) => {
   const {action} = target.dataset
-  if (action === 'more' && !view.isSearching) load(view)
+  if (action === 'more' && !view.isSearching) search(view).catch(error => failure = error)
   if (action === 'previous' && datasetPages.length > 1) datasetPages.pop()
   if (action === 'next' && datasets.next) datasetPages.push(datasets.next)
   if (action === 'previous' || action === 'next') {
