@@ -198,7 +198,7 @@ def test_rucio_goes_on_without_triggers_and_without_tables(desk: Desk) -> None:
 def test_where_changes_are_polled_there_are_no_triggers(desk: Desk) -> None:
     desk.options["capture"] = "poll"
     assert desk.problems()["triggers"].endswith(
-        "are installed, although [nsync] capture = poll; run 'nsync bridge install' to drop them"
+        "are installed, although [nsync] capture = poll needs none; run 'nsync bridge install'"
     )
     printed = desk.run("install", "--dry-run")
     assert printed.out.count("DROP ") >= len(triggers.CAPTURED)

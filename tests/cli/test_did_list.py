@@ -86,6 +86,13 @@ def searched(store: Namespace, part: str) -> list[str]:
     return found
 
 
+def test_a_search_finds_a_renamed_scope_by_both_names(store: Namespace) -> None:
+    store.publish([dataset("atlas.raw:run1"), dataset("atlas:run2")])
+    with store.log.engine.begin() as connection:
+        connection.execute(insert(schema.scope_name), {"scope": "atlas.raw", "local": "theirs"})
+    assert [searched(store, part) for part in ("theirs:run", "HEIR", "raw:run")] == [["atlas.raw:run1"]] * 3
+
+
 @pytest.mark.long
 def test_a_search_finds_each_did_with_a_part_in_its_name_once(
     store: Namespace, monkeypatch: pytest.MonkeyPatch

@@ -95,7 +95,7 @@ def refused_logs(subject: Subject) -> Iterator[Fault]:
         elif author.name == me.name:
             yield Fault(f"{text}. This instance begins a new log with {cure}", "nsync key rotate", names_fix=True)
         else:
-            yield Fault(f"{text}. {author.name} begins a new log with {cure}", who=author.name)
+            yield Fault.advising(text, f"{author.name} begins a new log with {cure}", who=author.name)
 
 
 def retried_changesets(subject: Subject) -> Iterator[Fault]:
@@ -226,9 +226,9 @@ def listed_by_rucio(subject: Subject) -> Iterator[Fault]:
     cases = subject.cached(_exposed_data).listed
     if cases and rucio_server.has_unfiltered_route(subject.connection, subject.now_ms):
         named = some_of([f"{case.did} in {case.collection}" for case in cases])
-        yield Fault(
-            f"Rucio's /opendata/public lists data that their home has not made public, with all their files: {named}."
-            f" {rucio_server.HOW_TO_LOAD}"
+        yield Fault.advising(
+            f"Rucio's /opendata/public lists data that their owner has not made public, with all their files: {named}",
+            rucio_server.HOW_TO_LOAD,
         )
 
 

@@ -50,7 +50,7 @@ def _unless_ahead(subject: Subject) -> str:
 def stalled(subject: Subject) -> Iterator[Fault]:
     """Finds a database that takes no writes, and a node that lives and has stopped writing."""
     if (why := running_nodes.why_read_only(subject.connection)) is not None:
-        yield Fault(f"the database is read-only: {why}. A running node resumes when it can write again")
+        yield Fault.advising(f"the database is read-only: {why}", "A running node resumes when it can write again")
         return
     if subject.live is not None:
         silent_s = subject.live.stalled_s
@@ -125,9 +125,9 @@ def older_peers(subject: Subject) -> Iterator[Fault]:
     for peer in peer_table.of_members(subject.connection, subject.settings.charter, subject.settings.me.name):
         if peer.is_older:
             release = peer.version or f"{UNNAMED_RELEASE}, or a proxy hides its release"
-            yield Fault(
-                f"{peer.name} runs nsync {release}, and must be upgraded to {OLDEST_SERVED} or later. It gets the logs"
-                " while it understands them, but cannot confirm a withdrawal, and no redaction can be signed",
+            yield Fault.advising(
+                f"{peer.name} runs nsync {release}, and must be upgraded to {OLDEST_SERVED} or later",
+                "Ask its operator. Until then it cannot confirm a withdrawal, and no redaction can be signed",
                 who=peer.name,
             )
 
@@ -163,10 +163,10 @@ def closed_key(subject: Subject) -> Iterator[Fault]:
         yield Fault(text, "nsync bridge remove --tables")
     elif me.is_closed:
         newest = names.instance(subject.settings.charter, me.name).key
-        yield Fault(
-            f"nothing is published: the key on this host is revoked, and {me.name} has the newer key {newest.hex()}."
-            " Put that into the file that [nsync] key names; a running node takes it by itself. Only if it is lost:"
-            " 'nsync key rotate'"
+        yield Fault.advising(
+            f"nothing is published: the key on this host is revoked, and {me.name} has the newer key {newest.hex()}",
+            "Put that into the file that [nsync] key names; a running node takes it by itself. Only if it is lost:"
+            " 'nsync key rotate'",
         )
     elif subject.settings.charter.key_of(me.author) is None:
         yield Fault("nothing is published until the node has put the manifest with the key on this host in effect")
@@ -197,8 +197,9 @@ def old_roots(subject: Subject) -> Iterator[Fault]:
         text = f"the replaced root keys of {member.name} can list keys for it until a new one signs a manifest"
         key_owner = heir_of(known_documents, member.name) or member.name
         if key_owner == own_organisation and has_new_heir(known_documents, member.name):
-            yield Fault(
-                f"{text}. {own_organisation} is its heir, so get an invitation here, and start a sidecar with it"
+            yield Fault.advising(
+                text,
+                f"{own_organisation} is its heir, so get an invitation here, and start a sidecar with it"
                 f" (docs/operator/ending.md): 'nsync join INVITATION --sidecar DATABASE --url URL --name"
                 f" {member.name}-heir --root KEY --mirrors all --serve'",
                 "nsync invite",
@@ -209,12 +210,14 @@ def old_roots(subject: Subject) -> Iterator[Fault]:
             # Each key must be named. Otherwise the command would propose to drop the others.
             keys = " ".join(f"--root {root.hex()}" for root in sorted(member.roots))
             if len(member.roots) == 1:
-                yield Fault(f"{text}. KEY is the file of that key", f"nsync charter roots {member.name} --root KEY")
+                yield Fault.advising(
+                    text, "KEY is the file of that key", f"nsync charter roots {member.name} --root KEY"
+                )
             else:
-                text += ". Give the file of one of them in place of its public key"
-                yield Fault(text, f"nsync charter roots {member.name} {keys}")
+                advice = "Give the file of one of them in place of its public key"
+                yield Fault.advising(text, advice, f"nsync charter roots {member.name} {keys}")
         else:
-            yield Fault(f"{text}. That is up to {key_owner}", who=key_owner)
+            yield Fault.advising(text, f"That is up to {key_owner}", who=key_owner)
 
 
 def other_lines(subject: Subject) -> Iterator[Fault]:
@@ -227,20 +230,20 @@ def other_lines(subject: Subject) -> Iterator[Fault]:
     own, other = known_documents.lines.versions[own_line[-1]], known_documents.lines.versions[other_line[-1]]
     text = (
         f"the charter has split after version {len(set(own_line) & set(other_line))}. This node follows"
-        f" {_line_text(own, other)}. The other line reaches {_line_text(other, own)}. "
+        f" {_line_text(own, other)}. The other line reaches {_line_text(other, own)}"
     )
     if other.organisation(organisation) is None:
-        text += (
+        advice = (
             f"Members on that line refuse {organisation}, and call its key revoked. Ask the member that invited you"
             " for a new invitation, once the members have agreed on a line. They may have to approve you again; your"
             " keys and data stay"
         )
     else:
-        text += (
+        advice = (
             "Agree with the members on one line. Each member that reports this then joins with a new invitation from"
             " that line. If the members did not sign both lines, a root key is misused"
         )
-    yield Fault(text)
+    yield Fault.advising(text, advice)
 
 
 def _line_text(end: CharterBody, other_end: CharterBody) -> str:
@@ -263,10 +266,11 @@ def void_keys(subject: Subject) -> Iterator[Fault]:
     known_documents = documents.known(subject.connection)
     for member in subject.settings.charter.organisations:
         if len(known_documents) and not member.has_left and (keys := unlisted_keys(known_documents, member.name)):
-            yield Fault(
+            yield Fault.advising(
                 f"only replaced or foreign root keys have listed {some_of(sorted(key.hex() for key in keys))} for"
-                f" {member.name}, so nothing signed with it is valid. If it is a key of {member.name}, that"
-                " organisation runs 'nsync key relist KEY'; otherwise a root key is misused",
+                f" {member.name}, so nothing signed with it is valid",
+                f"If it is a key of {member.name}, that organisation runs 'nsync key relist KEY'; otherwise a root"
+                " key is misused",
                 things=len(keys),
             )
 
@@ -317,9 +321,10 @@ def unsigned(subject: Subject) -> Iterator[Fault]:
 def lost_versions(subject: Subject) -> Iterator[Fault]:
     """Finds the changes of this organisation's prefixes that a concurrent version has undone."""
     for lost in lost_prefixes(documents.known(subject.connection), subject.settings.me.organisation):
-        yield Fault(
+        yield Fault.advising(
             f"version {lost.version} of the charter, which changed your prefixes, has lost against a concurrent"
-            " version. Propose the change again, and ask the members to approve it",
+            " version",
+            "Propose the change again, and ask the members to approve it",
             lost.command,
         )
 
@@ -341,13 +346,14 @@ def narrow_majority(subject: Subject) -> Iterator[Fault]:
     if silent:
         text += f" (silent or leaving: {', '.join(silent)})"
     if votes < needed:
-        yield Fault(
-            f"{text}, and too few answer. Ask those members not to discard their root keys", "nsync charter show"
+        yield Fault.advising(
+            f"{text}, and too few answer", "Ask those members not to discard their root keys", "nsync charter show"
         )
     else:
-        yield Fault(
-            f"{text}, so losing a voter would block all changes. To prevent that, let {', '.join(at_risk)} list"
-            " a spare root key that somebody else holds: 'nsync charter roots ORG --root KEY --root SPARE'"
+        yield Fault.advising(
+            f"{text}, so losing a voter would block all changes",
+            f"To prevent that, let {', '.join(at_risk)} list a spare root key that somebody else holds:"
+            " 'nsync charter roots ORG --root KEY --root SPARE'",
         )
 
 
@@ -376,4 +382,4 @@ def waiting_documents(subject: Subject) -> Iterator[Fault]:
     elif not subject.summary.runs:
         yield Fault(f"{text}, since the node is not running", "nsync serve")
     else:
-        yield Fault(f"{text}. The node does that within seconds; otherwise its log says why", "nsync status")
+        yield Fault.advising(text, "The node applies it within seconds; otherwise its log says why", "nsync status")

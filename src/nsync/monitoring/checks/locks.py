@@ -47,7 +47,7 @@ def _fault(holder: LockHolder, what: str) -> Fault:
         details.append(f"application {holder.application!r}")
     if holder.age_s is not None:
         details.append(f"in a transaction for {age(holder.age_s)}")
-    return Fault(
-        f"process {holder.pid} of PostgreSQL ({', '.join(details)}) locks {what}. Let it finish, or roll its work"
-        f" back with SELECT pg_terminate_backend({holder.pid})"
+    return Fault.advising(
+        f"process {holder.pid} of PostgreSQL ({', '.join(details)}) locks {what}",
+        f"Let it finish, or roll its work back with SELECT pg_terminate_backend({holder.pid})",
     )

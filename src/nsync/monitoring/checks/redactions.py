@@ -29,9 +29,10 @@ def unfinished(subject: Subject) -> Iterator[Fault]:
     if not redactions_in(subject.settings.charter).in_effect or subject.has_left:
         return
     if failed := blanking.progress(subject.connection).failed:
-        yield Fault(
-            f"the values of {counted(len(failed), 'segment')} are not removed here, since the approved order does not"
-            " fit the log; the node's log names them. Their home has to redact its DIDs again"
+        yield Fault.advising(
+            f"the values of {counted(len(failed), 'segment')} are not removed here, since the approved request does not"
+            " fit the log; the node's log names them",
+            "Their owner has to redact its DIDs again",
         )
 
 
@@ -70,9 +71,11 @@ def withheld_values(subject: Subject) -> Iterator[Fault]:
     if found := coverage.withheld_in(covered, rows):
         text = (
             "this Rucio withholds a value in a redacted field, which may repeat the redacted one:"
-            f" {some_of(list(map(str, found)), NAMED_MAX)}. Give it a harmless value in Rucio, and do not release it"
+            f" {some_of(list(map(str, found)), NAMED_MAX)}"
         )
-        yield Fault(printable(text), things=len(found))
+        yield Fault.advising(
+            printable(text), "Give it a harmless value in Rucio, and do not allow it", things=len(found)
+        )
 
 
 def completed_late(subject: Subject) -> Iterator[Fault]:
@@ -81,7 +84,8 @@ def completed_late(subject: Subject) -> Iterator[Fault]:
     for order in open_orders.completed_late(known, subject.settings.me.organisation):
         named = orders.named_by(catalogue_of(subject.connection, known), order.redactions)
         dids = sorted({str(at.did) for at in islice(named, STATEMENTS_READ_MAX)})
-        yield Fault(
+        yield Fault.advising(
             "late votes have completed a redaction that you had cancelled or replaced, so all members remove old"
-            f" values of {some_of(dids, NAMED_MAX)}. Check these DIDs with 'nsync did status'"
+            f" values of {some_of(dids, NAMED_MAX)}",
+            "Check these DIDs with 'nsync did status'",
         )

@@ -22,9 +22,10 @@ def held_records(subject: Subject) -> Iterator[Fault]:
     """Finds the records of other members that are not PUBLIC here, for want of a filter."""
     if held := waiting_states.held(subject.connection):
         named = some_of(sorted(map(str, held)))
-        yield Fault(
+        yield Fault.advising(
             f"Rucio's public route would list data that you have not published through {named}; 'nsync explain DID'"
-            f" names them. {_LOAD}",
+            " names them",
+            _LOAD,
             things=len(held),
         )
 
@@ -34,16 +35,17 @@ def without_nsync(subject: Subject) -> Iterator[Fault]:
     if rucio_server.is_guarded(subject.connection, subject.now_ms):
         return
     if release.lets_anybody_publish():
-        yield Fault(f"Rucio {release.installed()} lets any account make any closed dataset PUBLIC. {_LOAD}")
+        yield Fault.advising(f"Rucio {release.installed()} lets any account make any closed dataset PUBLIC", _LOAD)
     me = subject.settings.me
     tx = RucioTransaction(Session(bind=subject.connection), subject.settings.charter, me)
     rses = [rse for rse in tx.rows.all_rses() if not rse.deleted]
     others = sorted(rse.name for rse in rses if not is_vouched_for(rse.attributes, lambda: me.organisation))
     has_proxy = config.rucio_option("opendata", "eos_proxy_path") or Path(release.EOS_PROXY).exists()
     if others and has_proxy and release.makes_eos_tokens():
-        yield Fault(
+        yield Fault.advising(
             "with download_urls=1, anybody gets EOS tokens that Rucio makes with the certificate in [opendata]"
-            f" eos_proxy_path, also for the paths that others have chosen at {some_of(others)}. {_LOAD}"
+            f" eos_proxy_path, also for the paths that others have chosen at {some_of(others)}",
+            _LOAD,
         )
     if scopes := sorted(tx.catalogue.rulings.granted_scopes(me)):
-        yield Fault(f"any account of this Rucio can use the grants for {some_of(scopes)}. {_LOAD}")
+        yield Fault.advising(f"any account of this Rucio can use the grants for {some_of(scopes)}", _LOAD)
