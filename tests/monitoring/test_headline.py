@@ -171,7 +171,8 @@ def running(
         (
             running(ATLAS, others=(problem("not-captured"),)),
             4,
-            "running · 1 of 1 peer answers · 41 public datasets, not compared · to do: changes in this Rucio are not noticed",
+            "running · 1 of 1 peer answers · 41 public datasets, not compared"
+            " · to do: changes in this Rucio are not noticed",
         ),
         (
             running(ATLAS, datasets=0, complete=1),
