@@ -49,15 +49,15 @@ def test_the_advice_for_a_file_names_its_own_home(world: MadeUpFederation) -> No
         for words in ("download", "download --verify", "files", "query --show replicas"):
             world.ska.requests.clear()
             done = cli.run(*words.split(), did)
-            assert (done.stdout + done.stderr).count("ask its home, atlas") >= 2, words
+            assert (done.stdout + done.stderr).count("ask its owner, atlas") >= 2, words
             assert world.ska.asked("record") == records_asked
     world.ska.records["s:g"]["file"] = files["g"]
     for path in ("t:all/f", "s:g"):
-        with pytest.raises(OSError, match="ask its home, atlas"):
+        with pytest.raises(OSError, match="ask its owner, atlas"):
             NsyncFileSystem(skip_instance_cache=True).cat(path)
 
     del world.atlas.records["s:f"], world.cms.records["s:f"], world.ska.records["s:f"]
-    assert [line.endswith("ask its home") for line in cli.run("files", "t:all").stderr.splitlines()] == [True, True]
+    assert [line.endswith("ask its owner") for line in cli.run("files", "t:all").stderr.splitlines()] == [True, True]
 
 
 def test_each_missing_file_is_named_with_its_cause(world: MadeUpFederation) -> None:

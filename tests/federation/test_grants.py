@@ -86,7 +86,7 @@ def test_the_option_keeps_grants_and_the_commands_say_so(bed: Federation) -> Non
     way_back = f"nsync grant add cms {JOINT} replica"
     told = nsync(atlas, "grant", "revoke", kept["cms"]).stderr
     assert way_back in told
-    assert "cannot retract" in told
+    assert "cannot remove" in told
     listed = said(atlas, "list")
     assert way_back in listed
     assert "automatic: made by [nsync] mirrors at atlas" in listed

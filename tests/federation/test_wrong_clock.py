@@ -58,4 +58,4 @@ def test_no_command_signs_with_a_wrong_clock(atlas: Site) -> None:
 def test_an_instance_that_cannot_leave_keeps_its_triggers_and_its_data(atlas: Site) -> None:
     is_refused(atlas, f"leave --forget --yes --root {atlas.home / 'none.key'}", "there is no root key")
     rename_column(atlas, "closed_at", "closed_on")
-    is_refused(atlas, "leave --forget --yes", "nothing is retracted")
+    is_refused(atlas, "leave --forget --yes", "nothing is removed")

@@ -367,7 +367,7 @@ def test_generated_sources_arrive_as_they_are_or_are_named_and_no_address_change
     with overtaken(atlas, tmp_path / "slow.json", json.dumps(second), *options) as slow:
         fast = nsync(atlas, "import", "records", tmp_path / "pages", *options)
     settle(sites)
-    assert ("is a page of an answer with 12 records" in fast.stderr) == (saved != first)
+    assert ("is one page of a search result with 12 records" in fast.stderr) == (saved != first)
     for done, records in ((fast, saved), (slow.result(), second)):
         assert done.returncode in (0, 4), done.stderr
         outcomes = {outcome["recid"]: outcome for outcome in json.loads(done.stdout)["records"]}

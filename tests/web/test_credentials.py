@@ -267,9 +267,7 @@ def test_a_refusal_says_that_the_token_was_withheld(storages: Storages, name: st
         kind.server.refuses.append(lambda query: True)
     storages.site.log_in(OIDC)
     for way in (download, upload):
-        with pytest.raises(
-            AssertionError, match=f"no token, since your site does not vouch for {kind.rse}.*nsync_vouched"
-        ):
+        with pytest.raises(AssertionError, match=f"no token, since your Rucio does not list {kind.rse}.*nsync_vouched"):
             way(storages.site, kind)
 
 

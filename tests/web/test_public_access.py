@@ -197,7 +197,10 @@ def test_a_member_says_that_it_cannot_list_a_file_which_its_operator_hides(atlas
         cms.add_open_data(SCOPE, "DoubleMu2012.f0")
         cms.edit("UPDATE dids_opendata SET state = 'S' WHERE name = 'DoubleMu2012.f0'")
         both = client.get(RECORD).json["incomplete"]
-    assert (record["length"], record["incomplete"]) == (2, "1 of the 3 files at its home cannot be listed at cms")
+    assert (record["length"], record["incomplete"]) == (
+        2,
+        "1 of the 3 files that its owner has cannot be listed at cms",
+    )
     assert both == f"1 of the files or datasets in it is not public; {record['incomplete']}"
 
 

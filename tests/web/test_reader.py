@@ -384,7 +384,7 @@ def test_a_server_that_may_be_behind_is_compared_with_the_home_while_that_answer
         monkeypatch.setattr(NsyncClient, "_list_pending", lambda client, scope: [home])
         there = f"s:{WHOLE.name}"
         bed.publish(there, {}, document={"title": "corrected"})
-        with pytest.raises(TransportError, match="another document"):
+        with pytest.raises(TransportError, match="another description"):
             behind.record(did)
         bed.atlas.records[there]["document"] = document
         for changed in ([*files, added], files[1:], [added, *files[1:]]):

@@ -434,7 +434,7 @@ def test_a_guest_publishes_nothing_else(site: Site, method: str) -> None:
     atlas.work()
     assert "no grant to publish" in as_guest(method, "new", PRIVATE)
     assert "no grant to publish" in as_guest(method, "paper", PRIVATE, paths={"0123456789abcdef.paper--a_b": "a b"})
-    assert "have not made" in as_guest(method, "d")
+    assert "was not made by" in as_guest(method, "d")
     atlas.add_did(SCOPE, name)
     atlas.edit(f"UPDATE dids SET account = 'guest-cms' WHERE name = '{name}'")
     taken = as_guest("POST", name, doi="10.5072/cited")

@@ -111,14 +111,14 @@ def _print_kept(kept_files: Iterable[KeptFile]) -> None:
             click.echo(f"  {file.did}  at {', '.join(file.rses) or 'no RSE'}  {why}{warning}")
 
 
-@click.command(short_help="Release kept copies.", epilog=examples("nsync did release atlas.open:run1"))
+@click.command(short_help="Unlock kept copies.", epilog=examples("nsync did release atlas.open:run1"))
 @click.argument("dids", type=param_types.DID, nargs=-1, required=True)
-@click.option("--last-copies", is_flag=True, help="Also release what may be the last copy in the federation.")
-@click.option("--withdrawn", is_flag=True, help="Release only files that their home has withdrawn, even last copies.")
-@yes_option("With --withdrawn: do not ask at a terminal before releasing last copies.")
+@click.option("--last-copies", is_flag=True, help="Also unlock what may be the last copy in the federation.")
+@click.option("--withdrawn", is_flag=True, help="Unlock only files that their home has withdrawn, even last copies.")
+@yes_option("With --withdrawn: do not ask at a terminal before unlocking last copies.")
 @json_option()
 def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, yes: bool, json_: bool) -> None:
-    """Release kept copies: of the files DIDS, or all that the rules on the collections DIDS keep.
+    """Unlock kept copies: of the files DIDS, or all that the rules on the collections DIDS keep.
 
     The command first notifies the other holders, and reads another copy of each file from their
     storage.
@@ -127,7 +127,7 @@ def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, yes: bool
     Rucio's judge then removes the locks, and the reaper may delete the files unless another rule
     protects them.
 
-    Exit codes: 0 done, 1 failed and nothing is released.
+    Exit codes: 0 done, 1 failed and nothing is unlocked.
     """
     database, named = library.mirrors.here().database, list(map(param_types.did_named, dids))
     library.decisions.warn_of_unknown(database.charter, named, Terminal())
@@ -138,7 +138,7 @@ def release(dids: tuple[str, ...], last_copies: bool, withdrawn: bool, yes: bool
         as_json({"released": result.files, "last_copies": result.last})
     else:
         last = f", {result.last} of them perhaps the last copies" if result.last else ""
-        click.echo(f"files released: {result.files}{last}. Rucio's judge removes their locks")
+        click.echo(f"files unlocked: {result.files}{last}. Rucio's judge removes their locks")
 
 
 @click.command(short_help="Look for the bytes of replicas that came back.", epilog=examples("nsync did confirm"))

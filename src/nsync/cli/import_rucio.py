@@ -286,7 +286,7 @@ class _RoundPrinter:
             self._once(f"Warning: {text}", err=True)
         for did, cause in report.hidden.items():
             verb = "would be" if self._options.dry_run else "is"
-            self._once(f"Warning: {did} {verb} SUSPENDED here until it can follow the source, since {cause}", err=True)
+            self._once(f"Warning: {did} {verb} SUSPENDED here until its import succeeds, since {cause}", err=True)
         for line in self._summary(report):
             click.echo(printable(line), err=True)
 
@@ -328,7 +328,7 @@ class _RoundPrinter:
         if report.nowhere:
             yield f"Warning: {counted(report.nowhere, 'file')} without a replica at --rse {options.choice.rse}"
         if report.drafts:
-            yield f"Without a state at the source, and drafts here: {report.drafts}. To publish them, add --publish."
+            yield f"Drafts here, as the source gives them no state: {report.drafts}. To publish them, add --publish."
         if any(report.waiting):
             way = f": if the source is right, run 'nsync import source approve {options.source}'"
             yield f"The removal of {report.waiting} needs your approval{'' if options.dry_run else way}"

@@ -12,7 +12,7 @@ from nsync.federation.signing import Signing
 
 
 @click.command(epilog=examples("nsync leave", "nsync leave --forget"))
-@click.option("--forget", is_flag=True, help="First retract everything that this instance has published.")
+@click.option("--forget", is_flag=True, help="First remove everything that this instance has published.")
 @signs_charter
 def leave(forget: bool, signing: Signing, terminal: Terminal, json_: bool) -> None:
     """Leave the federation with this instance.

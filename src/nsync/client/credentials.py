@@ -101,14 +101,14 @@ class _UserTokens:
             token = self._users_token(rse)
             return token if token and self._takes_token(rse) else None
         except RucioException as error:
-            log.warning(f"{rse} gets no token, since its owner is unknown: {error}")
+            log.warning(f"your token is not sent to {rse}, since its owner is unknown: {error}")
             return None
 
     def why_withheld(self, rse: str) -> Optional[str]:
         with suppress(RucioException):  # `token_for` has warned of it
             if self._users_token(rse) and not is_vouched_for(self._about(rse, "/attr/"), self._own_organisation):
                 advice = f"if your Rucio's operator trusts it, she can set its attribute {VOUCHED}"
-                return f"your site does not vouch for {rse}; {advice}"
+                return f"your Rucio does not list {rse} as trusted; {advice}"
         return None
 
     def _users_token(self, rse: str) -> Optional[str]:

@@ -245,7 +245,7 @@ def read_export(path: Path) -> tuple[KnownDocuments, list[Document]]:
         known = KnownDocuments.read(json.dumps(content["known"]), verify)
         to_sign = [plain_document(document) for document in content["to_sign"]]
         if not to_sign or not all(_fits(document, known, to_sign[0]) for document in to_sign):
-            raise ConfigError("its documents do not fit together")
+            raise ConfigError("its charters and manifests do not fit together")
     except ConfigError as error:
         raise ConfigError(f"{path} was changed after --export, or comes from a newer nsync: {error}") from error
     return known, to_sign

@@ -48,7 +48,7 @@ class Kind(str, Enum):
     INCOMPLETE = "incomplete"
 
 
-OF_FOLDERS = {Kind.LINK: "a link that leaves its folder", Kind.EXCLUDE: "a pattern that missed its files"}
+OF_FOLDERS = {Kind.LINK: "a link that leaves its folder", Kind.EXCLUDE: "an --exclude pattern that missed its files"}
 """Describes the doubts that only the folder shows. A draft remembers them for its publication."""
 
 
@@ -154,7 +154,7 @@ def doubt_about(file: File) -> Optional[Doubt]:
             path = "/".join(names[:depth])
             return Doubt(Kind.HIDDEN, path, f"{path!r} is hidden", "hidden")
     if file.missed_by is not None:
-        cause = f"the pattern {file.missed_by!r} misses {file.path!r} only by its capitals"
+        cause = f"the pattern {file.missed_by!r} misses {file.path!r} only because upper and lower case differ"
         return Doubt(Kind.EXCLUDE, file.path, cause, "other capitals")
     return None
 
@@ -224,13 +224,13 @@ def _of_restrictions(description: Any, where: str, now_ms: int, quotes_values: b
             Kind.RESTRICTED,
             stated,
             f"{where} states an embargo or restricted access ({stated if quotes_values else key}); wait until the data"
-            " are open, and correct it if they are",
+            " are open. If they are open already, correct that statement",
         )
 
 
 def _of_lifetime(lifetime: Lifetime) -> Doubt:
     what = f"the last rule of {lifetime.did}" if lifetime.is_of_rule else lifetime.did
-    cause = f"{what} expires on {lifetime.ends}" if lifetime.ends else f"no rule keeps {what} from Rucio's reaper"
+    cause = f"{what} expires on {lifetime.ends}" if lifetime.ends else f"no rule protects {what} from deletion"
     return Doubt(Kind.LIFETIME, what, f"{cause}; to keep the data, {lifetime.remedy}")
 
 

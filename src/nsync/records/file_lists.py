@@ -141,5 +141,5 @@ def _why_fewer_than_stated(document: Any) -> Optional[str]:
     if any(relation.kind == PART for relation in relations_in(document)):
         return None
     if is_given_on_demand(document):
-        return "its home gives the others only on demand"
-    return "its document states more than its home has registered"
+        return "its owner provides the others only on demand"
+    return "its description lists more than its owner has registered"

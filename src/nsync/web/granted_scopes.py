@@ -75,8 +75,8 @@ class Writer:
             if self.is_barred(scope):
                 command = f"rucio account attribute set {self.account.external} --key {ATTRIBUTE} --value True"
                 raise rucio_calls.refusal(
-                    f"this would change {what} in {scope}, which belongs to another member. To use this instance's"
-                    f" grant there, ask for: {release.adapt_commands(command)}"
+                    f"this would change {what} in {scope}, which belongs to another member. To let your account use"
+                    f" this instance's grant there, ask for: {release.adapt_commands(command)}"
                 )
 
     def check_shared(self, dids: Select[Any], key: str, value: Any) -> None:

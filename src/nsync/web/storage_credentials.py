@@ -33,7 +33,10 @@ def _signed_url(sign: Callable[..., str], arguments: dict[str, Any]) -> str:
     if is_vouched_for(arguments["rse_id"]):
         return sign(**arguments)
     if flask.request.blueprint == "credentials":
-        raise rucio_calls.refusal(f"no URL of a foreign or imported RSE is signed without its attribute {VOUCHED}")
+        raise rucio_calls.refusal(
+            "this Rucio signs no URL for an imported RSE or that of another member, unless the RSE has the attribute"
+            f" {VOUCHED}"
+        )
     return str(arguments["url"])
 
 

@@ -109,7 +109,7 @@ def test_a_failure_is_no_empty_folder_and_listed_files_stay_readable(bed, fs, mo
 
 
 def test_an_absent_record_is_told(bed, fs):
-    with pytest.raises(FileNotFoundError, match="begins with no record"):
+    with pytest.raises(FileNotFoundError, match="does not name a record"):
         fs.glob("tree/s:/Mu/AOD/*")
     assert not fs.exists("tree/10.7910/DVN/NONE/a b.csv")
     assert not fs.exists("10.7910/DVN/NONE/a b.csv")

@@ -191,7 +191,7 @@ def test_a_new_rse_gets_the_widest_folder_that_disturbs_no_other(own, foreign, a
         {"OWN": folder_at(own)} if own else {}, {"FAR": folder_at(foreign)} if foreign else {}, allowed
     )
     where = Locations({}, True, others)
-    with nullcontext() if prefix else pytest.raises(BadRecord, match="has no folder for an RSE of its own"):
+    with nullcontext() if prefix else pytest.raises(BadRecord, match="each of its folders would clash"):
         mapped({"uri": "root://eos.org//eos/open/ska/a"}, where)
     assert [rse.protocols[0].prefix for rse in where.added] == ([prefix] if prefix else [])
 

@@ -68,7 +68,7 @@ def test_a_backup_from_before_the_first_import(sidecar, machines, restore):
     detach(sidecar, "open", "open.f0")
     site = restore(backup)
     (warning,) = site.run(*STRICTLY, code=4)["warnings"]
-    assert f"PUBLIC data since a restore: {site.scope}:empty;" in warning
+    assert f"has updated these PUBLIC data: {site.scope}:empty;" in warning
     assert site.readable() == {"empty", "same", "same.f0", "same.f1"}
 
 
@@ -78,7 +78,7 @@ def test_nothing_is_imported_before_the_node_has_written_what_it_got_back(sideca
     with sidecar.home.bridge.database.writing_rucio() as tx:
         parked.park(tx.session, batch, [did], {did: Reason(ReasonCode.LOCAL, "its RSE is missing")}, 1)
     monkeypatch.setattr(rounds, "RECOVERY_S_MAX", 0)
-    assert "the node has not written all" in sidecar.run(code=1)["error"]
+    assert "the node has not yet written all" in sidecar.run(code=1)["error"]
     assert sidecar.home.names(sidecar.scope) == set()
     assert (sidecar.rse,) in sidecar.home.query("SELECT rse FROM rses")
 

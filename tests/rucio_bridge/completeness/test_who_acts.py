@@ -49,7 +49,7 @@ def test_a_short_record_in_a_foreign_container_is_left_to_its_own_home(listed):
     for at in listed:
         assert verdict(at, FAVOURITES).fix.startswith("atlas imports the record again")
         assert [verdict(at, did).who for did in (RECORD, FAVOURITES)] == ["atlas", "atlas"]
-    assert f"{RECORD} in it, whose home is atlas, has 2 of 9" in read(cms, "record", FAVOURITES)["incomplete"]
+    assert f"{RECORD} in it, whose owner is atlas, has 2 of 9" in read(cms, "record", FAVOURITES)["incomplete"]
 
 
 @pytest.mark.long

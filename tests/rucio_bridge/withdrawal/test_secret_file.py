@@ -78,7 +78,7 @@ def test_a_person_is_asked_before_the_last_copy_of_a_withdrawn_file_goes(pair):
     mirror(cms, D)
     play(pair, "detach secret, withdraw secret")
     declining = Mock(offer=lambda _: False)
-    with pytest.raises(ConfigError, match="nothing is released"):
+    with pytest.raises(ConfigError, match="nothing is unlocked"):
         release_kept(cms.bridge.database, [str(D)], declining, outside=InProcess(cms), only_withdrawn=True)
     assert deleted(cms) == set()
     release(cms, str(D), only_withdrawn=True)  # nobody is there to be asked

@@ -21,7 +21,7 @@ FAILED: Final = "FAILED"
 NO_CHECKSUM = "no-checksum"
 """The problem of a local file that cannot be verified."""
 
-ABSENT_HOLDERS = "all its holders have left the federation or are silent, so their storage may be gone"
+ABSENT_HOLDERS = "all members with a copy have left the federation or do not answer, so their storage may be gone"
 """The reason that a preview gives for a file that is AVAILABLE only there."""
 
 

@@ -127,7 +127,7 @@ class FileTransfer:
         if not allowed:
             raise NotFetched("refused", "; ".join(filter(None, map(why_refused, replicas))))
         if all(replica["needs_tls"] and scheme_of(replica["pfn"]) in ("root", "xroot") for replica in allowed):
-            self._notes.append("it is fetched only if its XRootD server has TLS, which a dry run does not ask")
+            self._notes.append("it is fetched only if its XRootD server has TLS, which a dry run does not check")
         if all(replica.get("not_counted") in ("left", "silent") for replica in replicas):
             self._may_be_lost = True
             self._notes.append(results.ABSENT_HOLDERS)

@@ -235,7 +235,7 @@ class PathLookup:
                 absence = error
                 continue
             except DataNotFound as error:
-                absence = absence or DataNotFound(printable(f"{path} begins with no record: {error}"))
+                absence = absence or DataNotFound(printable(f"{path} does not name a record: {error}"))
                 continue
             if reading != candidates[0]:
                 with self._lock:
@@ -517,7 +517,7 @@ def _known_to_exist() -> Iterator[None]:
     try:
         yield
     except DataNotFound as error:
-        raise TransportError(f"the matches have just changed; try again: {error}") from error
+        raise TransportError(f"the matching data have just changed; try again: {error}") from error
 
 
 def _matching(files: list[KnownFile], pattern: str) -> list[KnownFile]:

@@ -323,7 +323,7 @@ class NsyncFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
             lpath = _in_folder(lpath, file)
         # `get` passes in `written` the targets of its earlier files.
         if (other := options.get("written", {}).setdefault(folded(str(lpath)), file.did)) != file.did:
-            text = f"{other} and {file.did} would both be {lpath}; get their dataset, or name a path for each"
+            text = f"{other} and {file.did} would both be saved as {lpath}; get their dataset, or name a path for each"
             raise FileExistsError(errno.EEXIST, printable(text))
         callback.set_size(file.size)
         outfile = lpath if isfilelike(lpath) else outfile

@@ -44,7 +44,7 @@ class Comparison:
         except DataNotFound:
             raise self._difference(scope, member, f"no longer shows {did_of(record)}") from None
         if document != record["document"] and not record.get("is_draft"):  # it has the true names and the parts
-            raise self._difference(scope, member, f"has another document for {did_of(record)}")
+            raise self._difference(scope, member, f"has another description (document) of {did_of(record)}")
         theirs = [_identity(FileInRucio.of(file)) for file in PublicSource(members).files(did)]
         # The user also sees private files, which `length` does not count, and suspended ones.
         has_fewer = len(theirs) < (record["length"] or 0) and not record["suspended"]

@@ -145,7 +145,7 @@ class Members:
         for member, answer in self._ask_all(other_members, route, query, failures):
             homes = {record["home"] for record in records_in(answer)}
             if self._organisation(member) in homes:
-                log.warning("%s does not show these data; continuing with their home, %s", current, member)
+                log.warning("%s does not show these data; continuing with their owner, %s", current, member)
                 self._prefer(member)
                 return answer
             if homes:
@@ -188,11 +188,11 @@ class Members:
         members in `lacking` do not."""
         if homes.issubset(map(self._organisation, lacking)):
             return DataNotFound(
-                f"{showing} shows these data, but their home does not: they were just suspended or withdrawn"
+                f"{showing} shows these data, but their owner does not: they were just suspended or withdrawn"
             )
         return MembersBehind(
-            f"{showing} shows these data, {lacking[0]} does not, and their home does not answer: they are new, or were"
-            " just suspended or withdrawn; try again later"
+            f"these data are new, or were just suspended or withdrawn: {showing} shows them, {lacking[0]} does not,"
+            " and their owner does not answer; try again later"
         )
 
     def close(self) -> None:
@@ -330,7 +330,10 @@ def _lacked(failures: Mapping[str, MemberFailed]) -> frozenset[str]:
 def _no_answer(failures: Mapping[str, MemberFailed]) -> TransportError:
     causes = ". ".join(f"{member} {failure}" for member, failure in failures.items())
     if pending := _lacked(failures):
-        return MembersBehind(f"no member is sure to have all data; try again later. {causes}", pending)
+        return MembersBehind(
+            f"the answer could be incomplete, since each member that answers is behind; try again later. {causes}",
+            pending,
+        )
     is_slow = any(isinstance(failure, MemberTimedOut) for failure in failures.values())
     kind = TookTooLong if is_slow else TransportError
     if len(failures) == 1:

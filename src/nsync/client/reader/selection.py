@@ -204,7 +204,9 @@ class Selection:
             parts = [part for part in parts if _label(part) not in inside]
         if parts:
             has = f"{did_of(parent)} has {counted(len(parts), 'part')} ({_labels(parts)})"
-            self._parts_left_out.append(printable(f"{has}, whose files are left out; {self._parts_advice}"))
+            self._parts_left_out.append(
+                printable(f"{has}. Parts are separate records, whose files are left out; {self._parts_advice}")
+            )
 
 
 def _label(related: Json) -> str:

@@ -142,7 +142,7 @@ class HttpFile:
         self._takes_ranges = answer.status == 206
         if answer.status == 200:
             if len(ranges) > 1:
-                raise ReplicaFailed(f"{self._host} ignores several ranges")
+                raise ReplicaFailed(f"{self._host} cannot send several parts of a file in one answer")
             self._take_from_start(answer, media_type, wanted)
         elif media_type.startswith("multipart/byteranges"):
             self._take_parts(answer, wanted)

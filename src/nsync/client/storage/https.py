@@ -351,7 +351,10 @@ class Connections:
         if first in self._unverified:
             return self._unverified[first].advice()
         if origin(location) != first and not is_signed(location):
-            return f"{first} has redirected to it, and a token stays at its host and port; tell the storage's operator"
+            return (
+                f"{first} has redirected to it, and nsync sends a token to no other host or port; tell the storage's"
+                " operator"
+            )
         return None
 
     def _follow_once(
@@ -445,11 +448,14 @@ class Connections:
         if os.environ.get(net.STORAGE_CA):
             raise AccessRefused(f"{text} with the CA certificates in {net.STORAGE_CA}")
         if self._is_strict and not _is_loopback(host):
-            raise AccessRefused(f"{text}; put its CA certificate into the folder X509_CERT_DIR")
+            raise AccessRefused(f"{text}; put its CA certificate into the folder that X509_CERT_DIR names")
         with self._lock:
             if host not in self._unverified:
                 if not self._is_strict:
-                    _log.warning(f"{text}; it gets no token. Set {net.STORAGE_CA} to refuse such storage.")
+                    _log.warning(
+                        f"{text}. Reading continues, and whole files that have a checksum are verified. No login token"
+                        f" is sent there. To refuse such storage, set {net.STORAGE_CA}."
+                    )
                 for called in (host, self._proxy_for(host) or host):  # urllib3 names a web proxy in its place
                     peer = re.escape(urlsplit(called).hostname or "")
                     warnings.filterwarnings("ignore", f"Unverified HTTPS request is being made to host '{peer}'")

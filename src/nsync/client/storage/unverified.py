@@ -24,7 +24,7 @@ WAIT_S = 10
 
 def why_unverified(host: str, cause: Exception) -> str:
     """Describes an error of the verification."""
-    return f"the certificate of {host} cannot be verified ({getattr(cause, 'verify_message', cause)})"
+    return f"the certificate of the storage at {host} cannot be verified ({getattr(cause, 'verify_message', cause)})"
 
 
 def _grid_folder() -> Path:

@@ -191,7 +191,7 @@ def _pointers(
     for file in files:
         if file.fetched_by and not choice.names(file.name, file.inner) and not is_there(file):
             doubt = doubt_about_pointer(file.name, file.fetched_by)
-            yield doubt._replace(cause=f"{doubt.cause}, or to --include if the pointer is")
+            yield doubt._replace(cause=f"{doubt.cause}. To upload the pointer itself, give its path to --include")
 
 
 def _facts(file: FileToUpload) -> File:

@@ -135,8 +135,8 @@ def _refuse_nested(tops: Iterable[str], folders: Iterable[str]) -> None:
         for above in (parent, *parent.parents):
             if above in by_real_path and by_real_path[above] != top:
                 raise UploadRefused(
-                    f"{top!r} is named beside its folder {by_real_path[above]!r}, and would be uploaded twice. If it"
-                    " comes from a pattern, put that in quotes, as in --exclude '*.log'"
+                    f"{top!r} is given together with its folder {by_real_path[above]!r}, and would be uploaded twice."
+                    " If it comes from a pattern, put that in quotes, as in --exclude '*.log'"
                 )
 
 
@@ -165,7 +165,7 @@ def doubt_about_link(name: str, target: Path) -> Doubt:
 
 def doubt_about_pointer(name: str, command: str) -> Doubt:
     """Returns the doubt about a file whose data this command would fetch."""
-    remedy = f"fetch them with '{command}' in its repository, or give its path to --exclude if they are not meant"
+    remedy = f"fetch the data with '{command}' in its repository, or leave the file out with --exclude"
     return Doubt(Kind.INCOMPLETE, name, f"{name!r} is only a pointer to its data; {remedy}")
 
 

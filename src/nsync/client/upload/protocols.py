@@ -111,7 +111,7 @@ class ByWebDav:
         for its checksum."""
         answer = self._ask("HEAD", pfn, (200, 404))
         if "?" in pfn and answer.headers.get("Server", "").lower().startswith("xrootd"):
-            raise ReplicaFailed("XRootD ends a name at its '?', and would take another file for it; rename the file")
+            raise ReplicaFailed("XRootD cuts a name at '?', and would mistake it for another file; rename the file")
         if answer.status == 404:
             return False
         if not self._is_file(pfn):

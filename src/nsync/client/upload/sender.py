@@ -206,7 +206,7 @@ class Sender:
                     self._once_damaged.add(file.name)
                 raise ReplicaFailed(f"the stored copy is damaged: {difference}")
         if file.name in self._once_damaged and not any(facts.checksums for facts in answers):
-            raise ReplicaFailed("an earlier copy was damaged, and this protocol tells no checksum")
+            raise ReplicaFailed("an earlier copy was damaged, and this protocol cannot verify the new one")
 
     def _delete(self, scheme: str, file: FileToUpload, ending: str) -> None:
         """Deletes by the best protocol for deleting, and prefers the scheme of the upload."""
@@ -314,7 +314,7 @@ def _clean_up(writer: Writer, pfn: str, delete: Callable[[], None]) -> None:
 
 def _cause(error: Exception) -> str:
     if isinstance(error, RSEChecksumUnavailable):
-        return "the storage tells no checksum; its operator can set verify_checksum=False or skip_upload_stat=True"
+        return "the storage gives no checksum; its operator can set verify_checksum=False or skip_upload_stat=True"
     if isinstance(error, ReplicaFailed):
         return error.reason
     return one_line(" ".join(str(error).split())).rstrip(".") or type(error).__name__

@@ -61,7 +61,7 @@ class UnchangedFiles:
             if file["why_not"] and file["path"] not in self.dids and self._seems_same(file["path"], file):
                 by_reason[file["why_not"]].append(file["path"])
         for why_not, paths in sorted(by_reason.items()):
-            yield f"stored again, as the predecessor's file cannot be shared ({why_not}): {some_of(sorted(paths))}"
+            yield f"stored again, as the older version's copy cannot be reused ({why_not}): {some_of(sorted(paths))}"
 
     def _take(self, path: str, did: str, file: Mapping[str, Any]) -> bool:
         name = did.partition(":")[2]

@@ -171,7 +171,7 @@ def digest(data: bytes) -> bytes:
 
 
 @contextmanager
-def config_error_if_malformed(what: str = "document") -> Iterator[None]:
+def config_error_if_malformed(what: str = "a membership file") -> Iterator[None]:
     """Turns each error that a malformed document causes in the code that reads it into a
     ConfigError."""
     try:
@@ -186,7 +186,7 @@ def decode(text: str) -> Document:
     """Returns the document in `text`. `charter_body` and `manifest_body` then tell what it says.
     Raises ConfigError."""
     if len(text) > DOCUMENT_BYTES_MAX:
-        raise ConfigError(f"a document is longer than {DOCUMENT_BYTES_MAX} bytes")
+        raise ConfigError(f"a charter or manifest is longer than {DOCUMENT_BYTES_MAX} bytes")
     with config_error_if_malformed():
         return plain_document(json.loads(text))
 
@@ -196,7 +196,7 @@ def plain_document(value: Mapping[str, Any]) -> Document:
     with config_error_if_malformed():
         (kind,) = value.keys() - {"signatures"}
         if kind not in (CHARTER, MANIFEST):
-            raise ConfigError(f"a document is a charter or a manifest, not {kind!r}")
+            raise ConfigError(f"a membership file holds a charter or a manifest, not {kind!r}")
         body = value[kind]
         if body["format"] != FORMAT:
             raise ConfigError(f"{kind} has format {body['format']!r}; this nsync reads format {FORMAT}")

@@ -99,8 +99,8 @@ class Locations:
         protocols, overlap = narrowed(whole.protocols, address.path, self._others)
         if overlap is not None:
             raise ValueError(
-                f"has no folder for an RSE of its own. With the deepest one, {overlap.text}. Move the file, or allow"
-                f" its folder with '{ALLOW_STORAGE}' and restart the node"
+                f"needs a new RSE, and each of its folders would clash with an existing one: {overlap.text}. Move the"
+                f" file, or allow its folder with '{ALLOW_STORAGE}' and restart the node"
             )
         return whole._replace(name=free_name(whole.name, protocols, self._others), protocols=protocols)
 

@@ -41,7 +41,7 @@ RULES = {
     "no-checksum": "have neither adler32 nor md5, so they cannot be verified",
     "on-demand": "are on demand, so their replicas are on tape, and readers cannot fetch them",
     "corrected": "were shared with another size or checksum, and have a new name at the same address",
-    "unusable-name": "state a name that is no path, or is that of another file, so their URL names them",
+    "unusable-name": "are named after their URL, since their stated name is not a path, or is that of another file",
     "respelt": "have an address that is listed with other slashes, or with %3B for ';'",
     "no-files": "have no files, and are empty datasets",
     "index-files": "have index files, and the files that these list are not imported",
@@ -49,8 +49,8 @@ RULES = {
     "no-doi": "have a doi that Rucio does not accept (it takes 10.NNNN/ and then letters, digits and -._;()/:),"
     " so it appears only in their document",
     "large-document": "are too large for a document, so it omits their list of files",
-    "no-true-names": "have too many renamed files for their document, so these have no true names",
-    "new-folder": "got files outside their base folder, so their true names begin further up",
+    "no-true-names": "have more renamed files than their document can list, so readers do not get the original names",
+    "new-folder": "got files outside their base folder, so the paths that readers see now begin at a higher folder",
     "suspended": (
         "stay SUSPENDED; --republish lifts a suspension that an import has made, and 'rucio opendata did update"
         " --state public' any other"
@@ -205,7 +205,7 @@ def _files(entries: Iterable[FileEntry], scope: str, applied: dict[str, list[str
             if not _is_same_file(first, entry):
                 raise BadRecord(
                     f"it lists {same.name} at two servers, and no checksum shows that they have the same file; give"
-                    " both one, or name both folders with --storage"
+                    " both the same checksum, or name both folders with --storage"
                 )
             files[entry.path] = same._replace(replicas=(*same.replicas, entry.replica))
         for code in entry.rules:

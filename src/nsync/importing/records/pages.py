@@ -89,8 +89,8 @@ class Pages:
         for search in self._joined():
             if gap := search.gap():
                 yield (
-                    f"{search.path} is a page of an answer {gap}; follow the links 'next' from its first page, and"
-                    " import all pages in one run"
+                    f"{search.path} is one page of a search result {gap}; follow the links 'next' from its first page,"
+                    " and import all pages in one run"
                 )
 
     def _joined(self) -> list[_Search]:

@@ -55,7 +55,7 @@ documents, old and new ones together."""
 _CORRECT = "give it a new name at the same address with --allow-corrections"
 _LOSSES = {
     "no-doi": "its DOI was left out, since Rucio does not accept it; correct it, or move it to another key",
-    "no-true-names": "its files have no true names, since too many were renamed; divide it into smaller records",
+    "no-true-names": "too many files were renamed to keep their original names; divide it into smaller records",
 }
 """The adjustments (`mapping.RULES`) by which readers get less than a record states."""
 
@@ -255,7 +255,7 @@ class RecordImport:
             return expandable
         if is_mirrored:
             self._dialogue.confirm("Have the operators of these mirrors agreed?")
-        elif expandable and self._dialogue.offer("There may be mirrors that have shared no copy. Continue?") is False:
+        elif expandable and self._dialogue.offer("Unlisted mirrors may copy the new files. Continue?") is False:
             raise ConfigError("nothing is imported")
         return expandable
 

@@ -188,7 +188,7 @@ class RemoteImport:
             if options.every_s is not None or options.dry_run:
                 return False
             hide()  # the operator may never answer
-            if not self._dialogue.offer(f"Remove {going} here, of {amount_here}?"):
+            if not self._dialogue.offer(f"The import has {amount_here} here. Remove {going}?"):
                 return False
         self._change(removed=Amount())
         return True
@@ -301,7 +301,7 @@ def approve(database: RucioDatabase, name: str, dialogue: Dialogue) -> SourceRec
         return record
     if not any(record.waiting):
         raise ConfigError(f"no removal of {name} waits for approval")
-    dialogue.confirm(f"Remove {record.waiting} here and at all members, of {record.holds}?")
+    dialogue.confirm(f"The import has {record.holds}. Remove {record.waiting} here and at all members?")
     with writing_unlocked(database.engine) as connection:
         tables.change(connection, name, approved=record.waiting)
     return record

@@ -116,8 +116,8 @@ def lost_files(calls: RucioCalls, dataset: ReadDid, unlisted: SourceNames) -> li
     if shortfall := _shortfall(row, dataset.files.counts["files"]):
         if len(erased) > shortfall:
             raise UnfitData(
-                f"of {len(erased)} erased files, some were detached before; accept the loss of the others by opening"
-                " and closing the dataset at the source"
+                f"the source has erased {len(erased)} of its files, and it is not known which were detached on purpose"
+                " and which are lost; accept the loss by opening and closing the dataset at the source"
             )
         lost |= erased
     return sorted(lost)

@@ -233,8 +233,9 @@ class ImportRound:
         while self._importer.is_recovering(self._scopes.is_selected_here):
             if self._importer.dry_run or time.monotonic() >= until_s:
                 raise SourceError(
-                    "nothing is imported, since the node has not written all that it got back after a restore; start"
-                    " it, see 'nsync conflict list', and run the import again without --dry-run"
+                    "nothing is imported, since the database was restored, and the node has not yet written all that"
+                    " it has fetched from its peers; start it, see 'nsync conflict list', and run the import again"
+                    " without --dry-run"
                 )
             has_waited = True
             time.sleep(1)
@@ -484,7 +485,7 @@ class ImportRound:
         if going.replicas and read.files.misfits:
             self._leave(planned, FAILED, f"{_misfits(read)}, so it is not known which are lost")
         elif did in allowed and not going.is_within(allowed[did]):
-            self._leave(planned, FAILED, "it has lost more at the source while it was read")
+            self._leave(planned, FAILED, "the source has removed more of its content during this import")
         elif did not in allowed and (any(going) or self._drops_removed_child(planned)):
             self._postponed[did] = (planned, going)
         else:
@@ -700,4 +701,4 @@ def _lost(files: Sequence[Did]) -> str:
 
 def _misfits(read: ReadDid) -> str:
     at = ", ".join(f"{counted(count, 'replica')} at {rse}" for rse, count in sorted(read.files.misfits.items()))
-    return f"for {at} the source lists no address that others could build"
+    return f"for {at} the source lists no address that fits a protocol of the RSE"

@@ -101,7 +101,7 @@ class Suspensions:
                 self.follow(calls, calls.open_data(SUSPENDED))
             except (NsyncError, DBAPIError, StaleSnapshot) as error:
                 if not stopped.is_set():
-                    self._report.warn(f"a look for suspensions during the round has failed: {error}")
+                    self._report.warn(f"the check for new suspensions at the source has failed: {error}")
                     self._report.is_unfinished = True
 
     def _own_copies(self, scopes: set[str]) -> set[str]:
@@ -143,4 +143,6 @@ class Suspensions:
             self.written.add(did)
         for did in sorted(dids - trusted):
             if self._scopes.is_selected_here(did.scope):
-                self._report.warn(f"{did} is SUSPENDED at the source, but stays as it is here: it has another origin")
+                self._report.warn(
+                    f"{did} is SUSPENDED at the source, but stays as it is here, since it is not from this source"
+                )

@@ -88,7 +88,7 @@ class RsePrefixes:
         site = SiteStorage(rses, self._allowed, ALLOW_STORAGE)
         for name, protocols in sorted(self._foreign.items()):
             if problem := next(filter(None, map(site.problem, protocols)), None):
-                text = f"the node parks the foreign RSE {name}, which {problem}"
+                text = f"the node cannot add another member's RSE {name} to this Rucio, since it {problem}"
                 yield name, Overlap(frozenset({name}), text, is_allowed=False)
 
     def _described(self, name: str, protocol: StorageProtocol, other_name: str, other: StorageProtocol) -> Overlap:

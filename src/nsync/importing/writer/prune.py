@@ -171,7 +171,7 @@ class Pruner:
                 if self._session.execute(_ADDED, values).first() or any(row.id is None for row in parents):
                     uses.add("attachments")
             if uses:
-                why = f"the source no longer has it, but {' and '.join(sorted(uses))} of others hold it here"
+                why = f"the source no longer has it, but {' and '.join(sorted(uses))} of other users still need it here"
                 report.refuse("held", f"{why}; it is not PUBLIC, and the next import removes it once they are gone")
             else:
                 for row in parents:

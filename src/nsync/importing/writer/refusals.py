@@ -157,7 +157,7 @@ def _check_own(case: ImportCase, report: ItemReport, state: DesiredState) -> Non
     else:
         is_ours = part is not None and MADE in part.values
     if not is_ours:
-        raise ItemRefused("taken", f"{case.did} exists here, and this source has not made it; choose another name")
+        raise ItemRefused("taken", f"{case.did} exists here, and is not from this source; choose another name")
     is_shown = case.values.get(fields.OPENDATA) in _SHOWN or state.values.get(fields.OPENDATA) in _SHOWN
     was_reopened = part is not None and part.values.get(fields.CLOSED) and not case.values.get(fields.CLOSED)
     if is_shown and was_reopened:

@@ -251,7 +251,7 @@ def _notes(tx: RucioTransaction, mirror: Mirror, in_status: bool) -> Iterator[Mi
     if named := _named(tx, mirror, is_private):
         text = f"not public any more: {named}. Any copies stay, and count against the budget"
         fix = (
-            "'nsync log DID' shows who changed it. 'nsync did release DID' releases kept files, and 'nsync mirror"
+            "'nsync log DID' shows who changed it. 'nsync did release DID' unlocks kept files, and 'nsync mirror"
             f" remove {mirror.name}' all copies"
         )
         yield MirrorProblem("not-public", text, fix, is_note=True)

@@ -98,12 +98,12 @@ def release_kept(
     `only_withdrawn` takes only the files that are withdrawn at that moment, which need no other
     copy (R7.26). A person is then asked about last copies, but no script is held up.
     """
-    must_ask, refusal = only_withdrawn and not last_too, "nothing is released"
+    must_ask, refusal = only_withdrawn and not last_too, "nothing is unlocked"
     last_too = last_too or only_withdrawn
     guard = CopyGuard(database, dialogue, AllowedLoss(second_copies=True, last_copies=last_too), refusal, outside)
 
     def confirm(loss: CopyLoss) -> None:
-        if must_ask and loss.last and dialogue.offer(f"They are withdrawn, but {risk(loss)}. Release them?") is False:
+        if must_ask and loss.last and dialogue.offer(f"They are withdrawn, but {risk(loss)}. Unlock them?") is False:
             raise ConfigError(refusal)
 
     @retried

@@ -219,7 +219,7 @@ class RemainingCopies:
         instance = other.rse.fact.instance
         reason = judged.reasons.get(other.rse.id)
         if reason is None:
-            return "the RSE is closed for reading, or their holder has retracted them"
+            return "the RSE is closed for reading, or their holder no longer lists them"
         if reason:
             return REASONS[reason]
         home = self._database.charter.home(other.copy.did.scope)

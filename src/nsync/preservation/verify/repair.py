@@ -424,8 +424,8 @@ def _why_not(tx: RucioTransaction, own: FileCopy, intact: FileCopy, intact_now: 
     if other := local_copies.other_file_at(tx.session, own):
         return (
             f"{other} has the same address and other content, so a repair would overwrite that. If one corrects the"
-            " other, import each record that has the old one with --allow-corrections, or release the kept file. Then"
-            " run 'nsync verify'"
+            " other, import each record that has the old one with --allow-corrections, or unlock the kept file with"
+            " 'nsync did release'. Then run 'nsync verify'"
         )
     if why := declare_bad.why_distrusted(tx, own, source):
         return f"{source.name} has an intact copy, but {why}. Then run 'nsync verify'"

@@ -74,7 +74,7 @@ class Doubt(NamedTuple):
             return f"its value has keys of [nsync] private_metadata, which must be removed: {', '.join(self.within)}"
         if self.alike:
             return f"{self.alike[0]} in [nsync] private_metadata may be meant for this key"
-        return "its value looks personal ('nsync bridge allow --value TEXT' releases one text or folder)"
+        return "its value looks personal ('nsync bridge allow --value TEXT' publishes one text or folder)"
 
     def value_in(self, entry: Optional[DidEntry]) -> Any:
         """Returns what `entry` has in this place, with JSON as text; None if it has nothing."""

@@ -200,8 +200,8 @@ def end_pattern(connection: Connection, pattern: str) -> None:
 def describe_unlisted(pattern: str) -> str:
     """Says that a pattern stays in effect, and what the operator can do."""
     return (
-        f"{pattern} has left [nsync] private_metadata, and stays private. If that is a slip, put it back. To see its"
-        f" values and publish them: {release_command(pattern)}"
+        f"{pattern} has left [nsync] private_metadata, and stays private. If that is a mistake, put it back. To see"
+        f" its values and publish them: {release_command(pattern)}"
     )
 
 

@@ -157,7 +157,7 @@ def _end_pattern(tx: RucioTransaction, pattern: str) -> None:
             metadata.write(tx.session, desired, actual)
             opendata.write(tx.session, desired, actual)
     private_values.end_pattern(tx.connection, pattern)
-    audit.request(tx.connection, "a pattern of [nsync] private_metadata was released")
+    audit.request(tx.connection, "a pattern of [nsync] private_metadata was allowed")
 
 
 def _with_values_of_others(tx: RucioTransaction, rows: Mapping[Did, DidEntry], pattern: str) -> dict[Fact, Entry]:

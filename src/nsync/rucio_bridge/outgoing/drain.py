@@ -387,7 +387,7 @@ class Drain:
     def _note_gone_rows(self, retracted: set[Key], unshared_rows: Collection[Fact]) -> None:
         """Logs the `retracted` hidden links and states whose only cause is that their rows went."""
         for key in retracted.difference(self._plan.leaving_links, unshared_rows):
-            LOG.warning("%s is retracted, since its row has gone", key)
+            LOG.warning("%s is removed from the namespace, since its row has gone", key)
             self._without_rows.add(key)
 
     def _note_losses(self, retracted: Sequence[Key], shown: Mapping[Fact, Entry], not_lost: Collection[Fact]) -> None:

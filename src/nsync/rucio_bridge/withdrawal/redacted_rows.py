@@ -82,7 +82,7 @@ def require_corrected(tx: RucioTransaction, returning: Iterable[Did]) -> None:
         return
     advice = (
         "First change or remove them in Rucio: a document with 'rucio opendata did update --meta', and a key with"
-        " 'rucio did metadata unset'. After the undo you can set a harmless value again, and release it with 'nsync"
+        " 'rucio did metadata unset'. After the undo you can set a harmless value again, and publish it with 'nsync"
         " bridge allow SCOPE:NAME'"
     )
     if (order := open_orders.cancellable(known, tx.me.organisation)) is not None:

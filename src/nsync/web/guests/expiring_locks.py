@@ -78,7 +78,7 @@ def _check(call: Call, dids: Collection[DidName], rse_ids: Collection[str], only
     published = {file for file in with_servers_rule if any_is_published(session, with_ancestors(session, {file}))}
     if others_rely_on(rights, at_stake - published):
         raise AccessDenied(
-            f"others rely on {some_of(sorted(map(str, dids)))}, and a rule that ends would take its last copy: it is"
-            " open data, or another account owns it or has a collection or rule for it. Give neither the rule nor its"
-            f" collection a lifetime, or ask the operator of {rights.guest.host.me.name}"
+            f"the last copy of {some_of(sorted(map(str, dids)))} would be deleted when the rule ends, but others rely"
+            " on it: it is open data, or another account owns it or has a collection or rule for it. Give neither the"
+            f" rule nor its collection a lifetime, or ask the operator of {rights.guest.host.me.name}"
         )

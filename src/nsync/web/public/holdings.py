@@ -196,7 +196,7 @@ def _shortfall(view: PublicView, located: Located, document: Any) -> Optional[st
         of_containers = completeness.container_shortfalls(view.catalogue, view.sums.of(inside), inside, located.did)
         for did, its_lack in chain(shortfalls(view.session.connection(), view.catalogue, amounts), of_containers):
             home = view.charter.home(did.scope)
-            whose = "" if home is None else f", whose home is {home.name},"
+            whose = "" if home is None else f", whose owner is {home.name},"
             return f"{view.rename(did.scope)}:{did.name} in it{whose} has {its_lack}"
     return None
 
@@ -244,8 +244,10 @@ def _lacks(view: PublicView, did: Did, stated: fields.Inventory) -> Optional[str
     since the node's last comparison may be older than the last change."""
     files_here = sum(sums.links for ranges in view.sums.below(view.datasets_in(did)).values() for sums in ranges)
     if files_here < stated.files:
-        return f"{stated.files - files_here} of the {stated.files} files at its home cannot be listed at {view.me}"
-    return "some files were lost at its home after it was published" if stated.lacks == comparisons.LOST else None
+        return (
+            f"{stated.files - files_here} of the {stated.files} files that its owner has cannot be listed at {view.me}"
+        )
+    return "some files were lost by its owner after it was published" if stated.lacks == comparisons.LOST else None
 
 
 # ---- Tells readers which organisations hold a DID. The numbers are those of `nsync copies`.

@@ -92,7 +92,10 @@ class Drafts:
             private = HiddenValues(self._session).private
             details["private_keys"] = sorted(filter(private.has, {*details["document"], *metadata_keys}))
         elif self._has_hidden_content(self._guest, self._swapped(did)):
-            details["incomplete"] = "it has content that your instance may not read; ask for the grant read on that"
+            details["incomplete"] = (
+                "it has content that your instance may not read; ask its owner to give your instance a 'read' grant"
+                " for that content"
+            )
         return details
 
     def _entries(self, dids: Iterable[DidName]) -> Iterator[tuple[DidName, DidEntry]]:

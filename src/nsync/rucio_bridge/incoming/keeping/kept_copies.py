@@ -186,7 +186,7 @@ def release(session: Session, dids: Collection[str], only_withdrawn: bool = Fals
         files = sum(_release_from(session, keeping, did, only_withdrawn) for keeping in keepings)
         if not files:
             raise ConfigError(
-                f"{'no withdrawn file' if only_withdrawn else 'nothing'} is kept for {did}, and nothing is released;"
+                f"{'no withdrawn file' if only_withdrawn else 'nothing'} is kept for {did}, and nothing is unlocked;"
                 " 'nsync did kept' lists the kept files, and 'nsync status' the other rules on withdrawn files"
             )
         total += files
@@ -209,8 +209,8 @@ def _release_from(session: Session, keeping: Keeping, did: str, only_withdrawn: 
         return count
     if not only_withdrawn and containers.is_taken_over(session, keeping):
         raise ConfigError(
-            f"nothing is released: {did} is in {KEPT_SCOPE}:{keeping.dataset}, which has a rule or a parent of"
-            f" its own that would lose the file. Release all of {keeping.scope}:{keeping.name}, or end that"
+            f"nothing is unlocked: {did} is in {KEPT_SCOPE}:{keeping.dataset}, which has a rule or a parent of its own"
+            f" that would lose the file. Unlock all of {keeping.scope}:{keeping.name}, or end that"
         )
     session.execute(text(f"{_DETACH} {where}"), values)
     containers.evaluate(session, KEPT_SCOPE, keeping.dataset)
