@@ -60,22 +60,14 @@ class ConfigError(NsyncError):
 
 
 class _WithoutEffect(Exception):
-    def __init__(self, outcome: str, reasons: Sequence[str], count: int, waiting: Sequence[str] = ()) -> None:
-        super().__init__(outcome, reasons, count, waiting)
+    def __init__(self, message: str, reasons: Sequence[str], count: int) -> None:
+        super().__init__(message, reasons, count)
         self.reasons = list(reasons)
         """The first hundred statements, each with its reason."""
         self.count = count
-        self._waiting = waiting  # the reasons of those that can still take effect
 
     def __str__(self) -> str:
-        first = self.reasons[:3]
-        more = f"; and {self.count - len(first)} more" if self.count > len(first) else ""
-        groups = {
-            "Without effect": [reason for reason in first if reason not in self._waiting],
-            "Not yet in effect": [reason for reason in first if reason in self._waiting],
-        }
-        told = [f"{title}: {'; '.join(reasons)}" for title, reasons in groups.items() if reasons]
-        return ". ".join([self.args[0], *told]) + more
+        return str(self.args[0])
 
 
 class NoEffect(_WithoutEffect, NsyncError):

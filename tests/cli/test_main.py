@@ -298,15 +298,16 @@ def test_status_names_every_instance_and_each_reason_is_told_once(tmp_path: Path
     )
     assert {done.returncode for done in (brief, whole, machine)} == {4}
     assert brief.stdout.splitlines() == [
+        "there is no conflict; this Rucio cannot take 7 changes of other members",
         "parked: is taken here",
         *(f"  scope atlas.{name}, with changeset atlas {name}" for name in "vwx"),
         "  and 2 more (--all lists all)",
         "  to do: remove the cause. Or 'nsync conflict accept \"atlas v\" --partial' writes the part that fits",
-        "2 facts wait for these (--all lists all)",
+        "2 more changes wait for these (--all lists all)",
     ]
-    assert whole.stdout.splitlines()[5:] == [
+    assert whole.stdout.splitlines()[6:] == [
         "  scope atlas.z, with changeset atlas z",
-        brief.stdout.splitlines()[5],
+        brief.stdout.splitlines()[6],
         "parked: waits for scope atlas.z",
         *(f"  scope atlas.{name}, with changeset atlas {name}" for name in "ab"),
     ]

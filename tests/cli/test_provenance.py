@@ -134,7 +134,7 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
     assert project["shows"] == "second"
     assert [line["said"] for line in project["lines"]] == ["first", "second"]
     waiting = nsync(cms, "explain", "atlas.shared:open", "closed")
-    assert "waits: it removes, closes or publishes, so it takes effect once atlas acknowledges it" in waiting.stdout
+    assert "(waits: it removes, closes or publishes, so it takes effect once atlas acknowledges it" in waiting.stdout
 
     listed = nsync(cms, "did", "list", "--home", "atlas")
     assert listed.stdout == "atlas:d1  dataset  public  atlas  not compared\n", listed.stderr
@@ -166,12 +166,9 @@ def test_a_did_tells_who_said_what_why_it_shows_so_and_how_far_it_has_come(sites
 
     unknown = nsync(cms, "log", "atlas:nothing")
     assert unknown.returncode == 1
-    assert "no statement about atlas:nothing is applied here; its home is atlas" in unknown.stderr
+    assert "atlas:nothing is not in the shared namespace here; its home is atlas" in unknown.stderr
     assert nsync(cms, "log", "nothing").returncode == 2
-    assert (
-        "there are statements about closed, doi, opendata, project"
-        in nsync(cms, "explain", "atlas:d1", "campaign").stderr
-    )
+    assert "these were: closed, doi, opendata, project" in nsync(cms, "explain", "atlas:d1", "campaign").stderr
 
 
 def test_an_own_did_that_was_never_shared_says_its_state(sites: list[Site]) -> None:
@@ -205,8 +202,8 @@ def test_a_withdrawal_is_in_words_for_people_and_unchanged_for_programs(sites: l
     assert "atlas has withdrawn atlas:d1 (reason: a slip)" in nsync(atlas, "did", "status", "atlas:d1").stdout
     withdraw(atlas, Did("atlas", "d1"), undo=True)
     text = nsync(atlas, "log", "atlas:d1").stdout
-    for words in ("withdrawn (reason: a slip)", "retracted", "the withdrawal is undone"):
-        assert f" atlas:d1: {words}\n" in text
+    for words in ("withdrew it, with the reason: a slip", "removed it", "undid the withdrawal"):
+        assert f" atlas {words} (" in text
     log = said(atlas, "log", "atlas:d1")["statements"]
     assert [row["said"] for row in log if row["about"] == "withdrawn of atlas:d1"] == ["('a slip', True)", "withdrawn"]
     assert list(log[0]) == ["author", "seq", "time", "about", "said", "standing", "why", "value"]

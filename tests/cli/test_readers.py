@@ -124,7 +124,7 @@ def test_readers_need_no_key_and_write_nothing(bed: Federation, atlas: PostgresS
 def test_nothing_is_written_into_a_database_without_statements(atlas: PostgresSite, postgres_server: Server) -> None:
     assert not atlas.query("SELECT name FROM nsync_kept WHERE name = 'index'"), "the secret of the index is made later"
     only_read(atlas, postgres_server)
-    assert "no statement about atlas:none is applied here" in nsync(atlas, "log", "atlas:none").stderr
+    assert "atlas:none is not in the shared namespace here" in nsync(atlas, "log", "atlas:none").stderr
     assert nsync(atlas, "diff").returncode == 0
 
 

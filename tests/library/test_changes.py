@@ -84,7 +84,7 @@ def test_what_a_revocation_makes_void_is_told():
 
 def test_another_given_charter_is_applied_and_told(tmp_path):
     url, (home, other) = f"sqlite:///{tmp_path}/db", CHARTER.organisations
-    with opened(url) as atlas, pytest.warns(UserWarning, match="to nobody"):
+    with opened(url) as atlas, pytest.warns(UserWarning, match="no member owns"):
         atlas.publish(dataset("mc:d"), strict=False)
         cursor = atlas.cursor()
     wider = replace(CHARTER, hash=bytes(16), organisations=(replace(home, scopes=("atlas", "mc")), other))

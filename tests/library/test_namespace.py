@@ -39,7 +39,7 @@ def test_two_stores_merge_and_answer_the_same(stores: tuple[Namespace, Namespace
     assert list(atlas.dids(opendata="PUBLIC")) == []
     assert atlas["atlas.shared:f1"].identity.size == 10
     assert atlas[Did("cms", "f1")] == cms["cms:f1"]
-    assert "stands, and is shown" in atlas.explain("atlas.shared:d1").text()
+    assert "(current" in atlas.explain("atlas.shared:d1").text()
     assert atlas.progress().applied == cms.progress().applied == 6
     assert not atlas.progress().behind
     atlas.publish(detach("atlas.shared:d1", "atlas.shared:f1"))

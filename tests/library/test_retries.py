@@ -93,7 +93,7 @@ def test_an_attachment_does_not_pass_for_shown_while_its_removal_waits(atlas, cm
     quietly(cms, release())
     settle(atlas, cms)
     quietly(cms, nsync.detach(D, F))
-    with pytest.raises(NoEffect, match="waits until the home publishes close"):
+    with pytest.raises(NoEffect, match="no effect until the home publishes close"):
         cms.publish(attach(D, F))
 
 
@@ -130,7 +130,7 @@ def test_a_retry_does_not_act_on_what_its_own_last_statements_did(atlas):
         atlas.publish(replace)
         assert content(atlas) == [F]
     for _ in range(2):
-        with pytest.warns(NoEffectWarning, match="waits until the home publishes close"):
+        with pytest.warns(NoEffectWarning, match="no effect until the home publishes close"):
             atlas.publish(dataset(E), close(E), attach(E, F), strict=False)
         assert content(atlas, E) == []
     with pytest.raises(NoEffect):
@@ -240,7 +240,7 @@ def test_a_job_that_runs_again_lifts_no_suspension(atlas, cms, job):
     cms.publish(opendata(D, "SUSPENDED"))
     atlas.pull(cms)
     heads = atlas.log.heads()
-    with pytest.raises(NoEffect, match=r"stays SUSPENDED.* republish=True"):
+    with pytest.raises(NoEffect, match=r"stays SUSPENDED\n.* republish=True"):
         atlas.publish(LIFTING[job], dataset(E))
     assert atlas.log.heads() == heads
     for _ in range(2):

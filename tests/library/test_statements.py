@@ -89,10 +89,14 @@ def test_all_that_is_said_can_be_read(store_url):
 
 
 WITHOUT_EFFECT = {
-    "cms has granted atlas none of create": dataset("cms.o:d"),
-    "scope lhcb to nobody.* and 27 more": list(release("lhcb:f", "lhcb:d")),
-    "shows no atlas.o:typo.* and 7 more": list(release("atlas.o:g", "atlas.o:typo")),
-    "waits until the home publishes close": [nsync.close(D), *release("atlas.o:g")],
+    "atlas may not create cms.o:d, because the scope cms.o belongs to cms\n  Ask cms to run: nsync grant add atlas cms.o write": dataset(
+        "cms.o:d"
+    ),
+    "no member owns the scope 'lhcb'.*\n  Your scopes begin with 'atlas'(.*\n)+and 29 more": list(
+        release("lhcb:f", "lhcb:d")
+    ),
+    "shows no atlas.o:typo(.*\n)+and 7 more": list(release("atlas.o:g", "atlas.o:typo")),
+    "no effect until the home publishes close": [nsync.close(D), *release("atlas.o:g")],
     "shows no RSE TAPE of atlas": nsync.replica(F, "TAPE"),
     "shows no atlas.o:x": set_metadata("atlas.o:x", "a", 1),
     IDENTITY_RULE: file(F, 99),

@@ -55,13 +55,14 @@ def test_other_content_within_one_call_is_left_out_with_its_replicas(atlas, coun
     said = [file(NEW, 2), files, [replica(NEW, "DISK", path) for path in paths]]
     with pytest.raises(nsync.NoEffect, match="never change"):
         atlas.publish(said)
-    with pytest.warns(NoEffectWarning, match=f"Without effect: {NEW}: .* replica of {NEW} "):
+    with pytest.warns(NoEffectWarning, match=f"Without effect: {NEW}: .* never change") as told:
         atlas.publish(said, strict=False)
+    assert f"replica of {NEW} " in str(told[0].message.reasons)
     assert (atlas[NEW].identity.size, atlas.urls(NEW), atlas.conflicts()) == (2, [], [])
 
 
 def test_no_text_passes_for_a_statement_that_waits(atlas):
-    with pytest.warns(NoEffectWarning, match="published. Without effect: [^;]*$"):
+    with pytest.warns(NoEffectWarning, match="published.\nWithout effect: .*\n  Ask cms .*$"):
         atlas.publish(nsync.set_metadata("cms:d", "note: it waits", 1), strict=False)
 
 
@@ -83,7 +84,7 @@ WAITING = {
 def test_a_statement_that_waits_acts_later_unless_its_advice_is_followed(atlas, case, is_cancelled):
     statement, awaited, effect = WAITING[case]
     atlas.publish(release())
-    with pytest.warns(NoEffectWarning, match="Not yet in effect: .*: it waits") as told:
+    with pytest.warns(NoEffectWarning, match="Not yet in effect: .*: it has no effect") as told:
         atlas.publish(statement, strict=False)
     if is_cancelled:
         advice = re.search("To cancel it, publish (.*)", told[0].message.reasons[0])[1]
@@ -173,7 +174,7 @@ def test_a_replica_can_get_its_state_in_the_call_that_states_it(atlas, count):
     for _ in range(2):
         atlas.publish(files, BAD)
         assert [found.state for found in atlas.replicas(NEW)] == ["BAD"]
-    with pytest.raises(nsync.NoEffect, match=r"Without effect: .* stays BAD; publish replica_state\(.*'AVAILABLE'\)"):
+    with pytest.raises(nsync.NoEffect, match=r"stays BAD\n  Publish replica_state\(.*'AVAILABLE'\)"):
         atlas.publish(replica(NEW, "DISK", "other"))
     atlas.publish(BAD, replica(NEW, "DISK", "other"))
     assert [(found.path, found.state) for found in atlas.replicas(NEW)] == [("other", "BAD")]

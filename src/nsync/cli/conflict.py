@@ -5,15 +5,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain, groupby, islice
+from operator import itemgetter
+from textwrap import indent
 from typing import TYPE_CHECKING
 
 import click
+from more_itertools import map_reduce
 
 from nsync.cli import library, param_types
 from nsync.cli.options import examples, json_option, yes_option
 from nsync.cli.output import as_json, fail, stream_json, warn
 from nsync.common import exit_codes
-from nsync.common.wording import counted
+from nsync.common.wording import by_sentence, counted
+from nsync.core.catalogue.explain import conflict_text
 from nsync.errors import some_of
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.status.parked import Batch
@@ -47,7 +51,11 @@ def conflict() -> None:
     epilog=examples("nsync conflict list", "nsync conflict list --all"),
 )
 @click.option(
-    "--all", "all_", is_flag=True, help=f"List more than {LISTED_MAX} facts for each reason, and those that only wait."
+    "--all",
+    "--verbose",
+    "all_",
+    is_flag=True,
+    help=f"List more than {LISTED_MAX} for each reason, and what only waits.",
 )
 @json_option("Print everything as JSON.")
 def list_(all_: bool, json_: bool) -> None:
@@ -249,6 +257,7 @@ class _Question(Dialogue):
 
 
 def _print_list(unresolved: Unresolved, all_: bool) -> None:
+    click.echo(_answer(unresolved))
     for note in unresolved.removals:
         click.echo(f"{note}\n  {note.advice}")
     _print_conflicts(unresolved, all_)
@@ -262,8 +271,17 @@ def _print_list(unresolved: Unresolved, all_: bool) -> None:
         _print_first((wait.reason for wait in leftovers), all_)
     for wait in unresolved.unapplied:
         click.echo(wait.lines())
-    if not unresolved:
-        click.echo("there is no conflict, and nothing is parked")
+
+
+def _answer(unresolved: Unresolved) -> str:
+    """Counts what is unresolved."""
+    conflicts, mine = unresolved.conflicts, sum(unresolved.instance in found.who for found in unresolved.conflicts)
+    first = "there is no conflict"
+    if conflicts:
+        first = f"{counted(len(conflicts), 'conflict')}, of which this instance can resolve {mine or 'none'}"
+    if not unresolved.blocked:
+        return f"{first}, and nothing is blocked"
+    return f"{first}; this Rucio cannot take {counted(unresolved.blocked, 'change')} of other members"
 
 
 def _print_details(unresolved: Unresolved) -> None:
@@ -271,15 +289,16 @@ def _print_details(unresolved: Unresolved) -> None:
         click.echo(f"{note}\n  missing: {some_of(unresolved.missing(note), DETAILS_MAX)}\n  {note.advice}")
     for conflict in unresolved.conflicts:
         _print_rule(conflict, unresolved.instance)
-        click.echo(f"  {_conflict_text(conflict)}\n    stamps: {conflict.conflict.stamps}")
-    for fact in unresolved.details(DETAILS_MAX):
-        click.echo(f"{fact['fact']}: parked with {fact['batch']} since {fact['since']}")
-        click.echo(f"  {fact['reason']}\n  in Rucio: {fact['here']}")
+        click.echo(f"  {_conflict_text(conflict, verbose=True)}")
+    for reason, facts in map_reduce(unresolved.details(DETAILS_MAX), itemgetter("reason")).items():
+        click.echo(f"parked: {by_sentence(reason)}")
+        for fact in facts:
+            click.echo(f"  {fact['fact']} (in Rucio: {fact['here']})")
     if (more := sum(unresolved.batches.values()) - DETAILS_MAX) > 0:
         click.echo(f"and {more} more (--json shows all)")
     for name, batch in unresolved.batch_reports().items():
-        summary = ", ".join(f"{count} {kind}{'s' if count > 1 else ''}" for kind, count in batch.waits.items())
-        click.echo(f"parked with {name}: {summary}\n  {batch.accept}")
+        summary = ", ".join(counted(count, "DID" if kind == "did" else kind) for kind, count in batch.waits.items())
+        click.echo(f"parked with {name} since {batch.since}: {summary}\n  {batch.accept}")
 
 
 def _print_conflicts(unresolved: Unresolved, all_: bool) -> None:
@@ -299,12 +318,8 @@ def _print_rule(conflict: OpenConflict, me: str) -> None:
     click.echo(f"conflict: {conflict.conflict.rule}\n  who must act: {who or 'nobody; those who could have left'}")
 
 
-def _conflict_text(conflict: OpenConflict) -> str:
-    outcome = conflict.conflict
-    return (
-        f"{conflict.key}\n    in effect:  {outcome.winner}\n    overruled:  {outcome.loser}\n"
-        f"    to resolve: {outcome.resolve}"
-    )
+def _conflict_text(conflict: OpenConflict, verbose: bool = False) -> str:
+    return f"{conflict.key}\n{indent(conflict_text(conflict.conflict, verbose), '    ')}"
 
 
 def _print_parked(waits: Iterable[Wait], all_: bool, advises: bool = True) -> None:
@@ -313,7 +328,7 @@ def _print_parked(waits: Iterable[Wait], all_: bool, advises: bool = True) -> No
     for reason, grouped in groupby(waits, key=lambda wait: wait.reason):
         alike = iter(grouped)
         first = next(alike)
-        click.echo(f"{'hidden' if first.cause is library.reasons.Cause.HIDDEN else 'parked'}: {reason}")
+        click.echo(f"{'hidden' if first.cause is library.reasons.Cause.HIDDEN else 'parked'}: {by_sentence(reason)}")
         _print_first(map(_parked_text, chain([first], alike)), all_)
         if advises:
             click.echo(f"  to do: {first.advice}")
@@ -333,4 +348,4 @@ def _print_first(texts: Iterator[str], all_: bool) -> None:
 
 def _print_waiting(count: int) -> None:
     if count:
-        click.echo(f"{count} {'facts wait' if count > 1 else 'fact waits'} for these (--all lists all)")
+        click.echo(f"{count} {'more changes wait' if count > 1 else 'more change waits'} for these (--all lists all)")

@@ -13,6 +13,7 @@ from nsync.cli.did import confirm, hide, kept, list_, release, unhide, withheld
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
 from nsync.cli.withdraw import withdraw, withdrawn
+from nsync.common.wording import counted
 from nsync.core.namespace.keys import SUSPENDED
 
 OPS_READ_MAX = 100_000
@@ -29,39 +30,41 @@ _limit_option = click.option(
 @click.command(epilog=examples("nsync log atlas.open:run1", "nsync log atlas.open:run1 --limit 1000"))
 @click.argument("did", type=param_types.DID_OR_DOI)
 @_limit_option
+@click.option("--verbose", is_flag=True, help="Also show the position of each change in its author's log.")
 @json_option()
-def log(did: str, limit: int, json_: bool) -> None:
-    """List all statements about DID (SCOPE:NAME, or a DOI): their author, their position in the
-    author's log, their time by the author's clock, and their effect.
+def log(did: str, limit: int, verbose: bool, json_: bool) -> None:
+    """List all changes of DID (SCOPE:NAME, or a DOI): when, by whom, what, and whether it is still
+    current.
 
-    This includes its attachments to and from other DIDs, and its replicas. The order is causal: a
-    statement comes after all statements that its author had seen.
+    This includes its attachments to and from other DIDs, and its replicas. Times are UTC, by the
+    author's clock. A change comes after all changes that its author had seen.
 
-    Exit codes: 0 done, 1 failed, or there are no statements.
+    Exit codes: 0 done, 1 failed, or the DID is not shared.
     """
     report = library.did_report.log(library.did_report.did_in(did), limit)
     if json_:
         as_json(report.as_json())
         return
     for statement in report.statements:
-        click.echo(texts.statement(statement))
+        click.echo(statement.line.text(verbose))
     if report.cut:
-        click.echo(f"older statements are left out (--limit, now {limit})")
+        click.echo(f"older changes are left out (--limit, now {limit})")
 
 
 @click.command(epilog=examples("nsync explain atlas.open:run1", "nsync explain doi:10.5072/atlas.1 opendata"))
 @click.argument("did", type=param_types.DID_OR_DOI)
 @click.argument("field", type=param_types.NAME, required=False)
 @_limit_option
+@click.option("--verbose", is_flag=True, help="Also show what would change each value, and positions in the logs.")
 @json_option()
-def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
-    """Explain what the catalogue shows of DID (SCOPE:NAME, or a DOI), or of one FIELD of it.
+def explain(did: str, field: Optional[str], limit: int, verbose: bool, json_: bool) -> None:
+    """Explain why DID (SCOPE:NAME, or a DOI), or one FIELD of it, has its current value.
 
-    The output has all statements, the merge rule that decided, the conflicts, what would change the
-    result, and why something is parked here. FIELD is one of closed, opendata, doi, record,
-    opendata_meta, a metadata column, or json.KEY.
+    Below each value are the changes that have led to it, and the merge rule that decided. The
+    output also has the conflicts, and what is parked here. FIELD is one of closed, opendata,
+    doi, record, opendata_meta, a metadata column, or json.KEY.
 
-    Exit codes: 0 done, 1 failed, or there are no statements.
+    Exit codes: 0 done, 1 failed, or the DID is not shared.
     """
     report = library.did_report.explain(library.did_report.did_in(did), field, limit)
     if json_:
@@ -69,10 +72,12 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
         return
     if report.opendata == SUSPENDED:
         click.echo(f"{report.did} is SUSPENDED: readers cannot access it, but it is still shared")
-    for explanation in report.explanations:
-        click.echo(explanation.text())
-    for fact, reason in report.parked.items():
-        click.echo(f"parked here: {fact}\n  {reason}")
+    first, *others = report.explanations
+    click.echo(first.text(verbose))
+    for explanation in others:  # all have the conflicts of the DID
+        click.echo(explanation._replace(conflicts=()).text(verbose))
+    for line in texts.wait_lines(report.waits, verbose):
+        click.echo(line)
 
 
 @click.command(
@@ -82,29 +87,32 @@ def explain(did: str, field: Optional[str], limit: int, json_: bool) -> None:
 )
 @click.argument("did", type=param_types.DID_OR_DOI)
 @_limit_option
+@click.option("--verbose", is_flag=True, help="Also list all that waits, and count the changesets of each member.")
 @json_option()
-def did_status(did: str, limit: int, json_: bool) -> None:
-    """Show where the changes of DID (SCOPE:NAME, or a DOI) are in effect, and its state here.
+def did_status(did: str, limit: int, verbose: bool, json_: bool) -> None:
+    """Show the state of DID (SCOPE:NAME, or a DOI) here, which members have its latest changes, and
+    what to do if something is wrong.
 
-    "last change" is "in effect" if no change of DID or of its content waits here, and an instance
-    reports that it has written them all into its Rucio. Otherwise it is "only stored" or "unknown".
+    A member is "up to date" if no change of DID or of its content waits here, and the member
+    reports that it has written them all into its Rucio. After 'nsync did redact', the output also
+    says who has removed the old values, and which are left. A --limit above 1000 also lets that
+    much content be compared row by row.
 
-    "has (reported)" counts the changesets that an instance has by its own last report. "has seen
-    (signed)" counts those for which a signature of that instance proves it. The lines below the
-    table say whether DID is suspended, whether it is complete here, why each change waits, and
-    what to do next. A --limit above 1000 also lets that much content be compared row by row.
-    After 'nsync did redact', they also say who has removed the old values, and which are left.
-
-    Exit codes: 0 done, 1 failed, or there are no statements.
+    Exit codes: 0 done, 1 failed, or the DID is not shared.
     """
     report = library.did_report.status(library.did_report.did_in(did), limit)
     redaction = library.redacting.report(report.did)
     if json_:
         as_json({**report.as_json(), "redaction": redact.report_json(redaction)})
         return
-    texts.did_table(report).print(texts.did_title(report))
-    for line in texts.did_lines(report):
+    click.echo(texts.did_answer(report))
+    width = max(map(len, report.progress.instances))
+    for name, state in texts.did_table(report).rows:
+        click.echo(f"  {name:{width}}  {state}")
+    for line in texts.did_lines(report, verbose):
         click.echo(line)
+    if verbose:
+        texts.changeset_table(report).print(f"of its {counted(report.progress.changesets, 'changeset')} here")
     redact.print_report(report.did, redaction)
     if report.cut:
         click.echo(f"older changesets are left out (--limit, now {limit} ops)")

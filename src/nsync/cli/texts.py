@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import groupby
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Optional
 
+from more_itertools import map_reduce, unique_everseen
+
+from nsync.cli import library
 from nsync.cli.output import TextTable
-from nsync.common.wording import age, counted, size
+from nsync.common.wording import age, by_sentence, counted, size
 from nsync.core.catalogue.readings import shown
 from nsync.core.namespace.keys import PUBLIC, SUSPENDED
 from nsync.errors import some_of
@@ -16,7 +19,6 @@ from nsync.transport.peer_state import SIGN_AHEAD_MS_MAX
 
 if TYPE_CHECKING:
     from nsync.curation.did_report import DidStatus
-    from nsync.curation.provenance import StatementReport
     from nsync.instance.state import HomeStatus
     from nsync.monitoring.peers import PeerReport
     from nsync.rucio_bridge.diagnosis.reasons import Wait
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
 SCOPES_SHOWN = 3
 """Limits the scopes of one organisation in a table. --json has all."""
 WAITS_SHOWN = 5
-"""Limits the reasons with one cause that a report of one DID prints. --json has more."""
+"""Limits the reasons with one fix that a report of one DID prints without --verbose."""
 FILES_SHOWN = 20
 """Limits the files that a report of one DID names. --json has all."""
 OPS_READ = 200
@@ -95,70 +97,77 @@ def ago(then_ms: Optional[int], now_ms: int) -> str:
 # ---- one DID
 
 
-def statement(statement: StatementReport) -> str:
-    """Returns one entry of `nsync log`."""
-    return f"{statement.time} {statement.author} {statement.seq} {statement.words}"
+_EFFECTS = {"in effect": "up to date", "only stored": "received, but not in effect", "unknown": "not known"}
+"""The words for people, by the effects of `--json`."""
 
 
-def did_title(status: DidStatus) -> str:
-    """Returns the title of `did_table`."""
-    total, seen = status.progress.changesets, status.progress.acknowledged
-    return f"changesets with statements about {status.did}: {total}; its home has seen {seen}"
+def did_answer(status: DidStatus) -> str:
+    """Says in one sentence what a DID is here, and below it what its title and DOI are."""
+    named = {"title": status.title, "DOI": status.doi}
+    return "\n".join([_did_state(status), *(f"  {label}: {value}" for label, value in named.items() if value)])
+
+
+def _did_state(status: DidStatus) -> str:
+    did, here, verdict = status.did, status.state_here, status.verdict
+    if status.withdrawal is not None:
+        return f"{status.withdrawal}."
+    if status.shown is None:
+        return f"{did} is not in the shared namespace; 'nsync log {shlex.quote(str(did))}' shows why."
+    if here != status.opendata and here is not None:
+        why = ", and that is not published yet" if status.is_unpublished else " only"
+        return f"{did} is {here} in this Rucio{why}. For the other members it is {status.opendata or 'not open data'}."
+    state = f"a {status.opendata or 'shared'} {status.shown}"
+    if status.parked:
+        return f"{did} is {state}, but {'changes of it are' if status.row else 'it is'} blocked from this Rucio."
+    if status.row is None:
+        return f"{did} is {state}, but it is not in this Rucio."
+    if verdict is None:
+        return f"{did} is {state}."
+    files = "" if verdict.cause else f" ({counted(verdict.files, 'file')})"
+    return f"{did} is {state}, and {verdict.state} here{files}."
 
 
 def did_table(status: DidStatus) -> TextTable:
-    """Returns how many of the changesets about a DID each instance has, and their effect."""
-    total, rows = status.progress.changesets, []
+    """Returns for each instance whether the changes of a DID are in effect there."""
+    below = set(map(str, status.waits))  # `did_lines` has these, with their advice
+    rows = []
     for name, progress in sorted(status.progress.instances.items()):
-        has = "?" if progress.has is None else f"{progress.has} of {total}"
-        if name == status.instance:
-            has = f"{total} of {total} (here)"
-        rows.append((name, progress.effect, str(progress.said), has, f"{progress.saw} of {total}"))
-    return TextTable(("instance", "last change", "made", "has (reported)", "has seen (signed)"), rows)
+        state = _EFFECTS[progress.effect]
+        if progress.why and progress.why not in below:
+            state += f": {progress.why}"
+        elif name == status.instance and status.is_unpublished:
+            state = "has changes that are not published"
+        rows.append((name, state))
+    return TextTable(("member", "state"), rows)
 
 
-def did_lines(status: DidStatus) -> Iterator[str]:
-    """Yields what this instance has of a DID, and what is wrong with it."""
-    by_reason: dict[tuple[str, str], list[str]] = {}
+def changeset_table(status: DidStatus) -> TextTable:
+    """Returns how many of the changesets about a DID each instance has."""
+    rows = []
     for name, progress in sorted(status.progress.instances.items()):
-        if progress.why:
-            by_reason.setdefault((progress.effect, progress.why), []).append(name)
-    # A long reason is printed once, below, where its advice follows it.
-    below = {str(wait): f"see '{wait.cause.value}' below" for wait in status.waits}
-    for (effect, why), names in by_reason.items():
-        yield f"{effect} at {', '.join(names)}: {below.get(why, why)}"
-    yield f"shown: {status.shown or 'nothing'}"
-    if status.withdrawal is not None:
-        yield str(status.withdrawal)
-    elif status.opendata == SUSPENDED:
-        listing = "may still show it here, as rows are parked" if status.parked else "leaves it out"
-        yield (
-            f"open data: SUSPENDED. Rucio's open-data listing {listing}, and it is still shared;"
-            " 'nsync did withdraw' at its home takes it back"
-        )
+        has = status.progress.changesets if name == status.instance else progress.has
+        rows.append((name, str(progress.said), "?" if has is None else str(has), str(progress.saw)))
+    return TextTable(("member", "made", "has (reported)", "has seen (signed)"), rows)
+
+
+def did_lines(status: DidStatus, verbose: bool = False) -> Iterator[str]:
+    """Yields what is wrong with a DID: each cause once, with its fix below it."""
+    if status.withdrawal is None and status.opendata == SUSPENDED == status.state_here:
+        listing = "may still show it here" if status.parked else "leaves it out"
+        yield f"Rucio's open-data listing {listing}. It is still shared, until its home runs 'nsync did withdraw'."
     elif status.is_outdated and status.opendata == PUBLIC:
         yield "readers without an account do not get it here, nor see it in lists, until its change is written"
     if status.still_public:
         yield _still_public(status)
     yield from status.containers.values()
-    yield f"row in Rucio: {'yes' if status.has_row else 'no'}"
-    if (verdict := status.verdict) is not None:
-        is_below = verdict.cause == "parked" and status.parked and verdict.example
-        text = verdict.text.replace(verdict.example, "see below") if is_below else verdict.text
-        why = f"{verdict.cause}: {text}" if verdict.cause else f"files: {verdict.files}"
-        to_do = f"\n  to do: {verdict.fix}" if verdict.fix else ""
-        yield f"{verdict.state} here ({why}){to_do}"
-    if (hidden := status.not_public) is not None:
-        yield (
-            f"readers get it as incomplete: {hidden.parts} of the files or datasets in it"
-            f" {'is' if hidden.parts == 1 else 'are'} SUSPENDED or not public, such as {hidden.example}"
-            f"\n  to do: {hidden.home or 'its home'} makes that PUBLIC, or a curator of {status.did} detaches it"
-        )
-    yield from _wait_lines(status.waits)
+    if (verdict := status.verdict) is not None and verdict.cause and not status.waits_explain_verdict:
+        to_do = f"\n  to do: {by_sentence(verdict.fix)}" if verdict.fix else ""
+        yield f"{verdict.cause}: {verdict.text}{to_do}"
+    yield from wait_lines(status.waits, verbose)
     for difference in status.differences:
         if difference.wait is None:
-            what = shown(difference.field or difference.what)
-            yield f"{difference.standing}: {difference.fact}: {what}\n  to resolve: {difference.resolve}"
+            what = f"{shown(difference.field)} of {difference.fact}" if difference.field else difference.fact
+            yield f"{difference.standing}: {what} differs from what is shared\n  to do: {difference.resolve}"
 
 
 def _still_public(status: DidStatus) -> str:
@@ -174,9 +183,11 @@ def _still_public(status: DidStatus) -> str:
     )
 
 
-def _wait_lines(waits: Iterable[Wait]) -> Iterator[str]:
-    for cause, grouped in groupby(waits, key=lambda wait: wait.cause):
-        alike = list(grouped)
-        yield from (wait.lines() for wait in alike[:WAITS_SHOWN])
-        if len(alike) > WAITS_SHOWN:
-            yield f"{cause.value}: at least {len(alike) - WAITS_SHOWN} more"
+def wait_lines(waits: Sequence[Wait], verbose: bool) -> Iterator[str]:
+    """Yields each reason once, and each fix once, after the reasons that have it. Only `verbose`
+    names each fact, also those that merely wait for another one."""
+    causes = [wait for wait in waits if verbose or wait.cause is not library.reasons.Cause.BEHIND_PARKED]
+    for alike in map_reduce(causes or waits, lambda wait: (wait.cause, wait.advice)).values():
+        *others, last = alike if verbose else islice(unique_everseen(alike, lambda wait: wait.reason), WAITS_SHOWN)
+        yield from (f"{wait.cause.value}: {by_sentence(str(wait))}" for wait in others)
+        yield last.lines(more=len(alike) - len(others) - 1)

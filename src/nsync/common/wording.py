@@ -54,6 +54,11 @@ def one_line(text: str) -> str:
     return " ".join("".join(char if char.isprintable() else " " for char in text).split())
 
 
+def by_sentence(text: str) -> str:
+    """Returns a long text with each further sentence on an indented line of its own."""
+    return re.sub(r"\. (?=[A-Z])", ".\n  ", text)
+
+
 def quoted(text: str) -> str:
     """Returns a word that others have written, so that it cannot pass for a part of the message or
     control a terminal. Unless it is plain, it stands in quotes, with escapes."""

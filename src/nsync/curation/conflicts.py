@@ -259,6 +259,11 @@ class Unresolved:
         return self._waits.why(causes=[Cause.LEFTOVER])
 
     @property
+    def blocked(self) -> int:
+        """Returns how many facts are parked, without the hidden ones and the leftovers."""
+        return parked.count_waiting(self._tx.connection)
+
+    @property
     def waiting(self) -> int:
         """Returns how many facts only wait for others that are not hidden."""
         shown = (batch for batch in self._all_batches.values() if batch.kind is not BatchKind.HIDDEN)

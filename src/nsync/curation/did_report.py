@@ -27,17 +27,28 @@ from nsync.instance import names
 from nsync.instance.names import no_doi, with_doi
 from nsync.instance.open import snapshot
 from nsync.records import doi
+from nsync.records.description import describe
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.completeness import CurrentVerdicts, NotPublic, current_sums, not_public
 from nsync.rucio_bridge.diagnosis.drift import OUTRULED, Comparison, Difference
 from nsync.rucio_bridge.diagnosis.extent import CONTENT_LINKS, Extent, of_did
-from nsync.rucio_bridge.diagnosis.reasons import INCOMING, OF_LOGS, OLD_ANSWERS, OUTGOING, PARKING, Cause, Wait, Waits
+from nsync.rucio_bridge.diagnosis.reasons import (
+    INCOMING,
+    OF_LOGS,
+    OLD_ANSWERS,
+    OUTGOING,
+    PARKING,
+    WITHHOLDING,
+    Cause,
+    Wait,
+    Waits,
+)
 from nsync.rucio_bridge.status import outdated, public_containers
 from nsync.rucio_bridge.sums import ReaderSums
 from nsync.store import withdrawn, withheld
 from nsync.store.catalogue import withdrawals
-from nsync.store.comparisons import DUE, Verdict
+from nsync.store.comparisons import DUE, PARKED, WITHHELD, Verdict
 from nsync.store.peers import peer_table
 from nsync.store.sql.queries import using_indexes
 
@@ -63,7 +74,7 @@ class DidLog(NamedTuple):
         """Returns what `nsync log --json` prints."""
         statements = [{**statement._asdict(), "about": str(statement.about)} for statement in self.statements]
         for statement in statements:
-            del statement["words"]
+            del statement["line"]
         return {"did": str(self.did), "statements": statements, "cut": self.cut}
 
 
@@ -72,7 +83,7 @@ class DidExplained(NamedTuple):
 
     did: Did
     explanations: list[Explanation]
-    parked: dict[str, str]
+    waits: list[Wait]
     opendata: Optional[str]
     """PUBLIC, SUSPENDED, or None."""
 
@@ -87,7 +98,8 @@ class DidExplained(NamedTuple):
             }
             for explanation in self.explanations
         ]
-        return {"did": str(self.did), "opendata": self.opendata, "explanations": explanations, "parked": self.parked}
+        parked = _parked(self.waits)
+        return {"did": str(self.did), "opendata": self.opendata, "explanations": explanations, "parked": parked}
 
 
 class DidStatus(NamedTuple):
@@ -100,13 +112,16 @@ class DidStatus(NamedTuple):
     """Its type, size and checksums in the catalogue; None if the catalogue does not show it."""
     opendata: Optional[str]
     """PUBLIC, SUSPENDED, or None."""
-    has_row: bool
+    row: Optional[DidEntry]
+    """What this Rucio has of it; None if it has no row."""
     waits: list[Wait]
     """Why changes of it or of its content wait here."""
     differences: list[Difference]
     verdict: Optional[Verdict]
     cut: bool
     """Tells whether there are older changesets."""
+    title: str = ""
+    doi: Optional[str] = None
     withdrawal: Optional[withdrawals.StatedWithdrawal] = None
     is_outdated: bool = False
     """Tells whether readers without an account lack it, since a change of it waits here (R9.4)."""
@@ -121,6 +136,24 @@ class DidStatus(NamedTuple):
     def parked(self) -> dict[str, str]:
         """Returns the reasons of its parked facts."""
         return _parked(self.waits)
+
+    @property
+    def waits_explain_verdict(self) -> bool:
+        """Tells whether the waits name the cause for which it is not complete."""
+        explaining = {PARKED: PARKING, WITHHELD: WITHHOLDING | {Cause.AT_HOME}, DUE: {Cause.UNSIGNED}}
+        causes = explaining.get(self.verdict.cause, ()) if self.verdict else ()
+        return any(wait.cause in causes for wait in self.waits)
+
+    @property
+    def state_here(self) -> Optional[str]:
+        """Returns the open-data state that users of this Rucio see. A parked DID may have the row
+        of a private one."""
+        return self.opendata if self.row is None or str(self.did) in self.parked else self.row.opendata
+
+    @property
+    def is_unpublished(self) -> bool:
+        """Tells whether the peers lack a change that was made here."""
+        return any(map(_keeps_from_peers, self.waits))
 
     def as_json(self) -> dict[str, Any]:
         """Returns what `nsync did status --json` prints."""
@@ -138,7 +171,7 @@ class DidStatus(NamedTuple):
             "changesets": self.progress.changesets,
             "acknowledged": self.progress.acknowledged,
             "instances": {name: instance._asdict() for name, instance in self.progress.instances.items()},
-            "here": {"shown": self.shown, "row": self.has_row, "parked": self.parked, "differences": drift},
+            "here": {"shown": self.shown, "row": self.row is not None, "parked": self.parked, "differences": drift},
             "comparison": self.verdict and self.verdict.as_json(),
             "not_public": self.not_public.parts if self.not_public else 0,
             "still_public": [
@@ -187,13 +220,11 @@ def explain(did: Did, field: Optional[str], limit: int) -> DidExplained:
         if explanations := provenance.explain_did(tx.catalogue, did, field, limit):
             entry = tx.catalogue.entries([did]).get(did)
             state = entry.opendata if isinstance(entry, DidEntry) else None
-            parked = _parked(Waits(tx).why(Extent(_facts(did, history)), PARKING))
-            return DidExplained(did, explanations, parked, state)
+            waits = list(Waits(tx).why(Extent(_facts(did, history)), PARKING))
+            return DidExplained(did, explanations, waits, state)
     stated = sorted({str(key[1]) for key in history.keys if key[2:] == tuple(did)})
-    other_fields = f"; there are statements about {', '.join(stated)}" if stated else ""
-    raise NoStatements(
-        f"there is no statement about the field {field!r} of {did}{other_fields}{hint(field or '', stated)}"
-    )
+    other_fields = f"; these were: {', '.join(stated)}" if stated else ""
+    raise NoStatements(f"the field {field!r} of {did} was never set{other_fields}{hint(field or '', stated)}")
 
 
 def status(did: Did, limit: int) -> DidStatus:
@@ -221,7 +252,7 @@ def _why_unknown(tx: RucioTransaction, did: Did) -> str:
     arrived."""
     extent, waits = of_did(tx, did, links_max=0), Waits(tx)
     home, row = tx.charter.home(did.scope), tx.rows.read_states([did]).get(did)
-    beginning, is_own = f"no statement about {did} is applied here", tx.charter.is_home(tx.me, did.scope)
+    beginning, is_own = f"{did} is not in the shared namespace here", tx.charter.is_home(tx.me, did.scope)
 
     # Without a row here, nothing of it can wait to leave. Its content does not keep it back.
     extent, causes = extent._replace(facts={did, *extent.above, *tx.rows.links_above([did])}, is_listed=True), INCOMING
@@ -231,7 +262,7 @@ def _why_unknown(tx: RucioTransaction, did: Did) -> str:
         return f"{beginning}: it, or a collection that holds it, is withdrawn; see 'nsync did withdrawn'"
     if row is not None and is_only_in_doubt and _is_meant_to_be_shared(tx, did, extent):
         found += list(waits.why(Extent([did], unpublished=[did]), OUTGOING))
-    whose = "the charter delegates its scope to nobody" if home is None else f"its home is {home.name}"
+    whose = "no member owns its scope" if home is None else f"its home is {home.name}"
     if is_only_in_doubt and (missing := names.no_did(tx.connection, tx.charter, did)):
         whose += f"; {missing}"
     if found:
@@ -283,10 +314,12 @@ def _status(tx: RucioTransaction, did: Did, history: DidHistory, limit: int = 0)
         shown=None if entry is None else shown(entry.identity),
         opendata=None if entry is None else entry.opendata,
         differences=differences,
-        has_row=did in tx.rows.read([did]),
+        row=row if isinstance(row := tx.rows.read([did]).get(did), DidEntry) else None,
         waits=waits,
         verdict=verdict,
         cut=history.cut,
+        title="" if entry is None else describe(entry.document, entry.metadata).title,
+        doi=None if entry is None else entry.doi,
         withdrawal=withdrawals.covering(tx.catalogue, [did]).get(did),
         is_outdated=bool(outdated.among(tx.connection, [did])),
         not_public=not_public(current_sums(tx, kind=ReaderSums), did) if is_summed else None,
@@ -330,12 +363,18 @@ def _known_effects(
     # Where the home's last change is not known, nobody is known to have it.
     of_home = () if tx.charter.is_home(tx.me, did.scope) else (*OF_LOGS, Cause.AT_HOME)
     unsent = [str(wait) for wait in waits if _keeps_from_peers(wait) or wait.cause in of_home]
-    unsent += [f"a change of {found.fact} is outruled" for found in differences if _is_outruled(found)]
+    unsent += [
+        f"a change of {found.fact} that was made here waits, or is overruled"
+        for found in differences
+        if _is_outruled(found)
+    ]
     if are_answers_old:
         unsent.append(OLD_ANSWERS)
     effects = {instance.name: Effect(UNKNOWN, unsent[0]) for instance in tx.charter.instances} if unsent else {}
     unwritten = next((wait for wait in waits if wait.cause in INCOMING - {Cause.LEFTOVER}), None)
     if unwritten is None:
-        return {**effects, tx.me.name: Effect(IN_EFFECT)}
+        lifted = next((found.fact for found in differences if found.is_lifted_suspension), None)
+        here = Effect(STORED, f"{lifted} was made PUBLIC again in this Rucio") if lifted else Effect(IN_EFFECT)
+        return {**effects, tx.me.name: here}
     state = UNKNOWN if unwritten.cause in (Cause.AT_HOME, Cause.UNRECEIVED) else STORED
     return {**effects, tx.me.name: Effect(state, str(unwritten))}

@@ -16,14 +16,13 @@ from typing import Any, NamedTuple, Optional, Union
 from sqlalchemy import select
 
 from nsync.core.catalogue.explain import Explanation, StatementLine
-from nsync.core.catalogue.readings import shown
+from nsync.core.catalogue.inventory import is_compared
 from nsync.core.charter.charter import Instance, Organisation, Place
-from nsync.core.charter.permissions import EFFECTIVE
 from nsync.core.log.branches import LogPosition, passes, path_to
 from nsync.core.log.heads import Head
 from nsync.core.namespace import blanks, fields, large_values
 from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_of, typed_key
-from nsync.crdt import Dot, Slot
+from nsync.crdt import Dot
 from nsync.crdt.clock import Stamp
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.diagnosis.extent import Extent, within, writers_of
@@ -31,7 +30,6 @@ from nsync.rucio_bridge.diagnosis.reasons import SEARCHED_MAX
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.index import ITSELF, LINK, OTHER_END
-from nsync.store.catalogue.withdrawals import is_reason
 from nsync.store.logs.branches import Branches
 from nsync.store.logs.progress import believed_heads
 from nsync.store.peers.peer_record import PeerRecord
@@ -58,8 +56,8 @@ class StatementReport(NamedTuple):
     why: str
     value: Optional[str]
     """The whole document or JSON value, as text; None for other statements, and once redacted."""
-    words: str
-    """The statement and its effect for people, in two lines."""
+    line: StatementLine
+    """The same for people."""
 
 
 class DidHistory(NamedTuple):
@@ -118,10 +116,9 @@ def statement_reports(state: Catalogue, history: DidHistory) -> list[StatementRe
             if statement.position in by_position:
                 value = texts.get(statement.slot.dot)
                 if _is_redacted(state, statement.position, key):
-                    line, value = line._replace(said=REDACTED), None
-                words = _in_words(key, statement.slot, line)
+                    line, value = line._replace(said=REDACTED, action=f"set {key} to a value that is {REDACTED}"), None
                 report = StatementReport(
-                    line.author, line.seq, line.time, key, line.said, line.outcome, line.standing, value, words
+                    line.author, line.seq, line.time, key, line.said, line.outcome, line.standing, value, line
                 )
                 by_position[statement.position].append(report)
     reports = []
@@ -142,28 +139,6 @@ def _is_redacted(state: Catalogue, position: LogPosition, key: Key) -> bool:
     if not isinstance(key, Attribute):
         return False
     return orders.is_redacted(state, position, {key, Attribute(key.fact, large_values.large_field(key.field))})
-
-
-def _in_words(key: Key, slot: Slot, line: StatementLine) -> str:
-    """Describes a statement. Programs get "withdrawn" for any retraction, but for people that word
-    means 'nsync did withdraw'."""
-    effect = f"{line.outcome}: {line.standing}"
-    if isinstance(key, Attribute) and key.field == fields.WITHDRAWN and (words := _withdrawal_in_words(slot)):
-        return f"{key.fact}: {words}\n  {EFFECTIVE if line.outcome == EFFECTIVE else effect}"
-    return f"{key}: {'retracted' if slot.retract else line.said}\n  {effect}"
-
-
-def _withdrawal_in_words(slot: Slot) -> Optional[str]:
-    """Describes what `withdrawals.statement` has written; None for a value of another form."""
-    if slot.retract:
-        return "the withdrawal is undone"
-    if type(slot.value) is not tuple or list(map(type, slot.value[:2])) != [str, bool]:
-        return None
-    reason, is_finished, *within = slot.value
-    words = "withdrawn" if is_finished else "the withdrawal has begun"
-    if within:
-        words += f" with {':'.join(map(shown, within[:2]))}"
-    return f"{words} (reason: {reason if is_reason(reason) else '?'})" if reason else words
 
 
 def explain_did(state: Catalogue, did: Did, field: Optional[str], newest: int) -> list[Explanation]:
@@ -330,8 +305,14 @@ def _effect_at(state: Catalogue, peer: PeerRecord, did: Did, ends: Sequence[LogP
     # A peer names only its newest batches, and a batch can take in the facts of any other one.
     if report.parked or report.unwritten:
         return Effect(UNKNOWN, f"it has parked or postponed some changes; {ask} says whether they concern this DID")
-    if (cause := dict(report.examples).get(str(did))) in _CANNOT_STORE:
+    examples = dict(report.examples)
+    if (cause := examples.get(str(did))) in _CANNOT_STORE:
         return Effect(STORED, f"it cannot store some values ({cause}); {ask} says what to do")
+    # A peer compares the collections whose rows are PUBLIC, and names only the first that differ.
+    if cause is not None and not is_compared(state.entries([did]).get(did)):
+        return Effect(STORED, f"its Rucio has this DID as PUBLIC; {ask} says what to do")
+    if cause is None and report.incomplete > len(examples) and comparisons.EDITED in examples.values():
+        return Effect(UNKNOWN, f"its users have changed shared data; {ask} says whether that concerns this DID")
     return Effect(IN_EFFECT)
 
 

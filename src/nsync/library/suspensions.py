@@ -29,8 +29,8 @@ def without_lifting(
     if not kept:
         return ops
     for did in kept:
-        advice = f"to lift that, publish opendata({str(did)!r}, 'PUBLIC', republish=True)"
-        without_effect.tell(Reason(f"the state of {did}: it stays SUSPENDED; {advice}"))
+        advice = f"To lift that, publish opendata({str(did)!r}, 'PUBLIC', republish=True)"
+        without_effect.tell(Reason(f"the state of {did}: it stays SUSPENDED", fix=advice))
     states = {open_data_key(did) for did in kept}
     return [rest for op in ops for rest in packing.without(op, states)]
 

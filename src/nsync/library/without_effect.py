@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import NamedTuple
 
+from more_itertools import unique_everseen
+
+from nsync.common.wording import counted
 from nsync.errors import NoEffect, NoEffectWarning
 
 REASONS_MAX = 100
 """For how many statements the reason is stored. The others are counted."""
+CAUSES_MAX = 3
+"""How many causes a message names."""
 
 
 class Reason(NamedTuple):
@@ -17,9 +24,13 @@ class Reason(NamedTuple):
     text: str
     cancel: str = ""
     """The statement that takes it back, if it is signed and can still take effect."""
+    fix: str = ""
+    """What to do, as a sentence. Statements with the same fix have the same cause."""
 
-    def __str__(self) -> str:
-        return f"{self.text}. To cancel it, publish {self.cancel}" if self.cancel else self.text
+    def sentences(self) -> list[str]:
+        """Returns the text, and what the program's author can do."""
+        cancel = self.cancel and f"To cancel it, publish {self.cancel}"
+        return [sentence for sentence in (self.text, self.fix, cancel) if sentence]
 
 
 @dataclass
@@ -43,10 +54,26 @@ class WithoutEffect:
 
     def as_warning(self, outcome: str) -> NoEffectWarning:
         """Returns the warning for a changeset that was signed."""
-        waiting = [str(reason) for reason in self.reasons if reason.cancel]
-        return NoEffectWarning(outcome, list(map(str, self.reasons)), self.count, waiting)
+        labelled = [
+            reason._replace(text=f"{'Not yet in effect' if reason.cancel else 'Without effect'}: {reason.text}")
+            for reason in self.reasons
+        ]
+        return NoEffectWarning(self._message(outcome, labelled), _texts(self.reasons), self.count)
 
     def as_error(self) -> NoEffect:
         """Returns the error for a changeset that was not signed, so that none needs cancelling."""
-        waiting = [reason.text for reason in self.reasons if reason.cancel]
-        return NoEffect("nothing is published", [reason.text for reason in self.reasons], self.count, waiting)
+        reasons = [reason._replace(cancel="") for reason in self.reasons]
+        return NoEffect(self._message("nothing is published", reasons), _texts(reasons), self.count)
+
+    def _message(self, outcome: str, reasons: Sequence[Reason]) -> str:
+        """Returns the outcome, and then the first causes, each with its fix on a line of its
+        own."""
+        causes = list(islice(unique_everseen(reasons, lambda reason: reason.fix or reason.text), CAUSES_MAX))
+        lines = [f"{outcome}.", *("\n  ".join(cause.sentences()) for cause in causes)]
+        if more := self.count - len(causes):
+            lines.append(f"and {counted(more, 'more statement')}; the attribute `reasons` has the first {REASONS_MAX}")
+        return "\n".join(lines)
+
+
+def _texts(reasons: Sequence[Reason]) -> list[str]:
+    return [". ".join(reason.sentences()) for reason in reasons]

@@ -76,14 +76,14 @@ def test_each_statement_is_told_with_what_became_of_it() -> None:
     assert found.shows == "data"
     assert found.rule == NEWEST_RULE
     assert standings(found) == [
-        ("cms", 1, "superseded by cms 2"),
-        ("cms", 2, "answered by atlas 5 and belle2 1, which had seen it"),
-        ("atlas", 5, "stands, and is not shown"),
-        ("belle2", 1, "stands, and is shown"),
+        ("cms", 1, "replaced by cms"),
+        ("cms", 2, "replaced by atlas and belle2"),
+        ("atlas", 5, "valid, but not in effect"),
+        ("belle2", 1, "current"),
     ]
     assert found.changes == (
         f"an instance sets {key} again, having seen both values",
-        "the home atlas, or each author (atlas, belle2), sets another value, having seen this one",
+        "the home atlas, or each author (atlas and belle2), sets another value, having seen this one",
     )
 
 
@@ -97,19 +97,19 @@ def test_who_silences_whom_and_what_waits_is_told() -> None:
     (found,) = explained(shared.atlas, is_in("d1", "f1"))
     assert found.shows == "it exists"
     assert standings(found) == [
-        ("cms", 1, "stands, and is shown"),
+        ("cms", 1, "current"),
         ("belle2", 1, "waits: for atlas"),
     ]
     assert found.rule is None, "only one statement counts"
     assert "atlas acknowledges what waits" in found.changes
     shared.atlas.say(detach("d1", "f1"))
     (found,) = explained(shared.atlas, is_in("d1", "f1"))
-    assert found.shows == f"nothing: {is_in('d1', 'f1')} is not shown"
+    assert found.shows == "not in the shared namespace"
     assert found.rule == STANDS_RULE
     assert standings(found) == [
-        ("cms", 1, "silenced by atlas 6"),
-        ("belle2", 1, "stands, and silences no other statement"),
-        ("atlas", 6, "silences cms 1"),
+        ("cms", 1, "removed by atlas"),
+        ("belle2", 1, "current"),
+        ("atlas", 6, "current; this also removes the change of cms"),
     ]
 
 
@@ -119,9 +119,9 @@ def test_what_nobody_may_say_is_void() -> None:
     slot = shared.atlas.state.slots([did("d1")])[did("d1")][0]
     reader = SlotReader(shared.atlas.state.history)
     found = explain(reader, did("d1"), [RuledStatement(slot, Ruling(VOID, "the grant was revoked"))], {}, [])
-    assert [line.standing for line in found.lines] == ["void: the grant was revoked"]
-    assert found.shows == f"nothing: {did('d1')} is not shown"
-    assert found.changes == ("an instance with the right to do so asserts it, having seen these statements",)
+    assert [line.standing for line in found.lines] == ["without effect: the grant was revoked"]
+    assert found.shows == "not in the shared namespace"
+    assert found.changes == ("an instance with the right to do so publishes it again, having seen these changes",)
 
 
 def test_what_another_rule_hides_is_told_with_its_conflict() -> None:
@@ -131,24 +131,19 @@ def test_what_another_rule_hides_is_told_with_its_conflict() -> None:
     shared.cms.say(*attach("d1", "f2"))
     shared.sync()
     (found,) = explained(shared.atlas, is_in("d1", "f2"))
-    assert found.shows == f"nothing: {is_in('d1', 'f2')} is not shown"
+    assert found.shows == "not in the shared namespace"
     assert [conflict.winner for conflict in found.conflicts] == [f"atlas: closed {did('d1')}"]
     assert (
         found.changes[0]
         == f"the home of {did('d1')} closes it again, which accepts the attachment, or its author detaches it"
     )
     assert found.text().splitlines() == [
-        f"{is_in('d1', 'f2')}",
-        f"  shows: nothing: {is_in('d1', 'f2')} is not shown",
-        "  statements:",
-        "    cms 1, 2023-11-14T22:13:23.000Z: True: stands, and is not shown",
+        f"{is_in('d1', 'f2')}: not in the shared namespace",
+        f"  2023-11-14 22:13:23  cms attached {did('f2')} to {did('d1')} (valid, but not in effect)",
         f"  conflict: {CLOSED_RULE}",
         f"    in effect: atlas: closed {did('d1')}",
         f"    overruled: cms: {is_in('d1', 'f2')}",
-        "    stamps: winner 2023-11-14T22:13:22.000Z, loser 2023-11-14T22:13:23.000Z",
-        "  to change it:",
-        f"    the home of {did('d1')} closes it again, which accepts the attachment, or its author detaches it",
-        "    the home atlas, or each author (cms), retracts it",
+        f"    to do: the home of {did('d1')} closes it again, which accepts the attachment, or its author detaches it",
     ]
 
 
@@ -158,7 +153,7 @@ def test_what_waits_for_an_end_says_for_which() -> None:
     shared.cms.say(*attach("d1", "f1"))
     shared.sync()
     (found,) = explained(shared.atlas, is_in("d1", "f1"))
-    assert found.shows == f"nothing: {is_in('d1', 'f1')} is not shown, because {did('f1')} is not shown"
+    assert found.shows == f"not in the shared namespace, because that lacks {did('f1')}"
 
 
 def test_the_first_claim_of_an_identity_is_told() -> None:
@@ -173,9 +168,9 @@ def test_the_first_claim_of_an_identity_is_told() -> None:
     assert found.shows.startswith("file of 1 bytes")
     assert found.rule == IDENTITY_RULE
     assert standings(found) == [
-        ("cms", 1, "superseded by cms 3; its first claim of the identity, which is permanent"),
-        ("cms", 2, "superseded by cms 3"),
-        ("cms", 3, "stands, and is not shown"),
+        ("cms", 1, "replaced by cms; the size and checksums can never change"),
+        ("cms", 2, "replaced by cms"),
+        ("cms", 3, "valid, but not in effect"),
     ]
 
 
@@ -194,18 +189,18 @@ def test_an_explanation_agrees_with_the_catalogue(history: Any) -> None:
         for found in explained(writer):
             assert found.text()
             entry = writer.state.catalogue.get(fact_of(found.key))
-            assert found.shows.startswith("nothing: ") == (entry is None)
+            assert found.shows.startswith("not in the shared") == (entry is None)
             if isinstance(found.key, Attribute) and isinstance(entry, DidEntry):
                 assert found.shows == shown_of(entry, found.key.field, found.shows)
             elif isinstance(found.key, (Attachment, Replica)) and entry is not None:
-                assert any(line.standing == "stands, and is shown" for line in found.lines)
+                assert any(line.standing == "current" for line in found.lines)
 
 
 def shown_of(entry: DidEntry, field: str, found: str) -> str:
     """Returns what the catalogue shows of a field. A flag without a statement is False in the
     catalogue, and `explain` shows nothing for it."""
     value = {**entry._asdict(), **dict(entry.meta)}.get(field)
-    return "nothing" if value is None or (value is False and found == "nothing") else shown(value)
+    return "not set" if value is None or (value is False and found == "not set") else shown(value)
 
 
 @pytest.mark.parametrize("is_attachable", [True, False])
@@ -215,7 +210,7 @@ def test_the_mark_of_a_scope_is_explained(is_attachable: bool) -> None:
     shared.atlas.say(Assert(key, is_attachable))
     (found,) = explained(shared.atlas, key)
     assert found.shows == str(is_attachable)
-    assert found.lines[0].standing == "stands, and is shown"
+    assert found.lines[0].standing == "current"
 
 
 def test_a_state_that_the_home_has_removed_is_told_as_silenced() -> None:
@@ -225,10 +220,10 @@ def test_a_state_that_the_home_has_removed_is_told_as_silenced() -> None:
     shared.sync()
     shared.atlas.say(Retract(suspension.key))
     (found,) = explained(shared.atlas, suspension.key)
-    assert found.shows == "nothing"
+    assert found.shows == "not set"
     assert found.rule == STANDS_RULE
     assert standings(found) == [
-        ("cms", 1, "silenced by atlas 5"),
-        ("atlas", 5, "silences cms 1"),
+        ("cms", 1, "removed by atlas"),
+        ("atlas", 5, "current; this also removes the change of cms"),
     ]
     assert [line.outcome for line in found.lines] == [SUPERSEDED, EFFECTIVE]

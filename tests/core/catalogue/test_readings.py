@@ -7,6 +7,7 @@ from itertools import permutations
 import pytest
 
 from nsync.core.catalogue.readings import SlotReader, shown
+from nsync.core.namespace.fields import Inventory
 from nsync.core.namespace.ops import Retract
 from tests.support.stores.memory_federation import Federation, field
 
@@ -46,5 +47,7 @@ def test_an_own_statement_counts_until_another_has_seen_it() -> None:
 def test_a_value_is_shown_short_and_safe_for_a_terminal() -> None:
     assert shown((3, b"\xab" * 16, b"\xcd" * 16, "")) == "3 files, digests abababab and cdcdcdcd"
     assert shown("x" * 120) == "x" * 120
-    assert shown("x" * 121) == "'" + "x" * 116 + "..."
-    assert shown("\x1b[2J") == "'\\x1b[2J'"
+    assert shown("x" * 121) == "x" * 117 + "..."
+    assert shown("\x1b[2J") == "\\x1b[2J"
+    assert shown((True, None, b"\xab", ("a\n", 1))) == "[yes, none, ab, [a\\n, 1]]"
+    assert shown(Inventory(1, b"\xab" * 16, b"\xcd" * 16)) == "1 file, digests abababab and cdcdcdcd"

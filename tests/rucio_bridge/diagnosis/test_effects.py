@@ -58,7 +58,7 @@ def effect(at, of="cms"):
     with at.bridge.database.reading() as tx, patch.object(reasons, "wall_ms", lambda: at.now_ms):
         report = did_report._status(tx, D, did_report._history(tx, D, 200))
     state = report.as_json()["instances"][of]["effect"]
-    assert (of, state) in [row[:2] for row in texts.did_table(report).rows]
+    assert (dict(texts.did_table(report).rows)[of] == "up to date") == (state == "in effect")
     return state
 
 

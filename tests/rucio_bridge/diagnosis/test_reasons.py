@@ -333,7 +333,7 @@ def test_a_parked_correction_is_said_to_hide_the_record_from_readers(pair):
 
 def test_what_the_operator_hides_is_listed_and_needs_no_attention(pair):
     _, cms = pair
-    assert printed(cms, conflict_list) == (0, "there is no conflict, and nothing is parked\n")
+    assert printed(cms, conflict_list) == (0, "there is no conflict, and nothing is blocked\n")
     cms.bridge.hide(OTHER, cms.now_ms, print)
     exit_code, text = printed(cms, conflict_list)
     assert (exit_code, "parked" in text, f"nsync did unhide {OTHER}" in text) == (0, False, True)

@@ -42,7 +42,7 @@ def test_show_tells_all_about_a_did_a_scope_an_rse_and_a_batch(cms: Instance, co
     listed = json.loads(output(run("conflict", "list", "--json", config=config), 4))["parked"]
     (batch,) = {one["batch"] for one in listed}
     shown = output(run("conflict", "show", f"{SHARED}:f1", config=config), 4)
-    assert f"{SHARED}:f1: parked with {batch} since 2023-" in shown
+    assert f"parked with {batch} since 2023-" in shown
     assert "in Rucio: another DID of this name: file of 7 bytes" in shown
     assert f"'nsync conflict accept \"{batch}\" --partial' would write about" in shown
     machine = {
@@ -69,7 +69,7 @@ def test_accept_says_what_it_will_do_and_lets_the_node_do_it(cms: Instance, conf
     dry = output(run("conflict", "accept", batch, "--partial", "--dry-run", config=config), 0)
     assert f"3 will stay parked as '{batch} rest':" in dry
     assert "exists here as file of 7 bytes" in dry
-    assert "2 facts wait for these" in dry
+    assert "2 more changes wait for these" in dry
     assert run("conflict", "accept", batch, "--partial", config=config).returncode == 1  # nobody answers its question
     assert everything(cms) == before
     found = json.loads(output(run("conflict", "accept", batch, "--partial", "--yes", "--json", config=config), 0))

@@ -87,12 +87,13 @@ def did(query: Mapping[str, str]) -> dict[str, Any]:
     """Returns the texts of `nsync did status` and `nsync log` about the DID `name`."""
     named = library.did_report.did_in(query.get("name", "").strip())
     found, log = library.did_report.status_and_log(named, texts.OPS_READ)
+    changes = [statement.line.text() for statement in log.statements]
     return {
-        "title": texts.did_title(found),
-        "opendata": _opendata(found.opendata) if found.shown else ("not shown", "unknown"),
+        "title": "Who has its latest changes",
+        "opendata": _opendata(found.state_here) if found.shown else ("not shown", "unknown"),
         "instances": texts.did_table(found)._asdict(),
-        "here": "\n".join(texts.did_lines(found)),
-        "statements": [*map(texts.statement, log.statements), *(["older statements are left out"] if log.cut else [])],
+        "here": "\n".join([texts.did_answer(found), *texts.did_lines(found)]),
+        "statements": [*changes, "older changes are left out"] if log.cut else changes,
     }
 
 

@@ -188,7 +188,7 @@ def _within_limit(did: Did, meta: Mapping[str, Any]) -> tuple[tuple[tuple[str, A
         return tuple(pairs), []
     first_left_out, _ = pairs[count]
     winner, loser = f"the first {count} by name", f"{len(pairs) - count} more, from {first_left_out} on"
-    return tuple(pairs[:count]), [Conflict(META_RULE, winner, loser, f"retract some of the metadata of {did}")]
+    return tuple(pairs[:count]), [Conflict(META_RULE, winner, loser, f"unset some of the metadata of {did}")]
 
 
 def _is_read(field: str, entry: DidEntry) -> bool:

@@ -13,18 +13,31 @@ has seen it, and a statement is *maximal* if no later one has seen it (`crdt.rea
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from textwrap import indent
 from typing import Literal, NamedTuple, Optional, cast
 
+from nsync.common.wording import by_sentence, counted
 from nsync.core.catalogue import identity, opendata
 from nsync.core.catalogue.collections import ATTACHABLE_RULE
 from nsync.core.catalogue.entries import Conflict, DidEntry, Entry, ScopeEntry, time_of
 from nsync.core.catalogue.readings import NEWEST_RULE, SlotReader, shown
 from nsync.core.charter.permissions import EFFECTIVE, WAITING, Ruling
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attribute, Did, Fact, Key, ends_of, fact_of, scope_of
+from nsync.core.namespace.keys import (
+    Attachment,
+    Attribute,
+    Constituent,
+    Did,
+    Fact,
+    Key,
+    did_of,
+    ends_of,
+    fact_of,
+    scope_of,
+)
 from nsync.crdt import Slot, earliest_per_instance, latest_per_instance
 
-STANDS_RULE = "a statement is valid until an authorised instance that has seen it retracts it"  # R3.4
+STANDS_RULE = "a change counts until an instance that has seen it, and has the right to, removes it"  # R3.4
 
 _REGISTERS = {
     (fields.DID, fields.CLOSED): opendata.CLOSE_RULE,
@@ -59,6 +72,14 @@ class StatementLine(NamedTuple):
     """Its effect, for programs."""
     standing: str
     """The same for people, with the reason."""
+    action: str = ""
+    """What its author has done, for people."""
+
+    def text(self, verbose: bool = False) -> str:
+        """Returns the statement as one line. `verbose` adds its position in its author's log."""
+        position = f" [{self.author} {self.seq}]" if verbose else ""
+        time = self.time.partition(".")[0].replace("T", " ")
+        return f"{time}  {self.author} {self.action} ({self.standing}){position}"
 
 
 class Explanation(NamedTuple):
@@ -78,24 +99,55 @@ class Explanation(NamedTuple):
     changes: tuple[str, ...]
     """What would change the result."""
 
-    def text(self) -> str:
-        """Returns the explanation as text, with several lines."""
-        rows = [f"{self.key}", f"  shows: {self.shows}"]
-        if self.rule:
-            rows.append(f"  rule: {self.rule}")
-        rows.append("  statements:")
-        for line in self.lines:
-            rows.append(f"    {line.author} {line.seq}, {line.time}: {line.said}: {line.standing}")
+    def text(self, verbose: bool = False) -> str:
+        """Returns the current value, the statements that have led to it, and the conflicts.
+        `verbose` adds what would change the value."""
+        rows = [f"{self.key}: {self.shows}", *(f"  {line.text(verbose)}" for line in self.lines)]
+        if self.rule and self.rule not in (conflict.rule for conflict in self.conflicts):
+            rows.append(f"  decided by the rule: {self.rule}")
         for conflict in self.conflicts:
-            rows.append(f"  conflict: {conflict.rule}")
-            rows.append(f"    in effect: {conflict.winner}")
-            rows.append(f"    overruled: {conflict.loser}")
-            if conflict.stamps:
-                rows.append(f"    stamps: {conflict.stamps}")
-        rows.append("  to change it:")
-        for change in self.changes:
-            rows.append(f"    {change}")
+            rows += [f"  conflict: {conflict.rule}", indent(conflict_text(conflict, verbose), "    ")]
+        if verbose:
+            rows += [f"  to change it: {change}" for change in self.changes]
         return "\n".join(rows)
+
+
+def conflict_text(conflict: Conflict, verbose: bool) -> str:
+    """Returns both sides of a conflict, and below them its fix. `verbose` adds their times."""
+    times = f"times:     {conflict.stamps}\n" if verbose and conflict.stamps else ""
+    return f"in effect: {conflict.winner}\noverruled: {conflict.loser}\n{times}to do: {by_sentence(conflict.resolve)}"
+
+
+def _action(key: Key, slot: Slot) -> str:
+    """Says what a statement does. The DID that a report is about is called "it"."""
+    if isinstance(key, Attribute):
+        return _action_on_field(key, slot)
+    if isinstance(key, Did):
+        return "removed it" if slot.retract else f"created it as a {slot.value}"
+    if isinstance(key, (Attachment, Constituent)):
+        parent = did_of(key)
+        return f"detached {key.child} from {parent}" if slot.retract else f"attached {key.child} to {parent}"
+    path = f", with the path {shown(slot.value)}" if isinstance(slot.value, str) and slot.value else ""
+    return f"removed the {key}" if slot.retract else f"added the {key}{path}"
+
+
+def _action_on_field(key: Attribute, slot: Slot) -> str:
+    value, name = slot.value, shown(key.field) if isinstance(key.fact, Did) else key
+    if slot.retract:
+        return "undid the withdrawal" if key.field == fields.WITHDRAWN else f"unset {name}"
+    if key.field == fields.CLOSED:
+        return "closed it" if value else "reopened it"
+    if key.field == fields.OPENDATA:
+        return f"made it {value}"
+    if key.field == fields.INVENTORY and (inventory := fields.inventory_in(value)):
+        return f"published its inventory of {counted(inventory.files, 'file')}"
+    if key.field == fields.WITHDRAWN and isinstance(value, tuple) and len(value) >= 2:
+        reason, is_finished, *within = value
+        action = "withdrew it" if is_finished else "began to withdraw it"
+        if within:
+            action += f" with {':'.join(map(shown, within[:2]))}"
+        return f"{action}, with the reason: {shown(reason)}" if reason else action
+    return f"set {name} to {shown(value)}"
 
 
 def explain(
@@ -147,14 +199,17 @@ class _Explaining:
 
     def _line(self, statement: RuledStatement) -> StatementLine:
         slot = statement.slot
-        said = "withdrawn" if slot.retract else shown(slot.value)  # programs compare this text
+        # Programs compare `said`, so flags and the tuple of a withdrawal keep their released form.
+        is_raw = type(slot.value) in (bool, tuple) and fields.inventory_in(slot.value) is None
+        said = fields.show(slot.value) if is_raw else shown(slot.value)
         return StatementLine(
             self.reader.name(slot.dot.author),
             slot.dot.seq,
             time_of(slot.stamp),
-            said,
+            "withdrawn" if slot.retract else said,
             cast(Outcome, self._outcome(statement)),
             self._describe_effect(statement),
+            _action(self.key, slot),
         )
 
     def _outcome(self, statement: RuledStatement) -> str:
@@ -168,35 +223,38 @@ class _Explaining:
         """Says for people what effect a statement has. It names the first filter that drops it."""
         slot, ruling = statement
         if not ruling.effective:
-            verdict = "waits" if ruling.validity == WAITING else "void"
+            verdict = "waits" if ruling.validity == WAITING else "without effect"
             return f"{verdict}: {ruling.reason}"
         if slot not in self.slots:
             later = [other for other in self.slots if self._same(other, slot) and self.reader.saw(other, slot)]
-            effect = f"superseded by {self._positions(later)}"
+            effect = f"replaced by {self._authors(later)}"
         elif slot.retract:
             effect = self._describe_retract(slot)
         else:
             effect = self._describe_assert(slot)
         if isinstance(self.key, Did) and slot in self.claims:
-            effect += "; its first claim of the identity, which is permanent"
+            fixed = "size and checksums" if slot.value.type == fields.FILE else "type"
+            effect += f"; the {fixed} can never change"
         return effect
 
     def _describe_retract(self, slot: Slot) -> str:
         """Says what effect a Retract has that is the last statement of its instance."""
         silenced = [other for other in self.slots if other not in self.standing_slots and self._silences(slot, other)]
         if silenced:
-            return f"silences {self._positions(silenced)}"
-        return "stands, and silences no other statement"
+            return f"current; this also removes the change of {self._authors(silenced)}"
+        return (
+            f"valid, but the change of {self._authors(self.maximal_slots)} stays" if self.maximal_slots else "current"
+        )
 
     def _describe_assert(self, slot: Slot) -> str:
         """Says what effect an Assert has that is the last statement of its instance."""
         if slot not in self.standing_slots:
             retracts = [other for other in self.slots if self._silences(other, slot)]
-            return f"silenced by {self._positions(retracts)}"
+            return f"removed by {self._authors(retracts)}"
         if slot not in self.maximal_slots:
             answers = [other for other in self.maximal_slots if self.reader.saw(other, slot)]
-            return f"answered by {self._positions(answers)}, which had seen it"
-        return "stands, and is shown" if self._is_shown(slot) else "stands, and is not shown"
+            return f"replaced by {self._authors(answers)}"
+        return "current" if self._is_shown(slot) else "valid, but not in effect"
 
     def _silences(self, retract: Slot, asserted: Slot) -> bool:
         """Tells whether this Retract alone would silence the Assert."""
@@ -227,12 +285,12 @@ class _Explaining:
             fact = fact_of(self.key)
             missing_ends = [str(end) for end in ends_of(fact) if end not in self.entries]
             if missing_ends and self.maximal_slots:
-                return f"nothing: {fact} is not shown, because {' and '.join(missing_ends)} is not shown"
-            return f"nothing: {fact} is not shown"
+                return f"not in the shared namespace, because that lacks {' and '.join(missing_ends)}"
+            return "not in the shared namespace"
         if not isinstance(self.key, Attribute):
             return str(self.entry.identity) if isinstance(self.entry, DidEntry) else "it exists"
         value = self._value()
-        return "nothing" if value is None else shown(value)
+        return "not set" if value is None else shown(value)
 
     def _rule(self) -> Optional[str]:
         """Returns the rule that chose between statements; None if all valid ones agree."""
@@ -252,21 +310,19 @@ class _Explaining:
         if home is not None and any(statement.ruling.validity == WAITING for statement in self.statements):
             actions.append(f"{home} acknowledges what waits")
         if not self.statements:
-            actions.append("an instance with the right to do so makes a statement about it")
+            actions.append("an instance with the right to do so publishes it")
         elif not self.maximal_slots:
-            actions.append("an instance with the right to do so asserts it, having seen these statements")
+            actions.append("an instance with the right to do so publishes it again, having seen these changes")
         elif isinstance(self.key, Attribute):
             actions.append(f"{self._who_can_replace(home)} sets another value, having seen this one")
         else:
-            actions.append(f"{self._who_can_replace(home)} retracts it")
+            actions.append(f"{self._who_can_replace(home)} removes it")
         return list(dict.fromkeys(actions))
 
     def _who_can_replace(self, home: Optional[str]) -> str:
         """Names who can replace all maximal statements: their authors together, or the home."""
-        authors = sorted({self.reader.name(slot.dot.author) for slot in self.maximal_slots})
-        if home is None or authors == [home]:
-            return " and ".join(authors)
-        return f"the home {home}, or each author ({', '.join(authors)}),"
+        authors = self._authors(self.maximal_slots)
+        return authors if home in (None, authors) else f"the home {home}, or each author ({authors}),"
 
     # ---- helpers
 
@@ -274,11 +330,8 @@ class _Explaining:
         """Tells whether one instance made both statements."""
         return self.reader.name(one.dot.author) == self.reader.name(other.dot.author)
 
-    def _position(self, slot: Slot) -> str:
-        return f"{self.reader.name(slot.dot.author)} {slot.dot.seq}"
-
-    def _positions(self, slots: Sequence[Slot]) -> str:
-        return " and ".join(sorted(map(self._position, slots)))
+    def _authors(self, slots: Sequence[Slot]) -> str:
+        return " and ".join(sorted({self.reader.name(slot.dot.author) for slot in slots}))
 
 
 def entries_needed(key: Key) -> list[Fact]:

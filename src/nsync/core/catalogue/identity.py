@@ -20,18 +20,17 @@ from nsync.crdt import Slot
 RULE = "the type, size and checksums of a DID never change"  # R3.6
 
 
-def advice(did: Did, first: Identity) -> str:
+def advice(did: Did, first: Identity, loser: str) -> str:
     """Says what the instance with the other content can do. Rucio cannot rename a DID."""
     erase = (
-        f"'rucio did remove {shlex.quote(str(did))}'. From Rucio 42 on, it must first end its open data there"
-        ' (docs/operator/taking_back.md, "Erasing open data")'
+        f"Then it erases its {did} with 'rucio did remove {shlex.quote(str(did))}'. From Rucio 42 on, it must first"
+        ' end its open data (docs/operator/taking_back.md, "Erasing open data")'
     )
     if first.type != FILE:
-        return f"who has the other {did} makes it again under a new name, and erases this one: {erase}"
+        return f"{loser} must make its DID again under a new name. {erase}"
     return (
-        f"if the first content is right, who has the other {did} sets size and checksums back. Otherwise it registers"
-        " the file under a new name, puts that one in its place (reopen the dataset, attach, detach, close), and"
-        f" erases this one: {erase}"
+        f"{loser} must either restore that size and checksum, or publish its file under a new name. For a new name, it"
+        f" reopens the dataset, attaches the new file, detaches the old one, and closes the dataset. {erase}"
     )
 
 
@@ -43,8 +42,11 @@ def first_claim(reader: SlotReader, did: Did, claims: Sequence[Slot]) -> Slot:
 def conflicts(reader: SlotReader, did: Did, first: Slot, standing_slots: Sequence[Slot]) -> list[Conflict]:
     """Returns a conflict for each standing claim of `did` that differs from the first one."""
     losers = [slot for slot in reader.maximal(standing_slots) if not first.value.agrees(slot.value)]
-    resolve = advice(did, first.value)
-    return sorted(reader.conflict(RULE, side_of(did, first), side_of(did, slot), resolve) for slot in losers)
+    winner = side_of(did, first)
+    return sorted(
+        reader.conflict(RULE, winner, side_of(did, slot), advice(did, first.value, reader.name(slot.dot.author)))
+        for slot in losers
+    )
 
 
 def replica_conflicts(
@@ -68,7 +70,7 @@ def replica_conflicts(
         claim = min(_of_same_instance(reader, statement, claims), key=lambda slot: slot.order, default=None)
     if claim is None or identity.agrees(claim.value):
         return []
-    resolve = advice(replica.did, identity)
+    resolve = advice(replica.did, identity, reader.name(claim.dot.author))
     return [reader.conflict(RULE, f"{replica.did} is a {identity}", side_of(replica.did, claim), resolve)]
 
 

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, NamedTuple, Optional, Protocol, Union
 
+from nsync.common.wording import counted, printable
 from nsync.core.catalogue.entries import Conflict, stamps_of
 from nsync.core.charter.charter import Charter, organisation_of
 from nsync.core.namespace import fields
@@ -21,6 +22,9 @@ from nsync.core.namespace.keys import Attribute, Did, Key, Scope
 from nsync.crdt import Past, Slot, maximal, newest, standing
 
 NEWEST_RULE = "of concurrent values, the newest is shown"  # R3.5
+
+SHOWN_CHARS_MAX = 120
+"""Limits the text of a value, so that it fits a line."""
 
 CLOSING_FIELDS = (fields.CLOSED, fields.OPENDATA)
 """The fields that decide whether a collection is closed."""
@@ -187,14 +191,20 @@ def id_of(side: Side) -> str:
 
 
 def shown(value: Any) -> str:
-    """Returns a value as text that is safe to print on a terminal."""
-    if isinstance(value, fields.Identity):
-        return str(value)
+    """Returns a value for people: short, safe to print on a terminal, and in no form of Python or
+    of the wire. All reports print values through this function."""
     if (inventory := fields.inventory_in(value)) is not None:
-        return f"{inventory.files} files, digests {inventory.content.hex()[:8]} and {inventory.metadata.hex()[:8]}"
-    if isinstance(value, bytes):
-        return value.hex()
-    return value if isinstance(value, str) and len(value) <= 120 and value.isprintable() else fields.show(value)
+        digests = f"{inventory.content.hex()[:8]} and {inventory.metadata.hex()[:8]}"
+        return f"{counted(inventory.files, 'file')}, digests {digests}"
+    if isinstance(value, (tuple, list)) and not isinstance(value, fields.Identity):
+        text = f"[{', '.join(map(shown, value))}]"
+    elif isinstance(value, bool):
+        text = "yes" if value else "no"
+    elif isinstance(value, bytes):
+        text = value.hex()
+    else:
+        text = "none" if value is None else printable(str(value))
+    return text if len(text) <= SHOWN_CHARS_MAX else f"{text[: SHOWN_CHARS_MAX - 3]}..."
 
 
 def close_key(did: Did) -> Attribute:

@@ -117,7 +117,7 @@ class Rulings:
             return Ruling(EFFECTIVE, "it is about an RSE of its own instance")
         home = self.charter.home(scope)
         if home is None:
-            return Ruling(VOID, f"the charter delegates scope {scope} to nobody")
+            return Ruling(VOID, f"no member owns the scope {scope}")
         if home.name == instance.organisation:
             return _by_home(home.name, scope)
         granted = self._granted(key, slot, scope, home, verbs_for(key, slot.retract, slot.value))
@@ -144,7 +144,7 @@ class Rulings:
         """
         home = self.charter.home(scope)
         if home is None:
-            return Ruling(VOID, f"the charter delegates scope {scope} to nobody")
+            return Ruling(VOID, f"no member owns the scope {scope}")
         if home.name == instance.organisation:
             return _by_home(home.name, scope)
         return self.granted(instance, scope, name, verb, home, now_ms)
@@ -270,7 +270,7 @@ class Rulings:
         assert instance is not None
         if not verbs:
             return Ruling(VOID, f"only {home.name} can state this about scope {scope}")
-        refused = f"{home.name} has granted {instance.name} none of {', '.join(verbs)} in scope {scope}"
+        refused = f"{home.name} has not granted {instance.name} the verb {' or '.join(verbs)} in scope {scope}"
         for given in self._grants(instance, key, scope, home, verbs):
             if not self.past.saw(slot.dot, given.dot):
                 refused = f"{instance.name} had not seen the grant {given.name} of {home.name} when it stated this"

@@ -155,7 +155,7 @@ class Inventory(NamedTuple):
 def inventory_in(value: Any) -> Optional[Inventory]:
     """Returns the inventory that a statement has as its value; None if it has another form. Later
     versions may add parts at the end."""
-    if type(value) is not tuple or tuple(map(type, value[:4])) != (int, bytes, bytes, str):
+    if not isinstance(value, tuple) or tuple(map(type, value[:4])) != (int, bytes, bytes, str):
         return None
     inventory = Inventory(*value[:4])
     is_valid = inventory.files >= 0 and len(inventory.content) == len(inventory.metadata) == INVENTORY_DIGEST_BYTES

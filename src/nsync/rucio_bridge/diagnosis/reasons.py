@@ -36,7 +36,7 @@ from typing import NamedTuple, Optional
 from sqlalchemy import Table, func, literal, select
 
 from nsync.common.clocks import wall_ms
-from nsync.common.wording import counted
+from nsync.common.wording import by_sentence, counted
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did, Fact, Rse, Scope, did_of, ends_of, key_bytes, scope_of
 from nsync.errors import DamagedSegment
@@ -147,10 +147,11 @@ class Wait(NamedTuple):
         """Tells whether this cause usually ends without an operator."""
         return self.cause in (Cause.UNSIGNED, Cause.UNRECEIVED, Cause.UNAPPLIED, Cause.POSTPONED)
 
-    def lines(self) -> str:
-        """Returns the reason for people, and below it what to do."""
+    def lines(self, more: int = 0) -> str:
+        """Returns the reason for people, and below it what to do. `more` waits are like it."""
+        others = f"\n  and {more} more like it" if more else ""
         to_do = self.advice if self.command in self.advice else f"{self.advice}\n  next: {self.command}"
-        return f"{self.cause.value}: {self}\n  to do: {to_do}"
+        return f"{self.cause.value}: {by_sentence(str(self))}{others}\n  to do: {to_do}"
 
     def __str__(self) -> str:
         if self.row is not None:
@@ -293,7 +294,7 @@ class Waits:
                 yield Wait(Cause.UNCAPTURED, "it was changed without a trigger", advice, "nsync bridge audit", fact)
 
     def _captured_wait(self, fact: Fact) -> Wait:
-        return self._wait_for_node(Cause.UNSIGNED, "its change is captured, and not published yet", fact)
+        return self._wait_for_node(Cause.UNSIGNED, "it was changed here, and the node has not published that yet", fact)
 
     def _is_captured(self, fact: Fact) -> bool:
         """Tells whether the outbox may name a fact, or a DID or RSE that the fact links."""

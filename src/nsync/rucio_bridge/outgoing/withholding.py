@@ -87,7 +87,9 @@ def _why_not_small(statement: Assert) -> Optional[str]:
 
 def withheld_for(key: Key, code: str, reason: str) -> Withheld:
     """Returns the row that lists `key` as withheld."""
-    return Withheld(keys.fact_of(key), shown(key.field) if isinstance(key, Attribute) else "", code, reason)
+    return Withheld(
+        keys.fact_of(key), withheld.field_name(key.field) if isinstance(key, Attribute) else "", code, reason
+    )
 
 
 def as_forbidden(tx: RucioTransaction, did: Did, verb: str) -> Withheld:

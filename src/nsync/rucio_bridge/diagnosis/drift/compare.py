@@ -55,7 +55,7 @@ from typing import Any, NamedTuple, Optional
 from more_itertools import chunked
 
 from nsync.core.catalogue.entries import DidEntry, Entry, ReplicaEntry, RseEntry, state_values
-from nsync.core.catalogue.readings import SlotReader, shown
+from nsync.core.catalogue.readings import SlotReader
 from nsync.core.charter.permissions import owner_of
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import (
@@ -91,6 +91,7 @@ from nsync.rucio_bridge.status import changed_fields, parked, twins, waiting_sta
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 from nsync.store.sql.queries import chunks
+from nsync.store.withheld import field_name
 
 PART_FACTS = 5000
 """How many facts are in memory together, with their entries and rows."""
@@ -154,6 +155,12 @@ class Difference(NamedTuple):
     def is_local_suspension(self) -> bool:
         """Tells whether users here have suspended another instance's DID. No repair lifts that."""
         return (self.standing, self.field, self.row) == (DRIFT, fields.OPENDATA, fields.SUSPENDED)
+
+    @property
+    def is_lifted_suspension(self) -> bool:
+        """Tells whether users here have made a DID PUBLIC that its home has suspended."""
+        is_lifted = (self.field, self.catalogue, self.row) == (fields.OPENDATA, fields.SUSPENDED, fields.PUBLIC)
+        return is_lifted and self.standing in (DRIFT, OUTRULED)
 
     @property
     def resolve(self) -> str:
@@ -354,7 +361,7 @@ class Comparison:
             if standing is None:
                 continue
             # A listed field is withheld for its own reason, whatever else keeps its fact back.
-            wait = None if standing == DRIFT else waits.get((fact, shown(field.name)))
+            wait = None if standing == DRIFT else waits.get((fact, field_name(field.name)))
             if wait is None and standing == UNHEARD:
                 wait = waits[fact, None]
             kind = standing if wait is None else _STANDING_BY_CAUSE.get(wait.cause, WITHHELD)
