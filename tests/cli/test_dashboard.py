@@ -270,8 +270,8 @@ def test_names_are_only_text_and_a_phone_and_a_keyboard_are_enough(hostile: tupl
     for _ in range(3):  # the button, Close, the first result
         page.keyboard.press("Tab")
     page.keyboard.press("Enter")
-    expect(found).to_contain_text("row in Rucio: no")
-    expect(found).to_contain_text(f"atlas:{HOSTILE}.f0 in atlas:{HOSTILE}")
+    expect(found).to_contain_text("it is blocked from this Rucio")
+    expect(found).to_contain_text(f"attached atlas:{HOSTILE}.f0 to atlas:{HOSTILE}")
     assert page.locator("img").count() == 0
     assert page.evaluate("document.documentElement.scrollWidth") == 360, "nothing is wider than the screen"
 
@@ -298,7 +298,7 @@ def test_datasets_are_listed_and_found_by_a_part_of_their_name(hostile: tuple[Si
     find(page, "bargo")
     page.locator("#found").get_by_role("link", name="atlas:embargoed", exact=True).click()
     expect(page.locator("#found h2")).to_have_text("atlas:embargoed SUSPENDED")
-    assert "open data: SUSPENDED" in nsync(hostile[0], "did", "status", "atlas:embargoed").stdout
+    assert "is a SUSPENDED dataset" in nsync(hostile[0], "did", "status", "atlas:embargoed").stdout
 
 
 @pytest.mark.long
@@ -431,7 +431,7 @@ def test_the_sentence_is_true_whatever_happens(
             assert " incomplete | " in row, row
             assert (" | nothing" in row) == (name != loser), row
         listed = nsync(cms, "conflict", "list").stdout
-        assert listed.startswith(f"conflict: {DOI_RULE}\n  who must act: {loser}\n"), listed
+        assert listed.splitlines()[1:3] == [f"conflict: {DOI_RULE}", f"  who must act: {loser}"]
 
         checked = [f"{name} | 90 B | 30 B | 33 % | T ago | none known" for name in ("cms (here)", "atlas")]
         shows_rows(page, "#holders", [*checked, "belle2 | 90 B | 30 B | 0 % | none yet | none known"])

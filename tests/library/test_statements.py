@@ -89,7 +89,7 @@ def test_all_that_is_said_can_be_read(store_url):
 
 
 WITHOUT_EFFECT = {
-    "atlas may not create cms.o:d, because the scope cms.o belongs to cms\n  Ask cms to run: nsync grant add atlas cms.o write": dataset(
+    "may not create cms.o:d, .* belongs to cms\n  Ask cms to run: nsync grant add atlas cms.o write": dataset(
         "cms.o:d"
     ),
     "no member owns the scope 'lhcb'.*\n  Your scopes begin with 'atlas'(.*\n)+and 29 more": list(

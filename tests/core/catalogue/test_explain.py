@@ -209,7 +209,7 @@ def test_the_mark_of_a_scope_is_explained(is_attachable: bool) -> None:
     shared.begin()
     shared.atlas.say(Assert(key, is_attachable))
     (found,) = explained(shared.atlas, key)
-    assert found.shows == str(is_attachable)
+    assert found.shows == ("yes" if is_attachable else "no")
     assert found.lines[0].standing == "current"
 
 
