@@ -126,6 +126,8 @@ def test_the_words_hide_no_field_and_name_the_keys_to_compare(tmp_path: Path) ->
         '  further field: "a" = 1  (NEW)',
         f"You vote for version 2 of the charter 'opendata', id {vote.hash.hex()}:",
     ]
+    assert lines[-3] == "  dune would hold 1 of 2 votes"
+    assert "MAJORITY" not in "".join(lines), "the voter has not proposed the newcomer"
     assert "compare with dune" in lines[-2]
     assert lines[-1] == f"  root key: {dune}"
     assert ('"threshold"' in said(), '"threshold"' in said("--verbose")) == (False, True)

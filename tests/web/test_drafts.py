@@ -138,7 +138,7 @@ def test_a_shared_draft_has_its_true_names_in_the_file_system(atlas: Site) -> No
     assert files.cat(f"{SCOPE}:jets/raw/a b.root") == b"a"
 
 
-def test_datacite_gets_beforehand_what_it_would_get_afterwards_and_no_private_key(atlas: Site) -> None:
+def test_datacite_gets_beforehand_what_it_would_get_afterwards_and_no_private_field(atlas: Site) -> None:
     add_draft(atlas, PRIVATE, "final", abstract="Events.")
     with atlas.atlas.session() as session:
         for key, value in {"license": "CC0-1.0", "funding": "SECRET"}.items():

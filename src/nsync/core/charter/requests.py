@@ -196,7 +196,7 @@ def _description(
         signers_of_entry = _proposers([new[name]], signed) if name in new else []
         proposers = list(signers_of_entry or default_proposers)
         if name is not None and name not in old:  # a newcomer asks for its own admission
-            proposers.append(name)
+            proposers = [*signers_of_entry, name]
         lines.append(difference.describe(proposers))
         all_proposers += proposers
         if name in old and name in new:
