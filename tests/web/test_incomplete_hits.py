@@ -12,7 +12,7 @@ from tests.support.bridge.taking_back import withdraw
 from tests.support.web.guest_server import serving
 
 # Rucio cannot write a document on SQLite.
-pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either", ["postgresql"], indirect=True)]
+pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either_pair", ["postgresql"], indirect=True)]
 
 SCOPE = "atlas.private"
 WITH_PARTS = (True, None, None)
@@ -46,8 +46,8 @@ def sizes(client):
     return {hit["name"]: (hit["has_parts"], hit["length"], hit["bytes"]) for hit in found}
 
 
-def test_a_hit_agrees_with_its_record(either, monkeypatch):
-    atlas, cms, _ = either
+def test_a_hit_agrees_with_its_record(either_pair, monkeypatch):
+    atlas, cms = either_pair
     publish(atlas, cms)
     monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)
     with serving(cms) as client:
@@ -61,8 +61,8 @@ def test_a_hit_agrees_with_its_record(either, monkeypatch):
     assert {hit.h3.text for hit in shown.select(".results li:has(.problem)")} == INCOMPLETE
 
 
-def test_people_and_machines_are_told_of_a_file_without_a_copy(either):
-    atlas, cms, _ = either
+def test_people_and_machines_are_told_of_a_file_without_a_copy(either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset(SCOPE, "lost")
     atlas.edit("DELETE FROM replicas WHERE name = 'lost.f1'")
     settle_and_compare([atlas, cms])
@@ -73,8 +73,8 @@ def test_people_and_machines_are_told_of_a_file_without_a_copy(either):
     assert '"creativeWorkStatus": "Incomplete"' in page
 
 
-def test_a_hit_is_not_marked_by_an_outdated_result(either, monkeypatch, capsys):
-    atlas, cms, _ = either
+def test_a_hit_is_not_marked_by_an_outdated_result(either_pair, monkeypatch, capsys):
+    atlas, cms = either_pair
     for name in ("lost", "short", "whole"):
         atlas.publish_dataset(SCOPE, name)
     set_open_data(atlas, Did(SCOPE, "short"), meta={"distribution": {"number_files": 9, "size": 9000}})
@@ -89,8 +89,8 @@ def test_a_hit_is_not_marked_by_an_outdated_result(either, monkeypatch, capsys):
     assert f"{SCOPE}:lost  unchecked" in capsys.readouterr().err
 
 
-def test_no_page_list_or_hit_passes_off_a_record_without_its_parts_as_whole(either, monkeypatch):
-    atlas, cms, _ = either
+def test_no_page_list_or_hit_passes_off_a_record_without_its_parts_as_whole(either_pair, monkeypatch):
+    atlas, cms = either_pair
     for name, parts in (("record-1", []), ("record-2", ["1"]), ("record-3", ["1", "999"])):
         atlas.publish_dataset(SCOPE, name, 1)
         relations = [{"type": "isParentOf", "recid": recid} for recid in parts]
@@ -114,8 +114,8 @@ def test_no_page_list_or_hit_passes_off_a_record_without_its_parts_as_whole(eith
     assert ['"creativeWorkStatus": "Incomplete"' in page for page in pages] == [False, False, True]
 
 
-def test_a_container_names_the_parts_of_its_records_that_are_not_in_it(either, monkeypatch):
-    atlas, cms, _ = either
+def test_a_container_names_the_parts_of_its_records_that_are_not_in_it(either_pair, monkeypatch):
+    atlas, cms = either_pair
     monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)
     part, parent = Did(SCOPE, "record-1"), Did(SCOPE, "record-2")
     for did in (part, parent):
@@ -137,8 +137,8 @@ def test_a_container_names_the_parts_of_its_records_that_are_not_in_it(either, m
         assert [size.text.strip() for size in page.select("#datasets small")] == ["10 B", ""]
 
 
-def test_a_hit_is_marked_once_its_part_is_suspended(either, monkeypatch):
-    atlas, cms, _ = either
+def test_a_hit_is_marked_once_its_part_is_suspended(either_pair, monkeypatch):
+    atlas, cms = either_pair
     monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)
     atlas.publish_dataset(SCOPE, "part", 1, doi="10.5072/atlas.part")
     atlas.publish_dataset(SCOPE, "whole", 1)
@@ -152,8 +152,8 @@ def test_a_hit_is_marked_once_its_part_is_suspended(either, monkeypatch):
             suspend(atlas, Did(SCOPE, "part"))
 
 
-def test_a_close_hit_is_marked_too(either, capsys):
-    atlas, cms, _ = either
+def test_a_close_hit_is_marked_too(either_pair, capsys):
+    atlas, cms = either_pair
     atlas.publish_dataset(SCOPE, "short", 1)
     document = {"title": "Muons of the run", "distribution": {"number_files": 9, "size": 9000}}
     set_open_data(atlas, Did(SCOPE, "short"), meta=document)
@@ -166,8 +166,8 @@ def test_a_close_hit_is_marked_too(either, capsys):
 @pytest.mark.parametrize(
     "document", [{"files": [{"uri": "https://127.0.0.1/data/d.f1"}]}, {"_nsync": {"paths": {"d.f1": "it's.root"}}}]
 )
-def test_the_home_is_told_while_a_document_names_a_suspended_file(either, document):
-    atlas, cms, _ = either
+def test_the_home_is_told_while_a_document_names_a_suspended_file(either_pair, document):
+    atlas, cms = either_pair
 
     def told():
         settle_and_compare([atlas, cms])
@@ -183,8 +183,8 @@ def test_the_home_is_told_while_a_document_names_a_suspended_file(either, docume
     assert not told()
 
 
-def test_a_part_that_is_not_public_keeps_the_did_that_the_document_states(either):
-    atlas, cms, _ = either
+def test_a_part_that_is_not_public_keeps_the_did_that_the_document_states(either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset(SCOPE, "d", 1)
     set_open_data(atlas, Did(SCOPE, "d"), meta={"relations": [{"type": "hasPart", "did": "atlas:gone"}]})
     settle_and_compare([atlas, cms])
@@ -193,8 +193,8 @@ def test_a_part_that_is_not_public_keeps_the_did_that_the_document_states(either
         assert "atlas:gone <small>(not found here)" in client.get(f"/nsync/public/page?scope={SCOPE}&name=d").text
 
 
-def test_the_route_of_rucio_marks_a_record_whose_home_has_withdrawn_an_attached_file(either):
-    atlas, cms, _ = either
+def test_the_route_of_rucio_marks_a_record_whose_home_has_withdrawn_an_attached_file(either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset(SCOPE, "d")
     settle_and_compare([atlas, cms])
     withdraw(atlas, Did(SCOPE, "d.f0"))
@@ -205,8 +205,8 @@ def test_the_route_of_rucio_marks_a_record_whose_home_has_withdrawn_an_attached_
     assert (len(answer["files"]), "incomplete" in answer) == (2, True)
 
 
-def test_the_route_of_rucio_marks_a_record_of_which_a_file_is_hidden(either):
-    atlas, cms, _ = either
+def test_the_route_of_rucio_marks_a_record_of_which_a_file_is_hidden(either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset(SCOPE, "d")
     for files_left in (3, 2):
         settle_and_compare([atlas, cms])
@@ -223,8 +223,8 @@ def count_too_slowly(view, *_):
 
 @pytest.mark.long
 @pytest.mark.parametrize("obstacle", [("COUNTING_S_MAX", 0), ("extent", count_too_slowly)])
-def test_only_records_in_doubt_are_counted_and_a_search_answers_without_that(either, monkeypatch, obstacle):
-    atlas, cms, _ = either
+def test_only_records_in_doubt_are_counted_and_a_search_answers_without_that(either_pair, monkeypatch, obstacle):
+    atlas, cms = either_pair
     publish(atlas, cms)
     monkeypatch.setattr(hits, *obstacle)
     with serving(cms) as client:

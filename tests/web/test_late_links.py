@@ -45,8 +45,8 @@ def answers(at, dids):
     return said
 
 
-def test_a_late_link_changes_no_answer_until_the_close(either):
-    atlas, cms = both = either[:2]
+def test_a_late_link_changes_no_answer_until_the_close(either_pair):
+    atlas, cms = both = either_pair
     old, public, suspended, private = files(atlas, SCOPE, "old", "public", "suspended", "private")
     shared, nested = files(atlas, "atlas", "shared", "nested")
     work = collection(atlas, Did("atlas", "work"), [nested])
@@ -80,8 +80,8 @@ def test_a_late_link_changes_no_answer_until_the_close(either):
         assert public_files(at, SKIM) == {old, shared, nested}
 
 
-def test_rucio_lists_no_late_file_of_a_record_that_is_not_signed_yet(either):
-    atlas = either[0]
+def test_rucio_lists_no_late_file_of_a_record_that_is_not_signed_yet(either_pair):
+    atlas = either_pair[0]
     old, late = files(atlas, SCOPE, "old", "late")
     make_public(atlas, collection(atlas, FIRST, [old]))
     atlas.set_open(*FIRST.names, True)
@@ -90,11 +90,11 @@ def test_rucio_lists_no_late_file_of_a_record_that_is_not_signed_yet(either):
 
 
 @pytest.mark.postgres
-@pytest.mark.parametrize("either", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("either_pair", ["postgresql"], indirect=True)
 @pytest.mark.parametrize("attaching", ["grantee", "home"])
-def test_a_link_that_a_parked_close_hides_is_not_public_at_its_maker(either, attaching, monkeypatch):
+def test_a_link_that_a_parked_close_hides_is_not_public_at_its_maker(either_pair, attaching, monkeypatch):
     monkeypatch.setattr(lock_waits, "LONG_WAIT_S", 0.1)
-    atlas, cms = both = either[:2]
+    atlas, cms = both = either_pair
     closer, maker = (atlas, cms) if attaching == "grantee" else (cms, atlas)
     old, new, public = files(atlas, "atlas", "old", "new", "public")
     record = collection(atlas, Did("atlas", "record"), [old])

@@ -20,10 +20,10 @@ FILE = {"scope": SHARED, "name": "open.f"}
 
 
 @pytest.fixture
-def atlas(either):
+def atlas(either_pair):
     """Provides a dataset, a container above it, and a suspended record. Each has a shared file of 6
     bytes and 2 events, and a private one of 1000 bytes and 500 events."""
-    at = either[0]
+    at = either_pair[0]
     for scope, name, size, events in ((SHARED, "open.f", 6, 2), (PRIVATE, "secret.f", 1000, 500)):
         at.add_files(scope, [name], size)
         set_meta(at, Did(scope, name), {"events": events})

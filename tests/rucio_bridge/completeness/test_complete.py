@@ -32,6 +32,7 @@ from tests.support.bridge.curating import (
     withheld_at,
 )
 from tests.support.databases.instances import ROOT
+from tests.support.databases.stored_pairs import stored_pair
 from tests.support.fixed_keys import CHARTER
 from tests.support.plugins.repetitions import sampled
 from tests.support.scenarios.user_actions import undertaker
@@ -43,14 +44,12 @@ FILE = Did("atlas", "d.f0")
 DAY_MS = 86_400_000
 
 
-@pytest.fixture
-def whole(either):
+@stored_pair()
+def whole(pair):
     """Provides atlas and cms with a public dataset that is complete at both."""
-    pair = either[:2]
     pair[0].publish_dataset("atlas", "d")
     set_meta(pair[0], FILE, {"project": "data15"})
     assert causes(pair, D) == ["", ""]
-    return pair
 
 
 def listed(at, **wanted):

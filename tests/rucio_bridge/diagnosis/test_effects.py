@@ -27,7 +27,7 @@ from tests.support.bridge.curating import set_meta, settle_and_compare, status
 from tests.support.databases.instances import EXPRESSION
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either", ["postgresql"], indirect=True)]
+pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either_pair", ["postgresql"], indirect=True)]
 
 D = Did("atlas", "d")
 OF_A_PROGRAM = {"reached": (), "unwritten": False}
@@ -35,12 +35,12 @@ EACH_PEER = pytest.mark.parametrize("reported", [{}, OF_A_PROGRAM], ids=["a node
 
 
 @pytest.fixture
-def pair(either):
-    either[0].publish_dataset(*D.names)
-    settle_and_compare(either[:2])
-    for at in either[:2]:
-        assert status(at, either[:2]).problems == ()
-    return either[:2]
+def pair(either_pair):
+    either_pair[0].publish_dataset(*D.names)
+    settle_and_compare(either_pair)
+    for at in either_pair:
+        assert status(at, either_pair).problems == ()
+    return either_pair
 
 
 def hello(atlas, cms, **fields):

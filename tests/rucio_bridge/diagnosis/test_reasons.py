@@ -39,9 +39,9 @@ SMALL, LARGE = reports.CONTENT_LINKS, 0
 
 
 @pytest.fixture
-def pair(federation):
+def pair(sqlite_pair):
     """Provides atlas and cms, with a public container and another record."""
-    atlas, cms, _ = federation
+    atlas, cms = sqlite_pair
     atlas.add_scope(SCOPE)
     atlas.add_files(SCOPE, ["f0"])
     atlas.add_did(*DATASET.names)

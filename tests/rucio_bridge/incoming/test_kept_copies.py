@@ -77,30 +77,30 @@ ALONE = {way.__name__: (way,) for way in WAYS}
 
 
 @pytest.fixture
-def mirrored(either):
-    atlas, cms, _ = either
+def mirrored(either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset(*D[1:], files=2)
-    settle(either)
+    settle(either_pair)
     return atlas, cms, mirror(cms)
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_protected_copy_stays_whatever_its_home_does(way, either):
-    atlas, cms, _ = either
+def test_a_protected_copy_stays_whatever_its_home_does(way, either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset(*D[1:], files=2)
-    settle(either)
+    settle(either_pair)
     rule = mirror(cms)
     way(atlas)
-    settle(either)
+    settle(either_pair)
     assert deleted(cms) == set()
     assert rule_of(cms, rule)["locks_ok_cnt"] == 2
     assert cms.children(*D[1:]) == FILES - WAYS[way], "the dataset follows its home"
     assert set(kept(cms)) == {f"atlas:{name}" for name in WAYS[way]}
-    said, is_offered = found(cms, either), way in (detaches, erases)
+    said, is_offered = found(cms, either_pair), way in (detaches, erases)
     text = said["kept-copy" if is_offered else "last-copy"]
     assert all(part in text for part in (rule, "atlas:d.f0", "at DISK", "out of atlas:d", "changeset atlas "))
     assert ("last-copy" in said) != is_offered
-    settle(either)
+    settle(either_pair)
     assert "nsync.kept" not in repr(atlas.catalogue())
 
 
@@ -306,18 +306,18 @@ def test_a_file_that_was_not_copied_yet_is_not_kept(either_pair):
     assert rule_of(cms, rule)["locks_replicating_cnt"] == 1
 
 
-def test_a_replica_that_a_transfer_reads_holds_back_only_its_row(either):
-    atlas, cms, _ = either
+def test_a_replica_that_a_transfer_reads_holds_back_only_its_row(either_pair):
+    atlas, cms = either_pair
     atlas.add_files("atlas", ["f"])
-    settle(either)
+    settle(either_pair)
     daemons.allow_transfers(cms)
     rule = cms.add_rule("atlas", "f")
     assert len(daemons.submitter(cms)) == 1
     atlas.delete_replicas("atlas", ["f"])
     atlas.publish_dataset(*D[1:])
-    settle(either)
+    settle(either_pair)
     assert len(cms.children(*D[1:])) == 3
-    assert "parked" not in found(cms, either)
+    assert "parked" not in found(cms, either_pair)
     assert any("since a transfer reads it" in reason for reason in cms.parked().values())
     at_atlas = "SELECT state FROM replicas r JOIN rses s ON s.id = r.rse_id WHERE name = 'f' AND rse = 'ATLAS_DISK'"
     assert cms.query(at_atlas) == [("U",)], "no new reader gets it"
@@ -327,20 +327,20 @@ def test_a_replica_that_a_transfer_reads_holds_back_only_its_row(either):
     assert rule_of(cms, rule)["state"].name == "OK"
 
 
-def test_a_foreign_file_that_the_necromancer_here_has_marked_lost_is_found_and_repaired(either):
-    atlas, cms, _ = either
+def test_a_foreign_file_that_the_necromancer_here_has_marked_lost_is_found_and_repaired(either_pair):
+    atlas, cms = either_pair
     atlas.publish_dataset(*D[1:], files=2)
-    settle(either)
+    settle(either_pair)
     daemons.declare_bad(cms, "atlas", "d.f0", "ATLAS_DISK")
     daemons.necromancer(cms)
-    assert causes(either, D) == ["", "removed", ""]
+    assert causes(either_pair, D) == ["", "removed"]
     with cms.bridge.database.reading() as tx:
         lost = [one[:5] for one in Comparison(tx).differences() if one.field == "availability"]
     assert lost == [(Did("atlas", "d.f0"), "other value", "availability", "AVAILABLE", "LOST")]
     assert cms.bridge.repair_drift(None, cms.now_ms).left == {}
     assert cms.query("SELECT DISTINCT availability FROM dids WHERE scope = 'atlas'") == [("A",)]
     assert cms.query("SELECT DISTINCT state, tombstone FROM replicas WHERE scope = 'atlas'") == [("A", None)]
-    assert causes(either, D) == ["", "", ""]
+    assert causes(either_pair, D) == ["", ""]
     assert rule_of(cms, mirror(cms))["locks_ok_cnt"] == 2
 
 

@@ -15,11 +15,11 @@ pytestmark = pytest.mark.parametrize("as_sheets", [True, False], ids=["sheets", 
 
 
 @pytest.fixture
-def members(either, monkeypatch, as_sheets):
+def members(either_pair, monkeypatch, as_sheets):
     if not as_sheets:
         monkeypatch.setattr(new_files, "FILES_MIN", 1000)
         monkeypatch.setattr(new_files, "COUNTED_FILES_MIN", 1000)
-    return either[:2]
+    return either_pair
 
 
 def fill(atlas, dataset, *names):

@@ -30,9 +30,9 @@ WITH_FILE, WITH_MEMBER = {"plain", "plain-box"}, {"packed", "packed-box"}
 
 
 @pytest.fixture
-def pair(federation):
+def pair(sqlite_pair):
     """Provides atlas and cms. The public dataset of atlas has two files and an archive."""
-    atlas, cms = federation[:2]
+    atlas, cms = sqlite_pair
     names = [FILE.name, OTHER.name, ZIP.name]
     atlas.add_files("atlas", names)
     Bystanders(atlas).pack(ZIP, MEMBER)

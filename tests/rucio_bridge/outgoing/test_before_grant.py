@@ -76,8 +76,8 @@ def edit(pair):
 
 
 @pytest.fixture
-def pair(federation):
-    return edit(federation[:2])
+def pair(sqlite_pair):
+    return edit(sqlite_pair)
 
 
 def test_the_past_stays_local_and_delays_nothing(either_pair):

@@ -15,8 +15,8 @@ RECORD = Did(SCOPE, "d")
 
 
 @pytest.fixture(params=[SCOPE, "cms.private"])
-def file(request, federation):
-    atlas, cms, _ = federation
+def file(request, sqlite_pair):
+    atlas, cms = sqlite_pair
     cms.add_files(SCOPE, ["other"])
     collection(cms, RECORD, [Did(SCOPE, "other")])
     settle([atlas, cms])
@@ -32,16 +32,16 @@ def file(request, federation):
 
 
 @pytest.mark.parametrize("daemon", ["lose", "reap"])
-def test_a_lost_file_stays_in_the_record_and_is_a_loss_at_both_ends(federation, file, daemon):
-    atlas, cms = pair = federation[:2]
+def test_a_lost_file_stays_in_the_record_and_is_a_loss_at_both_ends(sqlite_pair, file, daemon):
+    atlas, cms = pair = sqlite_pair
     DAEMON_ACTS[daemon](cms, file)
     assert all(causes(pair, RECORD))
     assert atlas.children(*RECORD.names) == {"f", "other"}
     assert not atlas.query("SELECT 1 FROM replicas WHERE name = 'f'")
 
 
-def test_a_record_outlives_its_lifetime_at_the_grantee_and_is_restored_there(federation, file):
-    atlas, cms = pair = federation[:2]
+def test_a_record_outlives_its_lifetime_at_the_grantee_and_is_restored_there(sqlite_pair, file):
+    atlas, cms = pair = sqlite_pair
     DAEMON_ACTS["expire"](cms, RECORD)
     assert causes(pair, RECORD)[0] == ""
     assert atlas.children(*RECORD.names) == {"f", "other"}
@@ -57,8 +57,8 @@ def test_a_record_outlives_its_lifetime_at_the_grantee_and_is_restored_there(fed
     assert not withheld_at(cms)
 
 
-def test_a_user_takes_a_file_back_from_a_dataset_with_a_lifetime_while_the_home_is_down(federation, file):
-    atlas, cms = pair = federation[:2]
+def test_a_user_takes_a_file_back_from_a_dataset_with_a_lifetime_while_the_home_is_down(sqlite_pair, file):
+    atlas, cms = pair = sqlite_pair
     for did in (RECORD, file):
         set_meta(cms, did, {"lifetime": 86400})
     cms.detach(*RECORD.names, [file.names])
@@ -70,8 +70,8 @@ def test_a_user_takes_a_file_back_from_a_dataset_with_a_lifetime_while_the_home_
     assert not withheld_at(cms)
 
 
-def test_the_operator_confirms_a_detachment_whose_traces_an_erasure_has_wiped_out(federation, file):
-    atlas, cms = pair = federation[:2]
+def test_the_operator_confirms_a_detachment_whose_traces_an_erasure_has_wiped_out(sqlite_pair, file):
+    atlas, cms = pair = sqlite_pair
     cms.detach(*RECORD.names, [file.names])
     DAEMON_ACTS["reap"](cms, file)
     settle(pair)
@@ -88,8 +88,8 @@ def test_the_operator_confirms_a_detachment_whose_traces_an_erasure_has_wiped_ou
     assert not withheld_at(cms)
 
 
-def test_what_the_home_has_stated_again_is_listed_and_a_later_grant_does_not_remove_it(federation, file):
-    atlas, cms = pair = federation[:2]
+def test_what_the_home_has_stated_again_is_listed_and_a_later_grant_does_not_remove_it(sqlite_pair, file):
+    atlas, cms = pair = sqlite_pair
     cms.bridge.share([SCOPE, file.scope])
     for is_undo in (False, True):
         withdraw(atlas, RECORD, is_undo)

@@ -21,9 +21,9 @@ SECRET, OPEN, BOX = (Did(SCOPE, name) for name in ("secret", "open", "box"))
 
 
 @pytest.fixture
-def pair(either):
-    restart(either[0])
-    return either[:2]
+def pair(either_pair):
+    restart(either_pair[0])
+    return either_pair
 
 
 def restart(at, *scopes, limit=LIMIT, bulk=1000):

@@ -79,14 +79,14 @@ def retry(at):
 
 
 @pytest.fixture
-def paste(either, tmp_path):
+def paste(either_pair, tmp_path):
     """Provides a function that runs a command with Rucio's own client and server, at cms."""
 
     def run(command):
         outcome = client.run(stock_client.LOCAL, command.removeprefix("rucio "), tmp_path)
         return outcome.errors or outcome.code
 
-    with stock_client.running(either[1], tmp_path, ()) as client:
+    with stock_client.running(either_pair[1], tmp_path, ()) as client:
         yield run
 
 
@@ -212,8 +212,8 @@ def test_a_subscription_that_does_not_work_anyway_parks_nothing_and_hides_no_oth
 # ---- what waits
 
 
-def test_a_new_rse_waits_until_the_advice_is_followed(either, paste):
-    atlas, cms, _ = either
+def test_a_new_rse_waits_until_the_advice_is_followed(either_pair, paste):
+    atlas, cms = either_pair
     subscribe_to_tapes(cms)
     share(atlas, cms, **TAPE)
     retry(cms)
@@ -280,8 +280,8 @@ def test_only_the_harmful_changes_of_an_existing_rse_wait(either_pair):
 # ---- what is reported
 
 
-def test_status_names_the_subscription_and_the_missed_dids_get_their_rules(either, paste):
-    atlas, cms, _ = either
+def test_status_names_the_subscription_and_the_missed_dids_get_their_rules(either_pair, paste):
+    atlas, cms = either_pair
     share(atlas, cms, **TAPE)
     subscribe_to_tapes(cms)
     storage.update(atlas, volatile=True)  # it does no further harm
@@ -311,8 +311,8 @@ def test_the_check_neither_reads_nor_fills_rucios_cache(sqlite_pair, monkeypatch
     assert len(faults(cms)) == len(cached) == 1
 
 
-def test_doctor_reports_a_stuck_rule_and_it_parks_nothing(either, paste):
-    atlas, cms, _ = either
+def test_doctor_reports_a_stuck_rule_and_it_parks_nothing(either_pair, paste):
+    atlas, cms = either_pair
     share(atlas, cms, **TAPE)
     add_private_dataset(cms, "raw")
     add_rule(cms, "raw", "DISK")
@@ -398,7 +398,7 @@ def test_approvals_and_bb8_need_the_mark(sqlite_pair, monkeypatch):
     add_rule(cms, "raw", only_own("*"), ask_approval=True)
 
 
-def test_an_upload_by_expression_can_pick_a_foreign_rse(either, paste, tmp_path):
-    share(*either[:2])
+def test_an_upload_by_expression_can_pick_a_foreign_rse(either_pair, paste, tmp_path):
+    share(*either_pair)
     (tmp_path / "file").write_text("events")
     assert "not available for writing" in str(paste(f"rucio upload --scope {SCOPE} --rse '*\\DISK' file"))

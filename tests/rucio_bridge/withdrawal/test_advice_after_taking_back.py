@@ -15,10 +15,10 @@ FILE, THEIRS = Did("atlas", "d.f0"), Did("cms", "theirs")
 
 
 @pytest.fixture
-def pair(either):
-    either[0].publish_dataset(*D.names, files=2)
-    settle_and_compare(either[:2])
-    return either[:2]
+def pair(either_pair):
+    either_pair[0].publish_dataset(*D.names, files=2)
+    settle_and_compare(either_pair)
+    return either_pair
 
 
 @pytest.mark.long

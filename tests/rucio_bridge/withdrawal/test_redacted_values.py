@@ -41,7 +41,7 @@ from tests.support.databases.instances import everything, settle
 from tests.support.fixed_keys import charter_document
 from tests.support.web.guest_server import ask, guest_token, serving
 
-pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either", ["postgresql"], indirect=True)]
+pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either_pair", ["postgresql"], indirect=True)]
 
 RECORD = Did("atlas.private", "d")
 FILES = [Did(RECORD.scope, f"d.f{number}") for number in range(3)]
@@ -49,9 +49,9 @@ ADDRESS = "zq7person"
 
 
 @pytest.fixture
-def pair(either):
+def pair(either_pair):
     """Provides atlas and cms, with the address in a large document and in a key of each DID."""
-    atlas, _ = pair = either[:2]
+    atlas, _ = pair = either_pair
     adopt(pair, charter_document())
     atlas.publish_dataset(*RECORD.names)
     settle(pair)
@@ -115,8 +115,8 @@ def test_nobody_is_done_while_the_shown_document_repeats_a_redacted_key(pair):
     assert report(atlas).instances["atlas"].state == "done"
 
 
-def test_a_restore_of_a_record_states_no_barred_value(either):
-    atlas, cms = pair = either[:2]
+def test_a_restore_of_a_record_states_no_barred_value(either_pair):
+    atlas, cms = pair = either_pair
     top, part = Did("atlas.shared", "top"), Did("atlas.shared", "part")
     adopt(pair, charter_document())
     grant(atlas, "cms", top.scope, WRITING_VERBS)
@@ -338,8 +338,8 @@ def test_nobody_gets_a_redacted_key_that_returns_in_another_document(pair):
 
 
 @pytest.mark.long
-def test_no_run_has_a_barred_value(either):
-    atlas, cms = pair = either[:2]
+def test_no_run_has_a_barred_value(either_pair):
+    atlas, cms = pair = either_pair
     adopt(pair, charter_document())
     files = [Did(RECORD.scope, f"d.f{number}") for number in range(max(FILES_MIN, runs.STATEMENTS_MIN) + 1)]
     atlas.publish_dataset(*RECORD.names, files=len(files))

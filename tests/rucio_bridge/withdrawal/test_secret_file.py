@@ -19,16 +19,16 @@ from tests.support.bridge.curating import set_open_data, settle_and_compare
 from tests.support.bridge.kept_copies import deleted, found, kept, mirror
 from tests.support.bridge.releasing import InProcess, release
 from tests.support.bridge.taking_back import change, publish, withdraw
+from tests.support.databases.stored_pairs import stored_pair
 
 D, SECRET, GOOD = (Did("atlas.private", name) for name in ("d", "d.f0", "d.f1"))
 THEIRS = Did("cms", "theirs")
 
 
-@pytest.fixture
-def pair(either):
-    either[0].publish_dataset(*D.names, files=2)
-    settle_and_compare(either[:2])
-    return either[:2]
+@stored_pair()
+def pair(pair):
+    pair[0].publish_dataset(*D.names, files=2)
+    settle_and_compare(pair)
 
 
 # ---- advice that is followed late (R7.26)
@@ -187,7 +187,7 @@ def test_an_undo_says_how_a_detached_file_returns(pair):
 
 
 @pytest.mark.postgres
-@pytest.mark.parametrize("either", ["postgresql"], indirect=True)  # Rucio stores no documents on SQLite
+@pytest.mark.parametrize("pair", ["postgresql"], indirect=True)  # Rucio stores no documents on SQLite
 @pytest.mark.parametrize(
     "document", [{"files": [{"uri": "https://127.0.0.1/data/d.f0"}]}, {"_nsync": {"paths": {"d.f0": "a person"}}}]
 )

@@ -17,19 +17,19 @@ from tests.support.bridge.kept_copies import deleted, found, kept, mirror
 from tests.support.bridge.storage import FORGET_REPAIRS, restart
 from tests.support.bridge.taking_back import audited, change, publish, taking, withdraw
 from tests.support.databases.instances import settle
+from tests.support.databases.stored_pairs import stored_pair
 
 SCOPE = "atlas.private"
 D, E, C, F0, F1 = (Did(SCOPE, name) for name in ("d", "e", "c", "d.f0", "d.f1"))
 ALL = {"d", "d.f0", "d.f1", "d.f2"}
 
 
-@pytest.fixture
-def published(either):
+@stored_pair()
+def published(pair):
     """Provides atlas and cms. atlas has published a dataset of a scope that it does not share."""
-    either[0].publish_dataset(*D[1:])
-    settle_and_compare(either[:2])
-    assert either[1].names(SCOPE) == ALL
-    return either[:2]
+    pair[0].publish_dataset(*D[1:])
+    settle_and_compare(pair)
+    assert pair[1].names(SCOPE) == ALL
 
 
 def own_rows(at):

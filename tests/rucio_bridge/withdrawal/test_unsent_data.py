@@ -15,8 +15,8 @@ SHARED, PRIVATE = "atlas", "atlas.private"
 
 
 @pytest.fixture
-def pair(either):
-    atlas, cms, _ = either
+def pair(either_pair):
+    atlas, cms = either_pair
     settle([atlas, cms])
     return atlas, cms
 

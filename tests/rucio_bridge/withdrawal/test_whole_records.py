@@ -17,16 +17,17 @@ from tests.support.bridge.kept_copies import deleted, mirror
 from tests.support.bridge.restoring import machines as machines
 from tests.support.bridge.taking_back import audited, publish, taking
 from tests.support.databases.instances import settle
+from tests.support.databases.stored_pairs import stored_pair
 
 C, D, E, OWN, COMMON, OPEN, OLD = (Did("atlas", name) for name in ("c", "d", "e", "own", "common", "open", "d--old"))
 ALL = {"c", "d", "e", "own", "common", "open", "d--old"}
 
 
-@pytest.fixture
-def pair(either):
+@stored_pair()
+def pair(pair):
     """In a shared scope, the record c has the dataset d. One of its files is also in e, one is open
     data itself, and one was replaced."""
-    atlas, cms, _ = either
+    atlas, cms = pair
     atlas.add_files("atlas", [file.name for file in (OWN, COMMON, OPEN, OLD)])
     atlas.add_did(*D.names)
     atlas.attach(*D.names, [file.names for file in (OWN, COMMON, OPEN, OLD)])
@@ -36,7 +37,6 @@ def pair(either):
     publish(atlas, C, [D], DIDType.CONTAINER)
     publish(atlas, E, [COMMON])
     settle([atlas, cms])
-    return atlas, cms
 
 
 @pytest.mark.parametrize("links_max", [pytest.param(1000, marks=pytest.mark.long), 1], ids=["whole", "in parts"])

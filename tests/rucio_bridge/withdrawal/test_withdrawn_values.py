@@ -12,7 +12,7 @@ from tests.support.bridge.kept_copies import mirror
 from tests.support.bridge.taking_back import audited, publish, withdraw
 from tests.support.databases.instances import settle
 
-pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either", ["postgresql"], indirect=True)]
+pytestmark = [pytest.mark.postgres, pytest.mark.parametrize("either_pair", ["postgresql"], indirect=True)]
 
 VALUES = {"campaign": "PERSONAL", "contact": "PERSONAL"}
 TOP, DATASET, FILE = (Did("atlas.private", name) for name in ("top", "d", "d.f0"))
@@ -31,8 +31,8 @@ def collect(cms, did):
 
 
 @pytest.mark.parametrize("history", ["withdrawn", "erased first", "left by an earlier release"])
-def test_no_account_reads_the_value_of_a_collected_record(either, monkeypatch, history):
-    pair = atlas, cms = either[:2]
+def test_no_account_reads_the_value_of_a_collected_record(either_pair, monkeypatch, history):
+    pair = atlas, cms = either_pair
     atlas.publish_dataset(*DATASET.names)
     set_meta(atlas, DATASET, VALUES)
     set_open_data(atlas, DATASET, meta=VALUES)
@@ -58,8 +58,8 @@ def test_no_account_reads_the_value_of_a_collected_record(either, monkeypatch, h
 
 
 @pytest.mark.parametrize("links_max", [1000, pytest.param(1, marks=pytest.mark.long)], ids=["whole", "in parts"])
-def test_content_loses_its_values_and_an_undo_brings_them_back(either, links_max):
-    pair = atlas, cms = either[:2]
+def test_content_loses_its_values_and_an_undo_brings_them_back(either_pair, links_max):
+    pair = atlas, cms = either_pair
     files = [FILE, Did(FILE.scope, "d.f1"), Did(FILE.scope, "d.f2")]
     atlas.add_files(FILE.scope, [file.name for file in files])
     atlas.add_did(*DATASET.names)
@@ -88,8 +88,8 @@ def test_content_loses_its_values_and_an_undo_brings_them_back(either, links_max
 
 
 @pytest.mark.parametrize("author", [0, 1], ids=["values of the home", "values of the grantee"])
-def test_a_grantee_does_not_publish_the_clearing(either, author):
-    pair = atlas, cms = either[:2]
+def test_a_grantee_does_not_publish_the_clearing(either_pair, author):
+    pair = atlas, cms = either_pair
     did = Did("atlas.shared", "d")
     atlas.add_did(*did.names)
     settle(pair)

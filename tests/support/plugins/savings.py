@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import gc
+import sys
 from collections.abc import Generator
 from contextlib import suppress
+from functools import lru_cache
+from types import ModuleType
 from typing import Any, Optional
 
 import pytest
 from sqlalchemy import Engine
+from sqlalchemy.schema import CreateTable
 from sqlalchemy.util import LRUCache
 
 from nsync.cli.main import OBJECTS_BEFORE_GC
@@ -24,9 +28,7 @@ class _CompiledSql(LRUCache[Any, Any]):
         return super().get(_for_all_engines(key), default)
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        # Rucio maps a new class for each such table. A cached statement would keep it alive.
-        if "TEMPORARY_" not in value.string:
-            super().__setitem__(_for_all_engines(key), value)
+        super().__setitem__(_for_all_engines(key), value)
 
 
 def _for_all_engines(key: tuple[Any, ...]) -> tuple[Any, ...]:
@@ -38,6 +40,34 @@ def _for_all_engines(key: tuple[Any, ...]) -> tuple[Any, ...]:
 def _share_compiled_sql() -> None:
     compiled = _CompiledSql(STATEMENTS_MAX)
     Engine._compiled_cache = property(lambda engine: compiled, lambda engine, own: None)
+
+
+def _keep_converted_sql() -> None:
+    """psycopg remembers the placeholders of 128 short statements, and one test sends more."""
+    with suppress(ImportError):  # it comes with the extra for PostgreSQL
+        from psycopg import _queries
+
+        _queries._query2pg = _queries._query2pg_nocache = lru_cache(STATEMENTS_MAX)(_queries._query2pg_nocache)
+
+
+def _keep_classes_of_temporary_tables(util: ModuleType) -> None:
+    """Rucio maps a new class each time that it creates a temporary table, and all SQL about it is
+    compiled again. The tables are still created and emptied as Rucio does it."""
+    create, classes = util._create_temp_table, {}
+
+    def create_with_known_class(name: str, *columns: Any, session: Any, **options: Any) -> Any:
+        dialect = session.bind.dialect.name
+        known = classes.get((name, dialect))
+        if known is None:
+            known = classes[name, dialect] = create(name, *columns, session=session, **options)
+        elif dialect == "postgresql":
+            session.execute(CreateTable(known.__table__))
+        else:
+            session.execute(CreateTable(known.__table__, if_not_exists=True))
+            session.query(known).delete()
+        return known
+
+    util._create_temp_table = create_with_known_class
 
 
 def _trust_schemas_of_rucio() -> None:
@@ -55,17 +85,19 @@ def _trust_schemas_of_rucio() -> None:
 def pytest_configure() -> None:
     gc.set_threshold(OBJECTS_BEFORE_GC)  # as in a node
     _share_compiled_sql()
+    _keep_converted_sql()
     _trust_schemas_of_rucio()
 
 
 def pytest_collection_finish() -> None:
-    """Keeps the garbage collector from searching all modules and tests again and again."""
-    gc.freeze()
+    if util := sys.modules.get("rucio.db.sqla.util"):  # the tests of the core run without Rucio
+        _keep_classes_of_temporary_tables(util)
+    gc.freeze()  # else the garbage collector searches all modules and tests again and again
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item: pytest.Item, nextitem: Optional[pytest.Item]) -> Generator[None, None, None]:
-    """Does the same for what a file of tests has imported or cached."""
+    """Freezes what a file of tests has imported or cached."""
     yield
     if nextitem is not None and nextitem.path != item.path:
         gc.collect()
