@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import pytest
 from bs4 import BeautifulSoup
-from rucio.db.sqla.constants import OpenDataDIDState
+from more_itertools import flatten
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 
 from nsync.core.namespace.keys import Did
 from nsync.records.file_lists import ADDED
-from nsync.records.true_names import name_for
-from nsync.web.public import records
+from nsync.records.true_names import TrueNames, name_for
+from nsync.web.public import named_files, records
+from nsync.web.public.pages import file_table
 from tests.support.bridge.curating import set_open_data
+from tests.support.bridge.mirrors import publish
 from tests.support.databases.instances import settle
 from tests.support.web.guest_server import serving
 
@@ -51,6 +54,36 @@ def test_a_filter_reads_true_names_and_finds_no_hidden_file(pair):
             assert found("mu\u0308on 1") == ["data/Müon 1.csv"]
             assert found("run") == ["run.txt"]  # each DID begins with that
             assert found("hidden") == []
+
+
+def test_the_pages_of_a_filter_have_each_match_once_and_name_few_other_files(either_pair, monkeypatch):
+    atlas = either_pair[0]
+    content = {"even": range(0, 60, 2), "odd": range(1, 60, 2), "last": range(50, 60)}
+    atlas.add_files("atlas", [f"f{number:02}.dat" for number in range(60)])
+    for name, numbers in content.items():
+        publish(atlas, name, [f"f{number:02}.dat" for number in numbers])
+    publish(atlas, "all", list(content), DIDType.CONTAINER)
+    atlas.work()
+    monkeypatch.setattr(named_files, "DOCUMENTS_AT_ONCE", 2)
+    monkeypatch.setattr(file_table, "FILES_PER_PAGE", 4)
+    named, true_name = [], TrueNames.of
+    monkeypatch.setattr(TrueNames, "of", lambda names, name: named.append(name) or true_name(names, name))
+    with serving(atlas) as server:
+
+        def pages(link, relation):
+            page = shown(server, link.removeprefix("./"))
+            yield [cell.get_text().split()[0] for cell in page.select("#files td:first-child")]
+            if following := page.select_one(f"a[rel={relation}][href*='file=']"):
+                yield from pages(following["href"], relation)
+
+        start, fives = "page?scope=atlas&name=all", [f"f{number:02}.dat" for number in range(60) if "5" in str(number)]
+        for text in ("5", "F*5*.DAT"):
+            assert list(flatten(pages(f"{start}&file={text}", "next"))) == fives
+        assert list(flatten(reversed(list(pages(f"{start}&file=5&before=atlas:g", "prev"))))) == fives
+        for text, most in ((".dat", 15), ("absent", 0)):
+            named.clear()
+            shown(server, f"{start}&file={text}")
+            assert len(named) <= most
 
 
 def test_a_facet_below_a_chosen_one_narrows_and_one_beside_it_adds(pair, monkeypatch):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any
 
@@ -24,6 +25,16 @@ def all_in(view: PublicView, datasets: Collection[Did]) -> Iterator[Attachment]:
     """Yields all links of these datasets, also the private ones."""
     keys = list(map(names_of, datasets))
     return map(_link, look_up(view.session, ", ".join(_LINK), "contents c", _LINK[:2], keys, many=True))
+
+
+def names_in(view: PublicView, datasets: Collection[Did]) -> Iterator[tuple[Did, list[str]]]:
+    """Yields each dataset with the same children, as SCOPE:NAME in Rucio's spelling. One row for
+    each dataset takes a fraction of the time of one for each file."""
+    aggregate = "json_agg" if view.is_postgresql else "json_group_array"
+    children = f"SELECT CAST({aggregate}(c.child_scope || ':' || c.child_name) AS TEXT) FROM contents c"
+    columns = f"d.scope, d.name, ({children} WHERE c.scope = d.scope AND c.name = d.name)"
+    rows = look_up(view.session, columns, "dids d", ("d.scope", "d.name"), list(map(names_of, datasets)))
+    return ((Did(external(scope), name), json.loads(names or "[]")) for scope, name, names in rows)
 
 
 def shown_among(view: PublicView, links: Collection[Attachment]) -> set[Attachment]:

@@ -1,61 +1,74 @@
 """Lists those files of a collection whose true names contain a text, in pages.
 
 No index finds a part of a name, and only the record's document tells the true ones. So all names
-are read. Whether a file is shown costs more, and is asked only for about a page of them.
+are read, but only as texts. The true name of a file, and whether it is shown, cost more. They are
+found in the order of the page, until that is full.
 """
 
 from __future__ import annotations
 
 import fnmatch
 import re
-from collections.abc import Iterator
-from operator import attrgetter
+from collections.abc import Collection, Iterator
+from functools import cache
+from operator import itemgetter
 from typing import Any
+
+from more_itertools import chunked
 
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.records.true_names import TrueNames, composed
+from nsync.rucio_access.tables.lookup import external
 from nsync.rucio_access.tables.visibility import Located
 from nsync.store.records.documents import DOCUMENTS_AT_ONCE, published_documents
-from nsync.store.sql.queries import chunks
 from nsync.web.public import links
-from nsync.web.public.files import PAGE_MAX, Cursor, page_of
+from nsync.web.public.files import Cursor, page_of
 from nsync.web.public.view import PublicView
 
 FILES_MAX = 100_000
 """The size of the largest collection that may be searched. Each page of a search reads all names,
-at 9 to 17 CPU microseconds for each."""
+at about 2 CPU microseconds for each."""
 
 
 def page(view: PublicView, located: Located, text: str, cursor: Cursor, limit: int) -> dict[str, Any]:
     """Returns the next files that have `text` in their names, in any letter case. A text with a
     star is also a pattern for the whole name, with or without its folders."""
-    wanted = _compared(text)
-    pattern = re.compile(fnmatch.translate(re.sub(r"[\[?]", r"[\g<0>]", f"*/{wanted}")))
-    names = ((link, _compared(name)) for link, name in _names(view, located))
-    matching = [link for link, name in names if wanted in name or ("*" in wanted and pattern.match(f"/{name}"))]
-    following = [link for link in matching if cursor.precedes(link.child)]
-    following.sort(key=attrgetter("child"), reverse=cursor.is_backward)
-    files: dict[Did, None] = {}
-    for some in chunks(following, PAGE_MAX):
-        shown = links.shown_among(view, some)
-        files.update((link.child, None) for link in some if link in shown)
-        if len(files) > limit:
-            break
-    return page_of(view, located, list(files), limit)
+    files: list[Did] = []
+    # Only one batch of documents is in memory. Each may have files for this page.
+    for datasets in view.catalogue.batches(view.datasets_in(located.did), DOCUMENTS_AT_ONCE):
+        for some in chunked(_matching(view, located, datasets, _compared(text), cursor), limit + 1):
+            shown = (link.child for link in links.shown_among(view, some))
+            files = sorted({*files, *shown}, reverse=cursor.is_backward)[: limit + 1]
+            if len(files) > limit and not cursor._replace(did=some[-1].child).precedes(files[-1]):
+                break  # the further files of this batch come after the page
+    return page_of(view, located, files, limit)
 
 
 def _compared(name: str) -> str:
     return composed(name).casefold()
 
 
-def _names(view: PublicView, located: Located) -> Iterator[tuple[Attachment, str]]:
-    """Yields each link to a file with the name that `files.true_names` gives it, shown or not."""
-    for datasets in view.catalogue.batches(view.datasets_in(located.did), DOCUMENTS_AT_ONCE):
-        documents = dict(published_documents(view.catalogue, datasets))
-        true_names = {dataset: TrueNames(documents.get(dataset)) for dataset in datasets}
-        for link in links.all_in(view, datasets):
-            name = true_names[link.parent].of(link.child.name)
-            if name != link.child.name and located.did_type == fields.CONTAINER:
-                name = f"{link.parent.name}/{name}"
-            yield link, name
+def _matching(
+    view: PublicView, located: Located, datasets: Collection[Did], wanted: str, cursor: Cursor
+) -> Iterator[Attachment]:
+    """Yields in the order of the page the links to files whose names match, shown or not. The names
+    are those that `files.true_names` gives."""
+    documents, common_scope = dict(published_documents(view.catalogue, datasets)), cache(external)
+    start, candidates = cursor.did.names, []
+    for dataset, children in links.names_in(view, datasets):
+        names = TrueNames(documents.get(dataset))
+        folder = f"{dataset.name}/" if located.did_type == fields.CONTAINER else ""
+        piece = max((part for part in re.split("[/*]", wanted) if part not in _compared(folder)), key=len, default="")
+        for child in children:
+            scope, _, name = child.partition(":")
+            key = common_scope(scope), name
+            if (key < start if cursor.is_backward else key > start) and names.may_have(piece, name):
+                candidates.append((key, dataset, names, folder))
+
+    pattern = re.compile(fnmatch.translate(re.sub(r"[\[?]", r"[\g<0>]", f"*/{wanted}")))
+    for (scope, name), dataset, names, folder in sorted(candidates, key=itemgetter(0), reverse=cursor.is_backward):
+        path = names.of(name)
+        path = _compared(path if path == name else folder + path)
+        if wanted in path or ("*" in wanted and pattern.match(f"/{path}")):
+            yield Attachment(dataset, Did(scope, name))
