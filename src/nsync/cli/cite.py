@@ -7,10 +7,11 @@ from typing import Any, Callable, Optional
 
 import click
 
-from nsync import client
 from nsync.cli import param_types
 from nsync.cli.options import examples, from_option, json_option
 from nsync.cli.output import as_json, warn
+from nsync.client.citing import cite_all
+from nsync.client.reader import Reader
 from nsync.client.reader.suspensions import suspended_sentence
 from nsync.records.bibtex import as_bibtex
 from nsync.records.citation import Citation, as_text, draft_sentence
@@ -48,8 +49,8 @@ def cite(wanted: tuple[str, ...], form: str, url: Optional[str], json_: bool) ->
 
     Exit codes: 0 done, 1 failed, 2 wrong usage.
     """
-    with client.Reader(url) as reader:
-        citations = {citation.did: citation for what in wanted for citation in client.cite(what, reader)}.values()
+    with Reader(url) as reader:
+        citations = cite_all(wanted, reader)
     for citation in citations:
         if citation.is_draft:
             warn(draft_sentence(citation.did))

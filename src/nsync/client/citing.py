@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import Optional, Union
 
-from nsync.client.reader import DataNotFound, Reader, did_of, wanted
-from nsync.client.reader.errors import DataRetracted
+from nsync.client.reader import DataNotFound, Reader, did_of
+from nsync.client.reader.errors import DataRetracted, MembersBehind
+from nsync.client.reader.public import PublicSource
 from nsync.common.wording import printable
 from nsync.records.citation import Citation
 from nsync.records.tombstones import citation_in
@@ -23,20 +26,36 @@ def cite(what: Union[str, int], reader: Optional[Reader] = None) -> list[Citatio
     if reader is None:
         with Reader() as own:
             return cite(what, own)
+    return cite_all([what], reader)
+
+
+def cite_all(wanted: Iterable[Union[str, int]], reader: Reader) -> list[Citation]:
+    """Does the same for several names, and returns each citation once."""
+    dids: list[str] = []
+    known: dict[str, Citation] = {}
+    for what in wanted:
+        try:
+            dids += reader._dids(what)
+        except DataRetracted as retracted:
+            dids.append(did_of(retracted.tombstone))
+            known[dids[-1]] = citation_in(retracted.tombstone)
+    if isinstance(source := reader._source, PublicSource):
+        with suppress(MembersBehind):  # asked singly, such a member still answers for a closed record
+            small = source.small_records(sorted(set(dids) - known.keys()))
+            known.update((did_of(record), Citation.of(record)) for record in small if isinstance(record, dict))
+    cited = [record for did in dids for record in ([did] if did in known else _look_up(did, reader, known))]
+    return [known[record] for record in dict.fromkeys(cited)]
+
+
+def _look_up(did: str, reader: Reader, known: dict[str, Citation]) -> list[str]:
+    """Returns the records that are cited for a DID, and adds their citations to `known`."""
     try:
-        return _citations(what, reader)
+        record = reader._record(did)
     except DataRetracted as retracted:
-        if wanted.parse(str(what)).kind is wanted.WantedKind.PATTERN:  # other matches would be left out
-            raise
-        return [citation_in(retracted.tombstone)]
-
-
-def _citations(what: Union[str, int], reader: Reader) -> list[Citation]:
-    by_did: dict[str, Citation] = {}
-    for record in reader.records(what):
-        if record["state"] is None:
-            raise DataNotFound(printable(f"{did_of(record)} is not open data, and {_NO_RECORD}"))
-        for cited in [record] if record.get("is_draft") else record["within"] or [record]:
-            if did_of(cited) not in by_did:
-                by_did[did_of(cited)] = Citation.of(reader.record(cited))
-    return list(by_did.values())
+        known[did] = citation_in(retracted.tombstone)
+        return [did]
+    if record["state"] is None:
+        raise DataNotFound(printable(f"{did} is not open data, and {_NO_RECORD}"))
+    records = [record] if record.get("is_draft") else record["within"] or [record]
+    known.update((did_of(cited), Citation.of(reader.record(cited))) for cited in records if did_of(cited) not in known)
+    return list(map(did_of, records))

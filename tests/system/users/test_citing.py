@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 from pybtex.database import parse_string
@@ -60,11 +61,11 @@ def test_nothing_is_printed_if_one_record_is_not_found(url: str, what: str) -> N
 
 def test_with_an_account_suspended_data_are_marked_and_others_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only a user with an account gets such records."""
-    monkeypatch.setattr(Reader, "records", lambda _, what: iter([record(state="SUSPENDED")]))
-    done = cli.run("cite", "6004")
+    monkeypatch.setattr(Reader, "_source", SimpleNamespace(record=lambda did: record(state="SUSPENDED")))
+    done = cli.run("cite", "cms.open:muons")
     assert done.returncode == 0
     assert "[SUSPENDED" in done.stdout
     assert "is SUSPENDED" in done.stderr
-    monkeypatch.setattr(Reader, "records", lambda _, what: iter([record(state=None)]))
+    monkeypatch.setattr(Reader, "_source", SimpleNamespace(record=lambda did: record(state=None)))
     with pytest.raises(DataNotFound, match="is not open data"):
         cite("cms.open:muons")

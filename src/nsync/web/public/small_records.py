@@ -11,7 +11,6 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 
-from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.records.file_lists import shortfall
 from nsync.records.true_names import TrueNames
@@ -54,9 +53,8 @@ def listed(view: PublicView, dids: Sequence[Did]) -> dict[str, Any]:
 def _small_datasets(view: PublicView, dids: Sequence[Did]) -> tuple[dict[Did, Located], int]:
     """Returns the small PUBLIC datasets among as many of `dids` as have a page of files, and that
     number."""
-    located = view.visibility.above_each(dids)
-    datasets = view.gate.current({did for did, at in located.items() if at.is_record and at.did_type == fields.DATASET})
-    counts = links.counts(view, datasets, FILES_MAX + 1)
+    located = view.public_datasets(dids)
+    counts = links.counts(view, located, FILES_MAX + 1)
     small: dict[Did, Located] = {}
     files = 0
     for number, did in enumerate(dids):

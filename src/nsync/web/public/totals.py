@@ -15,6 +15,7 @@ from typing import Any
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Did
 from nsync.rucio_bridge.sums import SHOWN, FileSum, Placement, files_in
+from nsync.web.public.holdings import Files
 from nsync.web.public.view import PublicView
 
 ANSWER_S_MAX = 1.0
@@ -25,33 +26,42 @@ def sums_of(view: PublicView, records: Sequence[Did]) -> dict[str, Any]:
     """Returns the sums of the datasets and files in the first records, and how many records these
     are. Raises DataIdentifierNotFound and CannotTell."""
     ends_s = time.monotonic() + ANSWER_S_MAX
-    sums: dict[Did, list[dict[str, Any]]] = {}
+    named_datasets = view.public_datasets(records)
+    view.sums.same_as_stored(named_datasets)  # this loads the stored sums of all at once
+    shown: dict[Did, Files] = {}
+    single_files: set[Did] = set()
     inner_scopes: set[str] = set()
     count = 0
     for record in records:
-        located = view.locate(record.scope, record.name)
+        located = named_datasets.get(record) or view.locate(record.scope, record.name)
         if located.did_type == fields.FILE:
-            sums[record] = _sums(view, record, view.sums.of_files([record]).values(), is_file=True)
+            single_files.add(record)
+            shown[record] = _shown(view, view.sums.of_files([record]).values())
         else:
             datasets = view.datasets_in(record) if located.did_type == fields.CONTAINER else {record: fields.DATASET}
-            for dataset, ranges in view.sums.of(datasets).items():
-                sums[dataset] = _sums(view, dataset, files_in(ranges), is_file=False)
+            shown.update((did, _shown(view, files_in(ranges))) for did, ranges in view.sums.of(datasets).items())
         if located.did_type == fields.CONTAINER:
             inner_scopes |= {did.scope for did in view.collections_in(record)} - {record.scope}
         count += 1
         if time.monotonic() >= ends_s:
             break
-    parts = [{**view.named(did), "sums": its_sums} for did, its_sums in sums.items()]
+    first = {did: _coming_first(did, files, did in single_files) for did, files in shown.items()}
+    public = view.public_among(set[Did]().union(*first.values()))
+    parts = [{**view.named(did), "sums": _sums(view, files, first[did] & public)} for did, files in shown.items()]
     return {"read": count, "parts": parts, "inner_scopes": sorted(map(view.rename, inner_scopes))}
 
 
-def _sums(
-    view: PublicView, did: Did, files: Iterable[tuple[Placement, FileSum]], is_file: bool
-) -> list[dict[str, Any]]:
-    """Adds up the files that count in the same public datasets instead."""
-    shown = [pair for pair in view.sums.as_readers_see(files) if pair[0].visibility == SHOWN]
-    others = {other for placement, _ in shown for other in placement.datasets}
-    first = view.public_among({other for other in others if is_file or other < did})
+def _shown(view: PublicView, files: Iterable[tuple[Placement, FileSum]]) -> Files:
+    return [pair for pair in view.sums.as_readers_see(files) if pair[0].visibility == SHOWN]
+
+
+def _coming_first(did: Did, files: Files, is_file: bool) -> set[Did]:
+    """Returns the datasets, public or not, in which some of these files may count instead."""
+    return {other for placement, _ in files for other in placement.datasets if is_file or other < did}
+
+
+def _sums(view: PublicView, shown: Files, first: set[Did]) -> list[dict[str, Any]]:
+    """Adds up the files that count in the same ones of the datasets `first` instead."""
     amounts: dict[tuple[Did, ...], list[FileSum]] = defaultdict(list)
     for placement, amount in shown:
         amounts[tuple(sorted(first.intersection(placement.datasets)))].append(amount)
