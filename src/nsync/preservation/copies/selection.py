@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import cache, partial
 from typing import NamedTuple, Optional
 
 from sqlalchemy import select, text
@@ -51,10 +52,30 @@ class NamedData(NamedTuple):
     """The file in it, if only that was typed."""
 
 
-def resolve(tx: RucioTransaction, typed: Iterable[str]) -> list[NamedData]:
+def resolve(tx: RucioTransaction, typed: Collection[str]) -> list[NamedData]:
     """Returns what the texts name, each once. Raises ConfigError for the first text that names no
     public data."""
-    return list(dict.fromkeys(named for argument in typed for named in _resolved(tx, argument)))
+    found = counted_themselves(tx, typed)
+    return list(dict.fromkeys(named for name in typed for named in found.get(name) or _resolved(tx, name)))
+
+
+def counted_themselves(tx: RucioTransaction, typed: Collection[str]) -> dict[str, list[NamedData]]:
+    """Resolves all at once those texts that are plainly SCOPE:NAME of a public collection or of a
+    PUBLIC file. It leaves the others out."""
+    plain = []
+    for argument in typed:
+        with suppress(WrongRequest):
+            if wanted.parse(argument) == (WantedKind.DID, argument):
+                plain.append(argument)
+    dids = as_dids(tx, plain)
+    public = _public_among(tx, sorted(dids.values()))
+    return {argument: [public[did]] for argument, did in dids.items() if did in public}
+
+
+def as_dids(tx: RucioTransaction, typed: Collection[str]) -> dict[str, Did]:
+    """Reads each text as SCOPE:NAME, and leaves out those of another form."""
+    common, parts = cache(partial(common_scope, tx)), (argument.partition(":") for argument in typed)
+    return {f"{scope}:{name}": Did(common(scope), name) for scope, _, name in parts if name}
 
 
 def datasets(tx: RucioTransaction, named: Iterable[NamedData]) -> Iterator[PublicDataset]:
@@ -198,18 +219,24 @@ def _is_counted(located: Located) -> bool:
 
 def _of_pattern(tx: RucioTransaction, pattern: Did) -> list[NamedData]:
     """Returns the public collections and PUBLIC files whose names match. Raises ConfigError."""
-    public = []
-    for dids in chunks(_matching(tx, pattern)):
-        shared = _with_ancestors(tx, dids)
-        for did in dids:
-            if did in shared and shared[did].state == fields.PUBLIC:
-                public.append(NamedData(did, shared[did].did_type))
+    public = list(_public_among(tx, _matching(tx, pattern)).values())
     if not public:
         raise ConfigError(
             names.no_scope(tx.connection, tx.charter, pattern.scope)
             or f"no public dataset or container matches {pattern}; 'nsync did list --scope {pattern.scope}' shows the"
             " open data"
         )
+    return public
+
+
+def _public_among(tx: RucioTransaction, dids: Sequence[Did]) -> dict[Did, NamedData]:
+    """Returns the public collections and the PUBLIC files among `dids`, in their order."""
+    public = {}
+    for some in chunks(dids):
+        shared = _with_ancestors(tx, some)
+        for located in filter(None, map(shared.get, some)):
+            if located.state == fields.PUBLIC and (located.did_type != fields.FILE or located.is_record):
+                public[located.did] = NamedData(located.did, located.did_type)
     return public
 
 

@@ -14,7 +14,7 @@ a dataset, and so it never runs under the write lock.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import cache
 from typing import Optional
 
@@ -58,11 +58,12 @@ _REPLICAS = text(
 ones."""
 
 
-def of_datasets(tx: RucioTransaction, mirror: Mirror, rows: Iterable[MirroredDataset]) -> dict[Did, MirrorProblem]:
+def of_datasets(tx: RucioTransaction, mirror: Mirror, rows: Sequence[MirroredDataset]) -> dict[Did, MirrorProblem]:
     """Returns the datasets that are refused, each with its first problem. Raises ConfigError if the
     mirror has no RSE."""
     storage = _Storage(tx, targets.rses(tx, mirror.rse_expression))
     sums, usability = Sums(tx), Usability(tx, RUCIO_ROWS)
+    sums.as_stored([row.did for row in rows])  # this loads those of all at once
     refused = {}
     with using_indexes(tx.connection):
         for row in rows:

@@ -28,6 +28,7 @@ from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_access.tables.visibility import RUCIO_ROWS
 from nsync.rucio_bridge.node.bridge import HOLD_MS_MAX
 from nsync.store import schema
+from nsync.store.sql.bound_rows import among_dids
 from nsync.store.sql.transactions import is_lock_timeout, retried
 from nsync.store.usable import Usability
 
@@ -82,9 +83,9 @@ def examined(database: RucioDatabase, mirror: Mirror, dids: Sequence[Did]) -> de
         if tx.may_be_restored:
             return deque()
         usable = Usability(tx, RUCIO_ROWS).usable(dids)
-        rows = []
-        for did in dids:
-            rows += tables.datasets(tx.connection, mirror.name, tables.is_row(did))
+        named = among_dids(tx.connection, schema.mirrored, dids)
+        by_did = {row.did: row for some in named for row in tables.datasets(tx.connection, mirror.name, some)}
+        rows = [by_did[did] for did in dids if did in by_did]
         try:
             refused = refusals.of_datasets(tx, mirror, rows)
         except ConfigError as error:  # the mirror has no usable RSE

@@ -39,16 +39,14 @@ def among(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
     return {did for did in unlisted if did not in shared or shared[did].state != fields.PUBLIC}
 
 
-def named(tx: RucioTransaction, typed: str, not_public: dict[Did, str]) -> dict[Did, str]:
-    """Returns those of `not_public` that SCOPE:NAME is, contains or lies in, or that are kept for
-    it."""
-    scope, _, name = typed.partition(":")
-    if not (name and not_public):
+def named(tx: RucioTransaction, typed: Collection[str], not_public: dict[Did, str]) -> dict[Did, str]:
+    """Returns those of `not_public` that some SCOPE:NAME is, contains or lies in, or that are kept
+    for it."""
+    if not (not_public and (dids := set(selection.as_dids(tx, typed).values()))):
         return {}
-    did = Did(selection.common_scope(tx, scope), name)
-    related = {*_datasets_in(tx, [did]), *tx.rows.ancestors_of([did])}
+    related = {*_datasets_in(tx, dids), *tx.rows.ancestors_of(dids)}
     for keeping in keepings(tx.connection):
-        if Did(external(keeping.scope), keeping.name) == did:
+        if Did(external(keeping.scope), keeping.name) in dids:
             related.add(Did(KEPT_SCOPE, keeping.dataset))
     return {dataset: not_public[dataset] for dataset in related & not_public.keys()}
 

@@ -7,7 +7,8 @@ A stored check lists the ranges of files that are not counted yet. At first that
     give up   leaves the range to any worker
 
 Each is one transaction under nsync's write lock. So each file counts once, whoever comes or dies,
-and the check is done when no range is left.
+and the check is done when no range is left. Small datasets that fill one page together are claimed
+in one transaction.
 
 A claim expires with the worker's heartbeat in Rucio. Assigning datasets to workers by a hash could
 not split a large one. A hash of the files would reassign them whenever a worker starts or stops, so
@@ -25,6 +26,7 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import Callable, NamedTuple, Optional
 
+from more_itertools import constrained_batches
 from rucio.core import heartbeat
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.orm import Session
@@ -36,6 +38,7 @@ from nsync.preservation.verify.plan import VerifyJob
 from nsync.preservation.verify.progress import CheckProgress, OpenRange, Verified
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.rse_rows import LocalRse
+from nsync.store.sql.queries import using_indexes
 from nsync.store.sql.transactions import retried
 
 PAGE_FILES = 200
@@ -62,6 +65,16 @@ class Page(NamedTuple):
     """None for single files that are suspect."""
     must_read: bool = False
     """Tells whether all bytes are read, whatever the operator has chosen."""
+
+
+class _FreePage(NamedTuple):
+    """The first page of a range that no living worker had when it was read."""
+
+    job: VerifyJob
+    free: OpenRange
+    claimed: OpenRange
+    """The beginning of `free`, with the name of this worker."""
+    copies: Sequence[FileCopy]
 
 
 class SharedChecks:
@@ -91,56 +104,61 @@ class SharedChecks:
 
     def pages_of(self, jobs: Iterable[VerifyJob], goes_on: Callable[[VerifyJob], bool]) -> Iterator[Page]:
         """Claims and yields the pages that no other worker has, as long as a job `goes_on`."""
-        for job in jobs:
-            while goes_on(job) and (page := self._claim_next(job)) is not None:
-                yield page
+        for some in constrained_batches(jobs, PAGE_FILES, get_len=_weight, strict=False):
+            while free_pages := self._free_pages(list(filter(goes_on, some))):
+                yield from self._with_addresses(self._claim(free_pages))
+                some = tuple(page.job for page in free_pages)
 
     def finish(self, tx: RucioTransaction, claim: PageClaim, count: Callable[[CheckProgress], CheckProgress]) -> None:
         """Adds a page to its check by `count`, unless another worker has done so."""
-        if (check := self._waiting_for(tx, claim)) is not None:
+        stored = progress.at_rse(tx.connection, claim.job.did, claim.job.rse.id)
+        if (check := self._waiting_for(stored, claim)) is not None:
             check = count(check).with_ranges(claim.files, [])
-            self._save(tx, claim.job, check, next((left_out.text for left_out in check.left_out), None))
+            self._save(tx, stored, check, next((left_out.text for left_out in check.left_out), None))
 
     def give_up(self, tx: RucioTransaction, claim: PageClaim, why: str) -> None:
         """Leaves a page for later, or for a worker that can reach the storage."""
-        check = self._waiting_for(tx, claim)
+        stored = progress.at_rse(tx.connection, claim.job.did, claim.job.rse.id)
+        check = self._waiting_for(stored, claim)
         if check is not None and claim.files in check.ranges:
-            self._save(tx, claim.job, check.with_ranges(claim.files, [claim.files._replace(worker=None)]), why)
+            self._save(tx, stored, check.with_ranges(claim.files, [claim.files._replace(worker=None)]), why)
+
+    def _free_pages(self, jobs: Sequence[VerifyJob]) -> list[_FreePage]:
+        """Reads the next page of each job that has a free range. It takes no write lock."""
+        pages = []
+        with self._database.reading(caches=True) as tx, using_indexes(tx.connection):
+            for job, stored in zip(jobs, _stored(tx, jobs)):
+                seen = self._seen[job.did, job.rse.id] = self._current(job, stored)
+                if (free := self._free_range(tx, seen)) is not None:
+                    copies, last_file = _first_files(tx, job, free)
+                    pages.append(_FreePage(job, free, OpenRange(free.after, last_file, self._worker.name), copies))
+        return pages
 
     @retried
-    def _claim(self, job: VerifyJob, free: OpenRange, claimed: OpenRange) -> Optional[CheckProgress]:
-        """Claims the beginning of a free range. Returns the check as it was before, or None if the
-        range is not free any more."""
-        rest = [] if claimed.last == free.last else [OpenRange(claimed.last, free.last)]
+    def _claim(self, pages: Sequence[_FreePage]) -> list[Page]:
+        """Claims and returns these pages, except where another worker was faster."""
+        taken = []
         with self._database.writing() as tx:
-            stored = _stored(tx, job)
-            check = self._current(job, stored)
-            if free not in check.ranges:
-                return None
-            self._save(tx, job, check.with_ranges(free, [claimed, *rest]), stored.trouble)
-        return check
+            for (job, free, claimed, copies), stored in zip(pages, _stored(tx, [page.job for page in pages])):
+                check = self._current(job, stored)
+                if free in check.ranges:
+                    rest = [] if claimed.last == free.last else [OpenRange(claimed.last, free.last)]
+                    self._save(tx, stored, check.with_ranges(free, [claimed, *rest]), stored.trouble)
+                    taken.append(Page(job.rse, copies, claim=PageClaim(job, check.began_ms, claimed)))
+        return taken
 
-    def _claim_next(self, job: VerifyJob) -> Optional[Page]:
-        """Claims and returns the next page of a job; None if no range is free.
-
-        It reads the page without the write lock, and starts again if another worker was faster.
-        """
-        while True:
-            with self._database.reading() as tx:
-                seen = self._current(job, _stored(tx, job))
-                self._seen[job.did, job.rse.id] = seen
-                free = self._free_range(tx, seen)
-                if free is None:
-                    return None
-                copies, last_file = _first_files(tx, job, free)
-            claimed = OpenRange(free.after, last_file, self._worker.name)
-            check = self._claim(job, free, claimed)
-            if check is not None:
-                break
-        with self._database.reading() as tx:  # after the claim, since signing addresses takes time
-            known_bad = frozenset(bad_copies.of(tx.connection, job.rse.id, [copy.did for copy in copies]))
-            with_addresses = local_copies.with_addresses(tx.session, copies)
-        return Page(job.rse, with_addresses, known_bad, PageClaim(job, check.began_ms, claimed))
+    def _with_addresses(self, claimed: Sequence[Page]) -> list[Page]:
+        """Adds the addresses and the known bad files. That follows the claim, since signing
+        addresses takes time."""
+        copies = [copy for page in claimed for copy in page.copies]
+        with self._database.reading() as tx:
+            addressed = dict(zip(copies, local_copies.with_addresses(tx.session, copies)))
+            files = {copy.did for copy in copies}
+            bad = {rse_id: bad_copies.of(tx.connection, rse_id, files) for rse_id in {page.rse.id for page in claimed}}
+        return [
+            page._replace(copies=[addressed[copy] for copy in page.copies], known_bad=frozenset(bad[page.rse.id]))
+            for page in claimed
+        ]
 
     def _current(self, job: VerifyJob, stored: Verified) -> CheckProgress:
         """Returns the check to work on: the one that this worker has joined, which never becomes
@@ -158,20 +176,26 @@ class SharedChecks:
             living = self._worker.living(tx.session)
         return next((files for files in check.ranges if files.worker not in living), None)
 
-    def _waiting_for(self, tx: RucioTransaction, claim: PageClaim) -> Optional[CheckProgress]:
+    def _waiting_for(self, stored: Verified, claim: PageClaim) -> Optional[CheckProgress]:
         """Returns the check of a claim, if that has not counted its files yet."""
-        check = _stored(tx, claim.job).by_verification.get(self._worker.verification_key)
+        check = stored.by_verification.get(self._worker.verification_key)
         if check is None or check.began_ms != claim.began_ms:
             return None
         return check if any(map(claim.files.has_same_files, check.ranges)) else None
 
-    def _save(self, tx: RucioTransaction, job: VerifyJob, check: CheckProgress, trouble: Optional[str]) -> None:
-        progress.save(tx.connection, _stored(tx, job), self._worker.verification_key, check, trouble, self._now_ms())
-        self._seen[job.did, job.rse.id] = check
+    def _save(self, tx: RucioTransaction, stored: Verified, check: CheckProgress, trouble: Optional[str]) -> None:
+        progress.save(tx.connection, stored, self._worker.verification_key, check, trouble, self._now_ms())
+        self._seen[stored.did, stored.rse_id] = check
 
 
-def _stored(tx: RucioTransaction, job: VerifyJob) -> Verified:
-    return progress.at_rse(tx.connection, job.did, job.rse.id)
+def _weight(job: VerifyJob) -> int:
+    """Returns how much of a page a job fills, as a number of files."""
+    return max(1, job.share.files, PAGE_FILES * job.share.bytes // PAGE_BYTES)
+
+
+def _stored(tx: RucioTransaction, jobs: Sequence[VerifyJob]) -> list[Verified]:
+    by_dataset = progress.of(tx.connection, {job.did for job in jobs})
+    return [by_dataset[job.did].get(job.rse.id, Verified(job.did, job.rse.id)) for job in jobs]
 
 
 def _first_files(tx: RucioTransaction, job: VerifyJob, free: OpenRange) -> tuple[list[FileCopy], Optional[Did]]:

@@ -25,6 +25,7 @@ from nsync.preservation.verify.request import VerifyRequest
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.rse_rows import LocalRse
 from nsync.store import schema
+from nsync.store.sql.queries import using_indexes
 from nsync.store.sql.transactions import retried
 
 JOBS_MAX = 100_000
@@ -95,36 +96,25 @@ def _typed(
     """Returns the public data that these names and their parts stand for, their datasets in
     `all_not_public`, and the parts that are neither. Raises ConfigError for such a name."""
     public: list[NamedData] = []
-    named_not_public: dict[Did, str] = {}
 
-    def add(name: str) -> None:
-        its_not_public = not_public.named(tx, name, all_not_public)
-        named_not_public.update(its_not_public)
-        try:
-            public.extend(selection.resolve(tx, [name]))
-        except ConfigError:
-            if not its_not_public:
-                raise
+    def add(some: Collection[str]) -> Iterator[tuple[str, ConfigError]]:
+        found = selection.counted_themselves(tx, some)
+        for name in some:
+            try:
+                public.extend(found.get(name) or selection.resolve(tx, [name]))
+            except ConfigError as error:
+                if not not_public.named(tx, [name], all_not_public):
+                    yield name, error
 
-    for name in names:
-        add(name)
-    records = {data.did for data in public if data.file is None}
+    for _, error in add(names):
+        raise error
     # A suspended record has parts too.
-    typed = (name.partition(":") for name in names)
-    records.update(Did(selection.common_scope(tx, scope), name) for scope, _, name in typed if name)
-    parts, missing = selection.parts_of(tx, records, (fields.PUBLIC, fields.SUSPENDED))
-    unknown = []
-    for part in map(str, sorted(parts)):
-        try:
-            add(part)
-        except ConfigError:
-            unknown.append(part)
-    for part in missing:  # a withdrawn one may be kept
-        kept = not_public.named(tx, part, all_not_public)
-        named_not_public.update(kept)
-        if not kept:
-            unknown.append(part)
-    return public, named_not_public, unknown
+    records = {data.did for data in public if data.file is None}.union(selection.as_dids(tx, names).values())
+    dids, missing = selection.parts_of(tx, records, (fields.PUBLIC, fields.SUSPENDED))
+    parts = list(map(str, sorted(dids)))
+    unknown = [part for part, _ in add(parts)]
+    unknown += [part for part in missing if not not_public.named(tx, [part], all_not_public)]  # it may be kept
+    return public, not_public.named(tx, [*names, *parts, *missing], all_not_public), unknown
 
 
 def _unlisted(tx: RucioTransaction) -> list[NamedData]:
@@ -157,7 +147,7 @@ def all_jobs(
     stored results that are no longer true."""
     for unplanned in _datasets(database, scope):
         while unplanned:
-            with database.reading() as tx:
+            with database.reading(caches=True) as tx, using_indexes(tx.connection):
                 shares = _shares(tx, unplanned)  # perhaps only of the first few
                 stored = progress.of(tx.connection, shares)
             _correct(database, scope, is_every_rse, shares, stored)
