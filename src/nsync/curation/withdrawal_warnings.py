@@ -60,7 +60,7 @@ def lost_dois(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
 
 def in_containers(tx: RucioTransaction, dids: Collection[Did]) -> Iterator[str]:
     """Names the PUBLIC containers that will lack a DID. Call it before the withdrawal."""
-    for did in sorted(dids):
+    for did in sorted({link.child for link in SharedRows(tx).links_of(dids) if isinstance(link, Attachment)}):
         for container, sentence in public_containers.of_taken_back(tx, did).items():
             if container not in dids:
                 yield sentence

@@ -76,7 +76,14 @@ def since_ms(connection: Connection, did: Did) -> int:
 
 def add(connection: Connection, did: Did, now_ms: int) -> None:
     """Withdraws a DID that is not withdrawn yet."""
-    connection.execute(insert(schema.withdrawn).values(scope=did.scope, name=did.name, since_ms=now_ms))
+    add_all(connection, [did], now_ms)
+
+
+def add_all(connection: Connection, dids: Collection[Did], now_ms: int) -> None:
+    """Does the same for several."""
+    if dids:
+        rows = [{"scope": did.scope, "name": did.name, "since_ms": now_ms} for did in sorted(dids)]
+        connection.execute(insert(schema.withdrawn), rows)
 
 
 def date_back(connection: Connection, now_ms: int) -> None:
@@ -84,8 +91,7 @@ def date_back(connection: Connection, now_ms: int) -> None:
     connection.execute(update(schema.withdrawn).where(_ROW.since_ms > now_ms).values(since_ms=now_ms))
 
 
-def remove(connection: Connection, did: Did) -> bool:
-    """Ends the withdrawal of a DID. Tells whether there was one."""
-    return bool(
-        connection.execute(delete(schema.withdrawn).where(_ROW.scope == did.scope, _ROW.name == did.name)).rowcount
-    )
+def remove(connection: Connection, *dids: Did) -> None:
+    """Ends the withdrawals of DIDs."""
+    for named in among_dids(connection, schema.withdrawn, dids) if dids else ():
+        connection.execute(delete(schema.withdrawn).where(named))

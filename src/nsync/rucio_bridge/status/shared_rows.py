@@ -50,10 +50,10 @@ class SharedRows:
         """Returns the links from collections and archives to their content."""
         return self._tx.rows.links_in(self.without_twins(dids))
 
-    def with_content(self, did: Did) -> set[Did]:
-        """Returns `did` with everything that lies in it, at any depth, also in archives."""
+    def with_content(self, *dids: Did) -> set[Did]:
+        """Returns `dids` with everything that lies in them, at any depth, also in archives."""
         reached: set[Did] = set()
-        level = {did}
+        level = set(dids)
         while level := self.without_twins(level - reached):
             reached |= level
             level = {link.child for link in self.links_in(level)}

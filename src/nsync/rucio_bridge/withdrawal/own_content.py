@@ -35,7 +35,7 @@ from nsync.rucio_bridge.outgoing.sharing import shown_records
 from nsync.rucio_bridge.status import outdated, parked
 from nsync.rucio_bridge.status.shared_rows import SharedRows
 from nsync.store import schema, withdrawn
-from nsync.store.inheritance import children_by_parent, reached_from
+from nsync.store.inheritance import ContentLink, children_by_parent, reached_from
 from nsync.store.sql.queries import chunks
 
 
@@ -55,12 +55,13 @@ def own_content(tx: RucioTransaction, roots: Collection[Did], deleted: Collectio
     member that may publish a DID does not hold back the DIDs that are to be `deleted`.
     """
     content: dict[Did, Did] = {}
-    former: set[Attachment] = set()
-    rows = SharedRows(tx)
+    rows, former = SharedRows(tx), links_ever(tx, roots)
+    below, once_below = children_by_parent(_links_below(tx, rows, roots)), children_by_parent(_uploaded(former))
     for root in sorted(roots, reverse=True):
-        ever = links_ever(tx, [root])
-        content.update(dict.fromkeys(_with_content(tx, rows, root).union(_uploaded(ever)).difference(roots), root))
-        former |= ever
+        inside = reached_from([root], below)
+        content.update(dict.fromkeys(inside.union(*(once_below.get(did, ()) for did in inside)), root))
+    for root in roots:
+        content.pop(root, None)
     needed, links = {}, set()
     for dids in chunks(sorted(content)):
         links |= tx.inheritance.passing(rows.links_above(dids) | _waiting_links_above(tx, set(dids)))
@@ -81,18 +82,19 @@ def own_content(tx: RucioTransaction, roots: Collection[Did], deleted: Collectio
     return OwnContent({did: root for did, root in content.items() if did not in needed}, needed)
 
 
-def _with_content(tx: RucioTransaction, rows: SharedRows, root: Did) -> set[Did]:
-    """Returns `root` with all that lies in it. The row of a twin is not the shared DID (R7.27), so
-    the catalogue says what that contains, and in which collections it lies."""
-    reached, level = {root}, {root}
+def _links_below(tx: RucioTransaction, rows: SharedRows, roots: Collection[Did]) -> set[ContentLink]:
+    """Returns the links in `roots`, at any depth. The row of a twin is not the shared DID (R7.27),
+    so the catalogue says what that contains, and in which collections it lies."""
+    links: set[ContentLink] = set()
+    reached, level = set(roots), set(roots)
     while level:
-        links = set(rows.links_in(level))
+        links.update(rows.links_in(level))
         if stated := level if parked.has_twins(tx.connection) else level - rows.without_twins(level):
             shown = tx.catalogue.entries(list(tx.catalogue.links_to(stated)))
             links.update(link for link in shown if isinstance(link, (Attachment, Constituent)))
         level = {link.child for link in links} - reached
         reached |= level
-    return reached
+    return links
 
 
 def _waiting_links_above(tx: RucioTransaction, dids: set[Did]) -> set[Attachment]:
@@ -126,6 +128,11 @@ def shared_among(tx: RucioTransaction, dids: Collection[Did]) -> list[Did]:
     return [did for some in chunks(sorted(dids)) for did in sorted(map(did_of, tx.catalogue.entries(some)))]
 
 
+def ever_shared(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` that the shared namespace shows, or has ever shown."""
+    return {did for some in chunks(list(dids)) for did, about in tx.catalogue.about(some).items() if about.claims}
+
+
 def links_ever(tx: RucioTransaction, roots: Collection[Did]) -> set[Attachment]:
     """Returns the links that Rucio's history or the logs have in `roots` and their collections."""
     collections = SharedRows(tx).collections_below(roots)
@@ -136,7 +143,7 @@ def links_ever(tx: RucioTransaction, roots: Collection[Did]) -> set[Attachment]:
 def replaced_versions(former: Collection[Attachment], files: Collection[Did]) -> set[Did]:
     """Returns the children of `former` that are uploaded versions of one of `files`."""
     first_versions = set(map(_first_version, files))
-    return {did for did in _uploaded(former) if _first_version(did) in first_versions}
+    return {link.child for link in _uploaded(former) if _first_version(link.child) in first_versions}
 
 
 def left_behind(
@@ -161,8 +168,8 @@ def content_since(tx: RucioTransaction, root: Did, since_ms: int) -> set[Did]:
     return reached
 
 
-def _uploaded(links: Collection[Attachment]) -> set[Did]:
-    return {link.child for link in links if is_named_after(link.child.name, link.parent.name)}
+def _uploaded(links: Collection[Attachment]) -> set[Attachment]:
+    return {link for link in links if is_named_after(link.child.name, link.parent.name)}
 
 
 def _other_versions(tx: RucioTransaction, roots: Collection[Did]) -> dict[Did, str]:

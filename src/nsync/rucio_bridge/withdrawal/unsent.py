@@ -25,9 +25,8 @@ from nsync.records.versions import predecessors_in
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.private_values import parsed_document
 from nsync.rucio_bridge.capture import outbox
-from nsync.rucio_bridge.withdrawal.own_content import own_content, shared_among, shared_scopes
+from nsync.rucio_bridge.withdrawal.own_content import ever_shared, own_content, shared_among, shared_scopes
 from nsync.store import withdrawn
-from nsync.store.catalogue import withdrawals
 from nsync.store.logs.stamps import signing_ms
 from nsync.store.sql.queries import chunks
 from nsync.store.sql.transactions import retried
@@ -46,7 +45,7 @@ def is_withdrawable(tx: RucioTransaction, did: Did) -> bool:
 def hold_back(database: RucioDatabase, roots: Collection[Did], content: Collection[Did], now_ms: int) -> None:
     """Lists as withdrawn the `roots` that were never shared, and their unsent content."""
     with database.reading() as tx:
-        named = [did for did in roots if not withdrawals.was_shared(tx.catalogue, did)]
+        named = sorted(set(roots) - ever_shared(tx, roots))
         # Other content needs no entry: nothing enters through a withdrawn collection.
         scopes = shared_scopes(tx)
         in_scopes = {did for did in content if did.scope in scopes}
@@ -72,12 +71,12 @@ def hold_borrowed(database: RucioDatabase, spared: Collection[Did]) -> None:
         _hold(database, dids, withdrawn.WITH_COLLECTION_MS)
 
 
-def share_content(database: RucioDatabase, root: Did) -> None:
-    """Lets the next drain share what `hold_back` and `hold_borrowed` have listed with `root`."""
+def share_content(database: RucioDatabase, roots: Collection[Did]) -> None:
+    """Lets the next drain share what `hold_back` and `hold_borrowed` have listed with `roots`."""
     with database.reading() as tx:
-        if not withdrawn.among(tx.connection, [root]) or not withdrawn.has_unsent_content(tx.connection):
+        if not (listed := withdrawn.among(tx.connection, roots)) or not withdrawn.has_unsent_content(tx.connection):
             return
-        own, needed = own_content(tx, [root])
+        own, needed = own_content(tx, listed)
         held = withdrawn.unsent_content(tx.connection, [*own, *needed])
     for dids in chunks(sorted(held)):
         _share_again(database, dids)
@@ -88,13 +87,11 @@ def _hold(database: RucioDatabase, dids: Collection[Did], since_ms: int) -> None
     with database.writing_known_rucio("nothing further is withdrawn") as tx:
         # A running node may have shared some meanwhile. These need a statement.
         unsent = set(tx.rows.read_states(dids)).difference(tx.catalogue.entries(dids))
-        for did in sorted(unsent - withdrawn.among(tx.connection, dids)):
-            withdrawn.add(tx.connection, did, since_ms)
+        withdrawn.add_all(tx.connection, unsent - withdrawn.among(tx.connection, dids), since_ms)
 
 
 @retried
 def _share_again(database: RucioDatabase, dids: Collection[Did]) -> None:
     with database.writing_known_rucio("nothing further is shared again") as tx:
-        for did in withdrawn.unsent_content(tx.connection, dids):
-            withdrawn.remove(tx.connection, did)
+        withdrawn.remove(tx.connection, *withdrawn.unsent_content(tx.connection, dids))
         outbox.capture_again(tx.connection, {*dids, *tx.rows.links_to(dids)}, tx.me.name)

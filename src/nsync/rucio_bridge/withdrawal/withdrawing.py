@@ -29,11 +29,12 @@ from __future__ import annotations
 
 import logging
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from more_itertools import sliced
+from more_itertools import divide, sliced
 from sqlalchemy import select, text
 
 from nsync.common.wording import counted
@@ -43,7 +44,7 @@ from nsync.errors import ConfigError, some_of
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.host.sidecar import is_sidecar
 from nsync.rucio_access.tables import opendata
-from nsync.rucio_access.tables.lookup import names_of
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
 from nsync.rucio_bridge.capture import outbox
 from nsync.rucio_bridge.capture.captured_tables import CAPTURED, CLOSURE
 from nsync.rucio_bridge.outgoing import backlog
@@ -53,7 +54,7 @@ from nsync.rucio_bridge.status import parked, withdrawal_parts
 from nsync.rucio_bridge.status.shared_rows import SharedRows
 from nsync.rucio_bridge.status.withdrawal_parts import PartPlan
 from nsync.rucio_bridge.withdrawal import redacted_rows, undone_state
-from nsync.rucio_bridge.withdrawal.own_content import shared_among
+from nsync.rucio_bridge.withdrawal.own_content import ever_shared, shared_among
 from nsync.rucio_bridge.withdrawal.unsent import hold_back, is_withdrawable, share_content
 from nsync.store import schema, withdrawn
 from nsync.store.catalogue import withdrawals
@@ -92,13 +93,14 @@ def check(
     """Raises ConfigError if the withdrawal, or the undo, of one of `dids` would be refused. It
     changes nothing. `even_private` also allows a DID that has a row and was never to be shared."""
     with database.reading() as tx:
+        known = ever_shared(tx, dids)
         for did in dids:
             try:
                 _require_permission(tx, publisher, did)
                 if is_undo:
                     _require_withdrawn(tx, did)
                     redacted_rows.require_corrected(tx, _all_returning(tx, did))
-                else:
+                elif did not in known:
                     _require_known(tx, did, even_private)
             except ConfigError as error:
                 if len(dids) == 1:
@@ -158,8 +160,8 @@ def withdraw(
         for root in roots:
             if _is_inherited(tx, root):
                 _suspend_inherited(tx, root, roots)
-            if withdrawals.was_shared(tx.catalogue, root):  # else its name must not get into the logs
-                statements += _new_statements(tx, root, reason, publisher.links_max)
+        # The names of the other roots must not get into the logs.
+        statements += _new_statements(tx, sorted(ever_shared(tx, roots)), reason, publisher.links_max)
         publish(tx, roots, statements)
         if not all(stated.is_finished for stated in withdrawals.of(tx.catalogue, roots).values()):
             publisher.finish_withdrawals(tx, now_ms)
@@ -185,7 +187,7 @@ def withdraw(
         _commit_with_parts(database, publisher, roots[0], now_ms, partial(withdraw_content, dids), tell)
 
     with database.reading() as tx:
-        return {root: _result(tx, root) for root in roots}
+        return _results(tx, roots)
 
 
 def _add_to_list(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> None:
@@ -193,11 +195,8 @@ def _add_to_list(tx: RucioTransaction, dids: Collection[Did], now_ms: int) -> No
     since_ms = signing_ms(tx.connection, now_ms)  # later compared with the times of statements
     # A DID that was listed only with its collection is listed anew, so that it does not return with
     # that collection.
-    for did in withdrawn.unsent_content(tx.connection, dids):
-        withdrawn.remove(tx.connection, did)
-    listed = withdrawn.among(tx.connection, dids)
-    for did in sorted(set(dids) - listed):
-        withdrawn.add(tx.connection, did, since_ms)
+    withdrawn.remove(tx.connection, *withdrawn.unsent_content(tx.connection, dids))
+    withdrawn.add_all(tx.connection, set(dids) - withdrawn.among(tx.connection, dids), since_ms)
     _capture(tx, dids)
 
 
@@ -207,8 +206,7 @@ def _list_content(
     """Adds DIDs of the content to the local list, and returns the statements of their withdrawals.
     Each statement names the DID's root, so that an undo of the root finds it."""
     _add_to_list(tx, dids, now_ms)
-    roots = {root_of[did] for did in dids}
-    shared_roots = {root for root in roots if withdrawals.was_shared(tx.catalogue, root)}
+    shared_roots = ever_shared(tx, {root_of[did] for did in dids})
     earlier_reasons = {root: stated.reason for root, stated in withdrawals.of(tx.catalogue, shared_roots).items()}
     statements: list[Statement] = []
     for did in dids:
@@ -223,35 +221,33 @@ def _list_content(
 
 def _all_returning(tx: RucioTransaction, root: Did) -> Iterator[Did]:
     """Yields the DIDs that an undo may share again."""
-    yield from SharedRows(tx).with_content(root).union(_returning_with(tx, root))
+    yield from SharedRows(tx).with_content(root).union(_returning_with(tx, [root]))
 
 
-def _returning_with(tx: RucioTransaction, root: Did) -> list[Did]:
-    """Returns the content that was withdrawn with `root`, even if it is detached by now."""
+def _returning_with(tx: RucioTransaction, roots: Collection[Did]) -> list[Did]:
+    """Returns the content that was withdrawn with `roots`, even if it is detached by now."""
     root_of = {did: stated.within for did, stated in withdrawals.in_effect(tx.catalogue).items() if stated.within}
-    if not root_of or not withdrawn.among(tx.connection, [root]):
-        return []
+    listed = withdrawn.among(tx.connection, roots) if root_of else set()
     # If two collections with the same file were withdrawn together, its statement names only one
-    # of them. So the present content of `root` counts too.
-    its_content = SharedRows(tx).with_content(root) - {root}
+    # of them. So the present content of `roots` counts too.
+    content = SharedRows(tx).with_content(*listed) - listed
     own = [did for did in root_of if tx.charter.is_home(tx.me, did.scope)]
-    return sorted(did for did in own if root_of[did] == root or did in its_content)
+    return sorted(did for did in own if root_of[did] in listed or did in content)
 
 
-def _undo_content(database: RucioDatabase, publisher: Publisher, root: Did, now_ms: int, tell: Tell) -> None:
-    """Ends the withdrawals of the content that has left with `root`."""
+def _undo_content(database: RucioDatabase, publisher: Publisher, roots: Sequence[Did], now_ms: int, tell: Tell) -> None:
+    """Ends the withdrawals of the content that has left with `roots`."""
 
     def begin(dids: Collection[Did], tx: RucioTransaction) -> None:
         _unpark_restored_rows(tx, dids)
-        for did in dids:
-            withdrawn.remove(tx.connection, did)
+        withdrawn.remove(tx.connection, *dids)
         outbox.capture_again(tx.connection, {*dids, *tx.rows.links_to(dids)}, tx.me.name)
         publisher.publish(tx, now_ms, plan=PartPlan(statements=[Retract(withdrawals.key(did)) for did in dids]))
 
     with database.reading() as tx:
-        content = _returning_with(tx, root)
+        content = _returning_with(tx, roots)
     for dids in _in_parts_with_progress(content, publisher.links_max, tell):
-        _commit_with_parts(database, publisher, root, now_ms, partial(begin, dids), tell)
+        _commit_with_parts(database, publisher, roots[0], now_ms, partial(begin, dids), tell)
 
 
 def _in_parts_with_progress(dids: Sequence[Did], size: int, tell: Tell) -> Iterator[Sequence[Did]]:
@@ -264,59 +260,74 @@ def _in_parts_with_progress(dids: Sequence[Did], size: int, tell: Tell) -> Itera
             tell(f"{counted(left, 'DID')} of its content left; if this command is stopped, run it again")
 
 
-def undo(database: RucioDatabase, publisher: Publisher, did: Did, now_ms: int, tell: Tell = LOG.info) -> Withdrawn:
-    """Ends the withdrawal of `did` and of the content that left with it, so that they are shared
-    like any other DIDs.
+def undo(
+    database: RucioDatabase, publisher: Publisher, dids: Sequence[Did], now_ms: int, tell: Tell = LOG.info
+) -> dict[Did, Withdrawn]:
+    """Ends the withdrawals of `dids` and of the content that left with them, so that they are
+    shared like any other DIDs. Returns the state of each afterwards.
 
     Call `check` first. Raises ConfigError.
     """
     notes: list[str] = []
 
-    def undo_root(tx: RucioTransaction) -> None:
+    def undo_roots(roots: Sequence[Did], tx: RucioTransaction) -> None:
         notes.clear()  # the transaction may be repeated
-        _undo_root(tx, publisher, did, now_ms, notes.append)
+        _undo_roots(tx, publisher, roots, now_ms, notes.append)
 
     with database.reading() as tx:
         publisher.options.require_publishing_all(tx, "nothing is shared again")
         is_leaving = withdrawal_parts.EMPTIED in withdrawal_parts.remaining(tx.connection)
+        groups = _returning_together(tx, publisher, dids)
     # A withdrawal that is still under way is finished first: content must leave before it returns.
     if is_leaving:
-        _commit_with_parts(database, publisher, did, now_ms, lambda _: None, tell)
-    # The content returns before the DID, so that the DID is complete when it is PUBLIC again.
-    share_content(database, did)
-    _undo_content(database, publisher, did, now_ms, tell)
-    _commit_with_parts(database, publisher, did, now_ms, undo_root, tell)
-    for note in notes:
-        tell(note)
+        _commit_with_parts(database, publisher, dids[0], now_ms, lambda _: None, tell)
+    for roots in groups:
+        # The content returns first, so that a DID is complete when it is PUBLIC again.
+        share_content(database, roots)
+        _undo_content(database, publisher, roots, now_ms, tell)
+        _commit_with_parts(database, publisher, roots[0], now_ms, partial(undo_roots, roots), tell)
+        for note in notes:
+            tell(note)
     with database.reading() as tx:
-        return _result(tx, did)
+        return _results(tx, dids)
 
 
-def _undo_root(tx: RucioTransaction, publisher: Publisher, did: Did, now_ms: int, note: Tell) -> None:
-    """Takes a DID off the list of withdrawn ones, and publishes it again. A large collection
+def _returning_together(tx: RucioTransaction, publisher: Publisher, dids: Sequence[Did]) -> list[Sequence[Did]]:
+    """Groups the DIDs of an undo, so that neither a part nor the limit on new files is exceeded.
+    One that is not PUBLIC comes last and alone: it may return for its tombstone, and must not take
+    another one along that was never shared."""
+    rows = SharedRows(tx).read_states(dids)
+    plain = [] if is_sidecar() else [did for did in dids if is_public(rows.get(did))]
+    links_max = min(publisher.links_max, publisher.options.publish_max or publisher.links_max)
+    together = [group for group, _ in _grouped(tx, plain, links_max) if group]
+    return [*together, *([did] for did in dids if did not in plain)]
+
+
+def _undo_roots(tx: RucioTransaction, publisher: Publisher, roots: Sequence[Did], now_ms: int, note: Tell) -> None:
+    """Takes DIDs off the list of withdrawn ones, and publishes them again. A large collection
     returns in parts, with its open-data state last. Any other DID returns at once."""
-    if not withdrawn.among(tx.connection, [did]):
-        return  # it has returned with its collection, or this undo continues an interrupted one
-    statements = []
-    if withdrawals.of(tx.catalogue, [did]):
-        statements.append(Retract(withdrawals.key(did)))
-        _unpark_restored_rows(tx, [did])
-    # `restore` needs the DID to be still on the list.
-    is_shared_without_public = undone_state.restore(tx, did, _is_inherited(tx, did), note)
-    shared_anyway = [did] if is_shared_without_public else []
-    withdrawn.remove(tx.connection, did)
-    _capture(tx, [did])
-    outbox.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None)])
+    if not (dids := sorted(withdrawn.among(tx.connection, roots))):
+        return  # they have returned with their collection, or this undo continues an interrupted one
+    stated = withdrawals.of(tx.catalogue, dids)
+    _unpark_restored_rows(tx, stated)
+    # `restore` needs a DID to be still on the list.
+    shared_anyway = [did for did in dids if undone_state.restore(tx, did, _is_inherited(tx, did), note)]
+    withdrawn.remove(tx.connection, *dids)
+    _capture(tx, dids)
+    outbox.put_in_outbox(tx.connection, [(CLOSURE, *names_of(did), None, None) for did in dids])
     # A record that users have reopened returns at once, however large it is. Only its open-data
     # state keeps it closed for other instances (R6.5), so that state cannot come last.
-    is_large = withdrawal_parts.is_large(tx.session, [did], publisher.links_max)
-    if is_large and not shared_anyway and not tx.rows.reopened([did]):
-        withdrawal_parts.request_last(tx.connection, withdrawal_parts.PUBLIC_AGAIN, did)
-        publisher.publish(tx, now_ms, plan=PartPlan(without_content=[did], statements=statements))
-        publisher.request_content(tx, {did})
-    else:
-        _capture_content(tx, did)
-        publisher.publish(tx, now_ms, plan=PartPlan(statements=statements, shared_anyway=shared_anyway))
+    in_parts = _large_among(tx, dids, publisher.links_max).difference(shared_anyway, tx.rows.reopened(dids))
+    for did in dids:
+        if did in in_parts:
+            withdrawal_parts.request_last(tx.connection, withdrawal_parts.PUBLIC_AGAIN, did)
+        else:
+            _capture_content(tx, did)
+    statements = [Retract(withdrawals.key(did)) for did in stated]
+    plan = PartPlan(without_content=in_parts, statements=statements, shared_anyway=shared_anyway)
+    publisher.publish(tx, now_ms, plan=plan)
+    if in_parts:
+        publisher.request_content(tx, in_parts)
 
 
 def _is_inherited(tx: RucioTransaction, did: Did) -> bool:
@@ -343,20 +354,35 @@ def _suspend_inherited(tx: RucioTransaction, did: Did, roots: Collection[Did]) -
         opendata.suspend(tx.session, [did])
 
 
-def _new_statements(tx: RucioTransaction, did: Did, reason: str, links_max: int) -> list[Statement]:
-    """Returns the statement that withdraws a root, unless the logs have it already. An earlier
+def _new_statements(tx: RucioTransaction, roots: Sequence[Did], reason: str, links_max: int) -> Iterator[Statement]:
+    """Yields the statements that withdraw roots, unless the logs have them already. An earlier
     reason stays if no new one is given."""
-    stated = withdrawals.of(tx.catalogue, [did]).get(did)
-    if stated is not None:
-        reason = reason or stated.reason
-        if stated.is_finished and reason == stated.reason and stated.within is None:
-            return []
-    is_large = withdrawal_parts.is_large(tx.session, [did], links_max)
-    # If Rucio has erased or emptied the DID, its rows cannot tell how much content must leave.
-    is_erased = bool(tx.catalogue.entries([did])) and not SharedRows(tx).read_states([did])
-    is_emptying = did in withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.EMPTIED)
-    has_parts_to_come = is_large or is_erased or is_emptying
-    return [withdrawals.statement(did, reason, is_finished=not has_parts_to_come)]
+    earlier = withdrawals.of(tx.catalogue, roots)
+    # If Rucio has erased or emptied a DID, its rows cannot tell how much content must leave.
+    erased = set(shared_among(tx, roots)).difference(SharedRows(tx).read_states(roots))
+    emptying = withdrawal_parts.waiting_for(tx.connection, withdrawal_parts.EMPTIED)
+    with_parts_to_come = _large_among(tx, roots, links_max) | erased | emptying
+    for did in roots:
+        stated = earlier.get(did)
+        why = reason or (stated.reason if stated else "")
+        if stated is None or not stated.is_finished or why != stated.reason or stated.within is not None:
+            yield withdrawals.statement(did, why, is_finished=did not in with_parts_to_come)
+
+
+def _large_among(tx: RucioTransaction, dids: Sequence[Did], links_max: int) -> set[Did]:
+    return {group[0] for group, is_large in _grouped(tx, dids, links_max) if is_large}
+
+
+def _grouped(tx: RucioTransaction, dids: Sequence[Did], links_max: int) -> Iterator[tuple[Sequence[Did], bool]]:
+    """Yields `dids` in groups that fit into one part, and each larger DID alone. The flag says
+    which it is."""
+    room = links_max - (len(dids) - 1)  # a further DID takes as much as a link
+    is_large = room < 0 or withdrawal_parts.is_large(tx.session, dids, room)
+    if is_large and len(dids) > 1:
+        for half in divide(2, dids):
+            yield from _grouped(tx, list(half), links_max)
+    else:
+        yield dids, is_large
 
 
 def _unpark_restored_rows(tx: RucioTransaction, dids: Collection[Did]) -> None:
@@ -366,8 +392,9 @@ def _unpark_restored_rows(tx: RucioTransaction, dids: Collection[Did]) -> None:
     comes back from cms, and the rows of the withdrawn dataset become leftovers. The undo shares
     them again. A file that had left the namespace before the withdrawal stays out.
     """
-    since_ms = {did: withdrawn.since_ms(tx.connection, did) for did in withdrawn.among(tx.connection, dids)}
     leftovers = [row.fact for row in parked.leftovers(tx.session) if row.code is ReasonCode.WITHDRAWN]
+    listed = withdrawn.among(tx.connection, dids) if leftovers else ()
+    since_ms = {did: withdrawn.since_ms(tx.connection, did) for did in listed}
     for facts in chunks(leftovers):
         covering = withdrawals.covering(tx.catalogue, set(map(did_of, facts)))
         slots = tx.catalogue.slots(facts)  # the last statement of each author about each fact
@@ -437,29 +464,25 @@ def _require_permission(tx: RucioTransaction, publisher: Publisher, did: Did) ->
         raise ConfigError("nothing is changed, since this instance may not sign now; 'nsync status' says why")
 
 
-def _result(tx: RucioTransaction, did: Did) -> Withdrawn:
-    """Reads whether a DID is shared now, and whether Rucio's own listing still shows it."""
-    children_of = children_by_parent(tx.inheritance.passing(tx.rows.links_above([did])))
-    # The DID itself, and the collections above it whose open-data state reaches it.
-    sources = [ancestor for ancestor in (did, *children_of) if did in reached_from([ancestor], children_of)]
-    above = tx.rows.read_states(sources)
-    return Withdrawn(
-        shared=bool(tx.catalogue.entries([did])),
-        open_here=tuple(sorted(did for did, row in above.items() if is_public(row))),
-        holds_shared=holds_shared(tx, did),
-    )
+def _results(tx: RucioTransaction, dids: Sequence[Did]) -> dict[Did, Withdrawn]:
+    """Reads whether DIDs are shared now, and whether Rucio's own listing still shows them."""
+    children_of = children_by_parent(tx.inheritance.passing(tx.rows.links_above(dids)))
+    open_here = defaultdict(list)
+    for source, row in sorted(tx.rows.read_states({*dids, *children_of}).items()):
+        for did in reached_from([source], children_of) if is_public(row) else ():
+            open_here[did].append(source)
+    shared, holding = set(shared_among(tx, dids)), holding_shared(tx, dids)
+    return {did: Withdrawn(did in shared, tuple(open_here[did]), did in holding) for did in dids}
 
 
-def holds_shared(tx: RucioTransaction, did: Did) -> bool:
-    """Tells whether a collection in this Rucio directly contains a shared DID."""
-    scope, name = names_of(did)
-    children = tx.connection.execute(_SHARED_CHILD, {"scope": scope, "name": name})
-    return children.first() is not None
+def holding_shared(tx: RucioTransaction, dids: Collection[Did]) -> set[Did]:
+    """Returns those collections in this Rucio that directly contain a shared DID."""
+    columns, keys = f"d.scope, d.name, ({_SHARED_CHILD})", list(map(names_of, dids))
+    rows = look_up(tx.session, columns, "dids d", ("d.scope", "d.name"), keys)
+    return {Did(external(scope), name) for scope, name, has_shared_child in rows if has_shared_child}
 
 
-_SHARED_CHILD = text(
-    """
+_SHARED_CHILD = """
     SELECT 1 FROM contents c JOIN nsync_did e ON e.scope = c.child_scope AND e.name = c.child_name
-    WHERE c.scope = :scope AND c.name = :name AND e.type IS NOT NULL LIMIT 1
+    WHERE c.scope = d.scope AND c.name = d.name AND e.type IS NOT NULL LIMIT 1
     """
-)
