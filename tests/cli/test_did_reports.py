@@ -50,7 +50,6 @@ def test_a_healthy_record_is_told_in_plain_words(pair):
         "  atlas   up to date",
         "  cms     up to date",
     ]
-    assert "has seen (signed)" in "".join(printed(atlas, cms, provenance.did_status, D, "--verbose"))
     assert printed(cms, atlas, provenance.log, D) == [
         "atlas created it as a dataset (current; the type can never change)",
         "atlas attached atlas:d.f0 to atlas:d (current)",
@@ -94,5 +93,7 @@ def test_a_private_scope_is_one_cause_in_each_report(pair):
     reports = [printed(cms, atlas, command, "atlas.raw:run1") for command in (provenance.did_status, conflict.show)]
     reports += [printed(cms, atlas, provenance.explain, "atlas.raw:run1"), printed(cms, atlas, conflict.list_)]
     assert ["".join(lines).count("rucio scope update") for lines in reports] == [1] * 4
+    verbose = printed(cms, atlas, provenance.did_status, "atlas.raw:run1", "--verbose")
+    assert ["run1.f1" in "".join(lines) for lines in (reports[0], verbose)] == [False, True]
     assert reports[0][0] == "atlas.raw:run1 is a PUBLIC dataset, but it is blocked from this Rucio."
     assert reports[-1][0] == "there is no conflict; this Rucio cannot take 8 changes of other members"

@@ -1,6 +1,5 @@
-"""`nsync log`, `nsync explain` and `nsync did status`: show who made which statements about a DID,
-why the catalogue shows what it shows, and which instances have it. The group `nsync did` is here
-too."""
+"""`nsync log`, `nsync explain` and `nsync did status`: show who has changed a DID, why it has its
+values, and which instances have it. The group `nsync did` is here too."""
 
 from __future__ import annotations
 
@@ -13,7 +12,6 @@ from nsync.cli.did import confirm, hide, kept, list_, release, unhide, withheld
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import as_json
 from nsync.cli.withdraw import withdraw, withdrawn
-from nsync.common.wording import counted
 from nsync.core.namespace.keys import SUSPENDED
 
 OPS_READ_MAX = 100_000
@@ -87,7 +85,7 @@ def explain(did: str, field: Optional[str], limit: int, verbose: bool, json_: bo
 )
 @click.argument("did", type=param_types.DID_OR_DOI)
 @_limit_option
-@click.option("--verbose", is_flag=True, help="Also list all that waits, and count the changesets of each member.")
+@click.option("--verbose", is_flag=True, help="List each change that waits, and not only the causes.")
 @json_option()
 def did_status(did: str, limit: int, verbose: bool, json_: bool) -> None:
     """Show the state of DID (SCOPE:NAME, or a DOI) here, which members have its latest changes, and
@@ -111,8 +109,6 @@ def did_status(did: str, limit: int, verbose: bool, json_: bool) -> None:
         click.echo(f"  {name:{width}}  {state}")
     for line in texts.did_lines(report, verbose):
         click.echo(line)
-    if verbose:
-        texts.changeset_table(report).print(f"of its {counted(report.progress.changesets, 'changeset')} here")
     redact.print_report(report.did, redaction)
     if report.cut:
         click.echo(f"older changesets are left out (--limit, now {limit} ops)")

@@ -141,15 +141,6 @@ def did_table(status: DidStatus) -> TextTable:
     return TextTable(("member", "state"), rows)
 
 
-def changeset_table(status: DidStatus) -> TextTable:
-    """Returns how many of the changesets about a DID each instance has."""
-    rows = []
-    for name, progress in sorted(status.progress.instances.items()):
-        has = status.progress.changesets if name == status.instance else progress.has
-        rows.append((name, str(progress.said), "?" if has is None else str(has), str(progress.saw)))
-    return TextTable(("member", "made", "has (reported)", "has seen (signed)"), rows)
-
-
 def did_lines(status: DidStatus, verbose: bool = False) -> Iterator[str]:
     """Yields what is wrong with a DID: each cause once, with its fix below it."""
     if status.withdrawal is None and status.opendata == SUSPENDED == status.state_here:
