@@ -391,9 +391,9 @@ paths:
           description: >-
             `bytes` says how much the RSE would get. `doubts` has the `kind`, `subject` and `cause` of each reason for
             which the next requests would refuse to share the files. Without `bytes_before` and `record`, also whether
-            the dataset `is_shared`, and the DIDs, sizes and checksums of files that were `withdrawn` by name. If it says
-            `asks_sizes`, a request with `sizes` in the place of `files` returns as `withdrawn` the files of these sizes
-            that have left with a collection (`within`).
+            the dataset `is_shared`, and the DIDs, sizes and checksums of its present or former files that were
+            `withdrawn` by name. If it says `asks_sizes`, a request with `sizes` in the place of `files` returns as
+            `withdrawn` all files of these sizes that were withdrawn by name, or have left with a collection (`within`).
           content: {application/json: {schema: {type: object}}}
         default: {$ref: '#/components/responses/error'}
   /nsync/uploads:
@@ -477,7 +477,7 @@ paths:
               type: object
               required: [names]
               properties:
-                names: {type: array, minItems: 1, maxItems: 1000, items: {type: string}, description: 'Each is SCOPE:NAME. A name with `*` matches drafts.'}
+                names: {type: array, minItems: 1, maxItems: 100000, items: {type: string}, description: 'Each is SCOPE:NAME. A name with `*` matches drafts and PUBLIC records. At most 1000 may be drafts.'}
       responses:
         '200':
           description: >-
@@ -485,7 +485,8 @@ paths:
             `did` and its `refusals`. Without any, it has a `digest` and `is_published`, and a draft also has the
             `files`, `shared`, `document`, `doi`, `metadata`, `warnings` and `doubts` of `POST /nsync/uploads/record`.
             A draft container adds the drafts in it to the records. It names its `collections`, and its `files` are
-            those of the collections without a state.
+            those of the collections without a state. A draft's `withdrawn` are the withdrawn files whose bytes it has.
+            The PUBLIC records that only a pattern matches are not in `records`, but in `already_public` beside it.
           content: {application/x-json-stream: {}}
         default: {$ref: '#/components/responses/error'}
     put:
@@ -502,7 +503,7 @@ paths:
                 digests: {type: object, minProperties: 1, maxProperties: 1000, additionalProperties: {type: string}, description: The digest of each reviewed DID.}
       responses:
         '200':
-          description: 'Lines of progress, and last `{"done": true}`, or an error, after which nothing is published.'
+          description: 'Lines of progress, and last `{"done": true}`, or an error. After that nothing is published, unless it says that the result is unknown.'
           content: {application/x-json-stream: {}}
         default: {$ref: '#/components/responses/error'}
   /nsync/instances:

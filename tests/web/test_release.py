@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
-from requests import RequestException
 from rucio.client import Client
-from rucio.common.exception import AccessDenied, UnsupportedOperation
+from rucio.common.exception import AccessDenied, DatabaseException, UnsupportedOperation
 from rucio.common.types import InternalAccount
 from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
+from sqlalchemy import func, select
 
 from nsync.cli import texts
 from nsync.cli.output import Terminal
@@ -31,9 +31,11 @@ from nsync.errors import TransportError
 from nsync.instance.dialogue import Dialogue
 from nsync.rucio_bridge.outgoing import publish_limit
 from nsync.web.uploads import checks, publishing
+from nsync.web.uploads import release as release_module
 from tests.support.bridge import taking_back
 from tests.support.databases.instances import Instance, everything, settle
 from tests.support.databases.rucio_postgres import PostgresInstance
+from tests.support.databases.sent_statements import require_asking_for_sets
 from tests.support.plugins.repetitions import sampled
 from tests.support.web.guest_server import application, ask, guest_token
 from tests.support.web.storage_site import SCOPE, SESSION, Patch, Site
@@ -42,9 +44,6 @@ from tests.support.web.uploaded_records import run as upload
 from tests.support.web.uploaded_records import site as site
 
 pytestmark = [pytest.mark.postgres, pytest.mark.filterwarnings("ignore:Unverified HTTPS request")]
-
-CUT = (TransportError, RequestException)
-"""The errors of an answer that ends before its result."""
 
 
 @pytest.fixture(scope="module")
@@ -152,7 +151,31 @@ def test_a_release_is_one_transaction_one_question_and_one_changeset(site, cms, 
     again = run("--json", named, f"{PRIVATE}:all_a")
     assert json.loads(again.stdout)["already_public"] == [f"{PRIVATE}:all_a", named]
     assert (len(questions), everything(site.atlas)) == (1, before)
-    assert "PUBLIC already: all_a, all_b" in refusal(site, f"{PRIVATE}:allxc", f"{PRIVATE}:all_*")
+    assert json.loads(run("--json", f"{PRIVATE}:all_*").stdout)["already_public"] == [
+        f"{PRIVATE}:all_{end}" for end in "ab"
+    ]
+    assert "no draft and no PUBLIC record matches" in refusal(site, f"{PRIVATE}:allxc", f"{PRIVATE}:ali_*")
+    monkeypatch.setattr(release_module, "RECORDS_MAX", 1)
+    monkeypatch.setattr(release_module, "FILES_MAX", 1)
+    assert "1 record with 1 file" in run("--yes", f"{PRIVATE}:all*", f"{PRIVATE}:all_a", named).stdout
+
+
+def test_a_release_asks_for_sets_and_finds_withdrawn_bytes_in_each_draft(site):
+    def record(name: str, adler32: str) -> str:
+        did = draft(site, name)
+        for table, column in (("dids", "name"), ("contents", "child_name")):
+            site.atlas.edit(f"UPDATE {table} SET adler32 = '{adler32}', md5 = NULL WHERE {column} = '{name}.f0'")
+        return did
+
+    NsyncClient().publish([record("gone", "00c0ffee")])
+    site.atlas.work()
+    site.atlas.set_open_data(PRIVATE, "gone", OpenDataDIDState.SUSPENDED)
+    taking_back.withdraw(site.atlas, Did(PRIVATE, "gone"))
+    drafts = {count: [record(f"sets.{count}.{number}", "00000005") for number in range(count)] for count in (1, 2, 4)}
+    said = refusal(site, *drafts[1], record("sets.copy.a", "C0FFEE"), record("sets.copy.b", "00c0ffee"))
+    assert ("2 of 3 records" in said, said.count(f"which was withdrawn with {PRIVATE}:gone")) == (True, 2)
+    require_asking_for_sets(lambda count: NsyncClient().publish(drafts[count]), each_max=60, many=4)
+    assert len(public(site.atlas, "sets.")) == 7
 
 
 def test_one_refusal_has_the_doubts_of_all_drafts(site, tmp_path):
@@ -197,7 +220,7 @@ def test_a_release_stores_the_predecessor_in_the_new_version_alone(site, cms, tm
         patch.setattr(publishing, "publish_with_rule", fail_at_the_last)
 
     before = everything(site.atlas)
-    with monkeypatch.context() as patch, pytest.raises(CUT):
+    with monkeypatch.context() as patch, pytest.raises(TransportError):
         NsyncClient().publish([new, last], interrupt)
     assert everything(site.atlas) == before
     assert run("--yes", new, last).exit_code == 0
@@ -244,10 +267,19 @@ def test_a_failure_after_the_first_record_publishes_none_and_a_lost_answer_is_ha
         written.append(name)
         return write(session, scope, name)
 
+    def lose_the_database(session, scope, name):
+        site.atlas.query("SELECT pg_terminate_backend(:pid, 5000)", pid=session.scalar(select(func.pg_backend_pid())))
+        return write(session, scope, name)
+
     before = everything(site.atlas)
-    with Patch.context() as patch, pytest.raises(CUT):
+    with Patch.context() as patch, pytest.raises(TransportError, match="not known whether the records are PUBLIC"):
         NsyncClient().publish(dids, lambda release: patch.setattr(publishing, "publish_with_rule", fail_at_the_second))
     assert (written, everything(site.atlas)) == (["cut.a"], before)
+    with (
+        Patch.context() as patch,
+        pytest.raises(DatabaseException, match="the result is unknown; run the command again"),
+    ):
+        NsyncClient().publish(dids, lambda release: patch.setattr(publishing, "publish_with_rule", lose_the_database))
     monkeypatch.setattr(NsyncClient, "_ask_release", lambda *given, **body: [send(*given, **body) for _ in "12"][-1])
     assert run("--yes", *dids).exit_code == 0
     assert public(site.atlas, "cut.") == ["cut.a", "cut.b"]

@@ -26,6 +26,7 @@ from nsync.records.file_lists import UNKNOWN_LENGTH
 from tests.support.bridge.backups import suspected
 from tests.support.bridge.taking_back import publish, withdraw
 from tests.support.databases.instances import everything
+from tests.support.databases.sent_statements import statements_of
 from tests.support.web.guest_server import guest_token
 from tests.support.web.storage_site import SCOPE, SESSION
 from tests.support.web.uploaded_records import CLOSED_RSE, PRIVATE, RSE, planted, run
@@ -186,7 +187,10 @@ def test_an_rse_whose_rules_all_end_takes_nothing_that_is_shared(site, tmp_path,
     for command in ([f"{SCOPE}:d"], ["--publish", f"{PRIVATE}:scratch"]):
         refusal = refused(site, *command, folder)
         assert (kinds(refusal), "another RSE" in str(refusal)) == ([Kind.LIFETIME] * 2, True)
-    assert files_of("--create", f"{PRIVATE}:scratch", folder) == 2
+    sent = statements_of(lambda: files_of("--create", f"{PRIVATE}:scratch", folder))
+    inserts = sum(count for sql, count in sent.items() if re.match(r"INSERT INTO (\w+\.)?replicas ", sql))
+    assert len(site.atlas.children(PRIVATE, "scratch")) == 2
+    assert inserts == 3 + 1, "two trials and the registration write the first file, and only the last one copies it"
 
 
 def test_a_correction_is_refused_only_for_what_it_adds_and_never_while_suspended(site, tmp_path):

@@ -51,8 +51,8 @@ def publish(drafts: tuple[str, ...], include: tuple[str, ...], dry_run: bool, ye
     Make the drafts with 'nsync upload --record'. To publish one folder in one step, use
     'nsync upload --publish' instead.
 
-    A name with * is a pattern. It matches only drafts, and must match at least one. A named record
-    that is PUBLIC already stays as it is. If the command is interrupted, run it again.
+    A name with * is a pattern. It must match at least one draft or PUBLIC record. A record that is
+    PUBLIC already stays as it is. If the command is interrupted, run it again.
 
     A draft container is published with all that it holds, also with the drafts in it.
 

@@ -189,12 +189,6 @@ def changed_meanwhile(did: str, parts: Iterable[str]) -> str:
     )
 
 
-def has_checksums_of(file: Mapping[str, Any], original: Mapping[str, Any]) -> bool:
-    """Tells whether a file may be a copy of another of its size. A checksum that is None fits
-    any."""
-    return all(None in (file[kind], original[kind]) or file[kind] == original[kind] for kind in ("adler32", "md5"))
-
-
 def is_any_with_extension(pattern: str) -> bool:
     """Tells whether a pattern is `*.EXT`, which scripts give even if no file matches."""
     return re.fullmatch(r"\*(\.[\w-]+)+", pattern) is not None

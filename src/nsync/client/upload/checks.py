@@ -129,7 +129,7 @@ class UploadChecks:
         files = []
         for did, stored in sorted(described.items(), key=lambda entry: entry[1]["path"]):
             file = FileToUpload(stored["path"], "", 0, 0, stored["path"])
-            original = withdrawn.with_content(stored["bytes"], stored)
+            original = withdrawn.like(stored)
             # The server refuses a named or shared withdrawn DID, whatever --include says.
             is_refused = original and original["did"] == did and ("within" not in original or did in shared)
             files.append(file if is_refused else marked(file, original))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Callable
 
@@ -24,7 +24,7 @@ class Release:
     records: tuple[UploadedRecord, ...]
     """The drafts, as the release leaves them."""
     already_public: tuple[str, ...]
-    """The named records that are PUBLIC already, and stay as they are."""
+    """The named or matched records that are PUBLIC already, and stay as they are."""
     files: int
     """The number of files in `records`. One that several of them have counts once."""
     bytes: int
@@ -41,10 +41,10 @@ def log_all_warnings(release: Release) -> None:
         log_warnings(record)
 
 
-def judged(answers: Sequence[Mapping[str, Any]], choice: FileChoice) -> Release:
+def judged(review: Mapping[str, Any], choice: FileChoice) -> Release:
     """Returns the release that the server's review describes. Raises UploadRefused with all causes
     of all records."""
-    refused, are_files = {}, False
+    answers, refused, are_files = review["records"], {}, False
     for answer in answers:
         doubts = _doubts(answer, choice)
         are_files = are_files or any(doubt.label for doubt in doubts)
@@ -58,8 +58,8 @@ def judged(answers: Sequence[Mapping[str, Any]], choice: FileChoice) -> Release:
 
     drafts = [answer for answer in answers if not answer["is_published"]]
     sizes = {did: file["bytes"] or 0 for answer in drafts for did, file in answer["files"].items()}
-    public = tuple(answer["did"] for answer in answers if answer["is_published"])
-    return Release(tuple(map(_record, drafts)), public, len(sizes), sum(sizes.values()))
+    public = [answer["did"] for answer in answers if answer["is_published"]] + review.get("already_public", [])
+    return Release(tuple(map(_record, drafts)), tuple(sorted(public)), len(sizes), sum(sizes.values()))
 
 
 def _doubts(answer: Mapping[str, Any], choice: FileChoice) -> list[Doubt]:

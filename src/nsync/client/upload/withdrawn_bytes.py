@@ -9,7 +9,7 @@ from typing import Any, Optional
 from nsync.client.upload.choice import escaped
 from nsync.client.upload.files import FileToUpload
 from nsync.client.upload.requests import UploadRequests
-from nsync.records.doubts import has_checksums_of
+from nsync.records.same_bytes import SameBytes, content_of
 
 Original = Mapping[str, Any]
 """A withdrawn file: its size and checksums, its `did`, and unless it was withdrawn by name, the
@@ -20,29 +20,36 @@ class WithdrawnBytes:
     """Holds the withdrawn files from answers of the server."""
 
     def __init__(self, *answers: Mapping[str, Any]) -> None:
-        self._by_size: dict[int, list[Original]] = {}
         self._asks_sizes = any(answer.get("asks_sizes") for answer in answers)
-        self._add(file for answer in answers for file in answer.get("withdrawn", ()))
+        self._told = [file for answer in answers for file in answer.get("withdrawn", ())]
+        self._index()
 
-    def _add(self, files: Iterable[Original]) -> None:
-        for file in files:
-            self._by_size.setdefault(file["bytes"], []).append(file)
+    def _index(self) -> None:
+        # Of equal files, one that was named counts.
+        last_first = sorted(self._told, key=_rank, reverse=True)
+        self._originals = SameBytes({content_of(file): file for file in last_first}.items())
 
     def ask(self, server: UploadRequests, sizes: Iterable[int]) -> None:
-        """Adds the content of withdrawn collections. It can be large, so the server tells it only
-        for the sizes at hand."""
+        """Adds the withdrawn files of other datasets. They can be many, so the server tells them
+        only for the sizes at hand."""
         if self._asks_sizes:
-            self._add(server.withdrawn(set(sizes) - {0}))
+            self._told += server.withdrawn(set(sizes) - {0})
+            self._index()
 
     def original_of(self, file: FileToUpload) -> Optional[Original]:
         """Returns a withdrawn file with these bytes, if possible one that was named. Reads `file`
         only if one has its size."""
-        return self.with_content(file.bytes, file.checksums()) if file.bytes in self._by_size else None
+        if not self._originals.has((file.bytes, None, None)):
+            return None
+        return self.like({**file.checksums(), "bytes": file.bytes})
 
-    def with_content(self, size: int, checksums: Mapping[str, Any]) -> Optional[Original]:
+    def like(self, described: Mapping[str, Any]) -> Optional[Original]:
         """Does the same for a size and checksums, of which some may be None."""
-        same = (old for old in self._by_size.get(size, ()) if has_checksums_of(checksums, old))
-        return min(same, key=lambda old: ("within" in old, old["did"]), default=None)
+        return min(self._originals.fitting(content_of(described)), key=_rank, default=None)
+
+
+def _rank(original: Original) -> tuple[bool, str]:
+    return "within" in original, original["did"]
 
 
 def marked(file: FileToUpload, original: Optional[Original]) -> FileToUpload:

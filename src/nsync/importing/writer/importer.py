@@ -41,7 +41,7 @@ from nsync.importing.writer.items import (
 from nsync.importing.writer.ownership import HasScope
 from nsync.importing.writer.parts import AT_ROW, ImportCase
 from nsync.importing.writer.previews import ImportPreview
-from nsync.importing.writer.publishing import PublishingChecks, WithdrawnFiles
+from nsync.importing.writer.publishing import PublishingChecks
 from nsync.importing.writer.refusals import Refusals, shared_identities
 from nsync.importing.writer.reports import ItemRefused, ItemReport
 from nsync.importing.writer.rses import RECORDS, RseWriter, sharing_warnings, subscription_warnings, tape_warnings
@@ -90,7 +90,6 @@ class Importer:
             raise ConfigError(f"the name of a source needs 1 to {fields.TEXT_CHARS_MAX} plain characters")
         self.database, self.source, self.account, self.dry_run = database, source, account, dry_run
         self._dry_run_memory = DryRunMemory() if dry_run else None
-        self._withdrawn = WithdrawnFiles()
         self.preview: Optional[ImportPreview] = None
         """Lists what a dry run would publish, after `start_preview`."""
 
@@ -242,7 +241,7 @@ class Importer:
         must be repeated because others have written the same rows."""
         try:
             with suppress(_DryRunEnded), self.database.importing() as tx:
-                steps = _Import(tx, self.source, _account(tx, self.account), self._withdrawn)
+                steps = _Import(tx, self.source, _account(tx, self.account))
                 steps.storage(list(self._dry_run_memory.rses.values()) if self._dry_run_memory else [])
                 result = step(steps)
                 failpoint("import-written")
@@ -305,8 +304,8 @@ def _account(tx: RucioTransaction, name: str) -> InternalAccount:
 class _Import:
     """Takes the steps of an import within one transaction."""
 
-    def __init__(self, tx: RucioTransaction, source: str, account: InternalAccount, withdrawn: WithdrawnFiles) -> None:
-        self._tx, self._source, self._account, self._withdrawn = tx, source, account, withdrawn
+    def __init__(self, tx: RucioTransaction, source: str, account: InternalAccount) -> None:
+        self._tx, self._source, self._account = tx, source, account
         self.rses = RseWriter(tx, source)
         self.corrected: list[Did] = []
         """The files that have got another size or checksum."""
@@ -457,7 +456,7 @@ class _Import:
                 if item.did_type == fields.CONTAINER and not report.is_refused:
                     report.child_noun = "collection"
                     refusals.check_container(item, report)
-            publishing = PublishingChecks(self._tx, writer.parts, items, reports, self._withdrawn)
+            publishing = PublishingChecks(self._tx, writer.parts, items, reports)
             for cases in writer.parts.cases(without=refused_before):
                 refusals.check(cases)
                 publishing.add(cases)

@@ -30,21 +30,20 @@ from nsync.errors import some_of
 from nsync.importing.writer.desired_state import AT, Values
 from nsync.importing.writer.items import ImportedDid
 from nsync.importing.writer.parts import AT_ROW, DIDS_MAX, ImportCase, PartStore, remembered
-from nsync.importing.writer.refusals import is_same
 from nsync.importing.writer.reports import ItemReport
 from nsync.records.doubts import File, Kind, Lifetime, Publication, causes, doubt_about, doubts
+from nsync.records.same_bytes import SameBytes
 from nsync.records.true_names import TrueNames
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import lifetimes, withdrawn_content
+from nsync.rucio_access.tables import lifetimes, withdrawn_bytes
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.withdrawn_bytes import WithdrawnFile, content_of
 from nsync.rucio_bridge.operations.own_rows import corrected_among
-from nsync.store import restores, withdrawn, withdrawn_bytes
+from nsync.store import restores, withdrawn
 from nsync.store.catalogue import withdrawals
 from nsync.store.inheritance import reached_from
 from nsync.store.records.rows import document_of, metadata_of
 from nsync.store.redaction import barred
-from nsync.store.sql.queries import chunks
-from nsync.store.withdrawn_bytes import WithdrawnFile
 
 DOUBT = "doubt"
 """The code of the refusal."""
@@ -81,74 +80,40 @@ class _Review:
     adds_dids: bool = False
 
 
-class WithdrawnFiles:
-    """Knows what must not return. It outlives a transaction, since finding the named DIDs reads all
-    withdrawals."""
+def _originals(tx: RucioTransaction, added: Mapping[Did, Identity]) -> dict[Did, WithdrawnFile]:
+    """Returns those of some DIDs that are withdrawn, or have the bytes of a withdrawn file, each
+    with that. A file that was withdrawn by name goes before other content."""
+    home = tx.charter.organisation(tx.me.organisation)
+    files = withdrawn_bytes.like(tx.session, tx.catalogue, home, set(map(content_of, added.values())))
+    listed = withdrawn.among(tx.connection, added)
+    covered = withdrawals.covering(tx.catalogue, added.keys() - listed)
+    roots = {stated.did for stated in covered.values() if tx.charter.is_home(tx.me, stated.did.scope)}
+    roots = withdrawn_bytes.named_among(tx.catalogue, roots)
+    corrected = corrected_among(tx, {*listed, *roots, *(file.did for file in files if file.within is None)})
+    by_bytes = SameBytes((content_of(file.identity), file) for file in files if file.did not in corrected)
 
-    def __init__(self) -> None:
-        self._version: Optional[tuple[int, Optional[int]]] = None
-        self._named: Optional[set[Did]] = None
-        self._by_size: dict[Optional[int], list[WithdrawnFile]] = {}
-
-    def renew(self, tx: RucioTransaction) -> bool:
-        """Forgets what it has read if the withdrawals have changed. Tells whether there are any."""
-        if (version := withdrawn.version(tx.connection)) != self._version:
-            self._version, self._named = version, None
-        return withdrawn.has_any(tx.connection)
-
-    def originals(self, tx: RucioTransaction, added: Mapping[Did, Identity]) -> dict[Did, WithdrawnFile]:
-        """Returns those of some DIDs that are withdrawn, or have the bytes of a withdrawn
-        file, each with that. A file that was withdrawn by name goes before other content."""
-        if not added or not (named := self._read_named(tx)):
-            return {}
-        listed = withdrawn.among(tx.connection, added)
-        covered = withdrawals.covering(tx.catalogue, added.keys() - listed)
-        by_operator = listed - corrected_among(tx, listed)
-        sizes = {identity.size for identity in added.values() if identity.size}
-        content = defaultdict(list)
-        for file in withdrawn_content.of_sizes(tx.session, tx.catalogue, named, sizes):
-            content[file.identity.size].append(file)
-
-        originals = {}
-        for did, identity in added.items():
-            # The node keeps a withdrawn collection at home, and no document has its address.
-            found = [WithdrawnFile(did, identity)] if did in by_operator and identity.type == FILE else []
-            found += [file for file in self._by_size.get(identity.size, ()) if is_same(identity, file.identity)]
-            if did in covered and covered[did].did in named:
-                found.append(WithdrawnFile(did, identity, covered[did].did))
-            found += [file for file in content.get(identity.size, ()) if is_same(identity, file.identity)]
-            if found:
-                originals[did] = min(found, key=lambda file: (file.within is not None, file.did != did, file.did))
-        return originals
-
-    def _read_named(self, tx: RucioTransaction) -> set[Did]:
-        """Returns what the operator has withdrawn by name, and notes the bytes of these files."""
-        if self._named is None:
-            own = {did for did in withdrawn_bytes.named(tx.catalogue) if tx.charter.is_home(tx.me, did.scope)}
-            self._named, self._by_size = own - corrected_among(tx, own), {}
-            files = set(withdrawn_bytes.claimed(tx.catalogue, self._named))
-            for some in chunks(self._named):  # no log has those that never left
-                files.update((did, row.identity) for did, row in tx.rows.read_dids(some).items())
-            for did, identity in files:
-                if withdrawn_bytes.is_telling(identity):
-                    self._by_size.setdefault(identity.size, []).append(WithdrawnFile(did, identity))
-        return self._named
+    originals = {}
+    for did, identity in added.items():
+        found = list(by_bytes.fitting(content_of(identity)))
+        # The node keeps a withdrawn collection at home, and no document has its address.
+        if did in listed and did not in corrected and identity.type == FILE:
+            found.append(WithdrawnFile(did, identity))
+        if did in covered and (root := covered[did].did) in roots and root not in corrected:
+            found.append(WithdrawnFile(did, identity, root))
+        if found:
+            originals[did] = min(found, key=lambda file: (file.within is not None, file.did != did, file.did))
+    return originals
 
 
 class PublishingChecks:
     """Checks one batch: `add` gets all its cases, and then `refuse` decides."""
 
     def __init__(
-        self,
-        tx: RucioTransaction,
-        parts: PartStore,
-        items: Sequence[ImportedDid],
-        reports: Sequence[ItemReport],
-        withdrawn_files: WithdrawnFiles,
+        self, tx: RucioTransaction, parts: PartStore, items: Sequence[ImportedDid], reports: Sequence[ItemReport]
     ) -> None:
-        self._tx, self._parts, self._withdrawn = tx, parts, withdrawn_files
+        self._tx, self._parts = tx, parts
         self._is_restored = tx.may_be_restored  # then any file may be withdrawn (R7.30)
-        self._has_withdrawn = withdrawn_files.renew(tx) or self._is_restored
+        self._has_withdrawn = withdrawn.has_any(tx.connection) or self._is_restored
         checked = {
             index: item
             for index, item in enumerate(items)
@@ -228,7 +193,7 @@ class PublishingChecks:
             if identity and not (is_there and review.is_correction) and (identity.type == FILE or not is_own):
                 added.append((review, case.did, is_there))
                 identities[case.did], review.adds_dids = identity, True
-        originals = self._withdrawn.originals(self._tx, identities)
+        originals = _originals(self._tx, identities) if identities else {}
         for review, did, is_there in added:
             # A dataset without a state does not publish the files that it has. Its container does.
             if did in originals and not (is_there and review.item.opendata is None and originals[did].did == did):

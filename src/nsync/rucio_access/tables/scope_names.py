@@ -14,7 +14,7 @@ same map.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 
 from sqlalchemy import Connection, delete, insert
@@ -67,10 +67,15 @@ def store_map(connection: Connection, scope_map: Mapping[str, str]) -> None:
         connection.execute(insert(schema.scope_name), rows)
 
 
-@contextmanager
-def in_effect(connection: Connection) -> Iterator[None]:
+def in_effect(connection: Connection) -> AbstractContextManager[None]:
     """Translates the names of scopes by the map of this database."""
-    token = _SWAPS.set(stored_swaps(connection))
+    return using(stored_swaps(connection))
+
+
+@contextmanager
+def using(stored: Mapping[str, str]) -> Iterator[None]:
+    """Does the same with `stored_swaps` that were read before."""
+    token = _SWAPS.set(stored)
     try:
         yield
     finally:

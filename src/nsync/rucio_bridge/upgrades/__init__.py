@@ -27,4 +27,5 @@ STEPS = (
     Step(6, new_checks.compare_again, Moment.LAST),
     Step(8, outdated_dids.list_for_parked, Moment.LAST),
     Step(9, new_checks.look_for_slips, Moment.LAST),  # as step 7, it left out the patterns that had matched a key
+    Step(11, new_checks.index_withdrawn_bytes, Moment.LAST),
 )

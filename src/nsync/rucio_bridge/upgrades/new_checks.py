@@ -13,12 +13,18 @@ from __future__ import annotations
 
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_bridge.capture import audit, stale
+from nsync.store.catalogue import withdrawals
 
 
 def compare_again(tx: RucioTransaction) -> None:
     """Makes all comparisons due. 0.8.0 called a container complete although a part of another home
     was not, and could send advice to the wrong member."""
     stale.mark_all_comparisons(tx)
+
+
+def index_withdrawn_bytes(tx: RucioTransaction) -> None:
+    """Indexes earlier withdrawals by size and checksum. Until then, each upload reads them all."""
+    withdrawals.index_earlier(tx.catalogue)
 
 
 def look_for_slips(tx: RucioTransaction) -> None:

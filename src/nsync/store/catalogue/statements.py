@@ -376,6 +376,10 @@ class Statements:
         """Returns the positions of the ops that are listed under `index_keys`."""
         return {LogPosition(*row) for row in self._index_rows("a.branch, a.seq", _AT_KEY, index_keys)}
 
+    def with_ops(self, index_keys: Collection[IndexKey]) -> set[IndexKey]:
+        """Returns those of `index_keys` under which any op is listed."""
+        return {IndexKey(*row) for row in self._index_rows("a.node, a.key", _AT_KEY, index_keys)}
+
     def has_any_at(self, index_key: IndexKey) -> bool:
         """Tells whether any op is listed under a key."""
         return bool(self._index_rows("a.seq", _AT_KEY, [index_key], "LIMIT 1"))

@@ -1,7 +1,8 @@
 """Reads the withdrawals that homes have stated in their logs (R7.10, ADR 45).
 
 A withdrawal is a field of a DID that stays in effect after the DID is retracted. No catalogue entry
-shows it, so it is read from the statements. The index lists these under one common key too.
+shows it, so it is read from the statements. The index lists these under one common key too, and by
+the size and Adler-32 of their files (R9.9).
 """
 
 from __future__ import annotations
@@ -9,19 +10,27 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Iterable, Sequence
 from typing import Any, NamedTuple, Optional
 
+from sqlalchemy import select
+
 from nsync.core.catalogue.readings import SlotReader
 from nsync.core.catalogue.state import DidStatements
-from nsync.core.namespace import fields
+from nsync.core.log.branches import LogPosition
+from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Attachment, Attribute, Constituent, Did, Fact, did_of, fact_of, typed_key
 from nsync.core.namespace.ops import Assert
 from nsync.crdt import Slot
+from nsync.records.same_bytes import Content, listed_under, sought_under
 from nsync.store import schema
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.catalogue.index import INDEX_COLUMNS, OTHER_END, IndexKey
 from nsync.store.sql.bulk_insert import bulk_insert
+from nsync.store.sql.queries import chunks
 
 REASON_CHARS_MAX = 255
 """How long a reason may be. Holders repeat it for each leftover row."""
+
+_ANY_BYTES: Content = ()
+"""Stands for the bytes of a collection, and of a DID that no valid statement describes."""
 
 
 class StatedWithdrawal(NamedTuple):
@@ -72,6 +81,50 @@ def note_changed(catalogue: Catalogue, changed_keys: Iterable[Any]) -> None:
     dots = {slot.dot for slots in catalogue.slots(list(map(key, dids))).values() for slot in slots}
     rows = [(*_common_key(catalogue), dot.branch, dot.seq) for dot in dots]
     bulk_insert(catalogue.connection, schema.about.name, INDEX_COLUMNS, sorted(rows), skip_known=True)
+    _index_bytes(catalogue, [LogPosition(dot.branch, dot.seq) for dot in dots])
+
+
+def index_earlier(catalogue: Catalogue) -> None:
+    """Indexes by their bytes the withdrawals that an earlier release has applied."""
+    _index_bytes(catalogue, _without_bytes(catalogue))
+
+
+def _index_bytes(catalogue: Catalogue, positions: Collection[LogPosition]) -> None:
+    for some in chunks(positions):
+        stated = [(position, did) for position, op in catalogue.statements.ops(some) for did in _dids_in(op.values)]
+        about, rows = catalogue.about({did for _, did in stated}), set()
+        for position, did in stated:
+            files = [file for claim in about[did].claims if (file := fields.Identity(*claim.value)).size is not None]
+            keys = [key for file in files for key in listed_under(file.size, file.adler32)]
+            rows.update((*_bytes_key(catalogue, key), *position) for key in keys or [_ANY_BYTES])
+        bulk_insert(catalogue.connection, schema.about.name, INDEX_COLUMNS, sorted(rows), skip_known=True)
+
+
+def _without_bytes(catalogue: Catalogue) -> list[LogPosition]:
+    """Returns the withdrawals that are not indexed by their bytes yet."""
+    about = schema.about.c
+    nodes = _common_key(catalogue).node, _bytes_key(catalogue, _ANY_BYTES).node
+    stated, indexed = (select(about.branch, about.seq).where(about.node == node) for node in nodes)
+    return [LogPosition(*row) for row in catalogue.connection.execute(stated.except_(indexed))]
+
+
+def with_bytes_like(catalogue: Catalogue, contents: Iterable[Content]) -> set[Did]:
+    """Returns the DIDs that may be withdrawn, and may have or hold one of `contents`."""
+    keys = {_ANY_BYTES, *(key for size, adler32, _ in contents for key in sought_under(size, adler32))}
+    positions = catalogue.statements.at([_bytes_key(catalogue, key) for key in keys])
+    ops = catalogue.statements.ops(positions.union(_without_bytes(catalogue)))
+    return _dids_in(wire_key for _, op in ops for wire_key in op.values)
+
+
+def has_any(catalogue: Catalogue) -> bool:
+    """Tells whether any member has ever stated a withdrawal."""
+    return catalogue.statements.has_any_at(_common_key(catalogue))
+
+
+def ever_stated(catalogue: Catalogue, dids: Collection[Did]) -> set[Did]:
+    """Returns those of `dids` whose withdrawal a log may state. It reads only the index."""
+    by_key = {catalogue.statements.hashes.about(key(did)): did for did in dids}
+    return {by_key[index_key] for index_key in catalogue.statements.with_ops(by_key)}
 
 
 def in_effect(catalogue: Catalogue, scope: Optional[str] = None) -> dict[Did, StatedWithdrawal]:
@@ -94,7 +147,7 @@ def covering(catalogue: Catalogue, dids: Collection[Did]) -> dict[Did, StatedWit
     Only the last collection of a DID counts. So a file that stayed in other open data after a
     withdrawal, and was lost there later, is a loss.
     """
-    if not dids or not catalogue.statements.has_any_at(_common_key(catalogue)):
+    if not dids or not has_any(catalogue):
         return {}
     ancestry = _walk_up(catalogue, dids)
     shown = catalogue.outlines(ancestry.dids) if ancestry.withdrawals else {}
@@ -175,3 +228,8 @@ def _dids_in(wire_keys: Iterable[Any]) -> set[Did]:
 
 def _common_key(catalogue: Catalogue) -> IndexKey:
     return IndexKey(catalogue.statements.hashes.node(fields.WITHDRAWN.encode(), OTHER_END), 0)
+
+
+def _bytes_key(catalogue: Catalogue, content: Content) -> IndexKey:
+    hashes = catalogue.statements.hashes
+    return IndexKey(hashes.node(b"withdrawn bytes", OTHER_END), hashes.node(codec.pack(content)))

@@ -8,20 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from operator import itemgetter
 from shlex import quote
 from typing import Any, Optional
 
-from more_itertools import map_reduce
 from rucio.common.exception import UnsupportedOperation
 from sqlalchemy.orm import Session
 
 from nsync.common.clocks import wall_ms
 from nsync.core.namespace.keys import Did
-from nsync.records.doubts import Doubt, Kind, Lifetime, Publication, causes, distinct, doubts, has_checksums_of, refusal
+from nsync.records.doubts import Doubt, Kind, Lifetime, Publication, causes, distinct, doubts, refusal
 from nsync.rucio_access.tables import embargoes, lifetimes
 from nsync.web.guests.rights import DidName
-from nsync.web.uploads import shared_storage
+from nsync.web.uploads import shared_storage, withdrawn
 from nsync.web.uploads.federation import public_among
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.record_content import RecordContent
@@ -34,15 +32,17 @@ _UNTOLD = Doubt(
 _NO_COPY = "take it out, or if anybody may have it, ask a user of this Rucio to upload it with --include"
 
 
-def of_files(session: Session, upload: Upload, missing: Missing) -> list[Doubt]:
-    """Returns the doubts about the files that a dataset gains, after their rows were written."""
+def of_files(session: Session, upload: Upload, missing: Missing, is_trial: bool = False) -> list[Doubt]:
+    """Returns the doubts about the files that a dataset gains, after their rows were written. A
+    trial has written only those of `Missing.sample`."""
     dataset = DidName(upload.scope, upload.dataset)
     content = RecordContent(session, dataset)
-    found = withdrawn_copies(content, {file["name"]: file for file in not_shared(missing.to_attach) if "md5" in file})
+    read = {file["name"]: file for file in not_shared(missing.to_attach) if "md5" in file}
+    found = withdrawn_copies(session, dataset, read)
     is_shared = bool(missing.to_attach) and content.is_shared()
     is_rse_shared = bool(missing.to_store) and shared_storage.is_shared(session, upload.rse)
     if is_shared or (missing.to_attach and upload.record == "public"):
-        found += judged(Publication(lifetimes=_lifetimes_of_files(session, upload, missing)))
+        found += judged(Publication(lifetimes=_lifetimes_of_files(session, upload, missing, is_trial)))
     if upload.record == "public" and content.catalogue is not None:
         # A trial has not written all replicas.
         gained = _dids(missing.to_attach) - (_dids(missing.to_store) if is_rse_shared else set())
@@ -63,14 +63,18 @@ def of_files(session: Session, upload: Upload, missing: Missing) -> list[Doubt]:
     return found
 
 
+def may_have_embargo(session: Session, dids: Collection[DidName], judged_apart: Collection[DidName]) -> bool:
+    """Tells whether `embargoes_over` can find anything for some of `dids`."""
+    return bool(embargoes.covering(session, dids, wall_ms()).keys() - judged_apart)
+
+
 def embargoes_over(session: Session, dids: Collection[DidName], judged_apart: Collection[DidName]) -> list[Doubt]:
     """Returns a doubt for each embargo that covers some of `dids` that are not public yet, unless
     one of `judged_apart` states it."""
-    now_ms = wall_ms()
-    if not embargoes.covering(session, dids, now_ms).keys() - judged_apart:  # as nearly always
+    if not may_have_embargo(session, dids, judged_apart):  # as nearly always
         return []
     not_public, found = set(dids) - public_among(session, dids), []
-    for names, stated in sorted(embargoes.covering(session, not_public, now_ms).items()):
+    for names, stated in sorted(embargoes.covering(session, not_public, wall_ms()).items()):
         did = DidName(*names)
         if did not in judged_apart:
             what = did if did in not_public else f"the draft {did}, which holds some of these data,"
@@ -79,7 +83,7 @@ def embargoes_over(session: Session, dids: Collection[DidName], judged_apart: Co
     return [_UNTOLD] if found and is_guest() else found
 
 
-def _lifetimes_of_files(session: Session, upload: Upload, missing: Missing) -> list[Lifetime]:
+def _lifetimes_of_files(session: Session, upload: Upload, missing: Missing, is_trial: bool) -> list[Lifetime]:
     """Returns the lifetimes of the dataset, of the files that it gains, and of their last rules."""
     gained, stored = _dids(missing.to_attach), set(map(str, _dids(missing.to_store)))
     # A trial leaves out the new rules of files that have lost theirs.
@@ -90,7 +94,10 @@ def _lifetimes_of_files(session: Session, upload: Upload, missing: Missing) -> l
         rule._replace(remedy=elsewhere) if rule.did in stored else rule
         for rule in lifetimes.of_last_rules(session, with_rules)
     ]
-    return [*lifetimes.of_dids(session, {Did(upload.scope, upload.dataset), *gained}), *of_rules]
+    if is_trial:  # the other new files get copies of these rules
+        copies = missing.copies()
+        of_rules = [rule._replace(did=did) for rule in of_rules for did in (rule.did, *copies.get(rule.did, ()))]
+    return [*lifetimes.of_dids(session, {Did(upload.scope, upload.dataset), *gained}), *sorted(of_rules)]
 
 
 def at_shared_rse(upload: Upload, restricted: Iterable[Doubt]) -> list[Doubt]:
@@ -99,16 +106,7 @@ def at_shared_rse(upload: Upload, restricted: Iterable[Doubt]) -> list[Doubt]:
     return [doubt._replace(cause=f"{why}: {doubt.cause}") for doubt in restricted]
 
 
-def withdrawn_among(session: Session, files: Collection[str]) -> list[str]:
-    """Returns those of these DIDs that were withdrawn by name."""
-    withdrawn: set[str] = set()
-    for scope in {file.partition(":")[0] for file in files}:  # a predecessor may be in another
-        content = RecordContent(session, DidName(scope, ""))
-        withdrawn.update(str(content.local(did)) for did in content.withdrawn)
-    return sorted(withdrawn.intersection(files))
-
-
-def withdrawn_copies(content: RecordContent, files: Mapping[str, Mapping[str, Any]]) -> list[Doubt]:
+def withdrawn_copies(session: Session, dataset: DidName, files: Mapping[str, Mapping[str, Any]]) -> list[Doubt]:
     """Returns a doubt for each file of a guest that has withdrawn bytes. `files` has the size and
     checksums of each name.
 
@@ -117,21 +115,16 @@ def withdrawn_copies(content: RecordContent, files: Mapping[str, Mapping[str, An
     """
     if not is_guest() or not files:
         return []
-    originals = map_reduce(content.untold_files({file["bytes"] for file in files.values()}), itemgetter("bytes"))
+    contents = {name: withdrawn.content_of(file) for name, file in files.items()}
+    if not (found := withdrawn.like(session, dataset, contents.values())):
+        return []
+    told = {file["did"] for file in withdrawn.about(session, dataset)["withdrawn"]}
+    untold = withdrawn.by_content(file for file in found if file["did"] not in told)
     return [
         Doubt(Kind.SECRET, name, f"{name!r} has the bytes of a withdrawn file; {_NO_COPY}")
-        for name, file in sorted(files.items())
-        if any(has_checksums_of(file, original) for original in originals.get(file["bytes"], ()))
+        for name in sorted(files)
+        if untold.has(contents[name])
     ]
-
-
-def lifetimes_of_record(
-    session: Session, record: DidName, files: Iterable[str], rse_id: Optional[str]
-) -> list[Lifetime]:
-    """Returns the lifetimes of a record, of its files and of their last rules. While an upload to
-    `rse_id` is still to come, a rule elsewhere is not the last one."""
-    dids = {Did(*file.split(":", 1)) for file in files}
-    return [*lifetimes.of_dids(session, {Did(*record), *dids}), *lifetimes.of_last_rules(session, dids, rse_id)]
 
 
 def judged(publication: Publication, before: Optional[Publication] = None, readable: Any = None) -> list[Doubt]:

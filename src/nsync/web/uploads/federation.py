@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from typing import NamedTuple, Optional
+from typing import Optional
 
 from rucio.common.exception import AccessDenied, UnsupportedOperation
 from sqlalchemy.orm import Session
@@ -18,45 +18,32 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.charter.charter import Instance
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.rucio_access.database import RucioTransaction
-from nsync.rucio_access.tables import own_instance, scope_names
-from nsync.rucio_access.tables.scope_names import stored_swaps
+from nsync.rucio_access.tables import scope_names
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.store import restores
 from nsync.store.catalogue import withdrawals
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.sql.queries import chunks
-from nsync.store.transaction import Transaction
 from nsync.web.guests.rights import DidName, permission_with, refuse_if_any
+from nsync.web.uploads import context
+from nsync.web.uploads.context import Context
 
 
-class _Member(NamedTuple):
-    me: Instance
-    catalogue: Catalogue
-    swaps: dict[str, str]
-
-    def common(self, did: DidName) -> Did:
-        return Did(self.swaps.get(did.scope, did.scope), did.name)
-
-    def local(self, did: Did) -> str:
-        return f"{self.swaps.get(did.scope, did.scope)}:{did.name}"
-
-
-def _member(session: Session) -> Optional[_Member]:
+def _member(session: Session) -> Optional[tuple[Instance, Catalogue, Context]]:
     """Returns None if this Rucio is in no federation yet."""
-    connection = session.connection()
-    if (own := own_instance.read(connection)) is None:
-        return None
-    return _Member(own.me, Transaction(connection, own.charter).catalogue, stored_swaps(connection))
+    here = context.of(session)
+    return None if here.own is None or here.catalogue is None else (here.own.me, here.catalogue, here)
 
 
 @contextmanager
 def as_node(session: Session) -> Iterator[Optional[RucioTransaction]]:
     """Provides the transaction as the node sees it, with the map of scopes in effect; None if this
     Rucio is in no federation yet."""
-    if (own := own_instance.read(session.connection())) is None:
+    here = context.of(session)
+    if here.own is None:
         yield None
         return
-    with scope_names.in_effect(session.connection()), closing(RucioTransaction(session, *own)) as tx:
+    with scope_names.using(here.swaps), closing(RucioTransaction(session, *here.own)) as tx:
         yield tx
 
 
@@ -78,8 +65,7 @@ def public_among(session: Session, dids: Iterable[DidName]) -> set[DidName]:
 
 def refuse_restored(session: Session) -> None:
     """Raises UnsupportedOperation while the database may lack withdrawals (R7.30)."""
-    connection = session.connection()
-    if (own := own_instance.read(connection)) is not None and restores.must_wait(connection, own.me):
+    if (own := context.of(session).own) is not None and restores.must_wait(session.connection(), own.me):
         raise UnsupportedOperation(f"try again later: {restores.WHY_WAIT}")
 
 
@@ -95,10 +81,10 @@ def require_grants(session: Session, needed: Sequence[tuple[DidName, str]], what
     `what`, or else the DID."""
     if (member := _member(session)) is None:
         return
-    me, catalogue, now_ms = member.me, member.catalogue, wall_ms()
+    (me, catalogue, here), now_ms = member, wall_ms()
     errors: dict[str, AccessDenied] = {}
     for did, verb in needed:
-        scope = member.common(did).scope
+        scope = here.common(did).scope
         home = catalogue.charter.home(scope)
         if home is not None and not (ruling := catalogue.rulings.may(me, scope, did.name, verb, now_ms)).effective:
             advice = f"ask {home.name} for: nsync grant add {me.name} {scope} {permission_with(verb)}"
@@ -112,40 +98,41 @@ def attached_by_others(session: Session, dataset: DidName, staying: Collection[s
     attached. Only a detachment under the grant `remove` takes these out for everybody (R3.4)."""
     if (member := _member(session)) is None:
         return set()
-    catalogue, parent = member.catalogue, member.common(dataset)
-    if catalogue.charter.is_home(member.me, parent.scope):
+    me, catalogue, here = member
+    parent = here.common(dataset)
+    if catalogue.charter.is_home(me, parent.scope):
         return set()
     links = [link for link in catalogue.links_to([parent]) if isinstance(link, Attachment) and link.parent == parent]
     of_others = set()
-    for leaving in chunks([link for link in links if member.local(link.child) not in staying]):
+    for leaving in chunks([link for link in links if str(here.local(link.child)) not in staying]):
         shown, slots = catalogue.entries(leaving), catalogue.slots(leaving)
         for link in filter(shown.__contains__, leaving):
             authors = (catalogue.charter.by_author(slot.dot.author) for slot in slots[link] if not slot.retract)
-            if any(author is None or author.name != member.me.name for author in authors):
-                of_others.add(member.local(link.child))
+            if any(author is None or author.name != me.name for author in authors):
+                of_others.add(str(here.local(link.child)))
     return of_others
 
 
 def is_foreign(session: Session, did: DidName) -> bool:
     """Tells whether the scope of a DID belongs to another member."""
-    if (member := _member(session)) is None:
-        return False
-    home = member.catalogue.charter.home(member.common(did).scope)
-    return home is not None and home.name != member.me.organisation
+    here = context.of(session)
+    return here.own is not None and (home := here.home(did)) is not None and home.name != here.own.me.organisation
 
 
 def other_origin(session: Session, dataset: DidName) -> Optional[str]:
     """Returns the instance that has made a shared dataset, unless it is this one."""
     if (member := _member(session)) is None:
         return None
-    did = member.common(dataset)
-    entry = member.catalogue.entries([did]).get(did)
-    return entry.origin if isinstance(entry, DidEntry) and entry.origin != member.me.name else None
+    me, catalogue, here = member
+    did = here.common(dataset)
+    entry = catalogue.entries([did]).get(did)
+    return entry.origin if isinstance(entry, DidEntry) and entry.origin != me.name else None
 
 
 def refuse_withdrawn(session: Session, new_files: Sequence[DidName]) -> None:
     """Raises UnsupportedOperation for a name that is free here only because it is withdrawn."""
     if not new_files or (member := _member(session)) is None:
         return
-    for withdrawal in withdrawals.of(member.catalogue, list(map(member.common, new_files))).values():
+    _, catalogue, here = member
+    for withdrawal in withdrawals.of(catalogue, list(map(here.common, new_files))).values():
         raise UnsupportedOperation(f"{withdrawal}, so a new file of that name would not be shared; rename yours")

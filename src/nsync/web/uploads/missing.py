@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from operator import itemgetter
 from typing import Any, NamedTuple
 from uuid import UUID
 
+from more_itertools import map_reduce
 from rucio.common.exception import DataIdentifierAlreadyExists, UnsupportedOperation
 from rucio.db.sqla.constants import OBSOLETE, DIDAvailability, DIDType, ReplicaState
 from sqlalchemy.orm import Session
@@ -46,6 +48,22 @@ class Missing(NamedTuple):
     def bytes(self) -> int:
         """Returns how much the new rules lock at the RSE."""
         return sum(file["bytes"] for file in (*self.to_store, *self.to_protect))
+
+    def copies(self) -> dict[str, list[str]]:
+        """Returns the first new DID of each scope, with the other new ones. Their rows are copies
+        of its rows (`rows`)."""
+        by_scope = map_reduce(self.new, itemgetter("scope"), _did)
+        return {first: others for first, *others in by_scope.values()}
+
+    def sample(self) -> Missing:
+        """Leaves out these copies. Whatever Rucio refuses, it refuses without them too."""
+        copies = {did for others in self.copies().values() for did in others}
+        lists = (self.new, self.to_store, self.to_attach, self.to_protect)
+        return Missing(self.rse_id, *([file for file in files if _did(file) not in copies] for files in lists))
+
+
+def _did(file: Mapping[str, Any]) -> str:
+    return f"{file['scope']}:{file['name']}"
 
 
 def find(session: Session, upload: Upload) -> Missing:

@@ -7,11 +7,13 @@ verdict has a doubt or an error, and also after a trial.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
 from typing import Any, NamedTuple, Optional
 
+from more_itertools import map_reduce
 from rucio.common.exception import DatabaseException, RucioException, UnsupportedOperation
 from rucio.common.types import InternalScope
 from sqlalchemy.orm import Session
@@ -19,7 +21,7 @@ from sqlalchemy.orm import Session
 from nsync.common.wording import counted
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Attachment, did_of
+from nsync.core.namespace.keys import Attachment, Did, did_of
 from nsync.errors import some_of
 from nsync.instance import config
 from nsync.records.doubts import OF_FOLDERS, Doubt, Kind, Lifetime, Publication
@@ -28,15 +30,16 @@ from nsync.records.true_names import digest_of
 from nsync.records.versions import shared_files
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.publishing import publish_with_rule
+from nsync.rucio_access.tables import lifetimes
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.operations.own_rows import PublishLimit, as_paused, capture_again, forecast, limit_of_node
 from nsync.store import misread_options
 from nsync.store.sql import lock_waits
 from nsync.store.withheld import Withheld
 from nsync.web.guests.rights import DidName
-from nsync.web.uploads import checks, rse_errors, shared_storage, unfinished, versions
+from nsync.web.uploads import checks, context, rse_errors, shared_storage, unfinished, versions, withdrawn
 from nsync.web.uploads.federation import as_node, common, refuse_restored, require_grants
-from nsync.web.uploads.record_content import Files, RecordContent
+from nsync.web.uploads.record_content import Files, RecordContent, read_stored, unprotected
 from nsync.web.uploads.registration import UploadRegistration
 from nsync.web.uploads.request import Upload, is_guest
 
@@ -102,22 +105,47 @@ class Verdict:
             self.error = error
 
 
+class _Facts:
+    """Reads what the checks need, with one question of each kind for all drafts."""
+
+    def __init__(self, session: Session, drafts: Sequence[Draft]) -> None:
+        collections = {did for draft in drafts for did in draft.content}
+        files = {file for draft in drafts for file in draft.file_names}
+        coming = {file for draft in drafts for file in draft.coming or ()}
+        self.stored = read_stored(session, collections)
+        self.withdrawals = withdrawn.collections(session, collections)
+        self.withdrawn_files = withdrawn.named_among(session, {*map(str, files), *coming})
+        self.unfinished = unfinished.doubts(session, collections)
+        self.may_have_embargo = checks.may_have_embargo(session, [*collections, *files], collections)
+
+        # While an upload is still to come, only a rule at its RSE can be the last one. An upload
+        # has only one draft.
+        rse = next((draft.upload.rse for draft in drafts if draft.coming is not None), None)
+        ending = lifetimes.of_dids(session, [Did(*did) for did in (*collections, *files)])
+        ending += lifetimes.of_last_rules(session, [Did(*did) for did in files], rse and rse_errors.id_of(session, rse))
+        if rse is None:
+            ending += [Lifetime(file, None, WITH_FOLDER) for file in unprotected(session, collections)]
+        self.lifetimes = map_reduce(ending, attrgetter("did"))
+
+
 def publish(session: Session, drafts: Sequence[Draft], verdicts: Mapping[DidName, Verdict]) -> Iterator[DidName]:
     """Makes the drafts PUBLIC, and fills in their `verdicts`. Yields each after its own checks.
     Raises UnsupportedOperation for what concerns all of them."""
+    context.renew(session)  # writing many drafts takes long
     refuse_restored(session)
-    released = [draft.did for draft in drafts]
-    collections = {did for draft in drafts for did in draft.content}
+    released, facts = {draft.did for draft in drafts}, _Facts(session, drafts)
     # Before the first state is set, since that would hide a suspension from the collections below.
     for did, doubt in _suspensions(session, drafts):
         verdicts[did].doubts.append(doubt)
     for draft in drafts:
         verdict = verdicts[draft.did]
         with verdict.noting_error():
-            _refuse_unfit(session, draft, released)
-            verdict.doubts += _doubts(session, draft)
-            verdict.doubts += checks.embargoes_over(session, [*draft.content, *draft.file_names], collections)
-            verdict.warnings += _make_public(session, draft)
+            _refuse_unfit(session, draft, released, facts)
+            verdict.doubts += _doubts(session, draft, facts)
+            if facts.may_have_embargo:
+                verdict.doubts += checks.embargoes_over(session, [*draft.content, *draft.file_names], facts.stored)
+            _make_public(session, draft)
+            verdict.warnings += versions.in_containers(session, draft.did, facts.stored[draft.did].document)
         yield draft.did
 
     # The advice to copy files makes them readable. So it waits until all are known to be open.
@@ -130,48 +158,48 @@ def publish(session: Session, drafts: Sequence[Draft], verdicts: Mapping[DidName
                 verdicts[did].doubts.append(doubt)
 
 
-def _refuse_unfit(session: Session, draft: Draft, released: Sequence[DidName]) -> None:
+def _refuse_unfit(session: Session, draft: Draft, released: Collection[DidName], facts: _Facts) -> None:
     """Raises an error for what no reader would find, or what must not come back."""
     did, files = draft.did, draft.files
     if not draft.amount[0] and not is_given_on_demand(draft.readable):
         raise UnsupportedOperation(f"{did} has no files; add some, or leave it out")
     parts = sorted(draft.content.keys() - {did})
     require_grants(session, [(part, "publish") for part in parts])
+    if (withdrawal := facts.withdrawals.get(did)) is not None:
+        raise UnsupportedOperation(f"{withdrawal.cause}{STAYS}")
     for part in parts:
-        if (withdrawal := RecordContent(session, part).withdrawal()) is not None:
+        if (withdrawal := facts.withdrawals.get(part)) is not None:
             raise UnsupportedOperation(f"it holds {part}, and {withdrawal.cause}; detach that")
     now = {FINISHED: len(files), FINISHED_DIGEST: digest_of(files)}
     if any(draft.notes.get(key, value) != value for key, value in now.items()):
         raise UnsupportedOperation(f"{did} has changed since its last complete upload; {WITH_FOLDER}")
     # Its document would show their true names.
-    if withdrawn := checks.withdrawn_among(session, {*files, *(draft.coming or ())}):
+    if named := sorted(facts.withdrawn_files.intersection([*files, *(draft.coming or ())])):
         raise UnsupportedOperation(
-            f"{did} is not published with withdrawn files: {some_of(withdrawn)}; take them out of the folder, and"
+            f"{did} is not published with withdrawn files: {some_of(named)}; take them out of the folder, and"
             " upload that with --replace"
         )
     if (why := versions.why_not_public(session, did, draft.readable, files, released)) is not None:
         raise UnsupportedOperation(f"{did} is not published: {why}")
 
 
-def _doubts(session: Session, draft: Draft) -> list[Doubt]:
+def _doubts(session: Session, draft: Draft, facts: _Facts) -> list[Doubt]:
     """Returns the doubts about a draft and its parts. The requests for coming files judge these."""
-    rse_id = None if draft.coming is None else rse_errors.id_of(session, draft.upload.rse)
     noted = draft.notes.get(DOUBTS)
     found = []
     for did, files in draft.content.items():
-        content = RecordContent(session, did)
-        ending = checks.lifetimes_of_record(session, did, files, rse_id)
-        if draft.coming is None:
-            ending += [Lifetime(file, None, WITH_FOLDER) for file in content.unprotected()]
-        publication = Publication(lifetimes=ending, metadata=content.metadata())
+        stored = facts.stored[did]
+        ending = [lifetime for name in (str(did), *sorted(files)) for lifetime in facts.lifetimes.get(name, ())]
+        publication = Publication(lifetimes=ending, metadata=stored.metadata or {})
         if did == draft.did:
             of_draft = [kind for kind in OF_FOLDERS if isinstance(noted, list) and kind in noted]
-            publication = replace(publication, document=content.document(), amount=draft.amount, of_draft=of_draft)
+            publication = replace(publication, document=stored.document, amount=draft.amount, of_draft=of_draft)
         for doubt in checks.judged(publication, readable=draft.readable):
             found.append(doubt if did == draft.did else _of_part(did, doubt))
-        found += unfinished.doubts(session, did)
+        if did in facts.unfinished:
+            found.append(facts.unfinished[did])
         uploaded = files.keys() - shared_files(str(did), draft.readable, files)
-        found += checks.withdrawn_copies(content, {files[file]["path"]: files[file] for file in uploaded})
+        found += checks.withdrawn_copies(session, did, {files[file]["path"]: files[file] for file in uploaded})
     return found
 
 
@@ -179,13 +207,12 @@ def _of_part(part: DidName, doubt: Doubt) -> Doubt:
     return doubt._replace(subject=f"{part} {doubt.subject}", cause=f"in {part}, {doubt.cause}")
 
 
-def _make_public(session: Session, draft: Draft) -> list[str]:
-    """Sets the state, with the permission that Rucio's own path asks for. Returns warnings."""
+def _make_public(session: Session, draft: Draft) -> None:
+    """Sets the state, with the permission that Rucio's own path asks for."""
     did = draft.did
     asked = {**did._asdict(), **dict.fromkeys(("meta", "doi", "record_id")), "state": "PUBLIC"}
     UploadRegistration(session, draft.upload).need("update_opendata_did", asked)
     publish_with_rule(session, InternalScope(did.scope), did.name)
-    return versions.in_containers(session, did)
 
 
 def _unreadable(session: Session, drafts: Sequence[Draft], is_closed: bool) -> Iterator[tuple[DidName, Doubt]]:

@@ -3,54 +3,89 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from functools import cached_property
 from shlex import quote
 from typing import Any, NamedTuple, Optional
 
 from rucio.common.exception import UnsupportedOperation
 from rucio.common.types import InternalScope
 from rucio.db.sqla import models
-from rucio.db.sqla.constants import DIDType
+from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
 from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.readings import open_data_key
-from nsync.core.namespace.fields import Identity
 from nsync.core.namespace.keys import Attachment, Did
 from nsync.instance import options
 from nsync.records.citation import CITED_KEYS
 from nsync.records.true_names import TrueNames, may_have_true_name
-from nsync.rucio_access.host.opendata_tables import OPEN, OpenDataDocument
-from nsync.rucio_access.tables import scope_names, withdrawn_content
+from nsync.rucio_access.host import open_states
+from nsync.rucio_access.host.opendata_tables import OPEN, OpenData, OpenDataDocument, OpenDataDoi
 from nsync.rucio_access.tables.lookup import look_up
 from nsync.rucio_access.tables.metadata import checksum, supports_json
-from nsync.rucio_access.tables.scope_names import stored_swaps
-from nsync.store import documents, schema, withdrawn, withdrawn_bytes
-from nsync.store.catalogue import withdrawals
+from nsync.store import schema
 from nsync.store.inheritance import Inheritance
 from nsync.store.records import rows
 from nsync.store.sql.bound_rows import has_row, same
-from nsync.store.sql.queries import chunks
-from nsync.store.transaction import Transaction
 from nsync.web.guests.record_uploads import any_is_published
-from nsync.web.guests.rights import DidName
+from nsync.web.guests.rights import DidName, conditions_for
 from nsync.web.guests.taking_back import with_ancestors
 from nsync.web.hidden_values import HiddenValues
-from nsync.web.uploads.request import is_guest
+from nsync.web.uploads import context, withdrawn
 
-_LINK, _FORMER = models.DataIdentifierAssociation, models.DataIdentifierAssociationHistory
+_DID, _LINK, _FORMER = models.DataIdentifier, models.DataIdentifierAssociation, models.DataIdentifierAssociationHistory
+_STORED = select(
+    *(_DID.name, _DID.did_type, _DID.is_open),
+    *(
+        select(column).filter_by(scope=_DID.scope, name=_DID.name).scalar_subquery()
+        for column in (OpenData.state, OpenDataDocument.meta, OpenDataDoi.doi, models.DidMeta.meta)
+    ),
+    _DID.version,
+)
 
 Files = Mapping[str, Mapping[str, Any]]
 """The true name, size and checksums of each DID."""
 
 
-class Withdrawal(NamedTuple):
-    """Says why a record is out of the shared namespace."""
+class Stored(NamedTuple):
+    """Holds what Rucio's tables say of a DID, apart from its content."""
 
-    cause: str
-    did: Did
-    """The withdrawn DID, which may be a collection above the record."""
+    kind: DIDType
+    is_open: Optional[bool]
+    state: Optional[OpenDataDIDState]
+    document: Optional[dict[str, Any]]
+    doi: Optional[str]
+    metadata: Optional[dict[str, Any]]
+    version: Optional[str]
+
+    @property
+    def is_suspended(self) -> bool:
+        """Tells whether it is SUSPENDED, or has a state that counts as that."""
+        return self.state is not None and open_states.of_name(self.state.name) == OpenDataDIDState.SUSPENDED.name
+
+    @property
+    def is_published(self) -> bool:
+        """Tells whether it is open data, and no draft."""
+        return self.state is OpenDataDIDState.PUBLIC or self.is_suspended
+
+
+def read_stored(session: Session, dids: Collection[DidName]) -> dict[DidName, Stored]:
+    """Reads those of `dids` that exist. It needs a Rucio with JSON."""
+    found = {}
+    for scope, named in conditions_for(dids, _DID.scope, _DID.name):
+        found.update({DidName(scope, name): Stored(*row) for name, *row in session.execute(_STORED.where(named))})
+    return found
+
+
+def unprotected(session: Session, collections: Collection[DidName]) -> set[str]:
+    """Returns the DIDs of their files all of whose replicas the reaper may delete."""
+    replica, file = models.RSEFileAssociation, (_LINK.child_scope, _LINK.child_name)
+    query = select(*file).join(replica, (replica.scope == _LINK.child_scope) & (replica.name == _LINK.child_name))
+    query = query.group_by(*file).having(func.count(replica.tombstone) == func.count())
+    conditions = conditions_for(collections, _LINK.scope, _LINK.name)
+    return {
+        f"{scope.external}:{name}" for _, named in conditions for scope, name in session.execute(query.where(named))
+    }
 
 
 class RecordContent:
@@ -59,18 +94,8 @@ class RecordContent:
     def __init__(self, session: Session, did: DidName) -> None:
         self._session, self._did = session, did
         self._key = {"scope": InternalScope(did.scope), "name": did.name}
-        charter = documents.in_effect(session.connection())
-        self._tx = None if charter is None else Transaction(session.connection(), charter)
-        self.catalogue = None if self._tx is None else self._tx.catalogue
-        """None while this Rucio is in no federation."""
-
-    def common(self, did: DidName) -> Did:
-        """Returns the name of a DID in the shared namespace."""
-        return Did(self._swaps.get(did.scope, did.scope), did.name)
-
-    @cached_property
-    def _swaps(self) -> dict[str, str]:
-        return stored_swaps(self._session.connection())
+        here = context.of(session)
+        self._tx, self.catalogue, self.common, self.local = here.tx, here.catalogue, here.common, here.local
 
     def files(self, document: Any, limit: int) -> dict[str, dict[str, Any]]:
         """Returns the true name, size and checksums of each file that is directly in it."""
@@ -98,15 +123,6 @@ class RecordContent:
             return {}
         return dict(self._session.scalar(select(models.DidMeta.meta).filter_by(**self._key)) or {})
 
-    def unprotected(self) -> list[str]:
-        """Returns the DIDs of the files all of whose replicas the reaper may delete."""
-        replica = models.RSEFileAssociation
-        of_file = (replica.scope == _LINK.child_scope) & (replica.name == _LINK.child_name)
-        file = (_LINK.child_scope, _LINK.child_name)
-        query = select(*file).filter_by(**self._key).join(replica, of_file).group_by(*file)
-        rows = self._session.execute(query.having(func.count(replica.tombstone) == func.count()))
-        return sorted(f"{row.child_scope.external}:{row.child_name}" for row in rows)
-
     def in_other_records(self, files: Iterable[str]) -> set[str]:
         """Returns those of these DIDs that another record has too."""
         is_record = has_row(OPEN.name, "o", same("o", "scope", "name", of="c"))
@@ -122,73 +138,9 @@ class RecordContent:
         names = self._session.scalars(query)
         return [f"{self._did.scope}:{name}" for name in names if may_have_true_name(name)]
 
-    @cached_property
-    def withdrawn(self) -> set[Did]:
-        """Returns the DIDs of the dataset's home that were withdrawn by name."""
-        if self.catalogue is None:
-            return set()
-        home, scope = self.catalogue.charter.home, self.common(self._did).scope
-        return {did for did in withdrawn_bytes.named(self.catalogue) if home(did.scope) == home(scope)}
-
-    def local(self, did: Did) -> DidName:
-        """Returns the name that a DID of the shared namespace has in this Rucio."""
-        return DidName(self._swaps.get(did.scope, did.scope), did.name)
-
-    def about_withdrawn(self) -> dict[str, Any]:
-        """Returns `named_files`, and whether the client must also ask for `left_files`."""
-        return {"withdrawn": self.named_files(), "asks_sizes": bool(self.withdrawn) and not is_guest()}
-
-    def named_files(self) -> list[dict[str, Any]]:
-        """Returns the DID, size and checksums of the files that were withdrawn by name. An upload
-        would publish the same bytes under a new DID. A guest gets only those of this dataset."""
-        return self._named_files(of_other_datasets=not is_guest())
-
-    def untold_files(self, sizes: Collection[int]) -> list[dict[str, Any]]:
-        """Returns the withdrawn files of these sizes of which a guest is not told."""
-        told = {file["did"] for file in self._named_files(of_other_datasets=False)}
-        files = [*self._named_files(of_other_datasets=True), *self.left_files(sizes)]
-        return [file for file in files if file["bytes"] in sizes and file["did"] not in told]
-
-    def _named_files(self, of_other_datasets: bool) -> list[dict[str, Any]]:
-        if self.catalogue is None:
-            return []
-        named = withdrawn_bytes.without_corrected(self.catalogue, self.withdrawn)
-        local, files = set(map(self.local, named)), {}
-        for scope in {did.scope for did in local}:
-            within = {"scope": InternalScope(scope)} if of_other_datasets else self._key
-            # A former link keeps its size and checksums, also after the deletion of the file.
-            for link in (_LINK, _FORMER):
-                query = select(link.child_name, link.bytes, link.adler32, link.md5).where(link.bytes > 0)
-                query = query.filter_by(**within, child_scope=InternalScope(scope))
-                for names in chunks([did.name for did in local if did.scope == scope]):
-                    for row in self._session.execute(query.where(link.child_name.in_(names))):
-                        files[scope, row] = {"did": f"{scope}:{row.child_name}", **_content_of(row)}
-        claimed = withdrawn_bytes.claimed(self.catalogue, named) if of_other_datasets else ()  # a grantee has no rows
-        return [*files.values(), *(self._described(did, file) for did, file in claimed)]
-
-    def left_files(self, sizes: Collection[int]) -> list[dict[str, Any]]:
-        """Returns the same of the files of these sizes that have left with a withdrawn collection,
-        each also with that."""
-        if self.catalogue is None:
-            return []
-        with scope_names.in_effect(self._session.connection()):
-            files = withdrawn_content.of_sizes(self._session, self.catalogue, self.withdrawn, sizes)
-        return [{**self._described(did, file), "within": str(self.local(root))} for did, file, root in files if root]
-
-    def _described(self, did: Did, file: Identity) -> dict[str, Any]:
-        adler32, md5 = (None if value is None else value.hex() for value in (file.adler32, file.md5))
-        return {"did": str(self.local(did)), "bytes": file.size, "adler32": adler32, "md5": md5}
-
-    def withdrawal(self) -> Optional[Withdrawal]:
+    def withdrawal(self) -> Optional[withdrawn.Withdrawal]:
         """Returns the withdrawal that covers the dataset; None if there is none."""
-        catalogue, did = self.catalogue, self.common(self._did)
-        if catalogue is None:
-            return None
-        if stated := withdrawals.covering(catalogue, [did]).get(did):
-            return Withdrawal(str(stated), stated.did)
-        if withdrawn.among(catalogue.connection, [did]):  # no log names a private draft
-            return Withdrawal(f"the operator has withdrawn {did}", did)
-        return None
+        return withdrawn.collections(self._session, [self._did]).get(self._did)
 
     def refuse_withdrawn(self) -> None:
         """Refuses a record that no reader would find. In a shared scope even a draft would share
@@ -241,12 +193,14 @@ class RecordContent:
         scopes = {*options.words("shared_scopes"), *self._session.scalars(select(schema.shared_scope.c.scope))}
         return self.common(self._did).scope in scopes
 
-    def cited_metadata(self) -> dict[str, Any]:
+    def cited_metadata(self, stored: Stored) -> dict[str, Any]:
         """Returns the metadata that a citation would take."""
         did = self.common(self._did)
-        values = self.metadata()
-        if version := self._session.scalar(select(models.DataIdentifier.version).filter_by(**self._key)):
-            values["version"] = version
+        values = {key: value for key, value in (stored.metadata or {}).items() if key in CITED_KEYS}
+        if stored.version:
+            values["version"] = stored.version
+        if not values:
+            return {}
         if self.catalogue is not None and isinstance(entry := self.catalogue.entries([did]).get(did), DidEntry):
             stated, cited = (
                 rows.metadata_of(entry),

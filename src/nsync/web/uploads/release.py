@@ -12,40 +12,40 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, Optional
 
+from more_itertools import map_reduce
 from rucio.common.exception import DataIdentifierNotFound, InvalidObject, UnsupportedOperation
 from rucio.common.types import InternalScope
-from rucio.db.sqla import models
 from rucio.db.sqla.constants import DIDType, OpenDataDIDState
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from nsync.errors import some_of
 from nsync.records.doubts import LISTED_MAX, causes, distinct
 from nsync.records.file_lists import ADDED
 from nsync.rucio_access.host.opendata_tables import OpenData
 from nsync.rucio_access.tables.metadata import supports_json
 from nsync.web.guests.rights import DidName
-from nsync.web.uploads import containers, request, review
-from nsync.web.uploads.publishing import IN_PARTS, STAYS, Verdict, publish
+from nsync.web.uploads import containers, context, request, review, withdrawn
+from nsync.web.uploads.publishing import IN_PARTS, STAYS, Draft, Verdict, publish
 from nsync.web.uploads.record import RecordWriter, Written
-from nsync.web.uploads.record_content import Files, RecordContent
+from nsync.web.uploads.record_content import Files, RecordContent, Stored, read_stored
 from nsync.web.uploads.record_request import WantedRecord
 from nsync.web.uploads.request import Upload
 
 RECORDS_MAX = 1000
-"""Limits the records of a release. With the longest names, its request takes 400 kB."""
+"""Limits the drafts of a release. With the longest names, its request takes 400 kB."""
+NAMES_MAX = 100_000
+"""Limits the names in a request, of which most may be PUBLIC already."""
 FILES_MAX = request.FILES_MAX * request.PARTS_MAX
 """Limits the files of a release, as those of one upload. They are all in memory."""
 
-_DID = models.DataIdentifier
 _DRAFT, _PUBLIC = OpenDataDIDState.DRAFT, OpenDataDIDState.PUBLIC
 
 
 def wanted() -> list[DidName]:
     """Returns the names and patterns of the present request. Raises InvalidObject."""
     given = request.body().get("names")
-    if not isinstance(given, list) or not 0 < len(given) <= RECORDS_MAX:
-        raise InvalidObject(f"a release needs 1 to {RECORDS_MAX} names or patterns")
+    if not isinstance(given, list) or not 0 < len(given) <= NAMES_MAX:
+        raise InvalidObject(f"a release needs 1 to {NAMES_MAX} names or patterns")
     return list(map(_did_in, given))
 
 
@@ -66,27 +66,33 @@ def _did_in(text: Any) -> DidName:
     return DidName(scope, name)
 
 
-def matching(session: Session, names: Sequence[DidName]) -> set[DidName]:
-    """Returns `names`, with the drafts that each pattern matches in its place."""
-    found = set()
-    for did in names:
-        found.update(_drafts_like(session, did) if "*" in did.name else [did])
-        if len(found) > RECORDS_MAX:
-            raise UnsupportedOperation(f"a release has at most {RECORDS_MAX} records; {IN_PARTS}")
-    return found
+def matching(session: Session, names: Sequence[DidName]) -> tuple[set[DidName], set[DidName]]:
+    """Returns `names` with the drafts that each pattern matches in its place, and the PUBLIC
+    records that only a pattern matches. Raises an error for a pattern that matches neither."""
+    drafts: set[DidName] = set()
+    public: set[DidName] = set()
+    for pattern in (did for did in names if "*" in did.name):
+        matched, done = _like(session, pattern, _DRAFT), _like(session, pattern, _PUBLIC)
+        done -= withdrawn.collections(session, done).keys()
+        if not matched and not done:
+            advice = _about_wildcards(pattern) or "'rucio opendata did list' lists all records"
+            raise DataIdentifierNotFound(f"no draft and no PUBLIC record matches {pattern}; {advice}")
+        drafts |= matched
+        public |= done
+        _refuse_too_many(len(drafts))
+    named = {did for did in names if "*" not in did.name}
+    return named | drafts, public - named
 
 
-def _drafts_like(session: Session, pattern: DidName) -> list[DidName]:
+def _like(session: Session, pattern: DidName, state: OpenDataDIDState) -> set[DidName]:
     like = pattern.name.replace("/", "//").replace("%", "/%").replace("_", "/_").replace("*", "%")
-    query = select(OpenData.name).where(
-        OpenData.scope == InternalScope(pattern.scope), OpenData.name.like(like, escape="/")
-    )
-    query = query.order_by(OpenData.name).limit(RECORDS_MAX + 1)
-    if drafts := session.scalars(query.where(OpenData.state == _DRAFT)).all():
-        return [DidName(pattern.scope, name) for name in drafts]
-    public = session.scalars(query.where(OpenData.state == _PUBLIC)).all()
-    advice = f"these are PUBLIC already: {some_of(public)}" if public else "'rucio opendata did list' lists all records"
-    raise DataIdentifierNotFound(f"no draft matches {pattern}; {_about_wildcards(pattern) or advice}")
+    query = select(OpenData.name).filter_by(scope=InternalScope(pattern.scope), state=state)
+    return {DidName(pattern.scope, name) for name in session.scalars(query.where(OpenData.name.like(like, escape="/")))}
+
+
+def _refuse_too_many(draft_count: int) -> None:
+    if draft_count > RECORDS_MAX:
+        raise UnsupportedOperation(f"a release has at most {RECORDS_MAX} records; {IN_PARTS}")
 
 
 def _about_wildcards(did: DidName) -> Optional[str]:
@@ -97,13 +103,16 @@ def _about_wildcards(did: DidName) -> Optional[str]:
 class Release:
     """Publishes some records within one transaction. Its caller undoes a trial."""
 
-    def __init__(self, session: Session, issuer: str, dids: Collection[DidName]) -> None:
-        self._session, self._issuer, self._named = session, issuer, set(dids)
+    def __init__(
+        self, session: Session, issuer: str, dids: Collection[DidName], public: Collection[DidName] = ()
+    ) -> None:
+        """`public` are further records that the review calls PUBLIC already."""
+        self._session, self._issuer, self._named, self._public = session, issuer, set(dids), public
         self._verdicts: dict[DidName, Verdict] = defaultdict(Verdict)
         self._answers: dict[DidName, dict[str, Any]] = {}
         self._drafts: dict[DidName, dict[DidName, Files]] = {}
         """The files of each draft, and of its parts."""
-        self._containers: set[DidName] = set()
+        self._stored: dict[DidName, Stored] = {}
         self._file_count = 0
 
     def run(self, digests: Optional[Mapping[DidName, str]] = None) -> Iterator[dict[str, Any]]:
@@ -126,9 +135,21 @@ class Release:
         if digests is None:
             for did, record in written.items():
                 self._answers[did].update(record.as_json())
-            yield {"records": [{**self._answers[did], "refusals": self._errors(did)} for did in sorted(self._answers)]}
+            self._tell_withdrawn(drafts)
+            records = [{**self._answers[did], "refusals": self._errors(did)} for did in sorted(self._answers)]
+            yield {"records": records, "already_public": sorted(map(str, self._public))}
         elif refusals := [f"- {did}: {cause}" for did in sorted(self._answers) for cause in self._causes(did)]:
             raise UnsupportedOperation("\n".join(["nothing is published:", *refusals[:LISTED_MAX]]))
+
+    def _tell_withdrawn(self, drafts: Sequence[Draft]) -> None:
+        """Adds to each answer the withdrawn files whose bytes its draft has. The client judges
+        them, since it knows what the curator includes."""
+        contents = {draft.did: set(map(withdrawn.content_of, draft.files.values())) for draft in drafts}
+        for dids in map_reduce(contents, context.of(self._session).home).values():
+            asked = {content for did in dids for content in contents[did]}
+            originals = withdrawn.by_content(withdrawn.like(self._session, dids[0], asked))
+            for did in dids:
+                self._answers[did]["withdrawn"] = [file for own in contents[did] for file in originals.fitting(own)]
 
     def _errors(self, did: DidName) -> list[str]:
         error = self._verdicts[did].error
@@ -141,42 +162,45 @@ class Release:
         """Locks and reads the named records, and the drafts in their containers."""
         level = self._named
         while level:
-            if len(self._answers) + len(level) > RECORDS_MAX:
-                raise UnsupportedOperation(f"a release has at most {RECORDS_MAX} records; {IN_PARTS}")
             review.lock(self._session, level)
+            self._stored.update(read_stored(self._session, level))
+            _refuse_too_many(sum(stored.state is _DRAFT for stored in self._stored.values()))
+            withdrawals = withdrawn.collections(self._session, level)
             inner: set[DidName] = set()
             for did in sorted(level):
                 self._answers[did] = {"did": str(did)}
                 with self._verdicts[did].noting_error():
+                    self._refuse_unfit(did, withdrawals.get(did))
                     inner |= self._read(did, None if digests is None else digests.get(did, ""))
                 if self._file_count > FILES_MAX:
                     raise UnsupportedOperation(f"a release has at most {FILES_MAX:,} files; {IN_PARTS}")
                 yield {"read": str(did)}
             level = inner - self._answers.keys()
 
-    def _read(self, did: DidName, reviewed_digest: Optional[str]) -> set[DidName]:
-        """Notes the files and the digest of a record, and returns the drafts in it. Raises
-        RucioException if it cannot be part of the release."""
-        session, key = self._session, {"scope": InternalScope(did.scope), "name": did.name}
-        if (state := session.scalar(select(OpenData.state).filter_by(**key))) is None:
+    def _refuse_unfit(self, did: DidName, withdrawal: Optional[withdrawn.Withdrawal]) -> None:
+        """Raises RucioException if a DID cannot be part of the release."""
+        if (stored := self._stored.get(did)) is None or stored.state is None:
             advice = "check the name, or make it with 'nsync upload --record' or 'rucio opendata did add'"
             raise DataIdentifierNotFound(f"there is no such draft; {_about_wildcards(did) or advice}")
-        if state not in (_DRAFT, _PUBLIC):
-            raise UnsupportedOperation(f"it is {state.name}{STAYS}")
-        if (kind := session.scalar(select(_DID.did_type).filter_by(**key))) is DIDType.FILE:
+        if stored.state not in (_DRAFT, _PUBLIC):
+            raise UnsupportedOperation(f"it is {stored.state.name}{STAYS}")
+        if stored.kind is DIDType.FILE:
             raise UnsupportedOperation("it is a file; leave it out, and publish the dataset that has it")
-        if (withdrawal := RecordContent(session, did).withdrawal()) is not None:
+        if withdrawal is not None:
             raise UnsupportedOperation(f"{withdrawal.cause}{STAYS}")
 
-        document = RecordContent(session, did).document() or {}
-        content = {did: self._files_of(did, document)}
+    def _read(self, did: DidName, reviewed_digest: Optional[str]) -> set[DidName]:
+        """Notes the files and the digest of a record, and returns the drafts in it. Raises
+        RucioException if it has changed, or holds what cannot be published."""
+        session, stored = self._session, self._stored[did]
+        state, document = stored.state, stored.document or {}
+        content = {did: self._files_of(did, document, counts=state is _DRAFT)}
         digest = "".join(review.digests(session, did, document, content[did]).values())
         inner = containers.ContainerContent(set(), set(), set())
-        if kind is DIDType.CONTAINER and state is _DRAFT:
+        if stored.kind is DIDType.CONTAINER and state is _DRAFT:
             inner = containers.content_of(session, did)
             content.update({part: self._files_of(part, document) for part in sorted(inner.parts)})
             digest += self._digest_of_content(inner, content)
-            self._containers.add(did)
         # Of a PUBLIC container, nothing is left to publish, so only its own digest must still fit.
         if reviewed_digest is not None and not reviewed_digest.startswith(digest):
             raise UnsupportedOperation("it has changed since its review; run the command again")
@@ -186,10 +210,14 @@ class Release:
             self._drafts[did] = content
         return inner.drafts
 
-    def _files_of(self, did: DidName, document: Mapping[str, Any]) -> Files:
-        """Reads the files of a collection, until the release has too many."""
+    def _files_of(self, did: DidName, document: Mapping[str, Any], counts: bool = True) -> Files:
+        """Reads the files of a collection, until the release has too many. Those of a PUBLIC record
+        do not count, since they are only read for its digest."""
         named_by = document or {ADDED: {"folder": f"{did.name}/"}}
-        files = RecordContent(self._session, did).files(named_by, max(0, FILES_MAX + 1 - self._file_count))
+        content = RecordContent(self._session, did)
+        if not counts:
+            return content.files(named_by, FILES_MAX)
+        files = content.files(named_by, max(0, FILES_MAX + 1 - self._file_count))
         self._file_count += len(files)
         return files
 
@@ -204,18 +232,13 @@ class Release:
         upload = Upload(
             rse="", scope=did.scope, dataset=did.name, create=False, files=[], issuer=self._issuer, owner=self._issuer
         )
-        writer = RecordWriter(session, upload, WantedRecord(len(content[did]), publishes=True, keeps_files=True))
-        before = writer.described() if is_trial else {}
+        wanted = WantedRecord(len(content[did]), publishes=True, keeps_files=True)
+        writer = RecordWriter(session, upload, wanted, read=(self._stored[did], content[did]))
         written = writer.write(is_trial)
         assert written.draft is not None
         draft = written.draft
-        if did in self._containers:
+        if self._stored[did].kind is DIDType.CONTAINER:
             draft = draft._replace(content=content, amount=containers.amount_of(session, did))
         if is_trial:
-            files = draft.files
-            sizes = {file["bytes"] for file in files.values() if file["bytes"]}
-            withdrawn = [file for file in before["withdrawn"] if file["bytes"] in sizes]
-            withdrawn += RecordContent(session, did).left_files(sizes)
-            told = {"files": files, "shared": before["shared"], "metadata": before["metadata"], "withdrawn": withdrawn}
-            self._answers[did].update(told)
+            self._answers[did].update(writer.described_for_release(), files=draft.files)
         return written._replace(draft=draft)

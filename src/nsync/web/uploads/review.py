@@ -24,6 +24,7 @@ from nsync.rucio_access.tables.rows import Rows
 from nsync.store.sql.queries import chunks
 from nsync.web.guests.rights import DidName, conditions_for
 from nsync.web.hidden_values import HiddenValues
+from nsync.web.uploads import context
 from nsync.web.uploads.request import is_guest
 
 PARTS = ("document", "DOI", "metadata", "content")
@@ -55,7 +56,7 @@ def digests(
 
 def _entries(session: Session, dids: Collection[DidName], hidden: Optional[HiddenValues]) -> list[DidEntry]:
     """Reads the rows of DIDs. Leaves out `hidden` values, which a guest could guess from a hash."""
-    with scope_names.in_effect(session.connection()):
+    with scope_names.using(context.of(session).swaps):
         by_common = {Did(scope_names.swapped(did.scope), did.name): did for did in dids}
         entries = sorted(Rows(session, "").read_dids(by_common).items())
     if hidden is None:

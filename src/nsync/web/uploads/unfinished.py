@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import json
 import zlib
+from collections.abc import Collection
 
 from sqlalchemy import delete, insert, select
 from sqlalchemy.orm import Session
@@ -47,12 +48,14 @@ def end_record(session: Session, dataset: DidName) -> None:
     _store(session, dataset, set())
 
 
-def doubts(session: Session, dataset: DidName) -> list[Doubt]:
-    """Returns a doubt if the dataset has a mark."""
-    if not _marked(session, dataset):
-        return []
-    cause = f"an upload to {dataset} has begun and not finished; wait for it, or run its whole command again"
-    return [Doubt(Kind.INCOMPLETE, f"upload to {dataset}", cause)]
+def doubts(session: Session, datasets: Collection[DidName]) -> dict[DidName, Doubt]:
+    """Returns a doubt for each dataset that has a mark."""
+    by_id, found = {_id_of(dataset): dataset for dataset in datasets}, {}
+    for (id_,) in look_up(session, "id", schema.upload_part.name, ("id",), [(id_,) for id_ in by_id]):
+        subject = f"upload to {by_id[id_]}"
+        cause = f"an {subject} has begun and not finished; wait for it, or run its whole command again"
+        found[by_id[id_]] = Doubt(Kind.INCOMPLETE, subject, cause)
+    return found
 
 
 def _still_reserved(session: Session, dataset: DidName) -> set[Names]:

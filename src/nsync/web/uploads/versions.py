@@ -27,7 +27,7 @@ from nsync.rucio_access.host.opendata_tables import OPEN, OpenData
 from nsync.rucio_access.tables.lookup import look_up
 from nsync.rucio_access.tables.metadata import checksum
 from nsync.rucio_bridge.status import public_containers
-from nsync.store import withdrawn
+from nsync.store import withdrawn as withdrawn_list
 from nsync.store.catalogue import withdrawals
 from nsync.store.records.versions import STEPS_MAX
 from nsync.store.sql.bound_rows import has_row, same
@@ -35,7 +35,7 @@ from nsync.store.sql.queries import chunks
 from nsync.web.granted_scopes import Writer
 from nsync.web.guests.rights import DidName, Rights
 from nsync.web.hidden_values import HiddenValues
-from nsync.web.uploads import federation, request
+from nsync.web.uploads import federation, request, withdrawn
 from nsync.web.uploads.federation import is_foreign, require_grants
 from nsync.web.uploads.record_content import RecordContent
 
@@ -115,7 +115,7 @@ class Predecessor:
         return {
             "folder": TrueNames(document).folder,
             "files": described,
-            "withdrawn": self._content.named_files() if knows_withdrawn else [],
+            "withdrawn": withdrawn.about(self._session, self.did)["withdrawn"] if knows_withdrawn else [],
             "is_public": self._state is OpenDataDIDState.PUBLIC,
         }
 
@@ -203,7 +203,7 @@ class Predecessor:
                 judged[did] = "it belongs to another member"
             elif self._guest is not None and not all(self._guest.may(verb, did) for verb in ("publish", "upload")):
                 judged[did] = "your instance has no grant to upload and publish it"
-        for name in {*withdrawn.among(catalogue.connection, shared), *withdrawals.covering(catalogue, shared)}:
+        for name in {*withdrawn_list.among(catalogue.connection, shared), *withdrawals.covering(catalogue, shared)}:
             judged[shared[name]] = "it is withdrawn"
         return judged
 
@@ -277,9 +277,9 @@ def link_of_publisher(session: Session, record: DidName, document: Any) -> dict[
     return next((older.link() for older in named), {})
 
 
-def in_containers(session: Session, record: DidName) -> list[str]:
+def in_containers(session: Session, record: DidName, document: Any) -> list[str]:
     """Warns of each PUBLIC container that has a predecessor of a record, and not the record."""
-    predecessors, warnings = [older.did for older in _stated_predecessors(session, record)], []
+    predecessors, warnings = [older.did for older in _predecessors(session, record, predecessors_in(document))], []
     with federation.as_node(session) as tx:
         if tx is None or not predecessors:
             return []
@@ -298,9 +298,6 @@ def in_containers(session: Session, record: DidName) -> list[str]:
 def files_of_predecessors(session: Session, record: DidName) -> int:
     """Returns how many files a record can share at most."""
     count = select(func.count()).select_from(_LINK)
-    keys = [older.key for older in _stated_predecessors(session, record)]
+    named = predecessors_in(RecordContent(session, record).document())
+    keys = [older.key for older in _predecessors(session, record, named)]
     return sum(session.execute(count.filter_by(**key)).scalar_one() for key in keys)
-
-
-def _stated_predecessors(session: Session, record: DidName) -> Iterator[Predecessor]:
-    return _predecessors(session, record, predecessors_in(RecordContent(session, record).document()))

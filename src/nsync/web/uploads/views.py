@@ -15,9 +15,10 @@ For a record it adds two requests (`record`):
     POST          reviews the drafts that names and patterns select. Changes nothing
     PUT           publishes the reviewed ones, unless one of them has changed
 
-A POST does all that the PUT will do, and undoes it. So what would be refused at the end is refused
-at the start. If everything is registered already, both answer `{"done": true}`. So a client that
-lost an answer sends the request again.
+A POST does what the PUT will do, and undoes it. So what would be refused at the end is refused at
+the start. Of the new files it writes only one, since the rows of the others are copies. If
+everything is registered already, both answer `{"done": true}`. So a client that lost an answer
+sends the request again.
 
 The transaction of an upload waits for the row of its dataset first. After that each one gives way
 to Rucio's other work, and is repeated (`store.sql.lock_waits`).
@@ -44,7 +45,7 @@ from rucio.common.types import InternalScope
 from rucio.db.sqla import models
 from rucio.web.rest.flaskapi.v1.common import request_auth_env
 from sqlalchemy import select
-from sqlalchemy.exc import DatabaseError, TimeoutError
+from sqlalchemy.exc import DBAPIError, TimeoutError
 from sqlalchemy.orm import Session
 
 from nsync.common.failpoints import failpoint
@@ -55,7 +56,17 @@ from nsync.store.sql.queries import using_indexes
 from nsync.web.guests import tokens
 from nsync.web.guests.request_filter import refusal
 from nsync.web.guests.rights import DidName
-from nsync.web.uploads import checks, record, record_request, release, request, reservations, unfinished
+from nsync.web.uploads import (
+    checks,
+    context,
+    record,
+    record_request,
+    release,
+    request,
+    reservations,
+    unfinished,
+    withdrawn,
+)
 from nsync.web.uploads.missing import Missing
 from nsync.web.uploads.record_content import RecordContent
 from nsync.web.uploads.registration import UploadRegistration
@@ -71,6 +82,7 @@ _STATUS = {
 }
 
 _NOT_FOR_GUESTS = "users of other instances publish one record at a time, with 'nsync upload --publish'"
+_LOST = "the server has lost its connection to the database, so the result is unknown; run the command again"
 
 _DID = models.DataIdentifier
 
@@ -146,8 +158,8 @@ def _check() -> dict[str, Any]:
         missing, doubts = _rehearse(session, upload)
         answer = {"bytes": missing.bytes, "doubts": checks.as_json(doubts)}
         if not request.bytes_before() and upload.record is None:
-            content = RecordContent(session, DidName(upload.scope, upload.dataset))
-            answer.update(is_shared=content.is_shared(), **content.about_withdrawn())
+            dataset = DidName(upload.scope, upload.dataset)
+            answer.update(withdrawn.about(session, dataset), is_shared=RecordContent(session, dataset).is_shared())
         yield answer
         raise _Undo
 
@@ -156,13 +168,14 @@ def _check() -> dict[str, Any]:
 
 
 def _withdrawn_of_sizes() -> dict[str, Any]:
-    """Returns the content of withdrawn collections that files of some sizes may be copies of."""
+    """Returns the withdrawn files that files of some sizes may be copies of."""
     upload, sizes = request.upload([]), request.sizes()
     if request.is_guest():
-        raise AccessDenied("only the users of this instance are told of withdrawn collections")
+        raise AccessDenied("only the users of this instance are told of the withdrawn files of other datasets")
 
     def describe(session: Session) -> Iterator[dict[str, Any]]:
-        yield {"withdrawn": RecordContent(session, DidName(upload.scope, upload.dataset)).left_files(sizes)}
+        contents = [(size, None, None) for size in sizes]
+        yield {"withdrawn": withdrawn.like(session, DidName(upload.scope, upload.dataset), contents)}
         raise _Undo
 
     *_, answer = _giving_way(None, describe)
@@ -203,7 +216,7 @@ def _rehearse(session: Session, upload: Upload) -> tuple[Missing, list[Doubt]]:
     if not missing.is_nothing:
         registration.write(missing, is_trial=True)
         reservations.refuse_taken(session, upload, missing)
-    return missing, checks.of_files(session, upload, missing)
+    return missing, checks.of_files(session, upload, missing, is_trial=True)
 
 
 def _record(is_trial: bool) -> dict[str, Any]:
@@ -224,7 +237,7 @@ def _release(names: Sequence[DidName], digests: Optional[dict[DidName, str]]) ->
 
     def publish(session: Session) -> Iterator[dict[str, Any]]:
         if digests is None:
-            yield from release.Release(session, issuer, release.matching(session, names)).run()
+            yield from release.Release(session, issuer, *release.matching(session, names)).run()
             raise _Undo
         yield from release.Release(session, issuer, names).run(digests)
 
@@ -263,6 +276,7 @@ def _write(upload: Upload, parts: Sequence[str]) -> Iterator[int]:
         registration = UploadRegistration(session, upload)
         all_files = (reservations.part(session, upload.owner, part) for part in parts) if parts else [upload.files]
         for number, files in enumerate(all_files):
+            context.renew(session)  # the parts before may have taken long
             missing = registration.prepare(files)
             if not missing.is_nothing:
                 reservations.end(session, upload.owner, missing.rse_id, files)
@@ -309,5 +323,6 @@ def _writing(upload: Optional[Upload], wait_ms: int) -> Iterator[Session]:
                 connection.exec_driver_sql(f"SET LOCAL jit = off; {lock_waits.limit(wait_ms)}")
             with using_indexes(connection):
                 yield session
-    except (DatabaseError, TimeoutError) as error:
-        raise DatabaseException(str(error)) from error
+    except (DBAPIError, TimeoutError) as error:
+        is_lost = isinstance(error, DBAPIError) and error.connection_invalidated
+        raise DatabaseException(_LOST if is_lost else str(error)) from error
