@@ -35,7 +35,7 @@ from nsync.rucio_bridge.incoming.materialise import Materialise
 from nsync.rucio_bridge.incoming.parking import Refusals
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
 from nsync.rucio_bridge.incoming.sheet_rows import SheetRows
-from nsync.rucio_bridge.outgoing import accepting, new_files, sheet_files
+from nsync.rucio_bridge.outgoing import accepting, new_files, sheet_files, unchanged_files
 from nsync.rucio_bridge.outgoing.publisher import Publisher
 from nsync.rucio_bridge.outgoing.sharing import Sharing
 from nsync.rucio_bridge.outgoing.statements import StatementMaker
@@ -239,7 +239,7 @@ FAULTS = (
     ),
     Fault(
         "an audit takes every packed file for unchanged",
-        function(new_files.unchanged_files, lambda rows, *_: (name for one in rows for name in one.names)),
+        function(unchanged_files.find_unchanged, lambda tx, rows, positions, *_: (set(positions), [])),
         f"{SHEETS}::test_an_audit_of_packed_files_finds_only_what_has_changed",
     ),
     Fault(

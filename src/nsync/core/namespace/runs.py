@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import codec, fields
 from nsync.core.namespace.keys import Did, Rse, Wire, typed_key
-from nsync.core.namespace.ops import STATEMENTS_KIND, STATEMENTS_MAX
+from nsync.core.namespace.ops import OP_BYTES_MAX, STATEMENTS_KIND, STATEMENTS_MAX
 
 STATEMENTS_MIN = 8
 """How many statements an op of a run has at least. Whoever reads a packed file reads all such
@@ -91,4 +91,14 @@ def ops_of_run(topic: RunTopic, values: Mapping[str, Any]) -> Iterator[tuple[Seq
     count = -(-len(said) // STATEMENTS_MAX)
     for number in range(count):
         part = slice(number * len(said) // count, (number + 1) * len(said) // count)
-        yield names[part], codec.pack((STATEMENTS_KIND, *said[part]))
+        yield from _small_enough(names[part], said[part])
+
+
+def _small_enough(names: Sequence[str], said: Sequence[Any]) -> Iterator[tuple[Sequence[str], bytes]]:
+    """Yields the op with these statements, or its halves if long values make it too large."""
+    op, half = codec.pack((STATEMENTS_KIND, *said)), len(said) // 2
+    if len(op) <= OP_BYTES_MAX or not half:
+        yield names, op
+    else:
+        yield from _small_enough(names[:half], said[:half])
+        yield from _small_enough(names[half:], said[half:])

@@ -9,14 +9,14 @@ Each reader leaves out further files, for its own reason:
     reader       also leaves out              because
     -----------  ---------------------------  ------------------------------------------------------
     all          open data                    neither a sheet nor a run carries their fields
-    new sheets   a file with an empty text    that is stated as a large value (R3.8)
-                 a file with JSON metadata    the columns of a sheet have none
-                 an archive                   what is in it may become shared with it
+    new sheets   an archive                   what is in it may become shared with it
+                 one with `later_columns`     only `did_meta` is read for JSON keys
     nsync diff   a file that is marked LOST   that mark is drift, and is not in a sheet
                  a file with JSON metadata    the columns of a sheet have none
-    runs         nothing                      they carry JSON keys, and check each op themselves
+    runs         nothing                      they read all JSON keys
 
-A value in one of `later_columns` counts as JSON metadata.
+A value in one of `later_columns` counts as JSON metadata. Which values may be published is not
+decided here (`bulk_values`).
 
 Sheets and `nsync diff` read the other tables apart, by ranges of names, and so they get lists of
 tables here. Runs join them to the outbox.
@@ -24,11 +24,10 @@ tables here. Runs join them to the outbox.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from nsync.core.namespace import fields
-from nsync.core.namespace.large_values import TEXT_COLUMNS
 from nsync.rucio_access.host import later_columns
 from nsync.rucio_access.host.opendata_tables import OPEN
 from nsync.rucio_access.tables.archives import ARCHIVES
@@ -38,7 +37,7 @@ from nsync.store.sql.bound_rows import has_row
 FIELDS = (*fields.FILE_IDENTITY, *COLUMNS)
 """The columns of `dids` that are shared of a plain file."""
 
-NOT_IN_A_NEW_SHEET = (OPEN, DID_META, ARCHIVES)
+NOT_IN_A_NEW_SHEET = (OPEN, ARCHIVES)
 """The tables in which a file must have no row to be published in a sheet."""
 NOT_COMPARED_BY_COLUMNS = (OPEN, DID_META)
 """The tables in which a packed file must have no row for `nsync diff` to compare it by columns."""
@@ -53,9 +52,7 @@ def selected_columns(row: str) -> list[str]:
 
 def fits_a_new_sheet(row: str) -> str:
     """Returns the condition on `row` for a file that may be published in a sheet."""
-    return _is_plain(
-        row, *(f"({row}.{column} = '') IS NOT TRUE" for column in TEXT_COLUMNS), *later_columns.are_empty(row)
-    )
+    return _is_plain(row, *later_columns.are_empty(row))
 
 
 def is_compared_by_columns(row: str) -> str:
@@ -74,19 +71,16 @@ def _is_plain(row: str, *further_conditions: str) -> str:
     return " AND ".join((f"{row}.did_type = 'F'", *without_flags, *further_conditions))
 
 
-def shared_columns(
-    rows: Sequence[Sequence[Any]], without: Iterable[str] = ()
-) -> tuple[Sequence[str], dict[str, Sequence[Any]]]:
+def shared_columns(rows: Sequence[Sequence[Any]]) -> tuple[Sequence[str], dict[str, Sequence[Any]]]:
     """Turns rows of a name and `selected_columns` into the names, and the shared values of each
-    field in the same order. It leaves out the fields in `without`, and those that no file has."""
+    field in the same order. It leaves out the fields that no file has."""
     if not rows:
         return (), {}
     names, *columns = zip(*rows)
-    left_out = set(without)
     by_field = {}
     for field, column in zip(FIELDS, columns):
         # Asked twice: most columns are empty and need no conversion, which can empty others.
-        if field not in left_out and _has_values(column) and _has_values(values := shared_values(field, column)):
+        if _has_values(column) and _has_values(values := shared_values(field, column)):
             by_field[field] = values
     return names, by_field
 

@@ -156,12 +156,12 @@ class Attempt:
     def _write(self) -> None:
         """Writes in the order of Rucio's foreign keys: a row is added before the rows that refer to
         it, and is removed after them."""
-        if not run_rows.write_columns(self.tx):
-            raise DoesNotFit
         self._write_kind(fields.SCOPE)
         self._write_kind(fields.RSE)
         self._write_kind(fields.DID)
         self._write_sheets()
+        if not run_rows.write_columns(self.tx):  # after the sheets, since their JSON keys come in runs
+            raise DoesNotFit
         failpoint("rows-dids")
 
         self._write_kind(fields.ATTACHMENT)

@@ -95,7 +95,8 @@ class LocalChanges:
             if run.topic.column is None or not self._may_write_in(run.topic.scope):
                 continue
             names, *_ = run.columns()
-            files = run.topic.facts(names)
+            files = set(run.topic.facts(names))
+            files -= catalogue.in_new_sheets(files)  # they have no rows yet
             before = catalogue.packed.entries_of(files, without=positions_of_runs)
             rows = self._tx.rows.read(files)
             for file in files:

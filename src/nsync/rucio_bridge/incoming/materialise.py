@@ -299,6 +299,5 @@ class Materialise:
     def _take_sheets_apart(self) -> bool:
         """Turns the sheets and runs among the changes into single facts, so that each fact that
         does not fit can get its own reason. Tells whether there were any."""
-        sheets, self.catalogue.changes.sheets = self.catalogue.changes.sheets, []
-        self.catalogue.list_facts(sheets)
-        return self.catalogue.list_runs() or bool(sheets)
+        had_sheets = self.catalogue.list_sheets()
+        return self.catalogue.list_runs() or had_sheets

@@ -29,6 +29,12 @@ from nsync.store.catalogue.changes import ChangedEntries, ChangedRun
 from nsync.store.sql.bound_rows import BoundQuery
 from nsync.store.sql.gc_pause import collector_paused
 
+DOCUMENTS_MAX = 1 << 15
+"""For how many files the JSON keys of runs are collected, so that each row is written only once."""
+
+_Documents = dict[Did, dict[str, Any]]
+"""Files, each with the JSON keys that are still to be written."""
+
 
 def sort_out(tx: RucioTransaction, is_captured: bool, is_private: Callable[[Collection[Fact]], object]) -> None:
     """Decides how the runs among the catalogue's changes are written. If any of them has a file
@@ -50,7 +56,15 @@ def sort_out(tx: RucioTransaction, is_captured: bool, is_private: Callable[[Coll
 def write_columns(tx: RucioTransaction) -> bool:
     """Writes all changed columns. Returns False if a row is missing or has another content. The
     caller must then undo what was written."""
-    return all(_write(tx, run) for run in tx.catalogue.changes.runs if run.topic.column is not None)
+    documents: _Documents = {}
+    for run in tx.catalogue.changes.runs:
+        if run.topic.column is not None and not _write(tx, run, documents):
+            return False
+        if len(documents) > DOCUMENTS_MAX:
+            metadata.write_json(tx.session, documents)
+            documents.clear()
+    metadata.write_json(tx.session, documents)
+    return True
 
 
 def replicas(tx: RucioTransaction) -> Iterator[ChangedEntries]:
@@ -87,10 +101,11 @@ def _fits(
 
 
 @collector_paused()
-def _write(tx: RucioTransaction, run: ChangedRun) -> bool:
-    """Writes one run of a column or a JSON key. Returns False if a file has no row, or one with
-    another size or checksum: that is a local file which only has the same name. It does the same
-    for a local user's file in a foreign scope, whose own values must stay (R7.27)."""
+def _write(tx: RucioTransaction, run: ChangedRun, documents: _Documents) -> bool:
+    """Writes one run of a column, or adds one of a JSON key to `documents`. Returns False if a file
+    has no row, or one with another size or checksum: that is a local file which only has the same
+    name. It does the same for a local user's file in a foreign scope, whose own values must stay
+    (R7.27)."""
     scope, column = run.topic.scope, str(run.topic.column)
     local_scope = internal(scope)
     owners = "%" if tx.charter.is_home(tx.me, scope) else account_of("%")
@@ -98,11 +113,11 @@ def _write(tx: RucioTransaction, run: ChangedRun) -> bool:
     identities = [sizes, *map(_as_hex, checksums)]
 
     if run.topic.is_json:
-        same_files = _SAME_FILES.rows(tx.connection, list(zip(names, *identities)), scope=local_scope, owners=owners)
-        if len(same_files) != len(names):
-            return False
-        metadata.write_json(tx.session, {Did(scope, name): {column: value} for name, value in zip(names, values)})
-        return True
+        files = run.topic.facts(names)
+        unchecked = [row for file, row in zip(files, zip(names, *identities)) if file not in documents]
+        for file, value in zip(files, values):
+            documents.setdefault(file, {})[column] = value
+        return len(_SAME_FILES.rows(tx.connection, unchecked, scope=local_scope, owners=owners)) == len(unchecked)
 
     stored_values = _as_hex(values) if column == "guid" else values
     rows = list(zip(names, stored_values, *identities))

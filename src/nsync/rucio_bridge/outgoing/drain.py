@@ -157,7 +157,7 @@ class Drain:
         for statement in self._closing_statements([*sheets.samples.values(), *runs.samples.values()]):
             other_statements[statement.key] = statement
 
-        ops = self._in_order(chain(single_file_ops, sheets.ops, runs.ops()), other_statements)
+        ops = self._in_order(chain(single_file_ops, sheets.ops, runs.ops(), *sheets.later_ops), other_statements)
         first_op = list(islice(ops, 1))  # to tell whether there is any; the others stay a stream
         return Drained(
             ops=chain(first_op, ops),

@@ -5,13 +5,14 @@ files. So it first lets this module take the files that are alike. Their rows ar
 column, and no file becomes an object. `sharing` chooses the files and their links, and this module
 only encodes them. `sheet_files` lists the files that were taken, so that the drain leaves them out.
 
-A new file goes into a sheet if all that is shared of it fits there, and if its scope has enough new
-files in this drain. All other files, and archives, are published fact by fact. A sheet may have
-only one file, so no SQL statement is sent for a single sheet or collection.
+A new file goes into a sheet if all that is shared of it fits there (`bulk_values`), and if its
+scope has enough new files in this drain. Its JSON keys follow as runs. All other files, and
+archives, are published fact by fact. A sheet may have only one file, so no SQL statement is sent
+for a single sheet or collection.
 
-An audit names files that were published long ago. If they are packed, their rows are read in the
-same way, and compared with their sheets (`unchanged_files`). If they agree, there is nothing to
-publish.
+An audit, or a new version of a record, names files that were published long ago. If they are
+packed, their rows are read in the same way, and compared with what is shown (`unchanged_files`). If
+they differ only by a new link, that is published here.
 
     sheet       the ops about new files of one scope that are in the same collections, at the same
                 RSEs, and have values in the same fields, by column (`core.namespace.sheets`)
@@ -19,7 +20,7 @@ publish.
                 returns like a new one (`returning`)
     packed      said of a published file for which only the position of its op in the log is stored
                 (`store.catalogue.packed_files`)
-    unchanged   said of a packed file whose rows agree with its sheet
+    unchanged   said of a packed file whose rows agree with what is shown, apart from new links
     taken       said of a file that is in a new sheet, or unchanged
     candidates  the files that this module looks at; it reads them one `FilePart` at a time
     location    an RSE of a sheet, with the paths of its files unless Rucio's `hash` gives them
@@ -33,8 +34,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, NamedTuple, Optional
 
-from nsync.core.log.branches import LogPosition
-from nsync.core.namespace import fields
+from nsync.core.namespace import fields, runs
 from nsync.core.namespace.keys import Attachment, Attribute, Did, Fact, Replica, Wire, anchor_of, did_of, typed_key
 from nsync.core.namespace.ops import Assert, Statement
 from nsync.core.namespace.runs import RunTopic
@@ -44,11 +44,15 @@ from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import plain_files, replica_marks
 from nsync.rucio_access.tables.archives import ARCHIVES
 from nsync.rucio_access.tables.lookup import external, look_up, names_of
-from nsync.rucio_access.tables.metadata import COLUMNS, CONTENTS, DIDS
+from nsync.rucio_access.tables.metadata import CONTENTS, DID_META, DIDS, supports_json
 from nsync.rucio_access.tables.rows import REPLICAS, RSE_ID
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
+from nsync.rucio_bridge.outgoing import bulk_values
+from nsync.rucio_bridge.outgoing.bulk_values import BulkValues
+from nsync.rucio_bridge.outgoing.ordering import Spool, ops_of
 from nsync.rucio_bridge.outgoing.sheet_files import FilePart, SheetCandidates
+from nsync.rucio_bridge.outgoing.unchanged_files import find_unchanged
 from nsync.rucio_bridge.status.run_files import special
 from nsync.store.catalogue import returning
 from nsync.store.sql.fact_set import FactSet
@@ -60,9 +64,12 @@ FILES_MIN = 32
 facts cost less."""
 COUNTED_FILES_MIN = 500
 """The size of a dataset from which it is cheaper to count its content than to look up each file."""
+JSON_BYTES_MAX = 4096
+"""The stored size up to which the JSON metadata of a whole part are read together."""
 
 _COLUMNS = plain_files.selected_columns("c")
 _FITS_A_SHEET = plain_files.fits_a_new_sheet("c")
+_SMALL_JSON = f"CASE WHEN pg_column_size(c.meta) <= {JSON_BYTES_MAX} THEN CAST(c.meta AS text) END"
 
 
 class _SheetGroup(NamedTuple):
@@ -82,9 +89,8 @@ class _Replicas(NamedTuple):
     """For each file, the sorted ids of the RSEs where it is available with the right size."""
     paths: dict[str, dict[str, str]]
     """The paths that may not be those of `hash`, by the id of the RSE and the file."""
-    with_unusable: set[str]
-    """The files with a replica that no sheet would name. Beside the sheet of a packed file, that
-    replica may still be shown."""
+    unusable: list[Replica]
+    """The replicas that no sheet would name, such as those that are still being copied."""
 
 
 class SharedParents(NamedTuple):
@@ -107,14 +113,18 @@ class NewFiles:
         self._shared_parents = shared_parents
         self.ops: list[bytes] = []
         """The sheets."""
+        self.later_ops: list[Iterator[bytes]] = []
+        """The JSON keys of their files, and the new links of unchanged files."""
+        self._spool = Spool()
+        self._new_links = FactSet()
         self.parents: set[Fact] = set()
-        """The collections and archives of the files in sheets."""
+        """The collections and archives of the files in sheets, and those of the new links."""
         self.attached_files = FactSet()
         """The new files that have entered by a captured attachment."""
         self._attached: Counter[Did] = Counter()
-        """How many files of each dataset are in sheets."""
+        """How many links in each dataset the ops state."""
         self._unchanged: Counter[Did] = Counter()
-        """How many packed files of each dataset agree with their rows."""
+        """How many links to unchanged files each dataset had before."""
         self.samples: dict[Wire, Statement] = {}
         """One statement of the sheets for each scope, parent and RSE that they name. What must be
         stated with these must be stated with all."""
@@ -138,17 +148,20 @@ class NewFiles:
             # The index must be there now, so that no file is listed a second time for its links.
             self.candidates.end_captured()
             for named in scopes:
-                # In a shared scope, a new file was named itself and is done.
-                if named.by_attachments and named.scope not in shared_scopes:
-                    parents = public_among(self.candidates.captured_parents(named.scope, until))
-                    self._take_attached(named.scope, until, parents)
+                if not named.by_attachments:
+                    continue
+                parents = self.candidates.captured_parents(named.scope, until)
+                if named.scope in shared_scopes:  # a new file was named itself, and is done
+                    self._take_attached(named.scope, until, self._shared_parents(parents).surely, takes_new=False)
+                else:
+                    self._take_attached(named.scope, until, public_among(parents), takes_new=True)
         return self.candidates.rest_of_outbox(until)
 
-    def _take_attached(self, scope: str, until: int, parents: set[Did]) -> None:
+    def _take_attached(self, scope: str, until: int, parents: set[Did], takes_new: bool) -> None:
         """Takes the files of `scope` whose attachments to `parents` the outbox names."""
         if not parents:
             return
-        for part in self.candidates.add_attached(scope, until, parents):
+        for part in self.candidates.add_attached(scope, until, parents, takes_new):
             new_names = self._make_sheets(part)
             self.attached_files.update(Did(scope, name) for name in new_names)
 
@@ -180,11 +193,12 @@ class NewFiles:
         return {did for did, count in counts.items() if count == self._unchanged[did]}
 
     def without_taken(self, facts: Collection[Fact], packed_too: bool = False) -> set[Fact]:
-        """Returns `facts` without the files in new sheets, their links and their replicas. With
-        `packed_too`, the same goes for unchanged files."""
+        """Returns `facts` without those that the ops state. With `packed_too`, the unchanged files
+        are left out too, with their links and replicas."""
+        facts = set(facts) - self._new_links.among(facts)
         has_taken_any = self.ops or (packed_too and self._unchanged)
         if not has_taken_any:
-            return set(facts)
+            return facts
         taken = self.candidates.among({did for did in map(anchor_of, facts) if isinstance(did, Did)}, packed_too)
         return {fact for fact in facts if anchor_of(fact) not in taken}
 
@@ -200,28 +214,29 @@ class NewFiles:
 
         All other files stop being candidates, and so the drain reads them fact by fact.
         """
-        rows_of_new, rows_of_packed, with_unusable_replicas = self._read_as_sheets(part)
-        if part.returning:
-            rows_of_new = self._without_unfit_returning(rows_of_new, part.returning)
-        published: set[str] = set()
-        for sheet in rows_of_new:
-            if self._add(sheet):
-                published.update(sheet.names)
+        names, values = self._read_files(part)
+        self.tx.note_read_dids(len(names))
+        content = _content_by_parent(part)
+        shared = self._shared_parents({parent.did for parent in content})
+        replicas = self._read_replicas(part, sizes=dict(zip(names, values.columns.get("bytes", ()))))
+        parents = self._parents_of_files(part, content, shared) | dict.fromkeys(values.unfit)
+        rows_of_new, rows_of_packed = self._as_sheets(part, names, values.columns, parents, replicas)
 
-        unchanged = set(unchanged_files(rows_of_packed, part.positions, self.tx)) - with_unusable_replicas
-        for sheet in rows_of_packed:
-            count = len(unchanged.intersection(sheet.names))
-            self._unchanged.update({parent.did: count for parent in sheet.parents})
+        published = self._take_new(part, rows_of_new, values)
+        unchanged = self._take_packed(part, rows_of_packed, values, replicas.unusable, shared.surely)
         part.narrow_to(published | unchanged)
         return published
 
-    def _read_as_sheets(self, part: FilePart) -> tuple[list[Sheet], list[Sheet], set[str]]:
-        """Reads the rows of one part, and arranges them as sheets. Returns the sheets of new files,
-        the sheets of packed files, and the files with a replica that no sheet would name."""
-        names, columns = self._read_files(part)
-        self.tx.note_read_dids(len(names))
-        parents = self._read_parents(part)
-        replicas = self._read_replicas(part, sizes=dict(zip(names, columns.get("bytes", ()))))
+    def _as_sheets(
+        self,
+        part: FilePart,
+        names: Sequence[str],
+        columns: Mapping[str, Sequence[Any]],
+        parents: Mapping[str, Optional[tuple[SheetParent, ...]]],
+        replicas: _Replicas,
+    ) -> tuple[list[Sheet], list[Sheet]]:
+        """Arranges the rows of one part as sheets. Returns those of new files, and those of packed
+        ones."""
         groups = _groups(part, names, columns, parents, replicas.rse_ids)
         has_enough_new = sum(len(indexes) for group, indexes in groups if group.is_new) >= FILES_MIN
 
@@ -239,10 +254,52 @@ class NewFiles:
                     of_new.append(sheet)
                 else:
                     of_packed.append(sheet)
-        return of_new, of_packed, replicas.with_unusable
+        return of_new, of_packed
 
-    def _without_unfit_returning(self, sheets: Sequence[Sheet], returning_names: set[str]) -> list[Sheet]:
-        """Returns `sheets` without the returning files that must be published fact by fact.
+    def _take_packed(
+        self, part: FilePart, rows: Sequence[Sheet], values: BulkValues, unusable: Sequence[Replica], surely: set[Did]
+    ) -> set[str]:
+        """Returns the unchanged files in `rows`, and adds the ops for their new links. `surely` has
+        the parents whose links are shared."""
+        if not rows:
+            return set()
+        positions = {name: position for sheet in rows for name in sheet.names if (position := part.positions[name])}
+        unchanged, links = find_unchanged(self.tx, rows, positions, values, unusable, surely)
+        for sheet in rows:
+            count = len(unchanged.intersection(sheet.names))
+            self._unchanged.update({parent.did: count for parent in sheet.parents})
+        if links:
+            self.later_ops.append(self._spool.store_ops(ops_of(Assert(link, True) for link in links)))
+            self._new_links.update(links)
+            link_counts = Counter(link.parent for link in links)
+            self._unchanged.subtract(link_counts)
+            self._attached.update(link_counts)
+            self.parents.update(link_counts)
+            self.samples.update({(link.tag, link.parent): Assert(link, True) for link in links})
+        return unchanged
+
+    def _take_new(self, part: FilePart, rows: Sequence[Sheet], values: BulkValues) -> set[str]:
+        """Adds the ops for the new files in `rows`, and returns those that they state."""
+        fit = {name for sheet in rows for name in sheet.names}
+        if part.returning:
+            fit -= self._unfit_returning(rows, part.returning)
+        while with_rare_key := _with_rare_key(fit, values.keys):
+            fit -= with_rare_key
+
+        published: dict[str, int] = {}  # each file with its place among the ops
+        for sheet in rows:
+            indexes = [index for index, name in enumerate(sheet.names) if name in fit]
+            if indexes and self._add(sheet if len(indexes) == len(sheet.names) else sheet.only(indexes)):
+                published.update((sheet.names[index], place) for place, index in enumerate(indexes, len(published)))
+        # Only now, since no value of a file may be signed unless the file is.
+        for field, by_name in sorted(values.keys.items()):
+            names = sorted(by_name.keys() & published.keys(), key=published.__getitem__)
+            run = runs.ops_of_run(RunTopic(part.scope, column=field), {name: by_name[name] for name in names})
+            self.later_ops.append(self._spool.store_ops(op for _, op in run))
+        return set(published)
+
+    def _unfit_returning(self, sheets: Sequence[Sheet], returning_names: set[str]) -> set[str]:
+        """Returns the returning files that must be published fact by fact.
 
         atlas undoes a withdrawal, and most files return in sheets. A file does not if a sheet
         would not say all about it, or would state a replica whose bytes nobody has found (R7.17).
@@ -257,14 +314,7 @@ class NewFiles:
                     replicas += [Replica(did, location.key) for location in sheet.locations]
         fitting = returning.like_new(self.tx.catalogue, self.tx.branches.own_branch(self.tx.me.author), files)
         unconfirmed = set(map(did_of, replica_marks.unconfirmed_among(self.rows, replicas)))
-        unfit = {did.name for did in files if did not in fitting or did in unconfirmed}
-
-        fit_sheets = []
-        for sheet in sheets:
-            indexes = [index for index, name in enumerate(sheet.names) if name not in unfit]
-            if indexes:
-                fit_sheets.append(sheet if len(indexes) == len(sheet.names) else sheet.only(indexes))
-        return fit_sheets
+        return {did.name for did in files if did not in fitting or did in unconfirmed}
 
     def _add(self, sheet: Sheet) -> bool:
         """Adds a sheet to the ops, if this instance may state what is in it, and peers accept it.
@@ -285,34 +335,30 @@ class NewFiles:
 
     # ---- the rows of one part
 
-    def _read_files(self, part: FilePart) -> tuple[Sequence[str], dict[str, Sequence[Any]]]:
-        """Returns the names of the files that fit a sheet (`plain_files`), and the column of each
-        field that any of them has. Private columns are left out, and so are the files with a value
-        that may be doubtful (R7.28)."""
+    def _read_files(self, part: FilePart) -> tuple[Sequence[str], BulkValues]:
+        """Returns the names of the files whose rows may fit a sheet (`plain_files`), and their
+        values."""
         rows = part.read(DIDS, *_COLUMNS, where=_FITS_A_SHEET)
-        unfit: set[str] = set()
+        documents = {}
+        if supports_json(self.session):
+            documents = dict(map(tuple, part.read(DID_META, _SMALL_JSON, where="c.meta IS NOT NULL")))
+        unfit = {name for name, document in documents.items() if document is None}
         for table in plain_files.NOT_IN_A_NEW_SHEET:
             unfit.update(name for (name,) in part.read(table))
         unfit |= special(self.tx, RunTopic(part.scope), list(part.positions))
         # A row begins with its name. The range that was read may have other files too.
-        fitting = [row for row in rows if row[0] in part.positions and row[0] not in unfit]
-        if not fitting:
-            return (), {}
-        private = list(filter(self.tx.private.has, COLUMNS))
-        names, columns = plain_files.shared_columns(fitting, without=private)
-        suspect: set[str] = set()
-        for field in columns.keys() & COLUMNS:
-            suspect |= self.tx.doubts.suspect_files(field, names, columns[field])
-        if suspect:
-            return plain_files.shared_columns([row for row in fitting if row[0] not in suspect], without=private)
-        return names, columns
+        names, columns = plain_files.shared_columns(
+            [row for row in rows if row[0] in part.positions and row[0] not in unfit]
+        )
+        documents = {name: documents[name] for name in names if name in documents}
+        return names, bulk_values.judge(self.tx, part.scope, names, columns, documents)
 
-    def _read_parents(self, part: FilePart) -> dict[str, Optional[tuple[SheetParent, ...]]]:
+    def _parents_of_files(
+        self, part: FilePart, content: Mapping[SheetParent, Sequence[str]], shared: SharedParents
+    ) -> dict[str, Optional[tuple[SheetParent, ...]]]:
         """Returns the shared collections and archives of each file, sorted. A new file gets None if
         one of its parents is undecided, and so does a packed one with a late link. Such a file goes
         into no sheet."""
-        content = _content_by_parent(part)
-        shared = self._shared_parents({parent.did for parent in content})
         parents_of: dict[str, Optional[tuple[SheetParent, ...]]] = {}
         for parent, names in sorted(content.items()):
             if parent.did not in shared.perhaps:
@@ -335,30 +381,31 @@ class NewFiles:
         # The state is compared here, so that PostgreSQL does not choose the index on it.
         replicas = list(part.read(REPLICAS, RSE_ID, "c.path", "c.bytes", "c.state"))
         shared = self.rows.shared_rse_ids() & {rse_id for _, rse_id, _, _, _ in replicas}
-        rules = {rse_id: self.rows.path_rule(rse) for rse_id, rse in self.rows.rses(shared).items() if rse_id in shared}
+        rses = self.rows.rses(shared)
+        rules = {rse_id: self.rows.path_rule(rse) for rse_id, rse in rses.items() if rse_id in shared}
         hashed = {rse_id for rse_id, rule in rules.items() if rule.is_hashed}
         only_at = {rse_id: (rse_id,) for rse_id in rules}  # one tuple for all files with one replica
 
         rse_ids_of: dict[str, tuple[str, ...]] = {}
         paths: dict[str, dict[str, str]] = defaultdict(dict)
-        with_unusable: set[str] = set()
+        unusable: list[Replica] = []
         for name, rse_id, stored_path, size, state in replicas:
-            if rse_id not in rules:
+            if rse_id not in rules or name not in sizes:
                 continue
-            if state != "A" or size != sizes.get(name):
-                with_unusable.add(name)
+            if state != "A" or size != sizes[name]:
+                unusable.append(Replica(Did(part.scope, name), rses[rse_id].fact))
                 continue
             if stored_path or rse_id not in hashed:
                 path = rules[rse_id].path(part.scope, name, stored_path)
                 if not path:
-                    with_unusable.add(name)
+                    unusable.append(Replica(Did(part.scope, name), rses[rse_id].fact))
                     continue
                 paths[rse_id][name] = path
             if name in rse_ids_of:
                 rse_ids_of[name] = tuple(sorted(rse_ids_of[name] + only_at[rse_id]))
             else:
                 rse_ids_of[name] = only_at[rse_id]
-        return _Replicas(rse_ids_of, paths, with_unusable)
+        return _Replicas(rse_ids_of, paths, unusable)
 
     def _locations(
         self, scope: str, names: Sequence[str], rse_ids: Sequence[str], paths_at: Mapping[str, Mapping[str, str]]
@@ -414,6 +461,13 @@ def _groups(
     return groups
 
 
+def _with_rare_key(names: set[str], keys: Mapping[str, Mapping[str, str]]) -> set[str]:
+    """Returns those of the files that have a JSON key which too few of them have for a run. Beside
+    a single statement, peers could not write their sheet as a whole."""
+    with_each_key = (by_name.keys() & names for by_name in keys.values())
+    return {name for with_key in with_each_key if len(with_key) < runs.STATEMENTS_MIN for name in with_key}
+
+
 def _only(columns: Mapping[str, Sequence[Any]], indexes: Sequence[int]) -> dict[str, list[Any]]:
     """Returns `columns` with only the values at `indexes`."""
     selected = {}
@@ -439,55 +493,3 @@ def _samples(sheet: Sheet) -> dict[Wire, Statement]:
             named = did_of(key)
         samples[key.tag, named] = Assert(key, fields.typed(wire, value))
     return samples
-
-
-# ---- Compares the rows of packed files with what is shown of them, for an audit (R7.1).
-#
-# Both come as sheets, so most files are compared column by column.
-
-
-def unchanged_files(
-    rows: Sequence[Sheet], positions: Mapping[str, Optional[LogPosition]], tx: RucioTransaction
-) -> Iterator[str]:
-    """Yields the files in `rows` of which the catalogue shows the same, apart from the replicas of
-    other instances.
-
-    `rows` are sheets of one scope that were made from Rucio's rows. `positions` says where in the
-    log each file was published.
-    """
-    index_of: dict[str, tuple[int, int]] = {}
-    packed_files: dict[str, LogPosition] = {}
-    for number, sheet in enumerate(rows):
-        for index, name in enumerate(sheet.names):
-            index_of[name] = number, index
-            position = positions[name]
-            if position is not None:
-                packed_files[name] = position
-    if not packed_files:
-        return
-    for sheet in tx.catalogue.packed.columns(rows[0].scope, packed_files).sheets():
-        own_locations = tuple(location for location in sheet.locations if location.instance == tx.me.name)
-        yield from _unchanged_in(sheet._replace(locations=own_locations), rows, index_of)
-
-
-def _unchanged_in(shown: Sheet, rows: Sequence[Sheet], index_of: Mapping[str, tuple[int, int]]) -> Iterator[str]:
-    """Yields the files of `shown` of which `rows` say the same. `index_of` has for each file the
-    number of its sheet in `rows`, and its index in that sheet."""
-    first_number, _ = index_of[shown.names[0]]
-    if shown == rows[first_number]:  # the rows have been grouped as they were when they were published
-        yield from shown.names
-        return
-    index_pairs: dict[int, list[tuple[int, int]]] = defaultdict(list)
-    for shown_index, name in enumerate(shown.names):
-        number, row_index = index_of[name]
-        index_pairs[number].append((row_index, shown_index))
-    for number, indexes in index_pairs.items():
-        yield from _equal_files(rows[number], shown, indexes)
-
-
-def _equal_files(rows: Sheet, shown: Sheet, indexes: Sequence[tuple[int, int]]) -> list[str]:
-    """Returns the files of which two sheets say the same. `indexes` has their index in each."""
-    in_rows, in_shown = zip(*indexes)
-    if rows.only(in_rows) == shown.only(in_shown):
-        return [rows.names[index] for index in in_rows]
-    return [rows.names[index] for index, other in indexes if rows.statements(index) == shown.statements(other)]

@@ -486,6 +486,8 @@ class Sharing:
         staying = (shared - may_leave) | self._already_public(may_leave)
         if self.before_grant.has_any:  # any link in a foreign collection may be among them
             staying = {did for did in staying if self._is_own(did)}
+        if not self._admits:  # nothing new is stated, not even a link between shared DIDs
+            staying = set()
 
         private = parents - shared
         children_of_ancestors = self._rows.ancestors_of(private)

@@ -106,12 +106,12 @@ class SheetCandidates:
         rows = self._session.execute(text(_CAPTURED_PARENTS), {"scope": internal(scope), "until": until})
         return {Did(external(in_scope), name) for in_scope, name in rows}
 
-    def add_attached(self, scope: str, until: int, parents: Collection[Did]) -> Iterator[FilePart]:
-        """Adds the new and the packed files of `scope` whose attachment to one of `parents` the
-        outbox names, and Rucio has. Yields the parts that they make."""
+    def add_attached(self, scope: str, until: int, parents: Collection[Did], takes_new: bool) -> Iterator[FilePart]:
+        """Adds the packed files of `scope`, and with `takes_new` the new ones, whose attachment to
+        one of `parents` the outbox names, and Rucio has. Yields the parts that they make."""
         self._make_with_index()
         parent_names = _TEXTS.values(self._session.connection(), [("\n".join(names_of(did)),) for did in parents])
-        values = {"until": until, **parent_names, "between": "\n", "takes_new": True}
+        values = {"until": until, **parent_names, "between": "\n", "takes_new": takes_new}
         return self._add(scope, _ATTACHED.format(_texts_query(self._session.connection())), values)
 
     def rest_of_outbox(self, until: int) -> Iterator[Sequence[Any]]:

@@ -37,8 +37,7 @@ class NetChanges:
         if len(catalogue.changes) > CHANGESET_FACTS_MAX:
             raise NoNetResult("a changeset is large")
         # A later changeset may change one of these files before it has rows.
-        sheets, catalogue.changes.sheets = catalogue.changes.sheets, []
-        catalogue.list_facts(sheets)
+        catalogue.list_sheets()
         catalogue.list_runs()
         first_listings: dict[bytes, ChangedFact] = {}
         for listing in catalogue.changes.as_stored():

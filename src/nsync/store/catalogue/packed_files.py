@@ -173,14 +173,12 @@ class PackedColumns:
         return self.shown(RunTopic(self.scope, column=field))
 
     def json_keys(self) -> dict[str, dict[str, str]]:
-        """Returns the JSON metadata of the files that have any, by field. No sheet states them."""
-        by_name: dict[str, dict[str, str]] = {}
-        for topic, values in self._later.items():
-            if topic.is_json:
-                for name, value in values.items():
-                    if value is not None:
-                        by_name.setdefault(name, {})[str(topic.column)] = value
-        return by_name
+        """Returns the JSON metadata by field and file. No sheet states them."""
+        return {
+            str(topic.column): {name: value for name, value in values.items() if value is not None}
+            for topic, values in self._later.items()
+            if topic.is_json
+        }
 
     def shown(self, topic: RunTopic) -> list[Any]:
         """Returns the values of a column, or the paths at an RSE."""

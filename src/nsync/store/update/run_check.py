@@ -104,7 +104,8 @@ class RunCheck:
         topic, own = ops[0].topic, {op.position for op in ops}
         shown = dict(zip(columns.names, columns.shown(topic))) if self.has_rse(topic) else {}
         waiting = (name for op in columns.waiting if op.position not in own for name in op.values)
-        for name in (*self._index.stated_singly(topic, files), *self._not_replaced(ops[0], files, columns), *waiting):
+        stated_singly = self._index.stated_singly(topic, files, ops[0].position.branch)
+        for name in (*stated_singly, *self._not_replaced(ops[0], files, columns), *waiting):
             shown.pop(name, None)
         return shown
 

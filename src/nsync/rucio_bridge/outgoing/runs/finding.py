@@ -2,7 +2,7 @@
 column by column (R7.1).
 
 It states just what the drain would state fact by fact, and leaves it all that is not plain: other
-states of replicas, other identities, flags, what is private, doubtful, barred or not allowed. A
+states of replicas, other identities, flags, unfit values (`bulk_values`), what is not allowed. A
 file that the drain reads anyway, for example because it leaves the namespace, is left to it too.
 
 A *run* is an op that makes one kind of change to many files. A file is *packed* if it came in bulk,
@@ -18,7 +18,7 @@ import zstandard
 from rucio.db.sqla.constants import ReplicaState
 
 from nsync.core.namespace import codec, fields, runs
-from nsync.core.namespace.keys import Attribute, Did, Rse, did_of, fact_of, typed_key
+from nsync.core.namespace.keys import Did, Rse, did_of, typed_key
 from nsync.core.namespace.ops import Assert, Statement, checked_op
 from nsync.core.namespace.runs import RunTopic
 from nsync.core.namespace.sheets import hashed_paths
@@ -26,23 +26,19 @@ from nsync.errors import RejectedSegment
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import replica_marks
 from nsync.rucio_access.tables.lookup import external
-from nsync.rucio_access.tables.metadata import COLUMNS, agree, of_json, shared_values, supports_json
+from nsync.rucio_access.tables.metadata import COLUMNS, shared_values, supports_json
 from nsync.rucio_access.tables.paths import PathRule
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
+from nsync.rucio_bridge.outgoing import bulk_values
 from nsync.rucio_bridge.outgoing.runs.outbox import JSON, CapturedFiles, OutboxGroup, OutboxReader
 from nsync.rucio_bridge.status import run_files
 from nsync.store.catalogue.packed_files import PackedColumns
-from nsync.store.redaction import barred
 from nsync.store.sql.fact_set import FactSet
 from nsync.store.sql.gc_pause import collector_paused
 
-JSON_KEYS_MAX = 64
-"""How many JSON keys a file in a run may have. With short values, it is far from any limit."""
-CHANGED_KEYS_MAX = 4
-"""How many of them may change at once. Peers write the JSON of a file once for each run."""
-
 _AVAILABLE = ReplicaState.AVAILABLE.value
+_FLAGS = set(COLUMNS) - runs.COLUMNS
 _OTHER_STATES = {ReplicaState[state].value for state in fields.STATES} - {_AVAILABLE}
 
 
@@ -138,52 +134,27 @@ class RunFinder:
         """Adds the runs of one part, and returns their files. The drain reads all other files fact
         by fact: those that do not fit a run, and those without a difference, with their links."""
         shown = self._tx.catalogue.packed.columns(scope, part.positions, RunTopic(scope))
-        unfit = _other_identities(shown, part)
-        changed: dict[RunTopic, dict[str, Any]] = {}
+        has_json = supports_json(self._tx.session)
+        columns = {field: shared_values(field, part.columns[field]) for field in COLUMNS}
+        documents = {name: text for name, text in zip(shown.names, part.columns[JSON]) if text and has_json}
+        rows = bulk_values.judge(self._tx, scope, shown.names, columns, documents)
+        changed: dict[str, dict[str, Any]] = {}
         for field in COLUMNS:
-            is_private, shown_values = self._tx.private.has(field), shown.column(field)
-            # A private column counts as empty, so a value that was shared before is a difference.
-            row_values = [None] * len(shown_values) if is_private else part.columns[field]
-            if _are_all_empty(shown_values, row_values):
-                continue
-            different = _different(shown.names, shown_values, shared_values(field, row_values))
-            if is_private or field not in runs.COLUMNS:
-                unfit.update(different)
-            elif different:
-                changed[RunTopic(scope, column=field)] = different
-        if supports_json(self._tx.session):
-            unfit |= self._compare_json(shown, part, changed)
-        for topic, values in changed.items():
-            unfit |= self._tx.doubts.suspect_files(str(topic.column), values.keys(), values.values())
+            public_values = rows.columns.get(field) or [None] * len(shown.names)
+            changed[field] = _different(shown.names, shown.column(field), public_values)
+        if has_json:
+            changed.update(rows.changed_keys(shown))
+
+        unfit = rows.unfit | _other_identities(shown, part)
+        for field, values in changed.items():
+            # A private value that was shared before is a difference, but it may be one of others.
+            if self._tx.private.has_field(field) or field in _FLAGS:
+                unfit.update(values)
         changed_files = {name for values in changed.values() for name in values}
         unfit |= self._left_to_the_drain(RunTopic(scope), list(changed_files), shown)
         # Last, since a file that is unfit for one field must be in no run at all.
-        self._add({topic: _without(values, unfit) for topic, values in changed.items()})
+        self._add({RunTopic(scope, column=field): _without(values, unfit) for field, values in changed.items()})
         return changed_files - unfit
-
-    def _compare_json(
-        self, shown: PackedColumns, part: CapturedFiles, changed: dict[RunTopic, dict[str, Any]]
-    ) -> set[str]:
-        """Adds the JSON keys that differ to `changed`. Returns the files that fit no run: they have
-        a private field, too many keys or changes, or a long or barred value."""
-        shown_keys, unfit = shown.json_keys(), set[str]()
-        new_values = []
-        for name, document in zip(shown.names, part.columns[JSON]):
-            if document is None and name not in shown_keys:
-                continue
-            old, new = shown_keys.get(name, {}), dict(of_json(self._tx.session, document))
-            all_fields = sorted({*old, *new})
-            different = [field for field in all_fields if not agree(field, old.get(field), new.get(field))]
-            is_private = any(self._tx.private.has(field.removeprefix(fields.JSON_PREFIX)) for field in all_fields)
-            is_small = len(new) <= JSON_KEYS_MAX and len(different) <= CHANGED_KEYS_MAX and runs.are_short(new.values())
-            if is_private or not is_small:
-                unfit.add(name)
-                continue
-            for field in different:
-                changed.setdefault(RunTopic(shown.scope, column=field), {})[name] = new.get(field)
-                if field in new:
-                    new_values.append(Assert(Attribute(Did(shown.scope, name), field), new[field]))
-        return unfit | {did_of(fact_of(key)).name for key, _ in barred.among(self._tx.catalogue, new_values)}
 
     # ---- replicas
 
