@@ -12,6 +12,7 @@ import pytest
 from nsync.core.namespace import runs
 from nsync.core.namespace.keys import Attribute, Did, Replica, Rse
 from nsync.core.namespace.ops import Assert, encode_op
+from nsync.rucio_bridge.outgoing import new_files
 from nsync.rucio_bridge.outgoing.runs import outbox
 from nsync.store.update import deriver, run_check, updater
 from tests.support.bridge.curating import causes, keep_private, settle_and_compare, signed, withheld_at
@@ -241,9 +242,14 @@ def test_any_history_ends_the_same_with_runs_and_without(
     ends: list[set[tuple[str, str, str]]] = []
     for least in (1 + seed % 2, 1 << 30):
         monkeypatch.setattr(runs, "STATEMENTS_MIN", least)
+        for limit in ("FILES_MIN", "COUNTED_FILES_MIN"):  # tests/models/planted runs this test without small_sheets
+            monkeypatch.setattr(new_files, limit, 2)
         (tmp_path / str(least)).mkdir()
         with prepared.copied(tmp_path / str(least)) as made:
-            BulkHistory(made, seed).run()
+            history = BulkHistory(made, seed)
+            # The first files are packed both times. The second time, the rest goes fact by fact.
+            monkeypatch.setattr(new_files, "FILES_MIN", least)
+            history.run()
             assert least < 3 or not ops_in_runs(made[2])
             ends.append({(one.name, *line) for one in made for line in seen(one)})
     assert (sorted(ends[0] - ends[1]), sorted(ends[1] - ends[0])) == ([], []), "only with runs, and only without"

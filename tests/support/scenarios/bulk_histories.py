@@ -1,7 +1,7 @@
 """Runs random histories in which many files change at once, and returns all that can be seen at
 their end.
 
-The steps do not depend on the databases, so the same seed can be run with runs and without.
+The steps do not depend on the databases, so the same seed can be run in bulk and fact by fact.
 """
 
 from __future__ import annotations
@@ -21,10 +21,11 @@ from nsync.node import follow_up
 from nsync.rucio_bridge.capture import audit, triggers
 from nsync.rucio_bridge.completeness.digests import RowDigester
 from nsync.rucio_bridge.sums.summing import Sums
+from nsync.store import withdrawn
 from nsync.store.sql import query_cache
 from tests.support.bridge.curating import end_pattern, keep_private, withheld_at
 from tests.support.bridge.drift import diff, repair_all
-from tests.support.bridge.taking_back import withdraw
+from tests.support.bridge.taking_back import publish, withdraw
 from tests.support.databases.instances import Instance, settle
 from tests.support.scenarios.steps import add_tape
 from tests.support.scenarios.user_actions import TAPE
@@ -33,6 +34,8 @@ SCOPES = ("atlas", "atlas.private", "atlas.shared")
 """A shared scope, one of which only open data are shared, and one in which others may write."""
 FILES = 6
 NAMES = [f"{dataset}.f{number}" for dataset in ("d1", "d2") for number in range(FILES)]
+LATER = [f"d3.f{number}" for number in range(FILES)]
+"""The files that a history may release."""
 
 VALUES: Sequence[tuple[str, Sequence[Any]]] = (
     *[("datatype", ("AOD", "RAW", None))] * 3,
@@ -44,7 +47,15 @@ VALUES: Sequence[tuple[str, Sequence[Any]]] = (
     ("hidden", (True, False)),
     ("adler32", ("00000001", "00000002")),
 )
-DOCUMENTS = (None, '{"a": 1}', '{"a": [2.0], "b": null}', '{"datatype": "x"}', f'{{"a": "{"x" * 1001}"}}')
+DOCUMENTS = (
+    None,
+    '{"a": 1}',
+    '{"a": [2.0], "b": null}',
+    '{"a": 1, "b": 2, "c": 3, "d": 4, "e": 5}',
+    '{"datatype": "x"}',
+    '{"a": 1, "b": "curator@example.org"}',
+    f'{{"a": "{"x" * 1001}"}}',
+)
 
 _AT = "scope = :scope AND name IN :names"
 _RSE = "(SELECT id FROM rses WHERE rse = :rse)"
@@ -119,20 +130,23 @@ def begin(instances: Sequence[Instance], scopes: Sequence[str] = SCOPES) -> None
 
 
 class BulkHistory:
-    """Does random steps."""
+    """Publishes some datasets when it is made, and then does random steps."""
 
     def __init__(self, instances: Sequence[Instance], seed: int) -> None:
         self.instances, self.rng = instances, random.Random(seed)
         self.atlas, self.cms, self.belle2 = instances
         self.scopes = self.rng.sample(SCOPES, self.rng.choice((1, 1, 2)))
+        self.has_json = self.atlas.engine.dialect.name == "postgresql"
+        self.datasets = {scope: ["d1", "d2"] for scope in self.scopes}
+        with query_cache.verifying():
+            begin(self.instances, self.scopes)
 
     @query_cache.verifying()
     def run(self) -> None:
-        begin(self.instances, self.scopes)
-        often = [self.replicas, self.replicas, self.column, self.network]
-        if self.atlas.engine.dialect.name == "postgresql":
+        often = [self.replicas, self.replicas, self.column, self.network, self.network, self.version, self.release]
+        if self.has_json:
             often.append(self.json)
-        rare = [self.state, self.rights, self.leave, self.local, self.mend]
+        rare = [self.state, self.rights, self.leave, self.local, self.mend, self.withdraw_or_undo]
         for _ in range(self.rng.randint(12, 30)):
             self.rng.choice(often if self.rng.random() < 0.75 else rare)()
         for one in self.instances:
@@ -143,12 +157,14 @@ class BulkHistory:
                 one.bridge.retry_parked(one.now_ms)
         settle(self.instances)
 
-    def where(self, most: int = len(NAMES)) -> tuple[str, Sequence[str]]:
+    def where(self, most: int | None = None) -> tuple[str, Sequence[str]]:
         """Returns a scope, and some of its files."""
-        names = self.rng.choice((NAMES, NAMES[:FILES], self.rng.sample(NAMES, 4), self.rng.sample(NAMES, 7)))
-        return self.rng.choice(self.scopes), names[:most]
+        scope = self.rng.choice(self.scopes)
+        known = [*NAMES, *LATER] if "d3" in self.datasets[scope] else NAMES
+        names = self.rng.choice((known, known[-FILES:], *(self.rng.sample(known, count) for count in (1, 4, 7))))
+        return scope, names[:most]
 
-    def change(self, at: Instance, edits: Callable[..., None], most: int = len(NAMES)) -> None:
+    def change(self, at: Instance, edits: Callable[..., None], most: int | None = None) -> None:
         """Changes some files. Sometimes no trigger reports it, and an audit follows at once. Else a
         drain fact by fact could find the change earlier, when it reads the file for another
         reason."""
@@ -167,12 +183,46 @@ class BulkHistory:
     def column(self) -> None:
         column, values = self.rng.choice(VALUES)
         at = self.rng.choice((self.atlas, self.atlas, self.atlas, self.cms))
-        most = 2 if column in ("hidden", "adler32") else len(NAMES)
+        most = 2 if column in ("hidden", "adler32") else None
         self.change(at, partial(set_column, at, column, self.rng.choice(values)), most)
 
     def json(self) -> None:
         at = self.rng.choice((self.atlas, self.atlas, self.atlas, self.cms))
         self.change(at, partial(set_json, at, self.rng.choice(DOCUMENTS)))
+
+    def release(self) -> None:
+        """Publishes new files, of which some have JSON keys or a second replica."""
+        scope = self.rng.choice(self.scopes)
+        if "d3" in self.datasets[scope]:
+            return
+        self.atlas.add_files(scope, LATER)
+        add_replicas(self.atlas, TAPE, scope, self.rng.sample(LATER, self.rng.choice((1, FILES))))
+        for count in (FILES, self.rng.randint(1, 3)) if self.has_json else ():
+            set_json(self.atlas, self.rng.choice(DOCUMENTS), scope, self.rng.sample(LATER, count))
+        self.datasets[scope].append("d3")
+        publish(self.atlas, Did(scope, "d3"), [Did(scope, name) for name in LATER])
+
+    def version(self) -> None:
+        """Puts known files into a further dataset, which need not be public, or in their scope."""
+        (scope, names), of_dataset = self.where(), self.rng.choice(self.scopes)
+        name = f"v{len(self.datasets[of_dataset])}"
+        self.datasets[of_dataset].append(name)
+        if self.rng.random() < 0.7:
+            publish(self.atlas, Did(of_dataset, name), [Did(scope, file) for file in names])
+            return
+        self.atlas.add_did(of_dataset, name)
+        self.atlas.work()
+        self.atlas.attach(of_dataset, name, [(scope, file) for file in names])
+
+    def withdraw_or_undo(self) -> None:
+        """Withdraws a dataset, or shares it again. Sometimes it does both."""
+        scope = self.rng.choice(self.scopes)
+        dataset = Did(scope, self.rng.choice(self.datasets[scope]))
+        for _ in range(self.rng.choice((1, 2, 2))):
+            with self.atlas.engine.connect() as connection:
+                is_withdrawn = bool(withdrawn.among(connection, [dataset]))
+            with suppress(ConfigError):
+                withdraw(self.atlas, dataset, undo=is_withdrawn)
 
     def network(self) -> None:
         one, other = self.rng.sample(self.instances, 2)
@@ -215,10 +265,10 @@ class BulkHistory:
         elif what == 2:
             set_column(self.belle2, "adler32", "00000003", scope, names, True)
         else:
-            patterns = self.rng.choice(((), ("datatype",)))
+            patterns = self.rng.choice(((), ("datatype",), ("a",)))
             keep_private(self.atlas, *patterns)
-            if not patterns:
-                end_pattern(self.atlas, "datatype")
+            for pattern in () if patterns else ("datatype", "a"):
+                end_pattern(self.atlas, pattern)
 
     def mend(self) -> None:
         at, what = self.rng.choice(self.instances), self.rng.randrange(3)
