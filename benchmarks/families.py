@@ -15,7 +15,7 @@ from typing import NamedTuple, Optional
 
 from benchmarks import age, copies, crdt, diff, following, importing, library, live, locks, steady, verify
 from benchmarks.life import family as life
-from benchmarks.life import first_share, stock_client, through_library, triggers, used
+from benchmarks.life import first_share, records, stock_client, through_library, triggers, used
 from benchmarks.memory import ROOT
 from benchmarks.real_size import family as real_size
 from benchmarks.results import Goal, Row, number
@@ -34,6 +34,7 @@ class Family(NamedTuple):
 FAMILIES: Mapping[str, Family] = {
     "life": Family(life.NAMES, life.measure, life.GOALS),
     "life.attachments": Family(life.NAMES_ATTACHMENTS, life.measure_attachments, {}),
+    "life.records": Family(records.NAMES, records.measure, records.GOALS),
     "life.single": Family(life.NAMES_SINGLE, life.measure_single, life.GOALS),
     "used": Family(used.NAMES, used.measure, used.GOALS),
     "real_size": Family(real_size.NAMES, real_size.measure, real_size.GOALS),

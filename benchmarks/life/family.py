@@ -2,7 +2,7 @@
 
 The bulk workloads run twice, first with a tenth of the files. Single changesets are the family
 `life.single`, in turn with the last release. Attaching and detaching are slow, so they are the
-family `life.attachments`, with fewer files.
+family `life.attachments`, with fewer files. JSON keys, errata and audits are in `records`.
 
 The workloads follow each other in the same databases (`lab`). nsync and logical replication run
 once, and the servers flush their commits. A small dataset has 1 to 10 files, and a transaction of

@@ -111,6 +111,23 @@ def set_datatype(scope: str, datatype: str, numbers: range) -> str:
     return f"UPDATE dids SET datatype = '{datatype}', updated_at = now() WHERE {_named(scope, numbers)}"
 
 
+def add_json_keys(scope: str, count: int, numbers: range) -> str:
+    """Returns the statement that gives known files JSON keys: numbers and texts, all different."""
+    values = [f"{'md5' if key % 2 else 'hashtext'}(name || '{key}')" for key in range(count)]
+    document = "jsonb_build_object({})".format(", ".join(f"'key{key}', {value}" for key, value in enumerate(values)))
+    added = f"SELECT scope, name, {document}, did_type, now(), now() FROM dids WHERE {_named(scope, numbers)}"
+    return f"INSERT INTO did_meta (scope, name, meta, did_type, created_at, updated_at) {added}"
+
+
+def publish(scope: str, name: str) -> str:
+    """Returns the statements that close a dataset, and make it PUBLIC."""
+    return (
+        f"UPDATE dids SET is_open = false WHERE scope = '{scope}' AND name = '{name}';"
+        " INSERT INTO dids_opendata (scope, name, state, created_at, updated_at)"
+        f" VALUES ('{scope}', '{name}', 'P', now(), now())"
+    )
+
+
 def _named(scope: str, numbers: range) -> str:
     return f"scope = '{scope}' AND name BETWEEN '{file_name(numbers[0])}' AND '{file_name(numbers[-1])}'"
 

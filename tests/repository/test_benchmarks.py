@@ -194,7 +194,7 @@ def test_families_of_different_commits_each_name_their_own(checkout: Checkout) -
     before = checkout.code
     checkout.change_code()
     checkout.run("--record", "query")
-    assert f"`life`, `life.attachments`, `life.single` were measured on commit {before}" in checkout.text()
+    assert f"`life.attachments`, `life.records`, `life.single` were measured on commit {before}" in checkout.text()
     assert f"`query` were measured on commit {checkout.code}" in checkout.text()
     assert "All figures" not in checkout.text()
     assert checkout.block("workloads").endswith(f"| Measured on commit {before}.")
