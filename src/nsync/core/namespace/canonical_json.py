@@ -30,11 +30,12 @@ LARGE_DIGITS_MAX = 4000
 _INTEGER_MIN, _INTEGER_MAX = -(1 << 63), (1 << 63) - 1
 _NUL = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
 _STRING, _EXPONENT = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"'), re.compile(r"e[+-](\d+)")
+_CANONICAL = json.JSONEncoder(ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":"))
 
 
 def written(value: Any) -> str:
     """Returns the canonical text of `value`, whatever its size is."""
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":"))
+    return _CANONICAL.encode(value)
 
 
 def json_problem(text: str, bytes_max: int) -> Optional[str]:

@@ -27,7 +27,7 @@ from typing import Any, NamedTuple, Optional
 
 from nsync.core.namespace import fields, runs
 from nsync.core.namespace.keys import Attribute, Did, did_of, fact_of
-from nsync.core.namespace.ops import Assert
+from nsync.core.namespace.ops import Assert, Retract
 from nsync.core.namespace.sheets import extremes
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.metadata import agree, of_json
@@ -74,7 +74,7 @@ def judge(
     and `documents` the JSON metadata of those that have any."""
     values = BulkValues({}, {}, set())
     for field, column in columns.items():
-        if field in fields.FILE_IDENTITY:
+        if field in fields.FILE_IDENTITY:  # it is never private
             values.columns[field] = column
         elif not tx.private.has_field(field):
             values.columns[field] = column
@@ -110,10 +110,8 @@ def _unfit_files(
 
 def _refused(key: Attribute, values: Sequence[Any]) -> set[Any]:
     """Returns the `values` that peers would not accept for `key` in a sheet or a run."""
+    if refusal(Retract(key)) is not None:  # for the name of the key
+        return set(values)
     if values and not isinstance(values[0], str) and all(is_small(Assert(key, value)) for value in extremes(values)):
         return set()  # numbers and GUIDs are only limited in size
-    if not key.field.startswith(fields.JSON_PREFIX):
-        return {value for value in values if not is_small(Assert(key, value))}
-    if refusal(Assert(key, "null")) is not None:  # of the key itself
-        return set(values)
-    return {value for value in values if len(value) > runs.JSON_CHARS_MAX or not is_small(Assert(key, value))}
+    return {value for value in values if not is_small(Assert(key, value)) or len(str(value)) > runs.JSON_CHARS_MAX}

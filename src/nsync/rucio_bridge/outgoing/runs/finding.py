@@ -234,14 +234,8 @@ def _other_identities(shown: PackedColumns, part: CapturedFiles) -> set[str]:
     """Returns the files whose rows have not exactly the size and the checksums that are shown."""
     differing = set[str]()
     for field in fields.FILE_IDENTITY:
-        shown_values, row_values = shown.column(field), part.columns[field]
-        if not _are_all_empty(shown_values, row_values):
-            differing.update(_different(shown.names, shown_values, shared_values(field, row_values)))
+        differing.update(_different(shown.names, shown.column(field), shared_values(field, part.columns[field])))
     return differing
-
-
-def _are_all_empty(shown_values: Sequence[Any], row_values: Sequence[Any]) -> bool:
-    return shown_values.count(None) == len(shown_values) == row_values.count(None)
 
 
 def _different(names: Sequence[str], was: Sequence[Any], now: Sequence[Any]) -> dict[str, Any]:
