@@ -35,7 +35,7 @@ from nsync.rucio_bridge.incoming.materialise import Materialise
 from nsync.rucio_bridge.incoming.parking import Refusals
 from nsync.rucio_bridge.incoming.row_writer import RowWriter
 from nsync.rucio_bridge.incoming.sheet_rows import SheetRows
-from nsync.rucio_bridge.outgoing import accepting, new_files, sheet_files, unchanged_files
+from nsync.rucio_bridge.outgoing import accepting, bulk_values, new_files, sheet_files, unchanged_files
 from nsync.rucio_bridge.outgoing.publisher import Publisher
 from nsync.rucio_bridge.outgoing.sharing import Sharing
 from nsync.rucio_bridge.outgoing.statements import StatementMaker
@@ -217,6 +217,7 @@ def _youngest_decides(candidates: Any) -> Any:
 
 CONCURRENCY, CONFLICTS = "rucio_bridge.incoming.test_concurrency", "rucio_bridge.incoming.test_conflicts"
 SHEETS, SHARE = "rucio_bridge.outgoing.test_sheets", "rucio_bridge.outgoing.test_shared_rows"
+IN_BULK = "rucio_bridge.outgoing.test_runs::test_any_history_ends_the_same_with_runs_and_without"
 HISTORIES, INVARIANTS = "models.histories.test_histories", "models.histories.test_invariants"
 DRIFTS = "rucio_bridge.diagnosis.test_drift"
 COLLECTIONS, OPEN_DATA, DIDS = (f"core.catalogue.{name}" for name in ("test_collections", "test_opendata", "test_dids"))
@@ -224,6 +225,14 @@ COLLECTIONS, OPEN_DATA, DIDS = (f"core.catalogue.{name}" for name in ("test_coll
 
 def _sees_no_archive(original: Callable[..., Any]) -> Callable[..., Any]:
     return lambda self, *what, **how: [] if what == (new_files.ARCHIVES,) else original(self, *what, **how)
+
+
+def _finds_no_new_link(original: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda *given: (original(*given)[0], [])
+
+
+def _overlooks_replicas(original: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda rows, shown: original(rows._replace(locations=()), shown)
 
 
 def _stages_like_the_first(original: Callable[..., Any]) -> Callable[..., Any]:
@@ -261,6 +270,21 @@ FAULTS = (
         "an archive goes into a sheet, and nobody looks into it",
         wrapped(sheet_files.FilePart, "read", _sees_no_archive),
         f"{SHEETS}::test_sheets_do_not_change_what_is_shared[2]",
+    ),
+    Fault(
+        "a packed file in a new dataset counts as unchanged, and nobody states its link",
+        wrapped(new_files, "find_unchanged", _finds_no_new_link),
+        f"{IN_BULK}[1001]",
+    ),
+    Fault(
+        "the JSON keys of files in sheets and runs are published without a look at their values",
+        method(bulk_values, "_unfit_files", lambda *_: set()),
+        f"{IN_BULK}[1001]",
+    ),
+    Fault(
+        "a further replica of a packed file counts as shown",
+        wrapped(unchanged_files, "_further", _overlooks_replicas),
+        f"{IN_BULK}[1006]",
     ),
     # ---- readings
     Fault(

@@ -26,6 +26,8 @@ from tests.support.scenarios.user_actions import TAPE
 KINDS = ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)]
 SCOPE = "atlas.private"
 FIRST = Did(SCOPE, NAMES[0])
+ALONE = {str(seed): ("postgresql", seed) for seed in (1001, 1006)}
+"""The histories that must find planted faults (tests/models/planted)."""
 
 
 @pytest.fixture
@@ -231,9 +233,13 @@ def test_the_home_does_not_derive_the_replicas_of_a_mirror_again(
         ),
     ],
 )
-@pytest.mark.usefixtures("untimed_turns")
 def test_any_history_ends_the_same_with_runs_and_without(
-    kind: str, seed: int, request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    kind: str,
+    seed: int,
+    request: pytest.FixtureRequest,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    untimed_turns: None,
 ) -> None:
     prepared: Prepared = request.getfixturevalue(f"prepared_{kind}")
     if seed % 3 == 0:
