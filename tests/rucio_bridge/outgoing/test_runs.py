@@ -225,8 +225,8 @@ def test_the_home_does_not_derive_the_replicas_of_a_mirror_again(
 @pytest.mark.parametrize(
     ("kind", "seed"),
     [
-        ("sqlite", 0),
-        *(pytest.param("sqlite", seed, marks=pytest.mark.long) for seed in range(1, 120)),
+        ("sqlite", 8),  # it has a release, further versions and an undo
+        *(pytest.param("sqlite", seed, marks=pytest.mark.long) for seed in range(120) if seed != 8),
         *(
             pytest.param("postgresql", seed, marks=[pytest.mark.long, pytest.mark.postgres])
             for seed in range(1000, 1030)
