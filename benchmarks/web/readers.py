@@ -2,7 +2,8 @@
 among few and among many records, and the listing of a large dataset beside Rucio's own.
 
 There is no HTTP and no memcached. A record has 71 words, with frequencies like those of natural
-language. The eight searches are for one to four words, from the commonest to rare ones.
+language, and is stored as compared. The eight searches are for one to four words, from the
+commonest to rare ones.
 """
 
 from __future__ import annotations
@@ -63,6 +64,11 @@ _ROWS = (
     SELECT scope, name, 'root', 'D', false, 1000, 10, 'A', now(), now() FROM nsync_record ON CONFLICT DO NOTHING""",
     """INSERT INTO dids_opendata (scope, name, state, created_at, updated_at)
     SELECT scope, name, 'P', now(), now() FROM nsync_record ON CONFLICT DO NOTHING""",
+    # What the node stores of a compared record. Without it, the server would count each hit.
+    """INSERT INTO nsync_comparison (scope, name, due, state, cause, text, fix, files, compared_ms)
+    SELECT scope, name, 0, 'complete', '', '', '', 0, 1 FROM nsync_record ON CONFLICT DO NOTHING""",
+    """INSERT INTO nsync_sum (scope, name, start_scope, start_name, due, is_changed, saved_ms, rse_ids, sums)
+    SELECT scope, name, '', '', 0, false, 1, '', '[0,[],[],[],{},[]]' FROM nsync_record ON CONFLICT DO NOTHING""",
 )
 
 

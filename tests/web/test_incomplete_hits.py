@@ -5,10 +5,13 @@ from bs4 import BeautifulSoup
 
 from nsync.cli.query_text import print_close
 from nsync.core.namespace.keys import Did
-from nsync.web.public import hits
+from nsync.node import follow_up
+from nsync.preservation.copies.count import Counting
+from nsync.web.public import hits, holdings
 from tests.support.bridge.curating import set_open_data, settle_and_compare, status
-from tests.support.bridge.foreign_links import answer_to, collection, container, files, make_public, suspend
+from tests.support.bridge.foreign_links import answer_to, audit, collection, container, files, make_public, suspend
 from tests.support.bridge.taking_back import withdraw
+from tests.support.databases.instances import settle
 from tests.support.web.guest_server import serving
 
 # Rucio cannot write a document on SQLite.
@@ -87,6 +90,33 @@ def test_a_hit_is_not_marked_by_an_outdated_result(either_pair, monkeypatch, cap
         print_close(answer_to(client, "records")["records"])
         assert "Completeness not checked" in client.get("/nsync/public/").text
     assert f"{SCOPE}:lost  unchecked" in capsys.readouterr().err
+
+
+def test_an_audit_lets_no_reader_count_until_it_has_found_a_change(either_pair, monkeypatch):
+    atlas, cms = either_pair
+    box = Did(SCOPE, "box")
+    for name in ("damaged", "whole"):
+        atlas.publish_dataset(SCOPE, name)
+    make_public(atlas, container(atlas, box, [Did(SCOPE, "damaged")]))
+    settle_and_compare([atlas, cms])
+    cms.edit("DELETE FROM contents WHERE child_name = 'damaged.f1'", unheard=True)
+    audit(cms)
+    assert status(cms, [cms]).tally.due == 3
+    monkeypatch.setattr(holdings, "_is_current", lambda _: True)  # as if a node ran
+    with serving(cms) as client, monkeypatch.context() as without_counting:
+        without_counting.setattr(hits, "extent", None)
+        without_counting.setattr(Counting, "count", None)
+        assert marks(client) == {"box": False, "damaged": False, "whole": False}
+        assert len(answer_to(client, "record", Did(SCOPE, "whole"))["holders"]) == 1
+
+    # The node stores the sums, and has not come to the comparisons yet.
+    follow_up.record(cms.bridge, follow_up.read(cms.bridge)._replace(compared=()), cms.now_ms)
+    monkeypatch.setattr(hits, "COUNTING_S_MAX", 600)
+    with serving(cms) as client:
+        assert marks(client) == {"box": True, "damaged": True, "whole": False}
+        atlas.edit("DELETE FROM replicas WHERE name = 'whole.f1'")
+        settle([atlas, cms])
+        assert marks(client)["whole"] is None
 
 
 def test_no_page_list_or_hit_passes_off_a_record_without_its_parts_as_whole(either_pair, monkeypatch):

@@ -15,6 +15,7 @@ from nsync.preservation.copies.own_holds import HoldChange
 from nsync.preservation.copies.tables import PublicDataset
 from nsync.preservation.verify import signed_results
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_bridge.capture import stale
 from nsync.rucio_bridge.completeness import RowDigester
 from nsync.rucio_bridge.node import comparer
 from nsync.rucio_bridge.node.bridge import Bridge, WorkReport, count_ops
@@ -111,3 +112,5 @@ def _save_numbers(tx: RucioTransaction, results: FollowUp, now_ms: int) -> None:
     dataset_replicas.write(tx, save_renewed(tx, results.renewed, now_ms))
     if results.recount is not None:
         counting.record(tx, results.recount, now_ms)
+    if changed := results.renewed.changed_unnoticed:  # readers must not use the results from before the audit
+        stale.mark_facts(tx, changed)

@@ -15,7 +15,7 @@ from sqlalchemy import ColumnElement, Connection, Row, case, false, func, or_, s
 from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
-from nsync.store.due import COMPARISONS
+from nsync.store.due import COMPARISONS, has_changed
 from nsync.store.sql.bound_rows import BoundQuery, among_dids
 from nsync.store.sql.long_keys import name_column
 
@@ -117,9 +117,10 @@ def tally(connection: Connection) -> Tally:
     return Tally(counts.get("", 0), counts.get(DUE, 0), counts.get(UNSTATED, 0), incomplete)
 
 
-def verdicts(connection: Connection, dids: Collection[Did]) -> dict[Did, Verdict]:
-    """Returns the results of those of `dids` that are public collections."""
-    return {Did(row.scope, row.name): _verdict(row) for row in _rows(connection, dids)}
+def verdicts(connection: Connection, dids: Collection[Did], for_readers: bool = False) -> dict[Did, Verdict]:
+    """Returns the results of those of `dids` that are public collections. Readers also get those
+    that only an audit has made due: to count for themselves, they would use the same sums."""
+    return {Did(row.scope, row.name): _verdict(row, for_readers) for row in _rows(connection, dids)}
 
 
 def last_causes(connection: Connection, dids: Collection[Did]) -> dict[Did, str]:
@@ -177,8 +178,8 @@ def _rows(connection: Connection, dids: Collection[Did]) -> Iterator[Row[Any]]:
         yield from connection.execute(select(schema.comparison).where(named))
 
 
-def _verdict(row: Row[Any]) -> Verdict:
-    if row.due:
+def _verdict(row: Row[Any], for_readers: bool = False) -> Verdict:
+    if has_changed(row.due) if for_readers else row.due:
         return IS_DUE
     who, _, example = row.example.rpartition(_AFTER_WHO)
     return Verdict(row.state, row.cause, row.text, row.fix, row.files, example, who)

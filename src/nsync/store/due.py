@@ -7,6 +7,9 @@ Each table of results is also the queue of its job:
     save   A short transaction stores the results. A row that was marked since it was taken stays
            due, behind the others, so a busy collection blocks no other one.
 
+A full audit lets the node renew all results, though nothing is known to have changed. It adds
+AUDIT_MARK instead of 1, so that readers can tell such rows and go on using them.
+
 Taking writes nothing, so nothing is lost when a node is killed. What the results mean is left to
 `store.comparisons` and `preservation.copies.tables`.
 """
@@ -26,6 +29,9 @@ from nsync.store.sql import direct, named_values
 from nsync.store.sql.bound_rows import BoundQuery, same
 from nsync.store.sql.long_keys import name_column
 from nsync.store.sql.queries import chunks
+
+AUDIT_MARK = 1 << 32
+"""More than the changes that a row can get between two saves."""
 
 _KEY = ("scope", "name")
 _QUEUES = (schema.sums, schema.comparison, schema.dataset)
@@ -86,6 +92,10 @@ class DueQueue:
         """Marks all rows that meet the conditions."""
         connection.execute(update(self._table).where(*conditions).values(due=self._table.c.due + 1))
 
+    def renew_all(self, connection: Connection) -> None:
+        """Makes all rows due, without saying that they have changed."""
+        connection.execute(update(self._table).values(due=self._table.c.due + AUDIT_MARK))
+
     def take(self, connection: Connection, most: int) -> list[DueRow]:
         """Returns the due rows that have waited longest."""
         columns = self._table.c
@@ -110,6 +120,11 @@ class DueQueue:
         outdated = {row.did for row in results} - done
         self._postpone.run(connection, _keys(outdated), ms=now_ms)
         return done
+
+
+def has_changed(due: Any) -> Any:
+    """Tells whether a change has marked a row. `due` is its value, or the column."""
+    return due % AUDIT_MARK != 0
 
 
 class QueueLengths(NamedTuple):

@@ -125,6 +125,8 @@ class PublicDataset(NamedTuple):
     """0 if it was never counted."""
     spoilt: int = 0
     """Of how many files every replica was found bad."""
+    is_only_audited: bool = False
+    """Tells whether it is due only since an audit renews all counts."""
 
     @property
     def verified_copies(self) -> int:
@@ -284,7 +286,9 @@ class CopySum(NamedTuple):
 def by_home(connection: Connection, changed: Collection[Did] = ()) -> list[CopySum]:
     """Sums up all public datasets by their home and their number of copies. Those that are due,
     incomplete, in an incomplete container or among `changed` are not settled."""
-    incomplete_digests = select(_ROW.digest).where(_IS_SAME, _COMPARED.cause.in_(_CAUSES)).correlate(None)
+    # With wrong statistics, a join would compare each dataset with each collection.
+    its_digest = select(_ROW.digest).where(_IS_SAME).correlate(schema.comparison).scalar_subquery()
+    incomplete_digests = select(its_digest).where(_COMPARED.cause.in_(_CAUSES))
     their_datasets = select(_IN.dataset).where(_IN.container.in_(incomplete_digests))
     unsettled_if = [_ROW.due > 0, _ROW.digest.in_(incomplete_digests), _ROW.digest.in_(their_datasets)]
     if changed:
@@ -413,6 +417,7 @@ def _dataset(row: Row[Any]) -> PublicDataset:
         did_type=row.type,
         home=row.home,
         is_due=row.due > 0,
+        is_only_audited=row.due > 0 and not due.has_changed(row.due),
         files=row.files,
         bytes=row.bytes,
         copies=row.copies,

@@ -13,7 +13,8 @@ and runs:
     mark_drained   the names that a drain has read, whose rows users may have changed
 
 The other functions are for causes that are in neither list. All marks are written in the
-transaction of their cause.
+transaction of their cause. The same lists tell the search for exposed data of links between two
+homes (`crossings_noted`).
 
 A new reader of the outbox must add what it has read to the drained names (`drained_names`);
 tests/rucio_bridge/capture/test_stale.py compares the marks. No other code may mark, with two
@@ -38,12 +39,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from sqlalchemy import select, text
+from sqlalchemy import Connection, select, text
 
 from nsync.core.catalogue.entries import DidEntry, values_without_inventory
 from nsync.core.catalogue.inventory import inventory_author, is_compared
 from nsync.core.namespace import fields
-from nsync.core.namespace.keys import Did, Fact
+from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, did_of
 from nsync.core.namespace.sheets import SheetParent
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import opendata, scope_names
@@ -56,9 +57,11 @@ from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.store import comparisons, schema
 from nsync.store.catalogue.changes import ChangedEntries
 from nsync.store.due import COMPARISONS, COUNTS, add_to_counts, recount_all
+from nsync.store.sql import named_values
 from nsync.store.sql.queries import chunks
 
 _KINDS = (fields.SCOPE, fields.RSE, fields.DID, fields.ATTACHMENT, fields.CONSTITUENT, fields.REPLICA)
+_CROSSINGS = "links between homes"
 
 
 # ---- the two lists
@@ -107,6 +110,8 @@ class _Marks:
         self._tx = tx
         self.ranges = ChangedRanges(tx)
         self.ancestors = PublicAncestors(tx.session)
+        self._linked_scopes: set[tuple[str, str]] = set()
+        """The scopes of the parent and the child of each link."""
         self._with_new_inventory: set[Did] = set()
         self._restated: dict[Did, str] = {}
         """The types of the collections whose inventory has changed."""
@@ -117,6 +122,8 @@ class _Marks:
         """Adds the ranges in which these facts are summed, and the public DIDs above them."""
         self.ranges.add(facts)
         self.ancestors.add(facts)
+        links = (fact for fact in facts if isinstance(fact, (Attachment, Constituent)))
+        self._linked_scopes.update((did_of(link).scope, link.child.scope) for link in links)
 
     def add_sheet(self, scope: str, parents: Sequence[SheetParent], names: Sequence[str]) -> None:
         """Adds the ranges in which the files `names` are summed, and the public DIDs above them.
@@ -124,6 +131,7 @@ class _Marks:
         dids = [parent.did for parent in parents]
         self.ranges.add_sheet(scope, dids, names)
         self.ancestors.add(dids)
+        self._linked_scopes.update((did.scope, scope) for did in dids)
 
     def add_entries(self, part: ChangedEntries) -> None:
         """Adds changed entries. A new inventory concerns only comparisons, and none at the instance
@@ -152,6 +160,8 @@ class _Marks:
         comparisons.add(connection, [did for did, kind in self.public.items() if kind != fields.FILE])
         COUNTS.mark(connection, self.ancestors.counted)
         add_to_counts(connection, self._tx.charter, self.public)
+        if any(self._tx.inheritance.crosses(*scopes) for scopes in self._linked_scopes):
+            _note_crossing(self._tx)
 
     def _containers_of_others(self) -> set[Did]:
         """Returns the containers that are judged by a changed inventory: those with its collection,
@@ -165,6 +175,15 @@ class _Marks:
         if all(tx.charter.is_home(tx.me, did.scope) for did in self._restated):
             return {did for did in above.compared if not tx.charter.is_home(tx.me, did.scope)}
         return above.compared
+
+
+def crossings_noted(connection: Connection) -> int:
+    """Returns a number that grows whenever a link between two homes may have changed."""
+    return int(named_values.read(connection, _CROSSINGS) or 0)
+
+
+def _note_crossing(tx: RucioTransaction) -> None:
+    named_values.write(tx.connection, _CROSSINGS, b"%d" % (crossings_noted(tx.connection) + 1))
 
 
 # ---- other causes that concern some DIDs
@@ -252,12 +271,13 @@ def mark_not_complete(tx: RucioTransaction) -> None:
 
 def renew_all(tx: RucioTransaction) -> None:
     """Marks all sums, and all collections that are PUBLIC in this Rucio or in the catalogue.
-    Readers go on using the stored sums meanwhile."""
-    comparisons.mark_all_due(tx.connection)
-    recount_all(tx.connection)
-    comparisons.add(
-        tx.connection, [did for did, kind in opendata.public_dids(tx.connection).items() if kind != fields.FILE]
-    )
+    Readers go on using the stored results, until the node finds that their sums have changed."""
+    COMPARISONS.renew_all(tx.connection)
+    COUNTS.renew_all(tx.connection)
+    _note_crossing(tx)
+    public = opendata.public_dids(tx.connection)
+    add_to_counts(tx.connection, tx.charter, public)
+    comparisons.add(tx.connection, [did for did, kind in public.items() if kind != fields.FILE])
     named = select(schema.did.c.scope, schema.did.c.name).where(text("type IN ('C', 'D')"))
     collections = [Did(*row) for row in tx.session.execute(named)]
     sums.renew_all(tx.connection, collections)
@@ -269,6 +289,6 @@ def renew_all(tx: RucioTransaction) -> None:
 def begin_sums(tx: RucioTransaction) -> None:
     """Marks everything if the sums must be made anew."""
     if sums.must_begin_again(tx.connection):
-        sums.mark_all(tx.connection)
+        mark_all(tx)
         renew_all(tx)
         sums.note_begun(tx.connection)

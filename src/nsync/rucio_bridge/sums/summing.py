@@ -78,6 +78,8 @@ class Renewed(NamedTuple):
     """All ranges of each parent of which any was read."""
     unshared: Collection[Did]
     """The parents that are marked, and were not read since they are not shared."""
+    changed_unnoticed: Collection[Did]
+    """The parents in which an audit has found a change that nothing had marked."""
 
 
 class _Reread(NamedTuple):
@@ -119,6 +121,7 @@ class Sums:
         self._ends_s = time.monotonic() + read_s_max
         self._ranges: dict[Did, list[SummedRange]] = {}
         self._prefixes_by_scope: dict[str, list[str]] = {}
+        self._changed_unnoticed: set[Did] = set()
 
     def of(self, parents: Mapping[Did, str], way: Optional[str] = None) -> dict[Did, list[RangeSums]]:
         """Returns the sums of parents, which are given with their types. With `way`, each has that
@@ -185,7 +188,7 @@ class Sums:
     def renewed(self) -> Renewed:
         """Returns the ranges that were read so far."""
         read = {did: ranges for did, ranges in self._ranges.items() if not all(summed.is_saved for summed in ranges)}
-        return Renewed(read, ())
+        return Renewed(read, (), self._changed_unnoticed)
 
     def stored_rse_ids(self, parents: Collection[Did]) -> dict[Did, set[str]]:
         """Returns the RSEs at which each parent had a replica when its sums were stored."""
@@ -287,6 +290,8 @@ class Sums:
             publishers=self._publishers_for(old.span.parent, placements),
             has_hidden_links=any(child.hidden_in for child in children),
         )
+        if old.before_audit is not None and old.before_audit.amounts != sums.amounts:
+            self._changed_unnoticed.add(old.span.parent)
         return SummedRange(old.span, sums, is_valid=True, versions=old.versions)
 
     def _counted(self, parent: Did, children: list[ChildDid]) -> list[ChildDid]:

@@ -54,6 +54,8 @@ class SummedRange(NamedTuple):
     versions: frozenset[RowVersion] = frozenset()
     """The rows from which it was loaded, split or joined."""
     is_saved: bool = False
+    before_audit: Optional[RangeSums] = None
+    """The stored sums, if they were left out since an audit has made them due."""
 
 
 # ---- marking
@@ -182,11 +184,12 @@ def load(
         end = later_ranges[-1].span.start if later_ranges else None
         span = Span(parent, tuple(start), end)
 
+        stored = None if encoded is None else values.decode(encoded)
         is_due_by_audit = marks and not is_changed
-        sums = None if encoded is None or (renews and is_due_by_audit) else values.decode(encoded)
+        sums, before_audit = (None, stored) if renews and is_due_by_audit else (stored, None)
         is_valid = not is_changed and (scope, name, *start) not in changed
         versions = frozenset([RowVersion(span.start, marks, saved_ms, tuple(rse_ids.split()))])
-        later_ranges.append(SummedRange(span, sums, is_valid, versions, is_saved=True))
+        later_ranges.append(SummedRange(span, sums, is_valid, versions, is_saved=True, before_audit=before_audit))
     # A parent without rows has one range of all names, which is still to be read.
     return {did: ranges[::-1] or [SummedRange(Span(did))] for did, ranges in backwards.items()}
 

@@ -116,6 +116,11 @@ class RangeSums(NamedTuple):
         """Returns the RSEs with a replica."""
         return {at.rse_id for placement in self.placements for at in placement.replicas}
 
+    @property
+    def amounts(self) -> tuple[int, dict[Placement, tuple[int, int]]]:
+        """Returns what readers count: the links, and the files and bytes of each placement."""
+        return self.links, {placement: (amount.files, amount.bytes) for placement, amount in self.placements.items()}
+
 
 def joined(first: RangeSums, second: RangeSums) -> RangeSums:
     """Returns the sums of two ranges as one."""

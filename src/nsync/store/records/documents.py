@@ -45,11 +45,11 @@ def published_documents(catalogue: Catalogue, dids: Collection[Did]) -> Iterator
 
 
 def shortfalls(
-    connection: Connection, catalogue: Catalogue, amounts: Mapping[Did, tuple[int, int]]
+    connection: Connection, catalogue: Catalogue, amounts: Mapping[Did, tuple[int, int]], for_readers: bool = False
 ) -> Iterator[tuple[Did, str]]:
     """Yields what PUBLIC datasets with these files and bytes lack of what their documents state. It
     reads no document of one that was found complete."""
-    verdicts = comparisons.verdicts(connection, amounts)
+    verdicts = comparisons.verdicts(connection, amounts, for_readers)
     unsure = sorted(did for did, verdict in verdicts.items() if verdict.state != comparisons.COMPLETE)
     for did, document in published_documents(catalogue, unsure):
         if lacking := shortfall(document, *amounts[did]):

@@ -24,6 +24,7 @@ from nsync.rucio_access.tables.metadata import DIDS
 from nsync.rucio_access.tables.scope_names import stored_swaps
 from nsync.rucio_access.tables.visibility import common_scope_of, is_shared
 from nsync.store import comparisons, schema
+from nsync.store.due import has_changed
 from nsync.store.sql import time_budget
 
 KEYS = ("length", "bytes", "events")
@@ -83,7 +84,7 @@ class Totals:
         files = select(compared.files).where(
             compared.scope == common_scope_of(DIDS.c.scope, self._swaps),
             compared.name == name,
-            compared.due == 0,
+            ~has_changed(compared.due),
             compared.cause.in_(_AS_PUBLISHED),
         )
         return or_(DIDS.c.did_type == DIDType.FILE, DIDS.c.length == files.correlate(DIDS).scalar_subquery())

@@ -43,7 +43,7 @@ def mark_incomplete(view: PublicView, hits: Sequence[dict[str, Any]]) -> None:
     view.sums_s_max = COUNTING_S_MAX
     dids = [Did(view.rename(hit["scope"]), hit["name"]) for hit in hits]
     public = {did for did, hit in zip(dids, hits) if hit["did_type"] != "FILE" and hit["state"] == PUBLIC}
-    verdicts = comparisons.verdicts(view.session.connection(), public)
+    verdicts = comparisons.verdicts(view.session.connection(), public, for_readers=True)
     causes = {did: verdicts.get(did, comparisons.IS_DUE).cause for did in public}
     compared = {did for did, cause in causes.items() if cause != comparisons.DUE}
     hides = hides_parts(view, compared)

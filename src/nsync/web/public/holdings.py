@@ -194,7 +194,8 @@ def _shortfall(view: PublicView, located: Located, document: Any) -> Optional[st
     if located.did_type == fields.CONTAINER:
         inside = view.collections_in(located.did)
         of_containers = completeness.container_shortfalls(view.catalogue, view.sums.of(inside), inside, located.did)
-        for did, its_lack in chain(shortfalls(view.session.connection(), view.catalogue, amounts), of_containers):
+        of_datasets = shortfalls(view.session.connection(), view.catalogue, amounts, for_readers=True)
+        for did, its_lack in chain(of_datasets, of_containers):
             home = view.charter.home(did.scope)
             whose = "" if home is None else f", whose owner is {home.name},"
             return f"{view.rename(did.scope)}:{did.name} in it{whose} has {its_lack}"
@@ -212,7 +213,7 @@ def _missing(view: PublicView, located: Located) -> Optional[str]:
     around = {*located.within, *completeness.records_around(view.sums.tx, did, inside)}
     # These may be far larger, or very many. So only those are counted that may be incomplete.
     others = (around | inside) - {did}
-    verdicts = comparisons.verdicts(view.session.connection(), others)
+    verdicts = comparisons.verdicts(view.session.connection(), others, for_readers=True)
     unsure = {other for other, verdict in verdicts.items() if verdict.state != comparisons.COMPLETE}
     records = {did, *unsure, *(around - verdicts.keys())}
     for record, (stated, _) in completeness.inventories(view.catalogue, records).items():
@@ -268,7 +269,7 @@ def counts(view: PublicView, located: Located) -> list[PublicDataset]:
     elif located.did_type == fields.CONTAINER:
         types = dict.fromkeys(counting.visibility.below(located.did), fields.DATASET)
     stored = copies.of(view.session.connection(), view.sums.same_as_stored(types)) if _is_current(view) else {}
-    settled = {did: dataset for did, dataset in stored.items() if not dataset.is_due}
+    settled = {did: dataset for did, dataset in stored.items() if not dataset.is_due or dataset.is_only_audited}
     rest = {did: kind for did, kind in types.items() if did not in settled}
     return [*settled.values(), *(counting.count(rest).values() if rest else ())]
 
