@@ -46,3 +46,57 @@ def counting(instance, tables=OF_RUCIO, query=READ):
     finally:  # later tests use the same engine
         for name in ("before_cursor_execute", "commit", "rollback"):
             event.remove(instance.engine, name, note)
+
+
+STATISTICS = {
+    "none": ["DELETE FROM pg_statistic", "UPDATE pg_class SET reltuples = -1, relpages = 0 WHERE {ours}"],
+    "right": ["ANALYZE"],
+    # A vacuum notes this of a table that a rollback or a deletion has left empty.
+    "pages, but no rows": [
+        "DELETE FROM pg_statistic",
+        "UPDATE pg_class SET reltuples = 0, relpages = pg_relation_size(oid) / 8192 WHERE {ours}",
+    ],
+}
+_OURS = "relkind IN ('r', 'i') AND relnamespace = CAST(current_schema() AS regnamespace)"
+_READ_BY_TABLE = """
+    SELECT t.relname, max(seq_tup_read) + coalesce(sum(idx_tup_read), 0)
+    FROM pg_stat_user_tables t LEFT JOIN pg_stat_user_indexes USING (relid)
+    WHERE t.schemaname = current_schema() GROUP BY 1
+    """
+
+
+def set_statistics(instance, kind):
+    """Gives all tables one kind of STATISTICS."""
+    with instance.engine.begin() as connection:
+        for statement in STATISTICS[kind]:
+            connection.exec_driver_sql(statement.format(ours=_OURS))
+
+
+def drop_key_to_replicas(instance):
+    """To check Rucio's key from `sources`, PostgreSQL looks for each deleted replica. With "pages,
+    but no rows" it reads all replicas of the RSE for that, whoever deletes one."""
+    instance.edit('ALTER TABLE sources DROP CONSTRAINT "SOURCES_REPLICA_FK"')
+
+
+class TableReads:
+    """Counts the rows that all sessions of an instance read, in any thread and by any driver call.
+    Make it before a connection leaves the pool for good, and ask it while no session is busy."""
+
+    def __init__(self, instance):
+        self._instance, self._sessions, self._before = instance, set(), Counter()
+        event.listen(instance.engine, "checkout", self._note)
+
+    def _note(self, session, *_):
+        self._sessions.add(session)
+
+    def close(self):
+        event.remove(self._instance.engine, "checkout", self._note)
+
+    def since_last(self):
+        """Returns how many rows of each table were read since the last call."""
+        for session in self._sessions:
+            if not session.closed:
+                session.pgconn.exec_(b"SELECT pg_stat_force_next_flush()")
+        before = self._before
+        self._before = Counter({table: int(rows) for table, rows in self._instance.query(_READ_BY_TABLE)})
+        return self._before - before

@@ -189,7 +189,7 @@ class PartStore:
                 case.values[AT + rse_id] = ((path or "").lstrip("/"), _STATES[state])
 
     def _read_parts(self, by_name: _CasesByName, created_at: Mapping[Any, datetime]) -> None:
-        rows = look_up(self._session, _PART, _PARTS, AT_ROW, created_at)
+        rows = look_up(self._session, _PART, "nsync_imported_part c", AT_ROW, created_at)
         for scope, name, item, since, source, packed, is_attached, is_listed in rows:
             if since < created_at[scope, name]:
                 continue  # the part describes an earlier DID of this name, which was deleted
@@ -273,8 +273,9 @@ _SORTED = text(
     ORDER BY turn, scope COLLATE "C", name COLLATE "C", item_index
     """
 )
-_PART = "c.scope, c.name, c.item, c.since, i.source, c.stated, c.is_attached, c.is_listed"
-_PARTS = "nsync_imported_part c JOIN nsync_imported i ON i.id = c.item"
+_SOURCE = "(SELECT source FROM nsync_imported i WHERE i.id = c.item)"
+"""With a join, PostgreSQL may begin with the items, and read all their parts for each name."""
+_PART = f"c.scope, c.name, c.item, c.since, {_SOURCE}, c.stated, c.is_attached, c.is_listed"
 _PUT = text(
     f"""
     INSERT INTO nsync_imported_part SELECT * FROM {_CHANGED.name} ON CONFLICT (scope, name, item) DO UPDATE

@@ -25,7 +25,8 @@ NAMED_MAX = 50
 """How many collections a message names. It counts the others."""
 
 _DID, _CHILD = ("c.scope", "c.name"), ("c.child_scope", "c.child_name")
-_LASTING = "(SELECT * FROM replicas WHERE CAST(state AS VARCHAR(1)) = 'A' AND tombstone IS NULL) c"
+_LASTING = "(SELECT * FROM replicas WHERE CAST(state AS VARCHAR(1)) = 'A' AND (tombstone IS NULL) IS TRUE) c"
+"""Neither condition fits an index, which wrong statistics could prefer to that of the names."""
 
 
 def of(session: Session, lost: Collection[Did] = (), shrinking: Collection[Did] = ()) -> set[Did]:
