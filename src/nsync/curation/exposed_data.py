@@ -5,8 +5,10 @@
     listed    DIDs that are not public, and lie in a public collection of another home. Rucio's own
               public route lists them, unless nsync is loaded in its server.
 
-The search reads all shared collections. So the node runs it without a lock and stores the first
-cases, and `nsync status` only looks at those again.
+Each case has a link between two homes, and few collections have one. The node looks for these
+among all shared collections when it starts, when such a link has changed, and after a full audit.
+After any other change it searches only those that it has found. It takes no lock and stores the
+first cases, and `nsync status` only looks at those again.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.rucio_access.database import RucioDatabase, RucioTransaction
 from nsync.rucio_access.tables.content_links import CONTENT, INTO_OTHER_SCOPES, links_from
 from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge.capture import stale
 from nsync.store import schema
 from nsync.store.inheritance import ContentLink
 from nsync.store.sql import named_values
@@ -65,10 +68,24 @@ class ExposedData(NamedTuple):
 # ---- searching
 
 
-def search(tx: RucioTransaction) -> ExposedData:
-    """Reads all cases. The map of scopes must be in effect."""
+def linked_collections(tx: RucioTransaction) -> set[Did]:
+    """Returns the collections at which a case can begin: own ones without a state that a foreign
+    one has ever contained, and all that contain a DID of another home."""
     named = select(schema.did.c.scope, schema.did.c.name).where(text("type IN ('C', 'D')"))
     collections = [Did(*row) for row in tx.connection.execute(named)]
+    linked: set[Did] = set()
+    with using_indexes(tx.connection):
+        for some in chunks([did for did in collections if _is_own(tx, did)]):
+            linked.update(link.child for link in _stated_by_others(tx, some))
+        for links in links_from(tx.session, INTO_OTHER_SCOPES, collections):
+            linked.update(link.parent for link in _crossing(tx, links))
+    return linked
+
+
+def search(tx: RucioTransaction, linked: Optional[Collection[Did]] = None) -> ExposedData:
+    """Reads all cases. `linked` has the `linked_collections`, if they are known. The map of scopes
+    must be in effect."""
+    collections = sorted(linked_collections(tx) if linked is None else linked)
     leaked: dict[Did, Did] = {}
     listed: list[ExposedDid] = []
     with using_indexes(tx.connection):
@@ -77,14 +94,17 @@ def search(tx: RucioTransaction) -> ExposedData:
             leaked.update(_leaked_through(tx, _stated_by_others(tx, some)))
         # What foreign collections contain now, by Rucio's rows.
         for links in links_from(tx.session, INTO_OTHER_SCOPES, collections):
-            inheritance = tx.inheritance
-            crossing = {link for link in links if inheritance.crosses(link.parent.scope, link.child.scope)}
-            blocked = crossing - inheritance.passing(crossing)
+            crossing = _crossing(tx, links)
+            blocked = crossing - tx.inheritance.passing(crossing)
             leaked.update(_leaked_through(tx, [link for link in blocked if _is_own(tx, link.child)]))
             if len(listed) < CASES_MAX:
                 listed += still_listed(tx, [ExposedDid(link.child, link.parent) for link in sorted(blocked)])
     first = [ExposedDid(did, leaked[did]) for did in sorted(leaked)[:CASES_MAX]]
     return ExposedData(first, len(leaked) - len(first), listed[:CASES_MAX])
+
+
+def _crossing(tx: RucioTransaction, links: Iterable[Attachment]) -> set[Attachment]:
+    return {link for link in links if tx.inheritance.crosses(link.parent.scope, link.child.scope)}
 
 
 def _stated_by_others(tx: RucioTransaction, collections: Collection[Did]) -> set[Attachment]:
@@ -204,7 +224,9 @@ class ExposureSearch:
     def __init__(self, database: RucioDatabase, threads: JobThreads) -> None:
         self._database = database
         self._threads = threads
-        self._searched_ops: Optional[int] = None
+        self._searched: Optional[tuple[int, int]] = None
+        """How many ops were applied and how many crossings were noted at the last search."""
+        self._linked: set[Did] = set()
 
     def job(self) -> Job:
         """Returns the job."""
@@ -212,21 +234,24 @@ class ExposureSearch:
 
     async def _step(self) -> Pause:
         began_s = time.monotonic()
-        ops, changed = await self._threads.run(self._read)
+        searched, changed = await self._threads.run(self._read)
         took_s = time.monotonic() - began_s
         if changed is not None:
             await self._threads.write(self._write, changed)
-        self._searched_ops = ops
+        self._searched = searched
         return Pause(max(LOOK_S, REST_TIMES * took_s))
 
-    def _read(self) -> tuple[Optional[int], Optional[ExposedData]]:
-        """Returns how many ops are applied, and the result if it is a new one."""
+    def _read(self) -> tuple[Optional[tuple[int, int]], Optional[ExposedData]]:
+        """Returns the new value of `_searched`, and the result if it is a new one."""
         with self._database.reading() as tx:
             ops = tx.connection.scalar(select(func.coalesce(func.sum(schema.branch.c.applied), 0)))
-            if ops == self._searched_ops or not self._database.is_known(tx):
-                return self._searched_ops, None
-            result = search(tx)
-            return ops, None if result == stored(tx.connection) else result
+            crossings = stale.crossings_noted(tx.connection)
+            if (ops, crossings) == self._searched or not self._database.is_known(tx):
+                return self._searched, None
+            if self._searched is None or crossings != self._searched[1]:
+                self._linked = linked_collections(tx)
+            result = search(tx, self._linked)
+            return (ops, crossings), None if result == stored(tx.connection) else result
 
     @retried
     def _write(self, result: ExposedData) -> None:

@@ -1,12 +1,14 @@
 """Tests that `nsync status` names what another member's collection has exposed (R5.9)."""
 
-from contextlib import contextmanager
+import asyncio
+from contextlib import closing, contextmanager
 
 import pytest
 
 from nsync.core.namespace.keys import Did
 from nsync.curation import exposed_data
 from nsync.instance import rucio_server
+from nsync.instance.jobs import JobThreads
 from nsync.store.inheritance import Inheritance
 from tests.support.bridge.curating import status
 from tests.support.bridge.foreign_links import audit, collection, container, files, make_public, suspend
@@ -95,6 +97,27 @@ def test_data_that_the_home_had_shared_by_itself_are_not_named(sqlite_pair):
     settle(sqlite_pair)
     assert WORK in atlas.catalogue()
     assert search(atlas).leaked == []
+
+
+def test_the_job_finds_what_a_later_link_or_state_exposes(sqlite_pair):
+    atlas, cms = sqlite_pair
+
+    def listed_after_a_step():
+        settle(sqlite_pair)
+        asyncio.run(job.step())
+        with atlas.engine.connect() as connection:
+            return exposed_data.stored(connection).listed
+
+    with closing(JobThreads()) as threads:
+        job = exposed_data.ExposureSearch(atlas.bridge.database, threads).job()
+        collection(atlas, WORK, files(atlas, "atlas", "f"))
+        assert listed_after_a_step() == []
+        container(cms, MIX, [WORK])
+        assert listed_after_a_step() == []
+        make_public(cms, MIX)
+        assert listed_after_a_step() == [(WORK, MIX)]
+        make_public(atlas, WORK)
+        assert listed_after_a_step() == []
 
 
 def test_a_server_without_nsync_is_told_what_rucio_lists(either, monkeypatch):

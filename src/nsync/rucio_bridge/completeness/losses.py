@@ -112,10 +112,11 @@ def first_taken(session: Session, container: Did) -> Optional[tuple[Did, bool]]:
 
 def unavailable_at(session: Session, file: Did) -> Optional[str]:
     """Returns an RSE at which the replica of a file is UNAVAILABLE, and not left to the reaper."""
-    replicas = """
-        replicas r JOIN rses e ON e.id = r.rse_id AND r.state = 'U' AND (r.tombstone IS NULL OR r.lock_cnt > 0)
-        """
-    rows = look_up(session, "e.rse", replicas, ("r.scope", "r.name"), [names_of(file)])
+    # With a join, or without the cast, wrong statistics could lead to the index by RSE or state.
+    is_unavailable = "CAST(state AS VARCHAR(1)) = 'U' AND (tombstone IS NULL OR lock_cnt > 0)"
+    replicas = f"(SELECT * FROM replicas WHERE {is_unavailable}) r"
+    rse_name = "(SELECT rse FROM rses WHERE id = r.rse_id)"
+    rows = look_up(session, rse_name, replicas, ("r.scope", "r.name"), [names_of(file)])
     return min((rse for (rse,) in rows), default=None)
 
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection
+from typing import Optional
 
 from rucio.db.sqla.constants import ReplicaState
 from sqlalchemy import text
@@ -30,12 +31,13 @@ from nsync.store.sql.transactions import retried
 LOG = logging.getLogger(__name__)
 
 
-def find(database: RucioDatabase) -> list[Did]:
-    """Returns the open data on which the reaper fails. It takes no lock."""
+def find(database: RucioDatabase, replicas_max: Optional[int]) -> list[Did]:
+    """Returns the open data on which the reaper fails, by the first so many of the replicas that it
+    has taken, or by all. It takes no lock."""
     with database.reading() as tx, using_indexes(tx.connection):
         if not database.is_known(tx) or erasing.has_cascade(tx.connection):
             return []
-        return erasing.reaped_open_data(tx.rows, _concerned(tx))
+        return erasing.reaped_open_data(tx.rows, _concerned(tx, replicas_max))
 
 
 @retried
@@ -47,15 +49,17 @@ def free(database: RucioDatabase, stuck: Collection[Did]) -> None:
         LOG.warning("deleted the open data of what the reaper is erasing: %s", some_of(sorted(map(str, freed))))
 
 
-def _concerned(tx: RucioTransaction) -> set[Did]:
+def _concerned(tx: RucioTransaction, replicas_max: Optional[int]) -> set[Did]:
     """Returns the foreign or withdrawn files that the reaper is erasing, with their members and all
     that contains them."""
     scope, name = as_in_nsync(tx.session, "p.scope", "p.name")
     was_shared = has_row("nsync_did", "n", f"n.scope = {scope} AND n.name = {name}")
     is_withdrawn = has_row("nsync_withdrawn", "n", same("n", "scope", "name", of="p"))
+    limit = "" if replicas_max is None else f"LIMIT {replicas_max}"
     query = f"""
-        SELECT p.scope, p.name, {is_shared_sql(tx.session, "p.scope", "p.name")} FROM replicas p
-        WHERE p.state = '{ReplicaState.BEING_DELETED.value}' AND ({was_shared} OR {is_withdrawn})
+        SELECT p.scope, p.name, {is_shared_sql(tx.session, "p.scope", "p.name")}
+        FROM (SELECT scope, name FROM replicas WHERE state = '{ReplicaState.BEING_DELETED.value}' {limit}) p
+        WHERE {was_shared} OR {is_withdrawn}
         """
     taken = {Did(external(scope), name): is_shared for scope, name, is_shared in tx.session.execute(text(query))}
     files = [did for did, is_shared in taken.items() if not (is_shared and tx.charter.is_home(tx.me, did.scope))]
