@@ -35,12 +35,13 @@ def is_lasting_sql(rule: str) -> str:
 def has_lasting_copy_sql(file: str, rules: str = "TRUE", unlocked: str = "TRUE") -> str:
     """Returns the condition that a file has an available replica `p` which stays: it is locked by a
     lasting rule `q` for which `rules` holds, or has no lock and no tombstone while `unlocked`
-    holds."""
+    holds, or is imported. An import counts one lock that no rule has, and that never ends."""
     rule_lasts = has_row("rules", "q", f"q.id = k.rule_id AND {is_lasting_sql('q')} AND {rules}")
     is_held = has_row("locks", "k", f"{same('k', 'scope', 'name', 'rse_id', of='p')} AND {rule_lasts}")
     is_left_alone = f"coalesce(p.lock_cnt, 0) = 0 AND p.tombstone IS NULL AND {unlocked}"
+    is_imported = f"p.lock_cnt > (SELECT count(*) FROM locks n WHERE {same('n', 'scope', 'name', 'rse_id', of='p')})"
     is_available = f"{same('p', 'scope', 'name', of=file)} AND CAST(p.state AS VARCHAR(1)) = 'A'"
-    return has_row("replicas", "p", f"{is_available} AND (({is_left_alone}) OR {is_held})")
+    return has_row("replicas", "p", f"{is_available} AND (({is_left_alone}) OR {is_held} OR {is_imported})")
 
 
 def is_kept_sql(file: str) -> str:
