@@ -20,6 +20,7 @@ from nsync.monitoring.checks.outages import Address
 from nsync.rucio_access.tables.rse_names import SOURCE
 from nsync.testbed.layout import free_ports
 from nsync.transport.http import tls
+from tests.support.bridge.held_files import exchange, holders
 from tests.support.bridge.storage import add_rse, protocol, set_attribute
 from tests.support.databases.instances import EXPRESSION
 from tests.support.programs import storage_servers
@@ -55,6 +56,24 @@ def test_any_answer_but_an_outage_counts_as_up_and_nothing_else_is_sent(tmp_path
         found = {status: reach(f"http://127.0.0.1:{server.server_port}/{status}").state for status in expected}
     assert found == expected
     assert server.asked == [(f"/{status}", {"host", "accept-encoding", "user-agent", "connection"}) for status in found]
+
+
+def test_a_storage_is_down_if_it_has_none_of_the_files_that_it_is_asked_for(sqlite_pair):
+    with holders(sqlite_pair) as (home, _):
+        at = home.instance
+        names = [name for dataset in "abcd" for name in home.publish(dataset, 1)]
+        home.put(["private"], scope="atlas.private")
+        exchange(home)
+        me = replace(at.bridge.me, url="http://127.0.0.1:8440", rucio=None)
+        settings = PublicSettings(me, at.bridge.charter, (), {}, EXPRESSION, None, 5.0, probe_interval_s=30.0)
+        with at.engine.connect() as connection:
+            wanted = outages.targets(connection, settings, DIRECT)
+        states = []
+        for name in names[:3]:
+            states.append(outages.probe(wanted)["SE"].state)
+            del home.shelf.files["SE", name]
+        assert (states, outages.probe(wanted)["SE"].state) == ([UP, UP, UP], DOWN)
+        assert {name for _, _, name in home.shelf.asked} == set(names[:3])
 
 
 @pytest.mark.parametrize(

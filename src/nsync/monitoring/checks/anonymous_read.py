@@ -103,15 +103,24 @@ def _first_byte_problem(url: str) -> Optional[str]:
         return _after_failure(url, error).reason
 
 
-def reach(url: str, proxy: Optional[str] = None) -> Reach:
-    """Tells whether a server or storage answers at all. It follows no redirect."""
+def reach(url: str, proxy: Optional[str] = None, files: Sequence[str] = ()) -> Reach:
+    """Tells whether a server or storage answers at all. It follows no redirect.
+
+    `files` are the addresses of files that a web storage should have. It is down if it has none of
+    them, since a server goes on answering when its disk is not mounted.
+    """
     try:
         if urlsplit(url).scheme in XROOTD_SCHEMES:
             _greet_xrootd(url)
             return Reach(UP)
-        status, _ = _ask("HEAD", url, {}, proxy)
+        for asked in files or [url]:
+            status, _ = _ask("HEAD", asked, {}, proxy)
+            if status != HTTPStatus.NOT_FOUND:
+                break
     except (OSError, HTTPException, ValueError) as error:
         return _after_failure(url, error)
+    if files and status == HTTPStatus.NOT_FOUND:
+        return Reach(DOWN, f"it answers 404 (not found) for files that Rucio lists there, such as {files[0]}")
     return Reach(DOWN, f"{url} answers {status}") if status in _OUT_OF_SERVICE else Reach(UP)
 
 

@@ -1,8 +1,8 @@
 """Finds that this site's own Rucio server or shared storage is down.
 
 The node probes them (node/probing.py) and stores what it finds, so `status` and the dashboard call
-nobody. `doctor` probes them itself. A probe asks only whether something answers: one that wants a
-login is up.
+nobody. `doctor` probes them itself. A probe asks whether something answers, and whether a web
+storage finds a shared file. One that wants a login is up.
 """
 
 from __future__ import annotations
@@ -10,7 +10,8 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import NamedTuple, Optional, Union
 from urllib.parse import urlsplit
 
@@ -19,17 +20,23 @@ from sqlalchemy.orm import Session
 
 from nsync.common.net import EgressProxy
 from nsync.core.namespace import storage
+from nsync.core.namespace.keys import Did
 from nsync.errors import some_of
 from nsync.instance import config
 from nsync.instance.checks import NAMED_MAX, Fault, Subject
 from nsync.instance.config import PublicSettings
 from nsync.monitoring.checks import anonymous_read
 from nsync.monitoring.checks.anonymous_read import DOWN, UNCHECKED, UP, Reach
+from nsync.records.pfn import WEB_SCHEMES
+from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.host.sidecar import is_sidecar
-from nsync.rucio_access.tables import rse_rows
-from nsync.rucio_access.tables.rows import Rows
+from nsync.rucio_access.tables import rse_rows, scope_names
+from nsync.rucio_access.tables.lookup import external, look_up, names_of
+from nsync.rucio_access.tables.rows import RSE_ID, Rows
 from nsync.rucio_access.tables.rse_names import SOURCE
-from nsync.rucio_bridge.storage import offers
+from nsync.rucio_access.tables.rse_rows import LocalRse
+from nsync.rucio_bridge.storage import offers, readable
+from nsync.rucio_bridge.sums import AVAILABLE, PRIVATE, FileSum, Placement, Sums, files_in, parents_at
 from nsync.store.peers import running_nodes
 from nsync.store.sql import named_values
 from nsync.transport.http.tls import is_loopback
@@ -40,6 +47,8 @@ NOT_READ = "not read"
 """The state of a tape, and of an RSE that is closed for reading. No reader expects an answer."""
 ADDRESSES_MAX = 64
 """Limits the addresses of one round. Each has a thread, so that none waits for a frozen one."""
+FILES_MAX = 3
+"""For how many files a storage is asked, so that one lost file is not taken for an outage."""
 
 _STORED = "probes of the nodes"
 
@@ -52,6 +61,8 @@ class Address(NamedTuple):
 
     url: str
     proxy: Optional[str] = None
+    files: Sequence[str] = ()
+    """The addresses of some files that should be there."""
 
 
 Targets = Mapping[str, Union[Address, Reach]]
@@ -69,7 +80,8 @@ def targets(connection: Connection, settings: PublicSettings, egress: EgressProx
         found[SERVER] = Address(f"{me.rucio}/ping", egress.for_url(me.rucio))
     elif not is_sidecar():
         found[SERVER] = Reach(UNCHECKED, "it has no address; 'nsync init --rucio URL' publishes one")
-    found.update(_shared_rses(Rows(Session(bind=connection), me.name)))
+    with scope_names.in_effect(connection):
+        found.update(_shared_rses(RucioTransaction(Session(bind=connection), settings.charter, me)))
 
     # An instance on loopback is a test system, whose rows may name the hosts of a real site.
     is_test_system = is_loopback(urlsplit(me.url).hostname)
@@ -83,8 +95,9 @@ def targets(connection: Connection, settings: PublicSettings, egress: EgressProx
     return found
 
 
-def _shared_rses(rows: Rows) -> Iterator[tuple[str, Union[Address, Reach]]]:
+def _shared_rses(tx: RucioTransaction) -> Iterator[tuple[str, Union[Address, Reach]]]:
     """Yields the address of each shared RSE, or why it is not asked."""
+    rows = tx.rows
     shared_ids = rows.shared_rse_ids()
     rses, protocols = rows.rses(shared_ids), rse_rows.protocol_rows(rows.session, shared_ids)
     for rse in sorted((rse for rse in rses.values() if rse.id in shared_ids), key=lambda rse: rse.name):
@@ -96,7 +109,30 @@ def _shared_rses(rows: Rows) -> Iterator[tuple[str, Union[Address, Reach]]]:
         elif (url := anonymous_read.best_url(entry.protocols, anonymous_read.PROBED_SCHEMES)) is None:
             yield rse.name, Reach(UNCHECKED, "it has no HTTP, WebDAV or XRootD for the WAN")
         else:
-            yield rse.name, Address(url)
+            files = (anonymous_read.best_url(entry.protocols, WEB_SCHEMES, path) for path in _some_paths(tx, rse))
+            yield rse.name, Address(url, files=tuple(filter(None, files)))
+
+
+def _some_paths(tx: RucioTransaction, rse: LocalRse) -> list[str]:
+    """Returns the paths of a few shared files at an RSE. It takes them from the stored sums, so it
+    reads no collection, however large."""
+    stored = Sums(tx).as_stored(sorted(parents_at(tx.connection, [rse.id]))[:FILES_MAX])
+    ranges = [summed.sums for summed in chain.from_iterable(stored.values()) if summed.sums is not None]
+    return paths_at(tx.rows, rse, files_in(ranges), FILES_MAX)
+
+
+def paths_at(rows: Rows, rse: LocalRse, files: Iterable[tuple[Placement, FileSum]], most: int) -> list[str]:
+    """Returns the paths of up to `most` shared files at an RSE, among the examples in `files`."""
+    examples = [
+        names_of(Did(placement.scope, amount.example))
+        for placement, amount in files
+        # An empty file has no first byte that a client could read.
+        if placement.visibility != PRIVATE and rse.id in placement.available_at() and amount.bytes
+    ]
+    columns = f"{RSE_ID} AS rse_id, c.scope, c.name, c.path, c.state"
+    replicas = look_up(rows.session, columns, "replicas c", ("c.scope", "c.name"), examples[:most])
+    here = [replica for replica in replicas if replica.rse_id == rse.id and replica.state == AVAILABLE]
+    return [rows.path_rule(rse).path(external(replica.scope), replica.name, replica.path) for replica in here]
 
 
 def probe(wanted: Targets) -> Findings:
@@ -107,7 +143,7 @@ def probe(wanted: Targets) -> Findings:
     found.update(dict.fromkeys(names[ADDRESSES_MAX:], Reach(UNCHECKED, f"only {ADDRESSES_MAX} addresses are asked")))
 
     def ask(name: str, address: Address) -> None:
-        found[name] = anonymous_read.reach(address.url, address.proxy)
+        found[name] = anonymous_read.reach(address.url, address.proxy, address.files)
 
     threads = []
     for name, target in wanted.items():
@@ -177,7 +213,7 @@ def unchecked(subject: Subject) -> Sequence[str]:
     return (*_with_state(subject, UNCHECKED), *sorted(name for name in shared if name not in found))
 
 
-_UNLESS_BLOCKED = "If only this host cannot reach it, set 'probe_interval = 0' in [nsync]"
+_UNLESS_BLOCKED = "If only this host cannot reach it, set 'probe_interval = 0' in [nsync], and reload the node"
 
 
 def server_down(subject: Subject) -> Iterator[Fault]:
@@ -195,10 +231,11 @@ def storage_down(subject: Subject) -> Iterator[Fault]:
     for name, reason in rses[:NAMED_MAX]:
         yield Fault.advising(
             f"nobody can read at {name}: {reason}",
-            f"Start the storage, or close the RSE for reading during its downtime. {_UNLESS_BLOCKED}",
+            "Start the storage, and see that its disks are mounted.\nDuring a longer downtime, send readers to other"
+            f" copies: {readable.how_to_set_readable(name, False)}\n{_UNLESS_BLOCKED}",
         )
     if rest := [name for name, _ in rses[NAMED_MAX:]]:
-        yield Fault(f"{len(rest)} more do not answer: {some_of(rest)}", things=len(rest), is_rest=True)
+        yield Fault(f"{len(rest)} more are down: {some_of(rest)}", things=len(rest), is_rest=True)
 
 
 def not_probed(subject: Subject) -> Iterator[Fault]:

@@ -44,6 +44,11 @@ def readable_rses(tx: RucioTransaction) -> dict[str, bool]:
     return rses
 
 
+def how_to_set_readable(rse: str, is_open: bool) -> str:
+    """Returns the command that opens or closes an RSE for reading."""
+    return f"rucio rse update {rse} --key availability_read --value {is_open}"
+
+
 def noted(connection: Connection) -> dict[str, bool]:
     """Returns the readable RSEs as the node has found them last."""
     return dict(json.loads(named_values.read(connection, _NOTED) or b"{}"))
