@@ -141,7 +141,7 @@ def test_a_private_scope_of_the_same_name_parks_the_whole_changeset_and_nothing_
     assert names_in(belle2, "cms") == {"before-it", "after-it"}
     waiting = belle2.parked()
     assert Did("cms.new", "d1") in waiting
-    assert "scope 'cms.new' of cms exists here too" in waiting[Did("cms.new", "d1")]
+    assert "cms publishes in the scope cms.new, but" in waiting[Did("cms.new", "d1")]
     assert {Did("cms.new", "f1"), Did("cms.new", "d1"), Did("cms", "with-it")} <= waiting.keys()
     assert Did("cms", "after-it") not in waiting
     assert all(waiting.values())

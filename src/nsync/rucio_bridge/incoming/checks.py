@@ -179,18 +179,18 @@ class EntryChecks:
             if problem is None:
                 self.abandoned_scopes.add(scope)
             return problem
-        kind = "a private scope of the same name"
+        clash = f"this Rucio has a private scope of that name, which belongs to the account {owner.external}"
         if accounts.is_proxy(self.session, owner):
-            kind = "it still has DIDs from an earlier home"
+            clash = f"here it still has DIDs from an earlier home, and belongs to the account {owner.external}"
         account = account_of(home.name)
         hand_over = f"'rucio scope update --account {account} {shlex.quote(local)}'"
         if accounts.read_account(self.session, home.name) is None:
             hand_over = f"first 'rucio account add {account} SERVICE', then {hand_over}"
         return release.adapt_commands(
-            f"scope {local!r} of {home.name} exists here too, and belongs to account {owner.external!r}: {kind};"
-            f" if it is meant to be {home.name}'s, give it to account {account!r}"
-            f" ({hand_over}), else show that of {home.name} under another name: '[nsync] scope_map ="
-            f" {scope}:OTHER' in rucio.cfg"
+            f"{home.name} publishes in the scope {local}, but {clash}.\n"
+            f"  Either hand the scope to {home.name}, so that {owner.external} can no longer write in it:"
+            f" {hand_over}\n"
+            f"  Or keep yours, and {_how_to_rename(scope)}"
         )
 
     def _owner_problem(self, scope: str) -> Optional[str]:
@@ -347,9 +347,14 @@ def _scope_problem(scope: str) -> Optional[str]:
     wrong = _scope_name_problem(swapped(scope))
     if wrong is None:
         return None
+    return f"{wrong}; the schema here must allow it, or {_how_to_rename(scope)}"
+
+
+def _how_to_rename(scope: str) -> str:
     return (
-        f"{wrong}; the schema here must allow it, or show it under another name: '[nsync] scope_map = {scope}:OTHER' in"
-        " rucio.cfg"
+        f"show the foreign scope under another name: add '{scope}:OTHER' to scope_map in the section [nsync] of"
+        " rucio.cfg, and reload the node ('systemctl reload nsync', or SIGHUP). OTHER is a scope name that is unused"
+        " here, and begins with no member's prefix"
     )
 
 
