@@ -97,7 +97,8 @@ def test_an_expulsion_is_not_shown_as_the_wish_of_the_member(atlas: Site) -> Non
 @pytest.mark.parametrize(("waiting", "advice"), [(0, "ask the home"), (3, "wait until this node has caught up")])
 def test_a_node_that_is_behind_does_not_blame_the_home(atlas: Site, monkeypatch, waiting, advice) -> None:
     verdict = comparisons.Verdict(comparisons.INCOMPLETE, comparisons.DIFFERS, "other files", "ask the home")
-    monkeypatch.setattr(comparisons, "incomplete", lambda *_: [(Did("cms", "d1"), verdict)])
+    groups = iter([([], 0), ([comparisons.SameFix(Did("cms", "d1"), verdict, 1)], 0)])  # problems, then notes
+    monkeypatch.setattr(comparisons, "by_fix", lambda *_: next(groups))
     with atlas.engine.connect() as connection:
         subject = subject_of(atlas, connection, LiveNode("", None))
         tally = comparisons.Tally(incomplete=((comparisons.DIFFERS, 1),))

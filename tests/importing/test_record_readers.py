@@ -131,7 +131,7 @@ def test_a_record_without_its_data_says_so_to_everybody_until_it_is_expanded(por
         assert "1 of 3 files" in (page := portal.page(name))
         assert "all files" not in page
     assert "1 of 3 files" in portal.run(portal.reader, "download", "1", "--dry-run", code=1)
-    wait_until(lambda: portal.run(portal.operator, "status", code=None).count("1 of 3 files") >= 2, str)
+    wait_until(lambda: "2 public collections are incomplete" in portal.run(portal.operator, "status", code=None), str)
     assert "1 of 3 files" in portal.run(portal.operator, "copies", "1", code=3)
     mirror = ("mirror", "add", "1", "--budget=2kB", "--yes", "--rse")
     assert "1 of 3 files" in portal.run(portal.operator, *mirror, lent_rse(portal.cms), code=4)

@@ -218,7 +218,7 @@ def test_below_a_record_of_the_site_the_link_waits_and_the_record_stays_public(e
     retry(atlas)
     assert atlas.children(*BOX.names) == {"skim", "work"}
     assert atlas.parked() == {}
-    assert causes([atlas], TOP) == [""]
+    assert causes([atlas], TOP) == ["not-public"]
 
 
 def test_a_server_counts_as_guarded_for_a_day_after_a_request(sqlite_pair):

@@ -56,7 +56,7 @@ def test_a_foreign_container_makes_the_home_share_nothing(either, grants_attach)
     attach(atlas, WORK, files(atlas, "atlas.private", "secret3", "secret4"))
     settle(either)
     audit(atlas)
-    assert causes(either, MIX) == ["", "", ""]
+    assert causes(either, MIX) == ["not-public"] * 3
     assert "secret" not in signed(atlas)
     assert cms.children(*MIX.names) == {"box"}
     for at in either:

@@ -211,8 +211,8 @@ def status_report_of(
     log = Transaction(connection, charter)
     is_busy = progress.has_work(connection, log.branches) or bool(audit.pending(connection))
     is_busy = is_busy or bool(misread_options.stored(connection))  # no list has what waits for these (R7.24)
-    examples = comparisons.incomplete(connection, EXAMPLES_MAX) if tally.faulty else ()
-    shared = log.catalogue.entries([did for did, _ in examples])  # the name of a withheld record stays here
+    examples = comparisons.examples(connection, EXAMPLES_MAX) if tally.faulty else {}
+    shared = log.catalogue.entries(examples)  # the name of a withheld record stays here
     causes = _newest_parked(connection, charter)
     applied = backlog.applied_seqs(log.branches)
     authors = [key.author for instance in charter.instances for key in instance.keys if key.ends is None]
@@ -221,7 +221,7 @@ def status_report_of(
         pending=max(tally.due, 1) if is_busy else tally.due,
         uncompared=tally.unstated + tally.hidden,
         incomplete=tally.faulty,
-        examples=tuple((str(did), verdict.cause) for did, verdict in examples if did in shared),
+        examples=tuple((str(did), cause) for did, cause in examples.items() if did in shared),
         parked=tuple((cause.changeset, cause.reason_for_peers[:REASON_CHARS_MAX]) for cause in causes.values()),
         parked_codes=tuple((cause.changeset, cause.code_for_peers.value) for cause in causes.values()),
         parked_authors=tuple(causes),

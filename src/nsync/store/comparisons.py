@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, Connection, Row, case, false, func, or_, select, text
+from sqlalchemy import ColumnElement, Connection, Row, case, func, select, text
 
-from nsync.core.charter.charter import Charter
 from nsync.core.namespace.keys import Did
 from nsync.store import schema
 from nsync.store.due import COMPARISONS, has_changed
@@ -23,14 +22,17 @@ COMPLETE, INCOMPLETE, NOT_COMPARED = "complete", "incomplete", "not compared"
 
 WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED = "withheld", "conflict", "lost", "parked", "removed", "edited"
 TAKEN, TOO_LARGE, NO_JSON = "record-id-taken", "record-id-too-large", "no-json"
-DIFFERS, SHORT, UNREADABLE, HIDDEN = "differs", "short", "unreadable", "hidden"
+DIFFERS, SHORT, UNREADABLE, NOT_PUBLIC, HIDDEN = "differs", "short", "unreadable", "not-public", "hidden"
 CAUSES = (
-    WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED, TAKEN, TOO_LARGE, NO_JSON, DIFFERS, SHORT, UNREADABLE, HIDDEN,
+    WITHHELD, CONFLICT, LOST, PARKED, REMOVED, EDITED, TAKEN, TOO_LARGE, NO_JSON, DIFFERS, SHORT, UNREADABLE,
+    NOT_PUBLIC, HIDDEN,
 )  # fmt: skip
 """Why a collection can be incomplete. Of several causes, the first one is named."""
 
 WITHOUT_BYTES = (LOST, UNREADABLE)
 """The causes that are about the bytes of files. All members usually find them at the same time."""
+AS_PUBLISHED = (SHORT, UNREADABLE, NOT_PUBLIC)
+"""The causes with which the rows here are still those that the home has published."""
 
 DUE, UNSTATED = "due", "unstated"
 """Why it is not compared: something has changed since, or its home has not stated what it
@@ -65,7 +67,7 @@ class Verdict(NamedTuple):
     example: str = ""
     """The first case of `cause`, with which `text` begins."""
     who: str = ""
-    """The instance that must act; empty if none can, or if release 0.8.0 has compared."""
+    """The instance that must do what `fix` says; empty if none can or has to."""
 
     def as_row(self) -> tuple[Any, ...]:
         """Returns the result of `due.COMPARISONS`."""
@@ -128,22 +130,42 @@ def last_causes(connection: Connection, dids: Collection[Did]) -> dict[Did, str]
     return {Did(row.scope, row.name): row.cause for row in _rows(connection, dids)}
 
 
-def incomplete(connection: Connection, most: int, *where: ColumnElement[bool]) -> list[tuple[Did, Verdict]]:
-    """Returns the first collections that are incomplete, not only because something is hidden."""
-    query = select(schema.comparison).where(_IS_FAULTY, *where).order_by(_ROW.scope, _ROW.name)
-    return [(Did(row.scope, row.name), _verdict(row)) for row in connection.execute(query.limit(most))]
+def examples(connection: Connection, most: int) -> dict[Did, str]:
+    """Returns some incomplete collections with their causes, for the peers. Those come last that a
+    peer usually finds by itself, since thousands of records may be short for good."""
+    is_known = _ROW.cause.in_([WITHHELD, LOST, *AS_PUBLISHED])
+    query = select(_ROW.scope, _ROW.name, _ROW.cause).where(_IS_FAULTY).order_by(is_known, _ROW.scope, _ROW.name)
+    return {Did(scope, name): cause for scope, name, cause in connection.execute(query.limit(most))}
 
 
-def count_incomplete(connection: Connection, *where: ColumnElement[bool]) -> int:
-    """Counts such collections."""
-    return connection.execute(select(func.count()).where(_IS_FAULTY, *where)).scalar_one()
+def is_left_to(instance: str, apart_from: Collection[str]) -> ColumnElement[bool]:
+    """Returns the condition that an instance must act, and that the cause is none of
+    `apart_from`."""
+    return _ROW.example.startswith(instance + _AFTER_WHO, autoescape=True) & _ROW.cause.not_in(apart_from)
 
 
-def is_beyond_repair(charter: Charter) -> ColumnElement[bool]:
-    """Returns the condition for the collections that lack bytes, and whose home has left."""
-    prefixes = (prefix for home in charter.organisations if home.has_left for prefix in home.scopes)
-    is_orphaned = or_(false(), *(func.substr(_ROW.scope, 1, len(prefix)) == prefix for prefix in prefixes))
-    return _ROW.cause.in_(WITHOUT_BYTES) & is_orphaned
+class SameFix(NamedTuple):
+    """Describes the incomplete collections that have one fix, by the first of them."""
+
+    did: Did
+    verdict: Verdict
+    collections: int
+
+
+def by_fix(connection: Connection, where: ColumnElement[bool], most: int) -> tuple[list[SameFix], int]:
+    """Groups the incomplete collections by their fix. Returns the largest groups, and how many
+    collections the others have."""
+    counted = select(
+        schema.comparison,
+        func.row_number().over(partition_by=_ROW.fix, order_by=(_ROW.scope, _ROW.name)).label("place"),
+        func.count().over(partition_by=_ROW.fix).label("alike"),
+        func.count().over().label("in_all"),
+    ).where(_IS_FAULTY, where)
+    row = counted.subquery().c
+    firsts = select(row).where(row.place == 1).order_by(row.alike.desc(), row.scope, row.name)
+    rows = connection.execute(firsts.limit(most)).all()
+    groups = [SameFix(Did(first.scope, first.name), _verdict(first), first.alike) for first in rows]
+    return groups, rows[0].in_all - sum(group.collections for group in groups) if rows else 0
 
 
 def short_records(connection: Connection) -> dict[Did, str]:

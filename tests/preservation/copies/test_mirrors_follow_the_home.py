@@ -175,7 +175,7 @@ def test_the_advice_for_a_withdrawn_file_costs_neither_the_rule_nor_a_lost_file(
 
 
 @pytest.mark.parametrize("closing", ["suspend", "detach"])
-def test_a_lost_file_is_one_problem_everywhere_until_a_curator_closes_the_case(
+def test_a_lost_file_is_one_problem_at_its_home_until_a_curator_closes_the_case(
     either: list[Instance], closing: str
 ) -> None:
     pair = atlas, cms = mirrored(either)
@@ -185,7 +185,7 @@ def test_a_lost_file_is_one_problem_everywhere_until_a_curator_closes_the_case(
     assert "no-source" in problems(cms)
     for at in pair:
         codes, notes, text = lines(at, pair)
-        assert (codes, notes) == (["incomplete"], [])
+        assert (codes, notes) == ((["incomplete"], []) if at is atlas else ([], ["incomplete"]))
         assert "tombstone" in text
         # cms cannot tell whether atlas has the file at a private RSE.
         assert ("(lost)" if at is atlas else "(unreadable)") in text
@@ -224,5 +224,5 @@ def test_what_a_member_that_has_left_took_with_it_is_a_note(either: list[Instanc
     settle_and_compare(rest)
     for at in rest:
         codes, notes, text = lines(at, rest)
-        assert (codes, notes) == ([], ["orphaned"])
+        assert (codes, notes) == ([], ["incomplete"])
         assert "nothing is left to do, since atlas has left" in text

@@ -15,7 +15,6 @@ from sqlalchemy import event
 from nsync.core.namespace.keys import Did
 from nsync.curation import did_list
 from nsync.node import follow_up
-from nsync.rucio_bridge.completeness.causes import FIX_UNREADABLE_HERE
 from nsync.rucio_bridge.completeness.verdicts import CurrentVerdicts
 from tests.support.bridge.curating import (
     PUBLIC,
@@ -133,23 +132,24 @@ def test_a_dataset_is_incomplete_with_its_cause(whole, fault, caplog):
         assert causes(whole, D) == expected
     assert "atlas:d is incomplete here" in caplog.text
     assert listed(cms) == {"d": ("incomplete", expected[1])}
+    acting = atlas if expected[0] else cms
     for at in whole:
-        assert status(at, whole).exit_code == 4
+        summary = status(at, whole)
+        assert summary.exit_code == (4 if at is acting else 0)
         assert "everywhere" not in says(at, whole)
-    problems = [one for one in status(atlas, whole).problems if one.code.startswith("incomplete")]
-    if expected[0] in ("lost", "unreadable"):  # one line, although both members lack the file
-        assert [one.code for one in problems] == ["incomplete"]
-    else:
-        assert problems[-1].code == "incomplete-at-peer"
-        assert f"atlas:d ({expected[1]})" in problems[-1].text
+        # One line, also if both members lack the file.
+        (line,) = [one for one in (*summary.problems, *summary.notes) if one.code.startswith("incomplete")]
+        assert line.code == ("incomplete" if verdict(at, D).cause else "incomplete-at-peer")
+        assert "atlas:d" in line.text
 
 
-def test_a_peer_that_names_no_incomplete_collection_is_reported_without_more(whole):
+def test_a_peer_that_names_no_incomplete_collection_is_reported_without_a_name(whole):
     atlas, cms = whole
     atlas.add_scope("homeless")
     atlas.publish_dataset("homeless", "embargoed")
     settle_and_compare(whole)
-    assert ["there: 1 collection that it does not name." in one.text for one in status(cms, whole).problems] == [True]
+    (note,) = [one.text for one in status(cms, whole).notes if one.code == "incomplete-at-peer"]
+    assert note.startswith("atlas reports 1 incomplete collection.")
 
 
 def test_everywhere_needs_the_word_of_each_peer(whole):
@@ -278,7 +278,7 @@ def test_the_advice_names_the_side_that_has_switched_off(whole):
     _, cms = whole
     change_rse(cms, "ATLAS_DISK", switch_off)
     assert causes(whole, D) == ["", "unreadable"]
-    assert verdict(cms, D).fix == FIX_UNREADABLE_HERE
+    assert verdict(cms, D).fix.endswith("rucio rse update ATLAS_DISK --key availability_read --value True")
 
 
 def test_the_advised_repair_keeps_the_keys_of_local_users(whole):
@@ -332,6 +332,7 @@ def test_a_change_that_no_trigger_has_reported_is_found_by_the_peer(whole):
     set_meta(atlas, Did("atlas", "d.f0"), {"project": "seen"})  # in the same range
     assert causes(whole, D) == ["", "differs"]
     assert "nsync bridge audit" in verdict(cms, D).fix
+    assert [["nsync bridge audit" in one.text for one in status(at, whole).problems] for at in whole] == [[True], []]
 
 
 @pytest.mark.long

@@ -25,4 +25,4 @@ def test_only_an_embargo_within_the_record_forbids_the_copy(pair):
     settle_and_compare([atlas])
     assert verdict(atlas, container).cause == verdict(atlas, record).cause == "unreadable"
     assert "do not copy it" in verdict(atlas, container).fix
-    assert "makes a replica available" in verdict(atlas, record).fix
+    assert "puts a replica at a shared RSE" in verdict(atlas, record).fix

@@ -10,10 +10,8 @@ import pytest
 from rucio.core import replica, rse
 from rucio.db.sqla.constants import ReplicaState
 
-from nsync.cli import texts
 from nsync.core.namespace.keys import Did
-from nsync.curation import did_report
-from tests.support.bridge.curating import causes, compare, key, set_open_data, settle_and_compare, verdict
+from tests.support.bridge.curating import PUBLIC, causes, compare, key, set_open_data, settle_and_compare, verdict
 from tests.support.bridge.foreign_links import collection, container, files, make_public, read, suspend
 from tests.support.bridge.taking_back import withdraw
 from tests.support.plugins.repetitions import sampled
@@ -153,20 +151,33 @@ def test_the_advice_for_an_unavailable_replica_makes_the_record_complete(pair):
     assert causes(pair, RECORD) == ["", ""]
 
 
-def test_the_status_says_that_readers_lack_a_suspended_file(pair):
-    atlas, _ = pair
+def test_a_collection_is_incomplete_exactly_while_readers_lack_a_part(pair):
+    """The collections of cms hold a dataset and a file that are public only through a container of
+    atlas."""
+    atlas, cms = pair
+    part = collection(atlas, RECORD, files(atlas, "atlas", "d.f0", "d.f1"))
+    release = make_public(atlas, container(atlas, Did("atlas", "release"), [part]))
+    hold(pair, part)
+    skim = make_public(cms, collection(cms, Did("cms", "skim"), [Did("atlas", "d.f0")]))
 
-    def lines(at):
-        with at.bridge.database.reading() as tx:
-            status = did_report._status(tx, RECORD, did_report._history(tx, RECORD, 100))
-        return [line for line in texts.did_lines(status) if line.startswith("readers get it as incomplete")]
+    def lacking():
+        settle_and_compare(pair)
+        found = {}
+        for did in (release, TOP, skim):
+            if verdict(atlas, did) is not None:
+                verdicts = [verdict(at, did) for at in pair]
+                assert [one.cause for one in verdicts] == [
+                    "not-public" if why else "" for why in for_readers(pair, did)
+                ]
+                found.update((did.name, one.who) for one in verdicts if one.cause)
+        return found
 
-    atlas.publish_dataset(*RECORD.names)
-    settle_and_compare(pair)
-    assert lines(atlas) == []
+    assert lacking() == {}
+    suspend(atlas, release)
+    assert lacking() == {"top": "cms", "skim": "cms"}
+    assert "rucio did content remove --from-did cms:middle atlas:d " in verdict(cms, TOP).fix
+    set_open_data(atlas, release, state=PUBLIC)
+    assert lacking() == {}
     suspend(atlas, make_public(atlas, Did("atlas", "d.f1")))
-    settle_and_compare(pair)
-    for at in pair:
-        (line,) = lines(at)
-        assert "1 of the files or datasets in it is SUSPENDED or not public, such as atlas:d.f1" in line
-        assert "to do: atlas makes that PUBLIC" in line
+    assert lacking() == {"release": "atlas", "top": "atlas"}
+    assert "rucio did content remove --from-did atlas:d atlas:d.f1 " in verdict(atlas, release).fix

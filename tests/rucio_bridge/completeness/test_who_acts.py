@@ -12,8 +12,8 @@ from nsync.rucio_bridge.completeness import ADVICE, CurrentVerdicts
 from nsync.rucio_bridge.node.bridge import Bridge
 from nsync.signing import verify
 from nsync.store import comparisons
-from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare, verdict
-from tests.support.bridge.foreign_links import WRITE, collection, container, files, grant, make_public, read
+from tests.support.bridge.curating import set_meta, set_open_data, settle_and_compare, status, verdict
+from tests.support.bridge.foreign_links import WRITE, collection, container, files, grant, make_public, read, suspend
 from tests.support.bridge.importing import ImportSite
 from tests.support.bridge.restoring import adopt
 from tests.support.bridge.storage import FORGET_REPAIRS
@@ -41,15 +41,69 @@ def listed(pair):
     return pair
 
 
+def lines(at, pair):
+    """Returns the problems and the notes about incomplete collections."""
+    summary = status(at, pair)
+    return [[one for one in kind if one.code.startswith("incomplete")] for kind in (summary.problems, summary.notes)]
+
+
+def counts(pair):
+    """Returns for each member how many collections each of these problems and notes is about."""
+    return [[[one.things for one in kind] for kind in lines(at, pair)] for at in pair]
+
+
+ONE_PROBLEM, ONE_NOTE = [[2], []], [[], [2]]
+"""One line for both the record and the container that holds it."""
+
+
 @pytest.mark.postgres
 def test_a_short_record_in_a_foreign_container_is_left_to_its_own_home(listed):
     atlas, cms = listed
     set_open_data(atlas, RECORD, meta=STATES_MORE)
     settle_and_compare(listed)
     for at in listed:
-        assert verdict(at, FAVOURITES).fix.startswith("atlas imports the record again")
-        assert [verdict(at, did).who for did in (RECORD, FAVOURITES)] == ["atlas", "atlas"]
+        assert verdict(at, FAVOURITES).fix.startswith("atlas attaches the missing files")
+    assert counts(listed) == [ONE_PROBLEM, ONE_NOTE]
     assert f"{RECORD} in it, whose owner is atlas, has 2 of 9" in read(cms, "record", FAVOURITES)["incomplete"]
+
+    set_open_data(atlas, RECORD, meta={"distribution": {**STATES_MORE["distribution"], "availability": "ondemand"}})
+    settle_and_compare(listed)
+    assert counts(listed) == [ONE_NOTE, ONE_NOTE]
+    assert "only on demand" in read(cms, "record", RECORD)["incomplete"]
+
+    atlas.edit("UPDATE rses SET availability_read = false WHERE rse = 'DISK'")
+    settle_and_compare(listed)
+    assert counts(listed) == [ONE_PROBLEM, ONE_NOTE], "the note does not hide a problem of the same record"
+
+
+@pytest.mark.postgres
+def test_no_advice_speaks_of_a_loss_while_the_files_are_intact(listed):
+    atlas, _ = listed
+    of_disk = "rse_id IN (SELECT id FROM rses WHERE rse = 'DISK')"
+    changes = [
+        ("UPDATE rses SET availability_read = {} WHERE rse = 'DISK'", "false", "true", "--value True"),
+        (f"UPDATE replicas SET state = '{{}}' WHERE {of_disk}", "T", "A", "temporarily unavailable"),
+        (f"UPDATE rse_attr_map SET value = '{{}}' WHERE key = 'OpenData' AND {of_disk}", "false", "true", "not shared"),
+    ]
+    for change, wrong, right, advice in changes:
+        atlas.edit(change.format(wrong))
+        settle_and_compare(listed)
+        (line,) = [one for kind in lines(atlas, listed) for one in kind if one.code == "incomplete"]
+        assert (advice in line.text, "detach" in line.text) == (True, False), line.text
+        atlas.edit(change.format(right))
+    settle_and_compare(listed)
+    assert counts(listed) == [[[], []], [[], []]]
+
+
+@pytest.mark.postgres
+def test_a_suspended_record_that_a_peer_has_made_public_is_a_problem_at_both(pair):
+    atlas, cms = pair
+    atlas.publish_dataset(*RECORD.names, files=1)
+    suspend(atlas, RECORD)
+    settle_and_compare(pair)
+    cms.edit("UPDATE dids_opendata SET state = 'P'")
+    settle_and_compare(pair)
+    assert counts(pair) == [[[1], []], [[1], []]]
 
 
 @pytest.mark.long
@@ -144,8 +198,7 @@ def test_an_imported_record_is_left_to_the_member_that_has_imported_it(pair):
     set_open_data(site.home, RECORD, meta=STATES_MORE)
     make_public(site.peer, container(site.peer, FAVOURITES, [RECORD]))
     settle_and_compare(pair)
-    for at in pair:
-        assert [verdict(at, did).who for did in (RECORD, FAVOURITES)] == ["atlas", "atlas"]
+    assert counts(pair) == [ONE_PROBLEM, ONE_NOTE]
 
 
 @pytest.mark.postgres

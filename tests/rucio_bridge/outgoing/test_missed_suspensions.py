@@ -98,7 +98,7 @@ def test_nothing_else_is_published_with_it(sqlite_pair):
     assert "hush" not in signed(atlas)
 
 
-def test_the_container_stays_complete_and_the_curator_can_publish_again(sqlite_pair):
+def test_the_container_agrees_with_its_inventory_and_the_curator_can_publish_again(sqlite_pair):
     atlas, cms = with_record(sqlite_pair)
     publish_container(atlas)
     settle_and_compare([atlas, cms])
@@ -107,7 +107,7 @@ def test_the_container_stays_complete_and_the_curator_can_publish_again(sqlite_p
     check(atlas)
     assert atlas.catalogue()[Did(OWN, "all")].inventory is None
     settle_and_compare([atlas, cms])
-    assert causes([atlas, cms], Did(OWN, "all")) == ["", ""]
+    assert causes([atlas, cms], Did(OWN, "all")) == ["not-public", "not-public"]
 
     atlas.set_open_data(OWN, "d", OpenDataDIDState.PUBLIC)
     settle([atlas, cms])

@@ -194,7 +194,7 @@ def check(at):
     assert listed(at, list(content), 3, file_pages.Cursor.read("")) == everything
     assert listed(at, list(content), 5, file_pages.Cursor.read("z:", is_backward=True)) == everything[::-1]
     assert at.catalogue()[ALL].inventory == plain_inventory(at)
-    assert verdict(at, ALL).cause in ("", "unreadable")
+    assert verdict(at, ALL).cause in ("", "unreadable", "not-public")
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 12))])
@@ -339,7 +339,7 @@ def test_a_small_event_reads_only_the_rows_near_it(pair, monkeypatch):
         event()
         with counting(atlas) as at_home, counting(cms) as at_peer:
             assert causes(pair, ALL) == ["unreadable" if name == "a downtime" else ""] * 2
-        assert ("atlas has closed DISK" in verdict(cms, ALL).fix) == (name == "a downtime")
+        assert ("atlas has closed DISK" in verdict(cms, ALL).text) == (name == "a downtime")
         read = at_home + at_peer
         assert sum(read.values()) < size / 2, (name, read.most_common(2))
 

@@ -88,10 +88,10 @@ def test_a_step_runs_once_and_not_after_a_release_that_has_left_its_marker(sqlit
 @pytest.mark.parametrize(
     ("release", "needed"),
     [
-        (released.RELEASE_0_5, [1, 2, 3, 5, 6, 7, 8]),
-        (released.RELEASE_0_6, [1, 2, 5, 6, 7, 8]),
-        (released.RELEASE_0_7, [1, 2, 6, 7, 8]),
-        (released.RELEASE_0_8, [1, 6, 7, 8]),
+        (released.RELEASE_0_5, [1, 2, 3, 5, 8, 9, 10, 11]),
+        (released.RELEASE_0_6, [1, 2, 5, 8, 9, 10, 11]),
+        (released.RELEASE_0_7, [1, 2, 8, 9, 10, 11]),
+        (released.RELEASE_0_8, [1, 8, 9, 10, 11]),
     ],
 )
 def test_a_database_runs_once_what_its_release_has_not_done(release, needed, template_database, tmp_path, ran):

@@ -30,7 +30,7 @@ def test_a_member_that_links_a_withdrawn_file_is_told_to_detach_it(pair):
     withdraw(atlas, FILE)
     settle_and_compare(pair)
     assert "ask cms to detach them" in found(atlas, pair)["incomplete"]
-    assert f"detach it, since atlas has withdrawn {FILE}" in found(cms, pair)["incomplete"]
+    assert f"detach it, since atlas has withdrawn {FILE}" in found(cms, pair)["withheld"]
     change(cms, THEIRS, detach=[FILE])
     settle_and_compare(pair)
     assert "incomplete" not in {*found(atlas, pair), *found(cms, pair)}

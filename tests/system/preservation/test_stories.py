@@ -363,7 +363,12 @@ def test_what_died_with_its_home_is_one_loss_everywhere_until_a_curator_gives_it
             def problems() -> list[list[str]]:
                 environments = (heir.environment(), server_environment(cms), server_environment(belle2))
                 said = (json.loads(run(environment, *NSYNC, "status", "--json").stdout) for environment in environments)
-                return [[problem["text"] for problem in status["problems"]] for status in said]
+                # The loss is a problem at the heir, and a note at the others.
+                return [
+                    [one["text"] for one in status["problems"]]
+                    + [one["text"] for one in status["notes"] if one["code"] == "incomplete"]
+                    for status in said
+                ]
 
             def is_one_loss(texts: list[str]) -> bool:
                 return len(texts) == 1 and texts[0].startswith(f"{lost.did} (lost)") and "tombstone" in texts[0]

@@ -66,26 +66,9 @@ def _reasons(dataset: PublicDataset) -> set[Optional[str]]:
 
 
 def orphaned(subject: Subject) -> Iterator[Fault]:
-    """Finds the orphaned data that have lost files, and the datasets without a second copy if
-    `copies_min` is not set."""
-    yield from _beyond_repair(subject)
+    """Finds the orphaned datasets without a second copy, if `copies_min` is not set."""
     if not subject.settings.copies_min:
         yield from _too_few_orphaned(subject, ORPHAN_COPIES_MIN)
-
-
-def _beyond_repair(subject: Subject) -> Iterator[Fault]:
-    """Finds the collections that lack bytes, and whose home has left."""
-    if subject.has_left or not subject.summary.tally.faulty:
-        return
-    is_lost = comparisons.is_beyond_repair(subject.settings.charter)
-    named = comparisons.incomplete(subject.connection, NAMED_MAX, is_lost)
-    for did, verdict in named:
-        yield Fault.advising(
-            f"{did} ({verdict.cause}): {verdict.text}", f"To do: {verdict.fix}", f"nsync did status {quote(str(did))}"
-        )
-    more = comparisons.count_incomplete(subject.connection, is_lost) - len(named)
-    if more > 0:
-        yield Fault(f"{more} more lack files", "nsync did list --here incomplete", more, is_rest=True)
 
 
 def _without_lost(subject: Subject, datasets: Iterable[PublicDataset], causes: Collection[str]) -> list[PublicDataset]:
@@ -178,7 +161,7 @@ def _advice(dataset: PublicDataset, settings: PublicSettings) -> str:
     asking for a new mirror, and the holdings are sorted with the fullest first."""
     members = len([organisation for organisation in settings.charter.organisations if not organisation.has_left])
     if dataset.copies == members and members < settings.copies_min:
-        return f"all members hold it, so invite another one, or set [nsync] copies_min = {members}"
+        return f"all members hold it, so invite another one, or set [nsync] copies_min = {members} and reload the node"
     for holding in dataset.holdings:
         if not holding.is_whole and (advice := _how_to_complete(holding, dataset, settings)):
             return advice
@@ -187,7 +170,8 @@ def _advice(dataset: PublicDataset, settings: PublicSettings) -> str:
     ask = f"ask another member to run: nsync mirror add {quote(str(dataset.did))} --rse RSE"
     if not settings.mirrors:
         state = "is not set" if settings.mirrors is None else "is none"
-        return f"[nsync] mirrors {state}; set it to all or to names, so that copies of others count, and {ask}"
+        allow = "set it to all or to names, so that copies of others count, reload the node"
+        return f"[nsync] mirrors {state}; {allow}, and {ask}"
     return ask
 
 

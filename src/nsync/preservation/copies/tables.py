@@ -257,9 +257,9 @@ def has_any(connection: Connection) -> bool:
 # ---- sums by home, and the datasets whose files are not all known here
 
 _COMPARED = schema.comparison.c
-_CAUSES = [cause for cause in comparisons.CAUSES if cause != comparisons.UNREADABLE]
+_CAUSES = [cause for cause in comparisons.CAUSES if cause not in (comparisons.UNREADABLE, comparisons.NOT_PUBLIC)]
 """The causes of incompleteness that can make a count wrong. A file without a readable replica is
-not among them, since the count shows just that."""
+not among them, since the count shows just that. Nor is a part that is not public."""
 _INCOMPLETE = select(_COMPARED.scope, _COMPARED.name, _COMPARED.cause).where(_COMPARED.cause.in_(_CAUSES))
 _IS_SAME = (_ROW.scope == _COMPARED.scope) & (_ROW.name == _COMPARED.name)
 

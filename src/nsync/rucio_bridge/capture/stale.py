@@ -38,10 +38,12 @@ Words:
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from itertools import chain
+from typing import Optional
 
 from sqlalchemy import Connection, select, text
 
-from nsync.core.catalogue.entries import DidEntry, values_without_inventory
+from nsync.core.catalogue.entries import DidEntry, Entry, values_without_inventory
 from nsync.core.catalogue.inventory import inventory_author, is_compared
 from nsync.core.namespace import fields
 from nsync.core.namespace.keys import Attachment, Constituent, Did, Fact, did_of
@@ -52,6 +54,7 @@ from nsync.rucio_access.tables.parents import PublicAncestors, parents_of
 from nsync.rucio_access.tables.visibility import Audience
 from nsync.rucio_bridge.capture.drained_names import DrainedNames
 from nsync.rucio_bridge.storage import readable
+from nsync.rucio_bridge.sums import Sums, files_in
 from nsync.rucio_bridge.sums import table as sums
 from nsync.rucio_bridge.sums.table import ChangedRanges
 from nsync.store import comparisons, schema
@@ -100,6 +103,8 @@ def mark_drained(tx: RucioTransaction, drained: DrainedNames) -> None:
     for dids in drained.retracted():
         marks.ranges.add_whole(dids)
     marks.public.update(drained.public)
+    for did, was in tx.catalogue.outlines(drained.with_states).items():
+        marks.add_state(did, was, is_public=did in drained.public)
     marks.write()
 
 
@@ -115,6 +120,8 @@ class _Marks:
         self._with_new_inventory: set[Did] = set()
         self._restated: dict[Did, str] = {}
         """The types of the collections whose inventory has changed."""
+        self._with_new_state: dict[Did, str] = {}
+        """The types of the shared DIDs that have become PUBLIC, or are so no longer."""
         self.public: dict[Did, str] = {}
         """The types of the PUBLIC DIDs, which may have no comparison and no count yet."""
 
@@ -133,12 +140,18 @@ class _Marks:
         self.ancestors.add(dids)
         self._linked_scopes.update((did.scope, scope) for did in dids)
 
+    def add_state(self, fact: Fact, was: Optional[Entry], is_public: bool) -> None:
+        """Adds a DID whose entry was `was`, if it has become PUBLIC or is so no longer."""
+        if isinstance(fact, Did) and isinstance(was, DidEntry) and (was.opendata == fields.PUBLIC) != is_public:
+            self._with_new_state[fact] = was.identity.type
+
     def add_entries(self, part: ChangedEntries) -> None:
         """Adds changed entries. A new inventory concerns only comparisons, and none at the instance
         that has just stated it."""
         tx, changed_rows = self._tx, set(part)
         for did, was in part.before.items():
             entry = part[did]
+            self.add_state(did, was, is_public=isinstance(entry, DidEntry) and entry.opendata == fields.PUBLIC)
             if (
                 isinstance(did, Did)
                 and isinstance(entry, DidEntry)
@@ -156,12 +169,28 @@ class _Marks:
         """Marks all that was added."""
         connection = self._tx.connection
         self.ranges.mark()
+        if self._with_new_state:
+            COMPARISONS.mark(connection, self._with_parts_of_new_states())
         COMPARISONS.mark(connection, self.ancestors.compared | self._with_new_inventory | self._containers_of_others())
         comparisons.add(connection, [did for did, kind in self.public.items() if kind != fields.FILE])
         COUNTS.mark(connection, self.ancestors.counted)
         add_to_counts(connection, self._tx.charter, self.public)
         if any(self._tx.inheritance.crosses(*scopes) for scopes in self._linked_scopes):
             _note_crossing(self._tx)
+
+    def _with_parts_of_new_states(self) -> set[Did]:
+        """Returns the collections of other homes that hold a part of a DID with a new state. That
+        part may have been public only through this DID (R5.9)."""
+        tx, inside = self._tx, set(self._with_new_state)
+        for did, did_type in self._with_new_state.items():
+            if did_type == fields.CONTAINER:
+                inside.update(tx.visibility(Audience.PRESERVATION).collections_in(did))
+        stored = chain.from_iterable(Sums(tx).as_stored(inside).values())
+        files = files_in(summed.sums for summed in stored if summed.sums is not None)
+        above = PublicAncestors(tx.session, counted_too=False)
+        above.add((inside - self._with_new_state.keys()).union(*(placement.datasets for placement, _ in files)))
+        scopes = {did.scope for did in inside}
+        return {did for did in above.compared if any(tx.inheritance.crosses(did.scope, scope) for scope in scopes)}
 
     def _containers_of_others(self) -> set[Did]:
         """Returns the containers that are judged by a changed inventory: those with its collection,

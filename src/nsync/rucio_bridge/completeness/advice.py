@@ -19,8 +19,11 @@ from nsync.core.catalogue.entries import DidEntry
 from nsync.core.catalogue.inventory import inventory_author
 from nsync.core.namespace.keys import Did
 from nsync.rucio_access.database import RucioTransaction
+from nsync.rucio_access.tables.visibility import Audience
+from nsync.rucio_bridge.status import public_containers
 from nsync.rucio_bridge.storage.readable import absent_instances
 from nsync.store import comparisons as codes
+from nsync.store.records.versions import Successions
 
 
 class Actor(Enum):
@@ -37,6 +40,7 @@ class CauseAdvice(NamedTuple):
 
     actor: Actor
     heading: str
+    """The cause in a few words, which can follow "because"."""
     fix: str
     """The usual advice. {did} is the DID at fault, and {home} its home. {diff} is the command
     that compares all scopes of the collection."""
@@ -47,56 +51,62 @@ HOME, HERE = Actor
 # fmt: off
 ADVICE = {
     codes.WITHHELD: CauseAdvice(
-        HOME, "a part is withheld",
-        "'nsync did withheld' at {home} lists what is withheld, and what to do"),
+        HOME, "a part of it cannot be shared",
+        "run 'nsync did withheld' at {home}. It lists what is not shared, and how to correct that"),
     codes.CONFLICT: CauseAdvice(
-        HOME, "a merge rule overruled a part",
-        "'nsync conflict list' shows what a merge rule has overruled, and who can change it"),
+        HOME, "a change to it has lost a conflict",
+        "run 'nsync conflict list'. It shows the conflict, and who can resolve it"),
     codes.LOST: CauseAdvice(
         HOME, "files were lost at their home",
-        "{home} reopens {did}, attaches the files again if it or a mirror has them, and closes it; Rucio"
-        " attaches a LOST file only under a new name, or after that mark is cleared in the database. If"
-        " nobody has them, {home} accepts the loss by reopening and closing {did}"),
+        "{home} reopens {did}, attaches the files again if it or a mirror has them, and closes it. A file that Rucio"
+        " has marked as LOST needs a new name for that. If nobody has the files, {home} accepts the loss by reopening"
+        " and closing {did}"),
     codes.PARKED: CauseAdvice(
-        HERE, "a part is parked",
-        "'nsync conflict list' says why this Rucio cannot store it"),
+        HERE, "a part of it is parked",
+        "run 'nsync conflict list'. It says why this Rucio cannot store that part, and what to do"),
     codes.REMOVED: CauseAdvice(
-        HERE, "rows were removed from Rucio",
-        "'{diff} --repair' restores what was removed here. If it finds nothing, {home}"
-        " lists files that their own home has withdrawn or deleted: ask {home} to detach them"),
+        HERE, "a part of it was removed from this Rucio",
+        "'{diff} --repair' restores what was removed here. If it finds nothing, the missing files belong to another"
+        " member, which has withdrawn or deleted them: ask {home} to detach them"),
     codes.EDITED: CauseAdvice(
-        HERE, "rows were edited in Rucio",
-        "'{diff} --repair' lists the differences, and undoes them"),
+        HERE, "somebody has changed it in this Rucio",
+        "'{diff} --repair' lists the changes that were made here, and undoes them"),
     codes.TAKEN: CauseAdvice(
         HERE, "a local DID has its record id",
-        "give the local DID another record id; the node then writes this one within 30 s"),
+        "give the local DID another record id. The node then writes the shared one within 30 s"),
     codes.TOO_LARGE: CauseAdvice(
-        HOME, "a record id is too large for Rucio",
+        HOME, "its record id is too large for Rucio",
         "{home} gives the record a smaller id"),
     codes.NO_JSON: CauseAdvice(
         HERE, "the database cannot store its JSON",
-        "Rucio stores JSON metadata and open-data documents only on PostgreSQL"),
+        "move this Rucio to PostgreSQL. On SQLite, it stores no JSON metadata and no open-data documents"),
     codes.DIFFERS: CauseAdvice(
-        HOME, "it differs from what its home holds",
-        "run '{diff}' at {home}; 'nsync bridge audit' there publishes what was missed"),
+        HOME, "its home has changes that it has not published",
+        "at {home}, '{diff}' lists the unpublished changes, and 'nsync bridge audit' publishes them"),
     codes.SHORT: CauseAdvice(
         HOME, "a record has fewer files than its document states",
-        "{home} imports the record again with --expand-indexes, adds the files, or corrects 'distribution' in its"
-        " document"),
+        "{home} attaches the missing files. If the document states the wrong numbers, {home} corrects its field"
+        " 'distribution'"),
     codes.UNREADABLE: CauseAdvice(
         HOME, "a file has no readable replica",
-        "a member that has the file makes a replica available at a shared RSE; if the file is in an archive, {home}"
-        " attaches the archive to open data. If nobody has the file, {closing}"),
+        "{home}, or another member that has the file, puts a replica at a shared RSE. If the file is in an archive,"
+        " {home} attaches the archive to open data. Only if nobody has the file any more, {closing}"),
+    codes.NOT_PUBLIC: CauseAdvice(
+        HOME, "a part of it is not public",
+        "{home} takes that part out of {did}, unless the part becomes PUBLIC"),
     codes.HIDDEN: CauseAdvice(
-        HERE, "a part is hidden",
+        HERE, "you hide a part of it",
         "'nsync did unhide DID' shows it again"),
 }
 """The actor, the heading and the usual advice of each cause."""
 # fmt: on
 
+NOBODY = "-"
+"""Stands for the instance that must act, if a cause is meant so or ends by itself."""
+
 _CLOSING = (
-    "a curator closes the case: detach the lost files, or make {root} SUSPENDED with a tombstone, so that its DOI still"
-    " leads to a page (docs/user/citing.md)"
+    "a curator detaches the lost files, or makes their record SUSPENDED with a tombstone, so that its DOI still leads"
+    " to a page (docs/user/citing.md)"
 )
 """How a loss stops being reported. A curator can do that for an heir too."""
 
@@ -123,7 +133,7 @@ def how_to_close(tx: RucioTransaction, root: Did, at_fault: Did) -> str:
     good."""
     home, other = tx.charter.home(root.scope), tx.charter.home(at_fault.scope)
     if home is None:
-        return _CLOSING.format(root=root)
+        return _CLOSING
     if other is not None and other.name != home.name:
         ways = [] if other.has_left else [f"a curator of {other.name} detaches the lost files"]
         ways += [] if home.has_left else [f"a curator of {home.name} detaches the data of {other.name} from {root}"]
@@ -132,8 +142,19 @@ def how_to_close(tx: RucioTransaction, root: Did, at_fault: Did) -> str:
     if home.has_left:
         return f"nothing is left to do, since {home.name} has left and nobody can change its data"
     if {instance.name for instance in home.instances} <= absent_instances(tx).keys():
-        return f"{_CLOSING.format(root=root)}. That needs {home.name}, or its heir (docs/operator/ending.md)"
-    return _CLOSING.format(root=root)
+        return f"{_CLOSING}. That needs {home.name}, or its heir (docs/operator/ending.md)"
+    return _CLOSING
+
+
+def how_to_take_out(tx: RucioTransaction, parent: Did, part: Did) -> str:
+    """Returns the advice for an own collection with a part that readers do not get."""
+    newer = Successions(tx.catalogue, [part], tx.visibility(Audience.GUEST).public_among).newer(part)
+    newest = newer[-1].did if newer and parent not in public_containers.holding(tx, newer[-1].did) else None
+    step = f"take {part} out of {parent}" if newest is None else f"put its new version {newest} in its place"
+    return (
+        f"unless {part} becomes PUBLIC, {step}. A rule on {parent} then no longer protects {part}, so first give that"
+        f" a rule of its own if you need its bytes. Then {public_containers.how_to_mend(tx, parent, part, newest)}"
+    )
 
 
 def how_to_make_available(scope: str, name: str, rse: str) -> str:

@@ -26,6 +26,7 @@ from shlex import quote
 from typing import NamedTuple, Optional
 
 from more_itertools import map_reduce
+from rucio.db.sqla.constants import ReplicaState
 
 from nsync.common.clocks import wall_ms
 from nsync.common.wording import printable
@@ -35,33 +36,35 @@ from nsync.core.namespace import fields
 from nsync.core.namespace.blanks import is_json
 from nsync.core.namespace.keys import Did, Fact, Replica, Rse
 from nsync.core.namespace.storage import DOWN
+from nsync.records.file_lists import has_indexes, is_expanded, is_given_on_demand
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables import embargoes
 from nsync.rucio_access.tables.lookup import names_of
 from nsync.rucio_access.tables.opendata import has_too_large_record_id
+from nsync.rucio_access.tables.rse_rows import DOWNTIME
 from nsync.rucio_access.tables.scope_names import swapped
 from nsync.rucio_bridge.completeness import losses
-from nsync.rucio_bridge.completeness.advice import ADVICE, HERE, home_of, how_to_close, how_to_make_available
+from nsync.rucio_bridge.completeness.advice import ADVICE, HERE, NOBODY, home_of, how_to_close, how_to_make_available
 from nsync.rucio_bridge.status import changed_fields, parked
-from nsync.rucio_bridge.storage.readable import absent_instances
-from nsync.rucio_bridge.sums.values import CauseCount
+from nsync.rucio_bridge.storage.readable import absent_instances, how_to_set_readable
+from nsync.rucio_bridge.sums.values import SHOWN, SUSPENDED, CauseCount, Placement
 from nsync.store import comparisons as codes
 from nsync.store import withheld
 from nsync.store.comparisons import INCOMPLETE, Verdict
 from nsync.store.peers.freshness import LEFT
+from nsync.store.records.documents import published_documents
 
 TEXT_CHARS_MAX = 600
 """How long the example of a cause may be."""
 
 FIX_UNREADABLE_HERE = (
-    "another instance offers a replica, so the cause is in this Rucio: see whether its RSE is parked"
-    " ('nsync conflict list') or cannot be read ('rucio rse show RSE'),"
-    " and whether the replica is bad or gone ('nsync diff')"
+    "another member offers a replica, so the cause is in this Rucio. 'nsync conflict list' shows whether its RSE is"
+    " parked, and 'nsync diff' whether somebody here has changed the RSE or the replica"
 )
 
 AT_HOME = {
-    codes.WITHHELD: "{home} withholds some of it",
-    codes.CONFLICT: "a merge rule has overruled some of what {home} holds",
+    codes.WITHHELD: "{home} has not shared all of it",
+    codes.CONFLICT: "a change that {home} has made to it has lost a conflict",
     codes.LOST: "files were lost at {home} after it was closed",
 }
 """The causes that an inventory names, and how other instances name them."""
@@ -89,30 +92,62 @@ class Advice(NamedTuple):
     """Empty for the usual advice."""
     who: str = ""
     """The instance that must act, if that is not the file's home."""
+    why: str = ""
+    """Why the file cannot be read, if that is known."""
 
 
-def advice_for_unreadable(tx: RucioTransaction, did: Did, root: Did) -> Advice:
+def advice_for_unreadable(tx: RucioTransaction, did: Did, placement: Placement, root: Did, for_others: bool) -> Advice:
+    """Returns the advice for a file of `root` that cannot be read, although a replica of it may be
+    intact; otherwise nothing. Only the usual advice speaks of a loss.
+
+    `for_others` says that other members must be able to read it, and not only the users here.
+    """
+    rses, me = tx.rows.rses({replica.rse_id for replica in placement.replicas}), tx.me.name
+    with_file = [rses[rse_id] for rse_id in sorted(placement.available_at((SHOWN, SUSPENDED)) & rses.keys())]
+    own = [rse for rse in with_file if rse.fact.instance == me and not rse.deleted]
+    unshared = [rse for rse in own if for_others and rse.id not in tx.rows.shared_rse_ids()]
+    for rse in with_file:
+        # The attribute DOWNTIME says that another member has closed its own RSE.
+        if DOWN in rse.columns and DOWNTIME not in rse.attributes and rse not in unshared:
+            fix = f"when the storage works, open the RSE: {how_to_set_readable(rse.name, True)}"
+            return Advice(fix, me, f"you have closed {rse.name} for reading")
+    if for_others and (embargoed := _advice_under_embargo(tx, did, root)).fix:
+        return embargoed
+    if unshared:
+        fix = f"copy the files to a shared RSE with a rule, or share {unshared[0].name} (docs/operator/storage.md)"
+        return Advice(fix, me, f"it is at {unshared[0].name}, which is not shared")
+    if own:
+        fix = f"give {own[0].name} a protocol for reading over the WAN"
+        return Advice(fix, me, f"{own[0].name} has no protocol that they can use")
+    for replica in placement.replicas:
+        if replica.state == ReplicaState.TEMPORARY_UNAVAILABLE.value and rses[replica.rse_id].fact.instance == me:
+            why = f"it is declared temporarily unavailable at {rses[replica.rse_id].name}"
+            return Advice("wait until Rucio makes the replicas available again", NOBODY, why)
+    return _advice_for_offered(tx, did, root)
+
+
+def _advice_for_offered(tx: RucioTransaction, did: Did, root: Did) -> Advice:
     """Returns the advice for a file of `root` that another instance offers; otherwise nothing."""
     offered = _foreign_offers(tx, did)
     absent = absent_instances(tx)
-    fix = who = ""
+    advice = Advice()
     for rse, entry in offered:
         if rse.instance in absent:
-            why = "has left" if absent[rse.instance] == LEFT else "has been silent for too long"
+            absence = "has left" if absent[rse.instance] == LEFT else "has been silent for too long"
             fix = (
-                f"{rse.instance} had one, and {why}; if its storage still answers, run 'nsync mirror add"
-                f" {quote(str(root))} --rse RSE'. If nobody has the file, {how_to_close(tx, root, did)}"
+                f"if the storage of {rse.instance} still answers, run 'nsync mirror add {quote(str(root))} --rse RSE'."
+                f" Only if nobody has the file, {how_to_close(tx, root, did)}"
             )
-            who = ""
+            advice = Advice(fix, why=f"{rse.instance} had one, and {absence}")
         elif DOWN in entry.attributes:
-            fix = f"{rse.instance} has closed {rse.rse} for reading; this ends with its downtime"
-            who = rse.instance
+            fix = f"wait until {rse.instance} opens {rse.rse} again"
+            advice = Advice(fix, rse.instance, f"{rse.instance} has closed {rse.rse} for reading")
         else:  # one offer that should work outweighs all others
             return Advice(FIX_UNREADABLE_HERE, tx.me.name)
-    return Advice(fix, who)
+    return advice
 
 
-def advice_under_embargo(tx: RucioTransaction, did: Did, root: Did) -> Advice:
+def _advice_under_embargo(tx: RucioTransaction, did: Did, root: Did) -> Advice:
     """Returns the advice for an own file of `root` that nobody may copy yet; otherwise nothing."""
     stating = embargoes.covering(tx.session, [names_of(did)], wall_ms())
     # A draft outside `root`, such as its next version, does not close what `root` has published.
@@ -149,11 +184,12 @@ class Causes:
         self, cause: str, text: str, fix: str = "", cases: int = 1, did: Optional[Did] = None, who: str = ""
     ) -> None:
         """Adds cases. The first of a cause gives the advice: `did` is at fault, and `who` must act.
-        Without them, it is the collection itself, and the actor and the fix in `ADVICE`."""
+        Without them, it is the collection itself, and the actor and the fix in `ADVICE`. Only the
+        first line of `text` is kept, since the reason of a parked fact may go on with its fix."""
         if (before := self._counts.get(cause)) is not None:
             self._counts[cause] = before._replace(cases=before.cases + cases)
             return
-        self._counts[cause] = CauseCount(cause, cases, printable(text)[:TEXT_CHARS_MAX], fix)
+        self._counts[cause] = CauseCount(cause, cases, printable(text.partition("\n")[0])[:TEXT_CHARS_MAX], fix)
         self._who[cause] = who
         if did is not None:
             self._at_fault[cause] = did
@@ -171,8 +207,23 @@ class Causes:
             fix = f"'nsync did status {quote(str(did))}' at {home} names the part that is lost, and what to do"
         self.add(understood, f"{did}: {text}" if is_part else text, fix, did=did, who=home)
 
+    def add_short(self, tx: RucioTransaction, did: Did, lacking: str) -> None:
+        """Adds a record that has less than its document states."""
+        fix = who = ""
+        if codes.SHORT not in self._counts:  # only the first advice is shown
+            document, home = dict(published_documents(tx.catalogue, [did])).get(did), home_of(tx, did)
+            if is_given_on_demand(document):
+                fix, who = "nothing. Readers can ask the home of the record for its files", NOBODY
+            elif home and has_indexes(document) and not is_expanded(document):
+                fix = (
+                    f"{home} repeats its 'nsync import records' with --expand-indexes, and with --indexes DIR if it has"
+                    " copies of the index files. If it cannot get them, it imports the record with --suspend"
+                )
+        self.add(codes.SHORT, f"{did} has {lacking}", fix, did=did, who=who)
+
     def add_unreadable(self, file: Did, text: str, advice: Advice, files: int = 1) -> None:
         """Adds files without a replica that can be read."""
+        text = f"{text}, because {advice.why}" if advice.why else text
         self.add(codes.UNREADABLE, text, advice.fix, files, file, advice.who)
 
     def add_lost(self, tx: RucioTransaction, file: Did, root: Did, files: int = 1) -> None:
@@ -201,13 +252,17 @@ class Causes:
         if not (counts := self.counts()):
             return None
         texts = (f"{count.text} (and {count.cases - 1} more)" if count.cases > 1 else count.text for count in counts)
-        who, fix = self._advice(tx, root, counts[0], scopes)
+        # A cause that only others can remove must not hide one that this instance can.
+        advice = [self._advice(tx, root, count, scopes) for count in counts]
+        who, fix = next(((who, fix) for who, fix in advice if who == tx.me.name), advice[0])
         return Verdict(INCOMPLETE, counts[0].cause, "; ".join(texts), fix, files, counts[0].text, who)
 
     def _advice(self, tx: RucioTransaction, root: Did, first: CauseCount, scopes: Collection[str]) -> tuple[str, str]:
         """Returns who must act on a cause, and what to do."""
         usual, at_fault = ADVICE[first.cause], self._at_fault.get(first.cause, root)
         who, home = self._who[first.cause], home_of(tx, at_fault)
+        if who == NOBODY:
+            return "", first.fix
         if who and ((named := tx.charter.by_name(who)) is None or named.is_closed):  # by its last inventory
             if at_fault != root and (of_root := home_of(tx, root)):
                 return of_root, f"{who} has left, and nobody can change its data; {of_root} can detach {at_fault}"
@@ -297,7 +352,7 @@ class Troubles:
                 unexplained.remove(row.field)
         if unexplained:
             examples = ", ".join(map(shown, unexplained[:5]))
-            self.add(causes, did, f"{did} has another {examples} here than in the shared namespace")
+            self.add(causes, did, f"{did} differs from what its home has published, in: {examples}")
 
     def add(self, causes: Causes, fact: Fact, text: str, otherwise: str = codes.EDITED) -> None:
         """Adds a difference to `causes`: as parked or as a conflict if the fact is one, and else

@@ -179,7 +179,7 @@ class RowDigester:
         are not those of the catalogue, it adds the reason to `causes`."""
         (link, did, row), troubles = member, known.troubles
         if link is not None and link not in known.entries and not troubles.add_withheld(causes, link, did):
-            troubles.add(causes, link, f"{link} is in this Rucio, and not in the shared namespace")
+            troubles.add(causes, link, f"{link} exists only in this Rucio, and the other members do not have it")
 
         entry = known.entries.get(did)
         if not isinstance(entry, DidEntry):

@@ -29,9 +29,8 @@ from nsync.core.namespace.keys import Attribute, Did
 from nsync.records.file_lists import shortfall
 from nsync.rucio_access.database import RucioTransaction
 from nsync.rucio_access.tables.visibility import Audience
-from nsync.rucio_bridge.completeness.advice import home_of
 from nsync.rucio_bridge.sums.summing import Sums
-from nsync.rucio_bridge.sums.values import SHOWN, RangeSums, amount_in, distinct_files
+from nsync.rucio_bridge.sums.values import SHOWN, RangeSums, amount_in, distinct_files, files_in
 from nsync.store.catalogue.catalogue import Catalogue
 from nsync.store.records.documents import published_documents
 from nsync.store.sql.queries import chunks
@@ -98,23 +97,26 @@ class NotPublic(NamedTuple):
 
     parts: int
     example: Did
-    home: str
-    """The home of the example; empty if it has none any more."""
+    parent: Did
+    """The collection that holds the example."""
 
 
 def not_public(sums: Sums, did: Did) -> Optional[NotPublic]:
-    """Counts the content of a collection that readers do not get; None if they get all. It needs
-    `ReaderSums`."""
+    """Counts the content of a collection that readers do not get; None if they get all. Only
+    `ReaderSums` leave out the links that do not exist for readers."""
     shown = sums.tx.visibility(Audience.READER).collections_in(did)
     ranges = sums.of(shown)
-    inner = {
-        part for parent in shown if shown[parent] == fields.CONTAINER for of in ranges[parent] for part in of.inner
-    }
-    hidden = dict.fromkeys(inner - shown.keys(), 1)
+    hidden: dict[Did, NotPublic] = {}
+    for parent in sorted(shown):
+        if shown[parent] == fields.CONTAINER:
+            inner = {part for its_range in ranges[parent] for part in its_range.inner}
+            hidden.update({part: NotPublic(1, part, parent) for part in inner - shown.keys()})
     files = distinct_files({parent: ranges[parent] for parent in shown if shown[parent] == fields.DATASET})
+    parent_of = {(at.scope, amount.example): parent for parent in shown for at, amount in files_in(ranges[parent])}
     for placement, amount in sums.as_readers_see(files):
         if placement.visibility != SHOWN:
-            hidden[Did(placement.scope, amount.example)] = amount.files
+            file = Did(placement.scope, amount.example)
+            hidden[file] = NotPublic(amount.files, file, parent_of[file.names])
     if not hidden:
         return None
-    return NotPublic(sum(hidden.values()), min(hidden), home_of(sums.tx, min(hidden)))
+    return hidden[min(hidden)]._replace(parts=sum(part.parts for part in hidden.values()))

@@ -125,7 +125,9 @@ class CurrentVerdicts:
             causes.add_lost(self._tx, did, did)
         elif file.placement.available_at((SHOWN, SUSPENDED, PRIVATE)).isdisjoint(readable_rse_ids):
             text = f"{did} has no replica that users here can read"
-            causes.add_unreadable(did, text, advice_for_unreadable(self._tx, did, did))
+            causes.add_unreadable(
+                did, text, advice_for_unreadable(self._tx, did, file.placement, did, for_others=False)
+            )
 
 
 def _compare_row(causes: Causes, troubles: Troubles, did: Did, entry: DidEntry, row: Optional[DidEntry]) -> None:

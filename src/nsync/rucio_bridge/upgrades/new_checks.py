@@ -17,8 +17,8 @@ from nsync.store.catalogue import withdrawals
 
 
 def compare_again(tx: RucioTransaction) -> None:
-    """Makes all comparisons due. 0.8.0 called a container complete although a part of another home
-    was not, and could send advice to the wrong member."""
+    """Makes all comparisons due. Earlier releases called a container complete although a part of it
+    was not, or was not public. They could also send advice to the wrong member."""
     stale.mark_all_comparisons(tx)
 
 

@@ -32,7 +32,7 @@ COUNTING_S_MAX = 2.0
 """How long the files for one page of an answer are counted. The other collections get no totals."""
 
 _COLLECTIONS = (DIDType.DATASET.name, DIDType.CONTAINER.name)
-_AS_PUBLISHED = ("", comparisons.UNREADABLE, comparisons.SHORT)
+_AS_PUBLISHED = ("", *comparisons.AS_PUBLISHED)
 """The results of a comparison after which the rows are those of the inventory."""
 
 Sees = Callable[[Any], ColumnElement[bool]]
