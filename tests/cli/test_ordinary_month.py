@@ -109,6 +109,8 @@ def have_a_downtime(bed):
     """The disk of atlas is not mounted, while its web server goes on answering."""
     atlas, shelf = bed.atlas, bed.atlas.storage.shelf
     mounted, shelf.files = shelf.files, {}
+    atlas.configure(probe_interval="3")
+    atlas.node.send(signal.SIGHUP)
     bed.wait(lambda: "SE is down" in atlas.node.said(), bed.said)
     assert nagios(bed) == [2, 0]
     only_problem(atlas).paste("rucio rse update")
@@ -151,7 +153,6 @@ def test_both_members_are_green_after_each_event_or_its_advice(postgres_server, 
     with ExitStack() as opened:
         bed = Bed(postgres_server, rucio_on_postgres, tmp_path, opened)
         atlas = bed.atlas
-        atlas.restart(probe_interval="1")
         datasets = [bed.publish(files=1) for _ in range(7)]  # more than a check names one by one
         parts = [Did(atlas.scope, "d1"), Did(atlas.scope, "d2")]
         foreign_links.make_public(atlas, foreign_links.container(atlas, Did(atlas.scope, "release"), parts))
