@@ -23,6 +23,7 @@ def run(*arguments: str | Path) -> CompletedProcess[str]:
         redirect_stdout(io.StringIO()) as out,
         redirect_stderr(io.StringIO()) as err,
         mock.patch.object(sys, "argv", command),
+        mock.patch("nsync.cli.main.ONLY_READING", ()),  # lazy imports would stay on for all later tests
     ):
         try:
             main()

@@ -38,6 +38,15 @@ OBJECTS_BEFORE_GC = 50_000
 """Sets how many new objects Python counts before it looks for garbage. Importing Rucio makes
 200 000 that stay. With the usual 700, a command needs a third more time."""
 
+ONLY_READING = (["query"], ["cite"], ["files"], ["did", "list"])
+"""The commands that import lazily from Python 3.15 on. All others import at their start, so that
+no error of an import comes halfway through a change, or after an upgrade has replaced the files."""
+
+LAZY_IMPORTERS = {"nsync", "paramiko", *getattr(sys, "stdlib_module_names", ())}
+"""The packages whose imports then wait for their first use. Rucio needs paramiko only for a login
+by SSH, and the standard library has lazy imports of its own, which the filter must not undo.
+SQLAlchemy fails if it is among them, and Rucio's modules read the configuration at import."""
+
 
 class LazyCommand(NamedTuple):
     """Names where a subcommand is defined (MODULE:NAME), its short help, and the extra of the
@@ -316,6 +325,9 @@ def main() -> None:
     """Runs the `nsync` program."""
     if sys.platform == "win32" and isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8")  # the code page of a pipe lacks most letters
+    if sys.version_info >= (3, 15) and any(sys.argv[1 : 1 + len(words)] == words for words in ONLY_READING):
+        sys.set_lazy_imports_filter(lambda importer, *_: (importer or "").partition(".")[0] in LAZY_IMPORTERS)
+        sys.set_lazy_imports("all")
     call(partial(cli, windows_expand_args=False), "nsync")  # '*.root' does not mean local files
 
 
