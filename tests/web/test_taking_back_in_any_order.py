@@ -71,7 +71,7 @@ class Record:
             done = run("--yes", *(self.document if word == "FILE" else word for word in shlex.split(advice[1])))
         assert done.exit_code == 0, done.exception
         assert self.state in done.stdout
-        assert ("only after an undo" in done.stderr) == self.is_withdrawn
+        assert ("only if the withdrawal" in done.stderr) == self.is_withdrawn
 
     def set_state(self, state):
         Client().update_opendata_did(scope=self.did.scope, name=self.did.name, state=state.lower())

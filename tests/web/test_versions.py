@@ -506,7 +506,7 @@ def test_without_the_right_nobody_supersedes_a_record_or_builds_on_one_that_is_n
     assert reserve(versions, private)[0] == 404
     record = versions.upload(2, {"a": "1"}, after=1)
     assert (record.unchanged, versions.related(1)) == (("a",), [])
-    assert any("does not lead its readers on" in warning for warning in record.warnings)
+    assert any("are not told of this version" in warning for warning in record.warnings)
 
 
 @pytest.mark.long
@@ -532,7 +532,7 @@ def test_the_record_of_another_member_is_named_but_its_files_are_stored_again(
     record = versions.upload(2, {"a": "1"}, after="cms:theirs")
     assert (versions.stored(2), versions.related(2)) == ({"a"}, [(OLDER, "cms:theirs")])
     assert not atlas.query("SELECT 1 FROM dids_opendata_meta WHERE name = 'theirs'")
-    for why in ("belongs to another member", "does not lead its readers on"):
+    for why in ("belongs to another member", "are not told of this version"):
         assert any(why in warning for warning in record.warnings)
 
 

@@ -112,7 +112,7 @@ def _content(record: UploadedRecord) -> str:
     if not record.collections:
         return record_review.amount(record)
     content = f"container of {counted(len(record.collections), 'collection')}"
-    return f"{content}, and so of {record_review.amount(record)} in no other record" if record.files else content
+    return f"{content}, with {record_review.amount(record)} in no other record" if record.files else content
 
 
 def _amount(release: Release) -> str:

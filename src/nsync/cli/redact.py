@@ -141,6 +141,7 @@ def print_report(did: Did, report: Optional[RedactionReport]) -> None:
     for field in map(quoted, report.imported):
         click.echo(f"the source of an import last had an old value in {field}; correct it there")
     if report.is_erased:
-        click.echo(f"holders keep the values of an erased DID; the home runs: nsync did withdraw {quote(str(did))}")
+        click.echo(f"{printable(str(did))} was erased, but members with a copy still have its old metadata.")
+        click.echo(f"To remove that, its owner runs: nsync did withdraw {quote(str(did))}")
     if report.other_fields:
         click.echo(f"no order covers the old values of {', '.join(map(quoted, report.other_fields))}")

@@ -13,7 +13,7 @@ from nsync.common.wording import printable
 from nsync.records.citation import Citation
 from nsync.records.tombstones import citation_in
 
-_NO_RECORD = "is in no record; a draft is cited only for those whom the server shows its document"
+_NO_RECORD = "is in no record. If it is a draft, only its reviewers can cite it"
 
 
 def cite(what: Union[str, int], reader: Optional[Reader] = None) -> list[Citation]:

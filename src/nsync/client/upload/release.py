@@ -51,7 +51,7 @@ def judged(review: Mapping[str, Any], choice: FileChoice) -> Release:
         if sentences := [*causes(doubts), *answer["refusals"][:LISTED_MAX]]:
             refused[answer["did"]] = sentences
     if refused:
-        lines = [f"nothing is published; {len(refused)} of {counted(len(answers), 'record')} cannot be:"]
+        lines = [f"nothing is published; {len(refused)} of {counted(len(answers), 'record')} must be corrected first:"]
         for did, sentences in refused.items():
             lines += [did, *(f"- {printable(sentence)}" for sentence in sentences)]
         raise UploadRefused("\n".join([*lines, _SKIP, INCLUDE] if are_files else lines))

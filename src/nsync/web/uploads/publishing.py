@@ -221,7 +221,7 @@ def _unreadable(session: Session, drafts: Sequence[Draft], is_closed: bool) -> I
         if draft.coming is not None and shared_storage.is_shared(session, draft.upload.rse):
             continue  # the upload stores all its files there
         if unreadable := shared_storage.unreadable(session, draft.files):
-            later = "when the other causes have ended, this command says how to copy them"
+            later = "fix the other problems first, and this command then says how to copy them"
             advice = later if is_closed else shared_storage.how_to_copy(session, draft.did)
             yield draft.did, shared_storage.doubt(unreadable, advice)
 
@@ -250,7 +250,7 @@ def _withheld(tx: RucioTransaction, drafts: Sequence[Draft]) -> Iterator[tuple[D
     would publish the drafts in one changeset."""
     if misread := misread_options.stored(tx.connection):
         why = "ask the operator of this Rucio" if is_guest() else misread_options.describe(misread)
-        raise UnsupportedOperation(f"the node would withhold what becomes PUBLIC now: {why}")
+        raise UnsupportedOperation(f"nothing that becomes PUBLIC now would reach other members: {why}")
     collections = {common(did): draft for draft in drafts for did in draft.content}
     files = {common(file): draft for draft in drafts for file in draft.file_names}
     stored_max = limit_of_node(tx.connection)

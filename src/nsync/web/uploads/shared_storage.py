@@ -62,4 +62,4 @@ def how_to_copy(session: Session, record: DidName) -> str:
     if not names:
         return "ask your operator to share an RSE (docs/operator/storage.md)"
     command = f"rucio rule add {quote(str(record))} --copies 1 --rses {quote('|'.join(names))}"
-    return f"when anybody may read the data, copy them, and wait until this rule is OK: {command}"
+    return f"once anybody may read the data, copy them with this rule, and wait until it is OK: {command}"

@@ -82,7 +82,9 @@ class Predecessor:
         if self.did == self._successor:
             raise UnsupportedOperation(f"{self.did} cannot be its own predecessor; give the new version another name")
         if self._is_seen and (withdrawal := self._content.withdrawal()) is not None:
-            raise UnsupportedOperation(f"{withdrawal.cause}, so {self.did} is no predecessor; leave out --predecessor")
+            raise UnsupportedOperation(
+                f"{withdrawal.cause}, so {self.did} cannot be a predecessor; leave out --predecessor"
+            )
         if not self._is_seen or not (self._state is OpenDataDIDState.PUBLIC or self._may_publish):
             raise DataIdentifierNotFound(
                 f"the predecessor {self.did} is no PUBLIC record, nor one that you may publish. Check the spelling."
@@ -127,7 +129,7 @@ class Predecessor:
         for did in dids:
             if (why_not := judged.get(did, "it is not in that record")) is not None:
                 raise UnsupportedOperation(
-                    f"{did} cannot be shared with {self.did}, since {why_not}; run the upload again"
+                    f"{did} cannot be reused from {self.did}, since {why_not}; run the upload again"
                 )
 
     def why_secret(self, is_released_too: bool) -> Optional[str]:
@@ -170,7 +172,7 @@ class Predecessor:
             return None
         arguments = join(["--predecessor", str(self.did), str(self._successor)])
         return (
-            f"it cannot share {some_of(unfit)} with {self.did}. Take out of the folder what must not be public, and"
+            f"it cannot reuse {some_of(unfit)} of {self.did}. Take out of the folder what must not be public, and"
             f" store the rest again: nsync upload --rse RSE {arguments} FOLDER"
         )
 
@@ -196,7 +198,7 @@ class Predecessor:
             parent = common(self.did)
             links = {Attachment(parent, child): did for child, did in shared.items()}
             for unshown in links.keys() - catalogue.entries(list(links)).keys():
-                judged[links[unshown]] = "its home does not have it in that record"
+                judged[links[unshown]] = "its owner does not have it in that record"
         home = catalogue.charter.home(common(self._successor).scope)
         for name, did in shared.items():
             if catalogue.charter.home(name.scope) != home:  # the new version could not keep it public (R5.9)

@@ -306,7 +306,9 @@ def _giving_way(upload: Optional[Upload], work: Callable[[Session], Iterator[T]]
             if not lock_waits.is_lock_timeout(error):
                 raise
             if not tries.pause(error):
-                raise DatabaseException("others keep these files or their RSE locked; run the command again") from error
+                raise DatabaseException(
+                    "another task has locked these files or their RSE; run the command again"
+                ) from error
 
 
 @contextmanager
