@@ -92,7 +92,8 @@ def index_earlier(catalogue: Catalogue) -> None:
 def _index_bytes(catalogue: Catalogue, positions: Collection[LogPosition]) -> None:
     for some in chunks(positions):
         stated = [(position, did) for position, op in catalogue.statements.ops(some) for did in _dids_in(op.values)]
-        about, rows = catalogue.about({did for _, did in stated}), set()
+        about = catalogue.about({did for _, did in stated})
+        rows: set[tuple[int, ...]] = set()
         for position, did in stated:
             files = [file for claim in about[did].claims if (file := fields.Identity(*claim.value)).size is not None]
             keys = [key for file in files for key in listed_under(file.size, file.adler32)]
