@@ -244,7 +244,7 @@ class ExposureSearch:
     def _read(self) -> tuple[Optional[tuple[int, int]], Optional[ExposedData]]:
         """Returns the new value of `_searched`, and the result if it is a new one."""
         with self._database.reading() as tx:
-            ops = tx.connection.scalar(select(func.coalesce(func.sum(schema.branch.c.applied), 0)))
+            ops = tx.connection.scalar(select(func.sum(schema.branch.c.applied))) or 0
             crossings = stale.crossings_noted(tx.connection)
             if (ops, crossings) == self._searched or not self._database.is_known(tx):
                 return self._searched, None

@@ -97,9 +97,11 @@ def test_a_peer_frees_its_copy_of_a_withdrawn_open_file_for_the_reaper(sqlite_pa
     assert cms.names(PRIVATE) == set()
 
 
-def run_job(at):
+def run_job(at, steps=1):
     with closing(JobThreads()) as threads:
-        asyncio.run(stuck_reaper.job(at.bridge, threads).step())
+        job = stuck_reaper.job(at.bridge, threads)
+        for _ in range(steps):
+            asyncio.run(job.step())
 
 
 def fail_to_reap(at, file):
@@ -111,7 +113,7 @@ def fail_to_reap(at, file):
     at.edit("UPDATE replicas SET updated_at = '2020-01-01 00:00:00' WHERE state = 'B'")  # so that it tries again
 
 
-def test_the_node_frees_a_reaper_that_erases_a_users_draft_with_a_withdrawn_file(either_pair):
+def test_the_node_frees_a_reaper_that_erases_a_users_draft_with_a_withdrawn_file(either_pair, monkeypatch):
     atlas, cms = either_pair
     file = Did(PRIVATE, "f")
     build(atlas, cms, parse("f; d > f, PUBLIC"))
@@ -130,7 +132,11 @@ def test_the_node_frees_a_reaper_that_erases_a_users_draft_with_a_withdrawn_file
     assert open_data(cms) == {"emptied", "staying"}
 
     fail_to_reap(cms, file)
+    monkeypatch.setattr(stuck_reaper, "REPLICAS_MAX", 0)  # as if other replicas came first
+    monkeypatch.setattr(stuck_reaper, "SEARCHES_WITH_LIMIT", 1)
     run_job(cms)
+    assert open_data(cms) == {"emptied", "staying"}
+    run_job(cms, steps=2)
     daemons.reaper(cms)
     assert (cms.names(PRIVATE), cms.names("cms.private"), open_data(cms)) == (set(), {"own", "staying"}, {"staying"})
 
