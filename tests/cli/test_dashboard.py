@@ -133,8 +133,8 @@ def freeze(node: Process, site: Site) -> None:
 
 
 def problems(page: Page) -> list[str]:
-    """Returns who must act, the titles of the groups, and the subjects, in their order."""
-    return page.locator("#problems h2, #problems h3, #problems .subject").all_text_contents()
+    """Returns who must act, and the codes below each heading."""
+    return page.locator("#problems h2, #problems h3 small").all_text_contents()
 
 
 def find(page: Page, part: str) -> None:
@@ -201,6 +201,8 @@ def test_the_answers_are_those_of_the_commands(hostile: tuple[Site, int]) -> Non
     state = json.loads(text)
     assert status == 200
     assert state["status"] == json.loads(nsync(cms, "status", "--json").stdout)
+    shown = [cause["code"] for section in state["sections"] for cause in section["causes"]]
+    assert set(shown) == {one["code"] for one in (*state["status"]["problems"], *state["status"]["notes"])} != set()
     ops = state["status"]["homes"]["atlas"]["here"]["ops"]
     assert ops > 0
     assert state["homes"] == {
@@ -248,16 +250,14 @@ def test_nothing_can_be_written(hostile: tuple[Site, int]) -> None:
 def test_names_are_only_text_and_a_phone_and_a_keyboard_are_enough(hostile: tuple[Site, int], page: Page) -> None:
     page.set_viewport_size({"width": 360, "height": 740})
     page.goto(f"http://{LOOPBACK}:{hostile[1]}")
-    says(
-        page, "the node is not running (it has never run here): start it with 'nsync serve' · to do: N facts are parked"
+    down = "the node is not running (it has never run here): start it with 'nsync serve'"
+    says(page, f"{down} · to do: N shared entries are blocked")
+    assert problems(page)[:3] == ["This instance, cms, must act", "node-down", "parked"]
+    expect(page.locator("#problems")).to_contain_text(HOSTILE)
+    assert page.title() == "PROBLEM · nsync at cms"
+    assert re.fullmatch(
+        r"cms \(here\) \| not running \| \d+ wait \| .*\d+ entries blocked \| 2 problems", rows(page)[0]
     )
-    assert problems(page) == [
-        *("This instance, cms, must act", "the node is not running"),
-        *("Parked: this Rucio cannot store it", f"atlas:{HOSTILE}"),
-        *(f"atlas:{HOSTILE}.f{number}" for number in range(3)),
-    ]
-    expect(page.locator("#problems")).to_contain_text("atlas can resolve this too")
-    assert re.fullmatch(r"cms \(here\) \| not running \| \d+ wait \| .*\d+ facts parked \| 5 problems", rows(page)[0])
 
     page.keyboard.press("Tab")
     assert page.evaluate("getComputedStyle(document.activeElement).outlineStyle") == "solid", "the focus is visible"
@@ -419,14 +419,12 @@ def test_the_sentence_is_true_whatever_happens(
         for site in (atlas, belle2):
             site.publish_dataset(f"{site.name}.opendata", "paper-2026", doi="10.7483/OPENDATA.2026")
         wait_until_idle(*sites)
-        to_do = "to do: 1 conflict, 1 public collection is incomplete"  # it has lost its DOI
-        both = "running · 2 of 2 peers answer · 6 public datasets, not all complete"
-        says(page, f"{both} · {to_do}, data are incomplete at 2 peers")
+        both = "running · 2 of 2 peers answer · 6 public datasets, not all complete"  # one has lost its DOI
+        well = "nothing to do (server and storage not checked)"
+        says(page, f"{both} · {well}")
         loser = json.loads(nsync(cms, "conflict", "list", "--json").stdout)["conflicts"][0]["loser"].partition(":")[0]
-        conflict = [f"Conflict, by the merge rule: {DOI_RULE}", f"{loser}.opendata:paper-2026"]
-        assert problems(page)[:3] == [f"{loser} must act", *conflict]
-        assert problems(page).count(conflict[1]) == 1, "its effects are no problems of their own"
-        expect(page.locator("#problems")).to_contain_text("it is incomplete here, at atlas and at belle2")
+        assert (problems(page)[0], "conflict" in problems(page)) == ("Notes", True)
+        expect(page.locator("#problems")).to_contain_text(f"To do at {loser}, for {loser}.opendata:paper-2026")
         for name, row in zip(("cms", "atlas", "belle2"), rows(page)):
             assert " incomplete | " in row, row
             assert (" | nothing" in row) == (name != loser), row
@@ -438,25 +436,18 @@ def test_the_sentence_is_true_whatever_happens(
 
         belle2_answers.close()
         silent = "running · 1 of 2 peers answers, belle2 has been silent for N s · 6 public datasets, not all complete"
-        says(page, f"{silent} · {to_do}, data are incomplete at 1 peer")
+        says(page, f"{silent} · {well}")
         assert rows(page)[2].startswith("belle2 | silent for N s | not known | not known | ")
-        assert "belle2 must act" in problems(page)
+        assert "peer-silent" in problems(page)
         assert "This instance, cms, must act" not in problems(page)
         if PICTURE:
             expect(page.locator("#summary")).to_contain_text(re.compile(r"silent for \d\d s"))
             page.screenshot(path=PICTURE, full_page=True)
         peers.close()
-        says(page, f"cut off from atlas and belle2 for N s; not all complete as of then · {to_do}")
-        to_act = [
-            "This instance, cms, must act",
-            "2 peers are silent",
-            f"{loser} must act",
-            *conflict,
-        ]
-        assert problems(page)[: len(to_act)] == to_act
-        expect(page.locator("#problems")).to_contain_text("too few answer")
+        says(page, "cut off from atlas and belle2 for N s; not all complete as of then")
+        assert page.title() == "Waiting · nsync at cms"
         node.kill()
-        says(page, "the node is not running (last seen N s ago): start it with 'nsync serve' · " + to_do)
+        says(page, "the node is not running (last seen N s ago): start it with 'nsync serve'")
         assert [row.split(" | ")[1] for row in rows(page)] == [
             "not running",
             "not known",
@@ -516,6 +507,12 @@ def test_a_late_node_and_a_missing_answer_make_the_values_old(template_database:
         shows(page, "#found h2", "atlas:d SUSPENDED")
         expect(page.locator("#found li").first).to_be_visible()
 
+        find(page, "atlas:d")
+        atlas.set_open_data("atlas", "d", OpenDataDIDState.PUBLIC)
+        atlas.work()
+        shows(page, "#found tbody tr:first-child", "public")  # an open hit follows its record
+        expect(page.locator("#found h2 q")).to_have_text("atlas:d")
+
 
 @pytest.mark.long
 def test_the_page_recovers_from_a_stopped_database(
@@ -530,7 +527,10 @@ def test_the_page_recovers_from_a_stopped_database(
             atlas.publish_dataset("atlas", "muons")
             settle_and_compare([atlas])
             report_node(atlas, seconds_ago=-300)
+            postgres_server.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS false")
             page.goto(f"http://{LOOPBACK}:{serve(atlas)}")
+            says(page, "the database cannot be read: 'nsync doctor' says why")
+            postgres_server.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS true")
             shows(page, "#datasets", "complete")
 
             postgres_server.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS false")

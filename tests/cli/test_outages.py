@@ -51,7 +51,16 @@ def test_status_and_doctor_report_a_dead_server_and_dead_storage_until_they_retu
         assert findings["server and storage"]["codes"] == ["server-down", "storage-down", "not-probed"]
         assert not findings["server and storage"]["is_note"]
 
+        assert nsync(atlas, "status", "--nagios").returncode == 2
+
+        node.stop()
+        assert "the Rucio server does not answer" in nsync(atlas, "status").stdout, "an outage outlasts the node"
+        node = atlas.serve()
+        assert "the Rucio server does not answer" in nsync(atlas, "status").stdout
+
         servers.enter_context(serving(port))
         wait_until(lambda: node.said().count("answers again") == 2, node.said)
         wait_until(lambda: nsync(atlas, "status").returncode == 0, lambda: nsync(atlas, "status").stdout)
         assert nsync(atlas, "status").stdout.partition("\n")[0].endswith("nothing to do (DISK not checked)")
+        plugin = nsync(atlas, "status", "--nagios")
+        assert (plugin.returncode, plugin.stdout.partition("; ")[0]) == (0, "NSYNC OK: running")

@@ -79,6 +79,11 @@ def running(
             "running · 2 of 2 peers answer · 41 public datasets, all complete here, and cms still catching up"
             " · nothing to do",
         ),
+        (
+            running(datasets=0)._replace(failing=("server",)),
+            3,
+            "running · no peers yet · no public datasets · no answer from server, asking again",
+        ),
         # catching up
         (
             running(*TWO, waiting=12),

@@ -10,8 +10,8 @@ from sqlalchemy import Engine
 from nsync.instance.config import PublicSettings, Settings
 from nsync.instance.jobs import ErrorPolicy, Job, JobThreads, Pause
 from nsync.monitoring.checks import outages
-from nsync.monitoring.checks.anonymous_read import DOWN, UNCHECKED, UP, Reach
-from nsync.monitoring.checks.outages import Address, Findings, Targets
+from nsync.monitoring.checks.anonymous_read import DOWN, UP, Reach
+from nsync.monitoring.checks.outages import FAILING, Address, Findings, Targets
 from nsync.store.peers.running_nodes import this_process
 from nsync.store.sql.transactions import retried, writing
 
@@ -41,25 +41,27 @@ class Probing:
         wanted, before = await self._threads.run(self._read)
         # If nothing can be asked, nothing needs to be stored: that counts as not checked too.
         is_asked = any(isinstance(target, Address) for target in wanted.values())
-        found = self._confirmed(await self._threads.run(outages.probe, wanted) if is_asked else {})
+        found = self._confirmed(await self._threads.run(outages.probe, wanted) if is_asked else {}, before)
         if found != before:
             await self._threads.write(self._store, found)
             _log_changes(before, found)
         interval_s = self._settings.probe_interval_s or OFF_S
         return Pause(interval_s / RETRY_TIMES if self._failures else interval_s)
 
-    def _confirmed(self, found: Findings) -> Findings:
-        """Counts the failures. An address that has not failed often enough is not known to be up
-        or down."""
+    def _confirmed(self, found: Findings, before: Findings) -> Findings:
+        """Counts the failures. An address is down once it has failed often enough, or at once if
+        it was down before this node started."""
         failed = [name for name, reach in found.items() if reach.state == DOWN]
         self._failures = Counter({name: self._failures[name] + 1 for name in failed})
-        doubtful = [name for name in failed if self._failures[name] < FAILURES_MIN]
-        return {**found, **{name: Reach(UNCHECKED, found[name].reason) for name in doubtful}}
+        were_down = {name for name, reach in before.items() if reach.state == DOWN}
+        unconfirmed = [name for name in failed if self._failures[name] < FAILURES_MIN and name not in were_down]
+        return {**found, **{name: Reach(FAILING, found[name].reason) for name in unconfirmed}}
 
     def _read(self) -> tuple[Targets, Findings]:
         with self._engine.connect() as connection:
             wanted = outages.targets(connection, PublicSettings.of(self._settings), self._settings.egress)
-            return wanted, outages.stored(connection).get(this_process(), {})
+            by_process = outages.stored(connection)
+            return wanted, by_process.get(this_process(), outages.last_outages(by_process))
 
     @retried
     def _store(self, found: Findings) -> None:

@@ -45,6 +45,8 @@ SERVER = "server"
 """Stands for the Rucio server among the names of RSEs, which have no small letters."""
 NOT_READ = "not read"
 """The state of a tape, and of an RSE that is closed for reading. No reader expects an answer."""
+FAILING = "failing"
+"""The state of an address that has failed, but not yet often enough to be down."""
 ADDRESSES_MAX = 64
 """Limits the addresses of one round. Each has a thread, so that none waits for a frozen one."""
 FILES_MAX = 3
@@ -168,26 +170,40 @@ def stored(connection: Connection) -> dict[str, Findings]:
 
 def store(connection: Connection, found: Findings) -> None:
     """Stores the findings of this process, and removes those of nodes that are gone."""
-    known = {node.process for node in running_nodes.load(connection)}
+    known = {node.process for node in running_nodes.load(connection) if not node.is_known_down}
     others = {process: theirs for process, theirs in stored(connection).items() if process in known}
     named_values.write(connection, _STORED, json.dumps({**others, running_nodes.this_process(): found}).encode())
 
 
+def last_outages(by_process: Mapping[str, Findings]) -> Findings:
+    """Returns what was down when nodes last asked. It stays down until a node finds it up."""
+    return {
+        name: Reach(DOWN, f"{reach.reason}, when a node last asked")
+        for name, reach in _merged(by_process.values()).items()
+        if reach.state == DOWN
+    }
+
+
+def _merged(of_nodes: Iterable[Findings]) -> Findings:
+    """Returns the findings of several nodes. An address is up if any of them reaches it."""
+    found: dict[str, Reach] = {}
+    for of_node in of_nodes:
+        for name, reach in of_node.items():
+            if name not in found or found[name].state == UNCHECKED or reach.state == UP:
+                found[name] = reach
+    return found
+
+
 def _findings(subject: Subject) -> Findings:
-    """Returns what `doctor` finds now, or else what the working nodes have found. An address is up
-    if any of them reaches it."""
+    """Returns what `doctor` finds now, or else what the nodes have found."""
     connection = subject.connection
     if subject.is_thorough:
         return probe(targets(connection, subject.settings, config.egress_proxy()))
     by_process = stored(connection)
     nodes = running_nodes.load(connection) if by_process else []
     working = [node.process for node in nodes if node.works(subject.now_ms, connection.dialect.name)]
-    found: dict[str, Reach] = {}
-    for process in working:
-        for name, reach in by_process.get(process, {}).items():
-            if name not in found or found[name].state == UNCHECKED or reach.state == UP:
-                found[name] = reach
-    return found
+    current = [by_process[process] for process in working if process in by_process]
+    return _merged(current) if current else last_outages(by_process)
 
 
 def _with_state(subject: Subject, state: str) -> dict[str, str]:
@@ -202,6 +218,11 @@ def _with_state(subject: Subject, state: str) -> dict[str, str]:
 def down(subject: Subject) -> Mapping[str, str]:
     """Returns the server and the RSEs that are down, each with the reason."""
     return _with_state(subject, DOWN)
+
+
+def failing(subject: Subject) -> Sequence[str]:
+    """Names the server and the RSEs that have just failed to answer."""
+    return tuple(_with_state(subject, FAILING))
 
 
 def unchecked(subject: Subject) -> Sequence[str]:

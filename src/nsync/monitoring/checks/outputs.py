@@ -53,7 +53,11 @@ def checked_report(subject: Subject) -> StatusReport:
     problems = tuple(problem for problem in found if not problem.is_note)
     notes = tuple(problem for problem in found if problem.is_note)
     summary = subject.summary._replace(
-        problems=problems, notes=notes, uncounted=checks.uncounted(subject), unchecked=outages.unchecked(subject)
+        problems=problems,
+        notes=notes,
+        uncounted=checks.uncounted(subject),
+        unchecked=outages.unchecked(subject),
+        failing=outages.failing(subject),
     )
     return subject.report._replace(summary=summary)
 
