@@ -14,11 +14,11 @@ from nsync.cli.main import user_text
 from nsync.cli.options import examples, json_option
 from nsync.cli.output import add_row, as_json
 from nsync.common.clocks import wall_ms
+from nsync.common.wording import by_sentence, counted
 
 if TYPE_CHECKING:
     from nsync.instance.state import StatusReport
     from nsync.monitoring.status import CheckedInstance
-from nsync.common.wording import counted
 
 
 class NagiosState(IntEnum):
@@ -81,9 +81,9 @@ def _print(checked: CheckedInstance, verbose: bool) -> None:
             continue
         click.echo()
         for finding in cause.findings:
-            click.echo(f"{'note, ' if cause.is_note else ''}{cause.code}: {finding}")
+            click.echo(f"{'note, ' if cause.is_note else ''}{cause.code}: {by_sentence(finding)}")
         for line in cause.fix_lines(shown_by="nsync status"):
-            click.echo(f"  {line}")
+            click.echo(f"  {by_sentence(line)}")
     if verbose:
         _print_details(checked)
 
