@@ -294,7 +294,7 @@ async function renewHits(mine) {
 async function showDid(mine) {
   const found = await ask('did', {name: mine.did})
   if (mine !== view) return
-  const statements = make('details', [make('summary', 'Statements'), make('ul', found.statements.map(text => make('li', text)))])
+  const statements = make('details', [make('summary', 'Changes'), make('ul', found.statements.map(text => make('li', text)))])
   statements.open = at('found').querySelector('details')?.open ?? false
   showFound([mine.did, ' ', make('span', ...found.opendata)], [
     make('p', found.here), make('h3', found.title), wideTable(found.instances), statements,
