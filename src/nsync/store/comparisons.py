@@ -162,7 +162,7 @@ def by_fix(connection: Connection, where: ColumnElement[bool], most: int) -> tup
         func.count().over().label("in_all"),
     ).where(_IS_FAULTY, where)
     row = counted.subquery().c
-    firsts = select(row).where(row.place == 1).order_by(row.alike.desc(), row.scope, row.name)
+    firsts = select(*row).where(row.place == 1).order_by(row.alike.desc(), row.scope, row.name)
     rows = connection.execute(firsts.limit(most)).all()
     groups = [SameFix(Did(first.scope, first.name), _verdict(first), first.alike) for first in rows]
     return groups, rows[0].in_all - sum(group.collections for group in groups) if rows else 0

@@ -102,7 +102,8 @@ def test_what_the_home_has_stated_again_is_listed_and_a_later_grant_does_not_rem
     settle(pair)
     audit(cms)
     cms.bridge.repair_drift(None, cms.now_ms)
-    assert causes(pair, RECORD) == ["", ""]
+    # A link of atlas does not make a file of cms public.
+    assert causes(pair, RECORD) == ["" if file.scope == SCOPE else "not-public"] * 2
     assert atlas.children(*RECORD.names) == {"f", "other"}
     assert not withheld_at(cms)
 

@@ -105,7 +105,7 @@ def test_only_the_did_of_a_twin_is_parked_until_the_twin_is_erased(prepared_sqli
         told = " ".join(problem.text for problem in status(atlas, instances).problems)
         assert f"'rucio did remove {D1}'" in told
         assert f"'nsync conflict accept {D1} --merge'" in told
-        told_cms = " ".join(problem.text for problem in status(cms, instances).problems)
+        told_cms = " ".join(note.text for note in status(cms, instances).notes)
         assert str(D1) in told_cms
         assert "private" not in told_cms
 
