@@ -104,10 +104,10 @@ class SharedChecks:
 
     def pages_of(self, jobs: Iterable[VerifyJob], goes_on: Callable[[VerifyJob], bool]) -> Iterator[Page]:
         """Claims and yields the pages that no other worker has, as long as a job `goes_on`."""
-        for some in constrained_batches(jobs, PAGE_FILES, get_len=_weight, strict=False):
+        for some in map(list, constrained_batches(jobs, PAGE_FILES, get_len=_weight, strict=False)):
             while free_pages := self._free_pages(list(filter(goes_on, some))):
                 yield from self._with_addresses(self._claim(free_pages))
-                some = tuple(page.job for page in free_pages)
+                some = [page.job for page in free_pages]
 
     def finish(self, tx: RucioTransaction, claim: PageClaim, count: Callable[[CheckProgress], CheckProgress]) -> None:
         """Adds a page to its check by `count`, unless another worker has done so."""
