@@ -115,7 +115,7 @@ def add_json_keys(scope: str, count: int, numbers: range) -> str:
     """Returns the statement that gives known files JSON keys: numbers and texts, all different."""
     values = [f"{'md5' if key % 2 else 'hashtext'}(name || '{key}')" for key in range(count)]
     document = "jsonb_build_object({})".format(", ".join(f"'key{key}', {value}" for key, value in enumerate(values)))
-    added = f"SELECT scope, name, {document}, did_type, now(), now() FROM dids WHERE {_named(scope, numbers)}"
+    added = f"SELECT scope, name, {document}, 'F', now(), now() FROM dids WHERE {_named(scope, numbers)}"
     return f"INSERT INTO did_meta (scope, name, meta, did_type, created_at, updated_at) {added}"
 
 
