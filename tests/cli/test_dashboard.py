@@ -425,8 +425,9 @@ def test_the_sentence_is_true_whatever_happens(
         loser = json.loads(nsync(cms, "conflict", "list", "--json").stdout)["conflicts"][0]["loser"].partition(":")[0]
         assert (problems(page)[0], "conflict" in problems(page)) == ("Notes", True)
         expect(page.locator("#problems")).to_contain_text(f"To do at {loser}, for {loser}.opendata:paper-2026")
+        for number in (1, 2, 3):
+            shows(page, f"#instances tbody tr:nth-child({number})", " incomplete")
         for name, row in zip(("cms", "atlas", "belle2"), rows(page)):
-            assert " incomplete | " in row, row
             assert (" | nothing" in row) == (name != loser), row
         listed = nsync(cms, "conflict", "list").stdout
         assert listed.splitlines()[1:3] == [f"conflict: {DOI_RULE}", f"  who must act: {loser}"]
