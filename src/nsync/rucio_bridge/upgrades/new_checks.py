@@ -24,7 +24,7 @@ def compare_again(tx: RucioTransaction) -> None:
 
 def index_withdrawn_bytes(tx: RucioTransaction) -> None:
     """Indexes earlier withdrawals by size and checksum. Until then, each upload reads them all."""
-    withdrawals.index_earlier(tx.catalogue)
+    withdrawals.index_missing(tx.catalogue)
 
 
 def look_for_slips(tx: RucioTransaction) -> None:

@@ -84,8 +84,8 @@ def note_changed(catalogue: Catalogue, changed_keys: Iterable[Any]) -> None:
     _index_bytes(catalogue, [LogPosition(dot.branch, dot.seq) for dot in dots])
 
 
-def index_earlier(catalogue: Catalogue) -> None:
-    """Indexes by their bytes the withdrawals that an earlier release has applied."""
+def index_missing(catalogue: Catalogue) -> None:
+    """Indexes by their bytes the withdrawals that lack these rows."""
     _index_bytes(catalogue, _without_bytes(catalogue))
 
 
