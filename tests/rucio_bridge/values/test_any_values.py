@@ -14,8 +14,8 @@ from rucio.core.did_meta_plugins.json_meta import JSONDidMeta
 from rucio.db.sqla.constants import ReplicaState
 from sqlalchemy.exc import DBAPIError
 
-from nsync.core.catalogue.readings import shown
 from nsync.core.namespace.keys import Did
+from nsync.store.withheld import field_name
 from tests.support.bridge.curating import (
     PUBLIC,
     authors,
@@ -146,7 +146,7 @@ def check_history(pair, history):
         listed = {(one.did, one.field) for one in withheld_at(atlas)}
         for did, field in home.keys() | peer.keys() | before.keys():
             place = (did, field)
-            if OWN in field or (did, shown(field)) in listed:
+            if OWN in field or (did, field_name(field)) in listed:
                 assert peer.get(place) == before.get(place), f"{place} has not stayed at the peer"
             elif place not in edited or peer.get(place) not in ('"edited"', '["edited"]'):
                 assert peer.get(place) == home.get(place), f"{place} differs, and is not listed"
