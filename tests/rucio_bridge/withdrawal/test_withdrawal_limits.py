@@ -311,11 +311,10 @@ TOMBSTONES = {
 
 
 @pytest.mark.postgres
-@pytest.mark.parametrize("either", ["postgresql"], indirect=True)
 @pytest.mark.parametrize("case", TOMBSTONES)
-def test_only_a_suspended_record_that_was_shared_returns_for_its_tombstone(either, case):
+def test_only_a_suspended_record_that_was_shared_returns_for_its_tombstone(pair, case):
     text, document, expected = TOMBSTONES[case]
-    pair = atlas, cms = world(either, text), either[1]
+    atlas, cms = world(pair, text), pair[1]
     withdraw(atlas, D)
     set_open_data(atlas, D, meta=document)
     if case == "a draft":
@@ -328,6 +327,21 @@ def test_only_a_suspended_record_that_was_shared_returns_for_its_tombstone(eithe
     undo(atlas, D)
     settle(pair)
     assert cms.names(PRIVATE) - {"c"} == expected
+
+
+@pytest.mark.postgres
+@pytest.mark.parametrize("names", [("d", "f2"), ("f2", "d")])
+def test_one_undo_of_a_tombstone_and_of_its_new_file_shares_no_such_file(pair, names):
+    atlas, cms = world(pair, "f1; f2, SUSPENDED; d > f1, PUBLIC"), pair[1]
+    withdraw(atlas, D)
+    set_open_data(atlas, D, meta={"tombstone": "wrong"})
+    atlas.edit("UPDATE dids_opendata SET state = 'S'")
+    withdraw(atlas, Did(PRIVATE, "f2"))
+    change(atlas, D, attach=[Did(PRIVATE, "f2")])
+    taking(atlas, *(Did(PRIVATE, name) for name in names)).undo()
+    settle(pair)
+    assert listed(atlas) == set()
+    assert "f2" not in cms.names(PRIVATE)
 
 
 # ---- reasons
