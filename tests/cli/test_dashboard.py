@@ -188,7 +188,7 @@ def test_a_pasted_doi_finds_its_record_and_a_suspension_is_marked(hostile: tuple
     for pasted in ("10.5072/atlas.e", "doi:10.5072/ATLAS.E", "https://doi.org/10.5072%2FATLAS.E"):
         (row,) = json.loads(get(port, f"/dids?part={quote(pasted, safe='')}")[2])["rows"]
         assert (row[0], row[2][0]) == ({"did": "atlas:embargoed"}, "SUSPENDED")
-    assert "atlas:embargoed" in json.loads(get(port, "/did?name=doi:10.5072/atlas.e")[2])["title"]
+    assert "atlas:embargoed" in json.loads(get(port, "/did?name=doi:10.5072/atlas.e")[2])["here"]
     assert nsync(cms, "did", "list", "--doi", pasted).stdout.startswith("atlas:embargoed  dataset  SUSPENDED  atlas")
     assert nsync(cms, "did", "list", "--doi", pasted, "--state", "public").stdout == ""
     assert nsync(cms, "explain", pasted).stdout.startswith("atlas:embargoed is SUSPENDED")

@@ -185,7 +185,7 @@ def test_what_peers_wrote_is_shown_as_it_is(bed: Federation) -> None:
     assert row.split()[-1] == peers(atlas)["cms"]["version"] == "0.9.0"
     assert peers(atlas)["cms"]["compared"]["examples"] == [{"did": "cms:d1", "cause": "parked"}]
     assert "cms: its clock is 45000 ms behind: compare both with the correct time" in lines
-    assert {"[/i]", "[red]"} <= set(status.stdout.split()), status.stdout
+    assert "[/i] [red]" in status.stdout
 
 
 def test_readiness_tells_reasons_and_no_secrets(bed: Federation) -> None:

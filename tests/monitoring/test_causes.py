@@ -18,3 +18,9 @@ def test_problems_with_the_same_fix_and_the_same_actor_are_one_cause() -> None:
         (["d"], 2, ["Ask", "Run: nsync did kept d"]),
         (["early", "late"], 2, []),
     ]
+
+
+def test_a_command_that_the_text_names_with_its_conditions_is_not_advised_without_them():
+    text = "its log is refused. Run 'nsync key rotate', with --stolen unless you have signed that"
+    (cause,) = grouped([Problem("refused-log", text, "nsync key rotate", names_command=True)])
+    assert cause.fix_lines("nsync status") == []

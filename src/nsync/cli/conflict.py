@@ -335,7 +335,9 @@ def _print_parked(waits: Iterable[Wait], all_: bool, advises: bool = True) -> No
 
 
 def _parked_text(wait: Wait) -> str:
-    return str(wait.fact) if wait.cause is library.reasons.Cause.HIDDEN else f"{wait.fact}, with changeset {wait.batch}"
+    if wait.cause in (library.reasons.Cause.HIDDEN, library.reasons.Cause.TWIN):  # their batches are no changesets
+        return str(wait.fact)
+    return f"{wait.fact}, with changeset {wait.batch}"
 
 
 def _print_first(texts: Iterator[str], all_: bool) -> None:

@@ -100,7 +100,7 @@ def _print_rses_and_keys(preview: Preview) -> None:
 
 
 def _print_private_keys(keys: Sequence[str]) -> None:
-    click.echo(f"\nKeys that stay private ([nsync] private_metadata): {', '.join(keys) or 'none'}")
+    click.echo(f"\nFields that stay private ([nsync] private_metadata): {', '.join(keys) or 'none'}")
 
 
 def _counts(counts: Mapping[str, int], is_all: bool) -> str:

@@ -43,10 +43,16 @@ def grouped(problems: Iterable[Problem]) -> list[Cause]:
             code,
             findings=list(dict.fromkeys(problem.finding or problem.text for problem in alike)),
             advice=alike[0].advice,
-            commands=list(dict.fromkeys(problem.command for problem in alike if problem.command)),
+            commands=list(dict.fromkeys(problem.command for problem in alike if _needs_own_line(problem))),
             things=sum(problem.things for problem in alike),
             who=who,
             is_note=is_note,
         )
         for (code, who, is_note, _), alike in by_fix.items()
     ]
+
+
+def _needs_own_line(problem: Problem) -> bool:
+    """A text that names the command also says when to run it, and with which options. The bare
+    command below it would be advice without these conditions."""
+    return bool(problem.command) and not problem.names_command

@@ -186,7 +186,7 @@ CASES = {
     ),
     "a scope": Case(
         odd_scope,
-        "[nsync] scope_map = cms.that is far too long for a scope:OTHER",
+        "add 'cms.that is far too long for a scope:OTHER' to scope_map",
         lambda cms, atlas: atlas.bridge.map_scopes({"cms.that is far too long for a scope": "far"}),
     ),
     "a private scope": Case(

@@ -33,7 +33,7 @@ def check_mapped_scope(here: Instance, home: Instance) -> None:
     home.add_did("cms", "d1")
     home.attach("cms", "d1", [("cms", "f1"), ("cms", "f2")])
     settle([home, here])
-    assert "[nsync] scope_map = cms:OTHER" in here.parked()[Did("cms", "d1")]
+    assert "add 'cms:OTHER' to scope_map" in here.parked()[Did("cms", "d1")]
     here.bridge.map_scopes({"cms": MAPPED})
     assert here.bridge.retry_parked(here.now_ms).unparked == 1
     assert here.parked() == {}

@@ -198,7 +198,7 @@ def test_a_private_scope_is_left_alone_and_its_namesake_gets_another_name(bed: L
         return rucio(receiver, "did", "list", f"{scope}:*", "--short").split()
 
     said = run(server_environment(receiver), *NSYNC, "conflict", "list").stdout
-    assert "[nsync] scope_map = atlas.common:OTHER" in " ".join(said.split())
+    assert "add 'atlas.common:OTHER' to scope_map" in " ".join(said.split())
     assert datasets(TWICE) == [f"{TWICE}:of-{receiver.name}"]
     config = receiver.server_config.read_text()
     receiver.server_config.write_text(config.replace("[nsync]\n", f"[nsync]\nscope_map = {TWICE}:theirs\n"))

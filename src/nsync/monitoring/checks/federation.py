@@ -376,10 +376,10 @@ def waiting_documents(subject: Subject) -> Iterator[Fault]:
     """Finds a charter or manifest that is stored here, and not in effect."""
     if not subject.report.documents_wait:
         return
-    text = "a new charter or manifest is not in effect yet"
+    text = "the node has not read the newest charter or manifest yet"
     if subject.schema_problem:
         yield Fault(f"{text}, since nothing is written into this Rucio (unknown-schema)")
     elif not subject.summary.runs:
-        yield Fault(f"{text}, since the node is not running", "nsync serve")
+        yield Fault(f"{text}, since it is not running", "nsync serve")
     else:
-        yield Fault.advising(text, "The node applies it within seconds; otherwise its log says why", "nsync status")
+        yield Fault.advising(text, "It does so within seconds; otherwise its log says why", "nsync status")

@@ -149,7 +149,8 @@ def _named_faults(subject: Subject, bad_replicas: Sequence[BadCopy], names_fix: 
     for bad in bad_replicas:
         parents = sorted(map(str, datasets_of[bad.did] - {bad.did}))
         file = f"{bad.did} of {some_of(parents)}" if parents else str(bad.did)
-        yield Fault(f"{file} is {bad.finding} at {rses[bad.rse_id].name}: {bad.why}", names_fix=names_fix)
+        finding = f"{file} is {bad.finding} at {rses[bad.rse_id].name}"
+        yield Fault(f"{finding}: {bad.why}", finding=finding, advice=bad.why, names_fix=names_fix)
 
 
 def _transaction(subject: Subject) -> RucioTransaction:

@@ -169,7 +169,10 @@ class Repairer:
         # Whether it is time comes first, before another holder has to send the whole file.
         if why_wait := self._why_wait(rse, own, bad):
             source = None
-            why = f"{why_wait}. If it is really lost, run 'nsync verify --rse {rse.name} --yes'"
+            why = (
+                f"{why_wait}. Later, run 'nsync verify' again. Only if the file is really lost, run"
+                f" 'nsync verify --rse {rse.name} --yes'"
+            )
         else:
             source = yield from self._first_intact(others, answers)
             why = self._why_no_source(own, others, answers)  # `_decide` replaces it if there is a source
