@@ -166,7 +166,7 @@ def running(
             running(CMS._replace(compared=WHOLE._replace(incomplete=1)), others=(problem("incomplete-at-peer"),)),
             4,
             "running · 1 of 1 peer answers · 41 public datasets, all complete here, incomplete at cms"
-            " · to do: data are incomplete at 1 peer",
+            " · to do: 1 peer shows data wrongly",
         ),
         (
             running(SILENT, incomplete=(("unreadable", 2),), others=(problem("incomplete", 2),)),

@@ -22,7 +22,7 @@ from nsync.store import restores
 from tests.support.bridge import backups, counts, mirrors, storage
 from tests.support.bridge.curating import settle_and_compare
 from tests.support.bridge.held_files import content, exchange, holders, mirrored
-from tests.support.bridge.taking_back import taking, withdraw
+from tests.support.bridge.taking_back import change, taking, withdraw
 from tests.support.scenarios import daemons
 
 
@@ -65,6 +65,18 @@ def test_after_a_failed_transfer_all_copies_are_read_again(pair):
     report = atlas.verify()
     assert (report.right, report.bad, atlas.status()) == (4, (), {})
     assert atlas.query("SELECT locks_ok_cnt, locks_stuck_cnt FROM rules") == [(4, 0)]
+
+
+def test_a_file_that_nobody_has_is_no_problem_once_it_is_detached_as_advised(pair):
+    atlas, cms = pair
+    file = mirrored(atlas, cms)[0]
+    for holder in pair:
+        del holder.shelf.files["SE", file]
+    assert "detaches it from its datasets" in atlas.verify().bad[0].why
+    assert "bad-file" in atlas.status()
+    change(atlas.instance, Did("atlas", "d"), detach=[Did("atlas", file)])
+    exchange(atlas, cms)
+    assert atlas.status() == {}
 
 
 def test_a_mirror_whose_grant_is_revoked_is_no_reason_to_declare(pair):

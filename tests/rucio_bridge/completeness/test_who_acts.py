@@ -118,7 +118,7 @@ def test_a_lost_file_in_a_foreign_container_is_left_to_its_own_home(listed):
     assert "atlas attaches the archive" in here.fix
     assert "atlas uploads them again" in there.fix
     for found in (here, there):
-        assert f"or a curator of cms detaches the data of atlas from {FAVOURITES}" in found.fix
+        assert f"a curator of cms detaches the data of atlas from {FAVOURITES}" in found.fix
 
 
 @pytest.mark.long

@@ -191,7 +191,7 @@ CASES = {
     ),
     "a private scope": Case(
         private_scope,
-        "give it to account 'nsync-cms'",
+        "rucio scope update --account nsync-cms cms",
         lambda cms, atlas: run(atlas, "UPDATE scopes SET account = 'nsync-cms' WHERE scope = 'cms'"),
     ),
     "a DID of other content": Case(

@@ -117,6 +117,13 @@ def datasets_of(tx: RucioTransaction, files: Collection[Did]) -> dict[Did, set[D
     return datasets
 
 
+def needed_among(tx: RucioTransaction, files: Collection[Did]) -> set[Did]:
+    """Returns the files that a collection contains, or that are verified under their own names. A
+    curator has accepted the loss of any other, by detaching it."""
+    attached = set[Did]().union(*tx.rows.ancestors_of(files).values())
+    return attached.intersection(files) | progress.verified_among(tx.connection, files)
+
+
 def with_undeclared(connection: Connection) -> set[tuple[Did, str]]:
     """Returns each dataset with an undeclared bad file, and each such file that is open data, with
     the id of its RSE."""

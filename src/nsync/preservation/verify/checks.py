@@ -105,13 +105,14 @@ def stopped(subject: Subject) -> Iterator[Fault]:
 
 
 def _read(subject: Subject, *states: str) -> _Listing:
-    """Returns the bad replicas in these states with their rows. One that is deleted, or on its way
-    out, is left out."""
+    """Returns the bad replicas in these states with their rows. One that is deleted, on its way
+    out, or needed by no collection is left out."""
     if not bad_copies.in_states(subject.connection, states, 1):  # the usual case, which needs no map of scopes
         return _Listing([], is_cut=False)
     with scope_names.in_effect(subject.connection):
         findings = bad_copies.in_states(subject.connection, states, READ_MAX)
-        rows = local_copies.of_files(Session(bind=subject.connection), {bad.did for bad in findings})
+        tx = _transaction(subject)
+        rows = local_copies.of_files(tx.session, bad_copies.needed_among(tx, {bad.did for bad in findings}))
     replicas = []
     for bad in findings:
         row = rows.get((bad.rse_id, bad.did))

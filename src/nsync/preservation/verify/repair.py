@@ -347,7 +347,10 @@ class Repairer:
             elif rse.id in self._pool.halts:
                 reasons.append(self._pool.halts[rse.id].text)
         why = f"no other intact copy was found ({some_of(reasons)})" if reasons else "this Rucio knows no other copy"
-        return f"{why}; put an intact file at {_address(own)} or make an intact copy readable, and run 'nsync verify'"
+        return (
+            f"{why}; put an intact file at {_address(own)} or make an intact copy readable, and run 'nsync verify'."
+            " Only if nobody has the file, a curator of its owner detaches it from its datasets"
+        )
 
 
 def _given_up(findings: Iterable[BadCopy], rows: Mapping[tuple[str, Did], FileCopy]) -> set[Did]:

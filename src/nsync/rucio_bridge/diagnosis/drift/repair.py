@@ -158,7 +158,10 @@ class Repair:
         yield from self._locked_replicas([fact for fact in extra if isinstance(fact, Replica)])
         for did, owner in self._owners({fact for fact in extra if isinstance(fact, Did)}).items():
             if owner not in self._proxies:
-                reason = f"account {owner!r} made it here, in a scope of another instance: erase it"
+                reason = (
+                    f"account {owner!r} made it here, in a scope of another instance. It is not shared, and may stay."
+                    " To be rid of this report, make it again in a scope of your own, and only then erase it"
+                )
                 yield did, reason + erasing.precondition(self.session, did)
         for fact in extra:
             if isinstance(fact, Rse):
