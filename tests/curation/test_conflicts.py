@@ -35,7 +35,7 @@ def doi(scope: str, name: str, value: str) -> Assert:
 def test_each_merge_rule_has_a_row() -> None:
     modules = [import_module(f"{catalogue.__name__}.{one.name}") for one in pkgutil.iter_modules(catalogue.__path__)]
     rules = {text for one in modules for name, text in vars(one).items() if name.endswith("RULE")}
-    never_a_conflict = {text for text in rules if "retracts it" in text and text in vars(explain).values()}
+    never_a_conflict = {explain.STANDS_RULE}
     assert rules - never_a_conflict | set(opendata.UNIQUE_RULES.values()) == set(conflicts.RESOLVED_BY)
 
 

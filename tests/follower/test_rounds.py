@@ -197,6 +197,7 @@ def test_a_file_that_is_withdrawn_during_the_check_is_never_public(site, childre
 
 
 @pytest.mark.parametrize("later", ["SUSPENDED", "withdrawn", "PUBLIC"])
+@pytest.mark.sample("postgresql-SUSPENDED", "postgresql-withdrawn")
 def test_a_change_during_the_check_of_a_collection_counts(site, children_read, later):
     count = times(30, 50)  # a round checks at most 25
     site.follow()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import subprocess
 import sys
@@ -13,9 +14,10 @@ from rucio.client import Client
 from rucio.common.config import get_config
 
 from nsync.core.namespace.keys import Did
-from tests.support import cli
+from tests.support import cli, nodes
 from tests.support.bridge.deleting import advice_in, delete, withdraw
 from tests.support.bridge.taking_back import publish
+from tests.support.programs import forked_command
 from tests.support.scenarios import daemons
 from tests.support.web.storage_site import described
 from tests.support.web.uploaded_records import RSE, SCOPE, run, site
@@ -44,7 +46,9 @@ def test_the_steps_take_a_secret_out_of_a_public_archive_and_keep_the_other_memb
     for step in advice_in(delete(site.atlas, f"{SCOPE}:secret.txt").stderr):
         program, *words = shlex.split(step)
         if program == "rucio":
-            subprocess.run([Path(sys.executable).with_name("rucio"), "--config", "client.cfg", *words], check=True)
+            here = [sys.executable, "-c", forked_command.PROGRAM, str(tmp_path)]
+            done = nodes.run([*here, *nodes.installed(["rucio", "--config", "client.cfg", *words])], dict(os.environ))
+            assert done.returncode == 0, (step, done.stderr)
         elif program == "rm":
             subprocess.run([program, *words], check=True)
         elif "withdraw" in words:

@@ -196,6 +196,7 @@ def test_a_close_hit_is_marked_too(either_pair, capsys):
 @pytest.mark.parametrize(
     "document", [{"files": [{"uri": "https://127.0.0.1/data/d.f1"}]}, {"_nsync": {"paths": {"d.f1": "it's.root"}}}]
 )
+@pytest.mark.sample("document1-postgresql")
 def test_the_home_is_told_while_a_document_names_a_suspended_file(either_pair, document):
     atlas, cms = either_pair
 

@@ -24,10 +24,12 @@ from tests.support.web.guest_server import application, guest_token, listening, 
 DOCUMENT = Path(__file__).parents[2] / "docs/developer/openapi.yaml"
 SCOPE = "atlas.shared"
 
-METHODS = {"phases": {"coverage": {"unexpected-methods": ["DELETE", "POST", "PUT"]}}}
-"""Rucio itself fails on OPTIONS if its configuration names no web UI."""
+COVERAGE = {"enabled": bool(times(0, 1)), "unexpected-methods": ["DELETE", "POST", "PUT"]}
+"""The long run also tries each limit of each parameter. Rucio itself fails on OPTIONS if its
+configuration names no web UI."""
 
-schema = schemathesis.openapi.from_path(DOCUMENT, config=schemathesis.Config.from_dict(METHODS))
+CONFIG = schemathesis.Config.from_dict({"phases": {"coverage": COVERAGE}})
+schema = schemathesis.openapi.from_path(DOCUMENT, config=CONFIG)
 
 
 @pytest.fixture(scope="module")

@@ -150,6 +150,7 @@ def test_a_file_has_its_open_replicas_or_the_reason_why_not(client, world):
         assert copies == {name: held.count(name) for name in set(held) - {"SECRET", "BAD"}}
 
 
+@pytest.mark.sample("atlas-0")
 @settings(max_examples=times(15, 400), deadline=None)
 @given(words=st.sets(st.sampled_from(WORDS), max_size=3), limit=st.integers(1, 8), spell=st.sampled_from("lut"))
 def test_a_search_finds_the_records_with_all_words_in_the_order_of_their_ranks(client, world, words, limit, spell):
@@ -241,6 +242,7 @@ def test_no_answer_to_any_request_tells_anything_private(client, world, data):
     assert not [word for word in (SECRET, FAR, "file:/", '"root"') if word in told.lower() and word not in sent.lower()]
 
 
+@pytest.mark.sample("cms-0")
 def test_small_records_are_those_of_the_single_requests(client, world):
     whole, together = {}, {}
     for did in sorted(world.dids):
