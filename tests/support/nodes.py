@@ -315,6 +315,7 @@ def ask(path: Path, sql: str, *values: Any) -> list[tuple[Any, ...]]:
 
 _NODE_VALUES = (
     "keys listed here",
+    "links between homes",
     "basis of the counts",
     "calls of peers",
     "peers with readers",
