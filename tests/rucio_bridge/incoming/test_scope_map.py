@@ -49,7 +49,7 @@ def test_a_scope_whose_name_this_rucio_does_not_take_can_be_mapped(instances: li
     cms.bridge.share(["cms.a very long one, not allowed"])
     cms.add_files("cms.a very long one, not allowed", ["f1"])
     settle([cms, atlas])
-    assert "scope_map = cms.a very long one" in atlas.parked()[Did("cms.a very long one, not allowed", "f1")]
+    assert "add 'cms.a very long one" in atlas.parked()[Did("cms.a very long one, not allowed", "f1")]
     atlas.bridge.map_scopes({"cms.a very long one, not allowed": "far"})
     atlas.bridge.retry_parked(atlas.now_ms)
     assert atlas.parked() == {}

@@ -11,6 +11,8 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from unittest.mock import patch
 
+from nsync.core.catalogue import derive
+from nsync.store.catalogue.rules_version import RULES_VERSION
 from tests.support import released
 from tests.support.databases.instances import Instance
 from tests.support.histories.members import SECOND_SEED
@@ -62,6 +64,8 @@ def old_node(commit: str) -> Iterator[OldNode]:
     ) as process:
 
         def ask(instance: Instance, *words: str) -> None:
+            if words[0] != "install":
+                _forget_present_rules(instance)
             charter = instance.bridge.charter
             fields = (charter.name, charter.version, charter.federation, charter.organisations, charter.hash)
             pickled = pickle.dumps((fields, SECOND_SEED)).hex()
@@ -70,6 +74,14 @@ def old_node(commit: str) -> Iterator[OldNode]:
             instance.now_ms = int(process.stdout.readline())
 
         yield ask
+
+
+def _forget_present_rules(instance: Instance) -> None:
+    """Lets an old node work on a database that the present code has prepared. It would refuse a
+    catalogue that later rules have derived."""
+    with instance.engine.begin() as connection:
+        forget = "DELETE FROM nsync_kept WHERE name = ? AND value = ?"
+        connection.exec_driver_sql(forget, (RULES_VERSION, b"%d" % derive.VERSION))
 
 
 @contextmanager
