@@ -110,7 +110,7 @@ def test_what_cannot_be_shared_is_listed_and_the_value_before_stays(pair, caplog
     assert keys_of(cms, D) == {"big": 1, "deep": 2, "fine": 3}
     assert record_of(cms, D)["meta"] == {"title": "before"}
     assert columns_of(cms, D)["campaign"] == "mc20"
-    assert "not all complete · to do: 6 files or values cannot be shared, 1 public collection is" in says(atlas, pair)
+    assert says(atlas, pair).endswith("not all complete · to do: 6 files or values cannot be shared")
     with atlas.bridge.database.reading() as tx:
         assert {one.standing for one in Comparison(tx).differences()} == {"withheld"}
 
