@@ -40,7 +40,7 @@ def restart(engine):
 
 def add_row(connection, table, name):
     """Adds a row with made-up values, and returns its number."""
-    needed = [column for column in table.c if not column.nullable and not column.primary_key]
+    needed = [column for column in table.c if not (column.nullable or column.primary_key or column.server_default)]
     assert not any(isinstance(column.type, Integer) for column in needed)
     values = {column.name: name.encode() if isinstance(column.type, LargeBinary) else name for column in needed}
     return connection.execute(insert(table).values(values).returning(table.c.id)).scalar_one()
