@@ -421,6 +421,7 @@ def test_the_content_of_a_twin_in_a_foreign_scope_is_no_drift(world):
 
 
 @pytest.mark.parametrize(("twin", "did"), [("twin d1", D1), ("same-twin f1", F1), ("same-twin f1", D1)])
+@pytest.mark.sample("twin d1-did0")
 def test_the_files_of_a_twin_are_not_counted_as_withdrawn(world, twin, did):
     atlas = world.instances["atlas"]
     world.play(f"{twin} + grant + {OF_CMS}, withdraw-all {did.name}")
@@ -429,6 +430,7 @@ def test_the_files_of_a_twin_are_not_counted_as_withdrawn(world, twin, did):
 
 
 @pytest.mark.parametrize(("twin", "root"), [("same-twin f1", "d1"), ("twin f1", "d1"), ("twin d1", "c1")])
+@pytest.mark.sample("same-twin f1-d1")
 def test_a_deletion_says_that_it_spares_a_twin(world, twin, root):
     above = "cms: create c1 + cms: attach c1 d1 + cms: close c1 + cms: publish c1"
     world.play(f"{twin} + grant + {OF_CMS}{f' + {above}' if root == 'c1' else ''}, suspend {root}")

@@ -191,6 +191,7 @@ def test_an_undo_says_how_a_detached_file_returns(pair):
 @pytest.mark.parametrize(
     "document", [{"files": [{"uri": "https://127.0.0.1/data/d.f0"}]}, {"_nsync": {"paths": {"d.f0": "a person"}}}]
 )
+@pytest.mark.sample("document0-postgresql")
 def test_the_home_is_told_while_a_document_names_a_withdrawn_file(pair, document):
     atlas, cms = pair
     set_open_data(atlas, D, meta=document)
